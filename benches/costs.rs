@@ -199,7 +199,8 @@ impl Bench {
         let before: Vec<Usage> = pids.iter().map(|(_, pid)| Usage::of(*pid).unwrap()).collect();
         self.run(operation, concurrency, count).await;
         for ((role, pid), before) in pids.iter().zip(before) {
-            let (cost, used) = (costs.entry(*role).or_default(), Usage::of(*pid).unwrap() - before);
+            let cost = costs.entry(*role).or_default();
+            let used = Usage::of(*pid).unwrap() - before;
             cost.sleeps += used.switches as f64 / count as f64;
             cost.cpu_us += used.cpu.as_secs_f64() * 1e6 / count as f64;
         }
@@ -239,7 +240,9 @@ impl Bench {
     /// Runs the operation `count` times from `concurrency` tasks.
     async fn run(&self, operation: Operation, concurrency: usize, count: usize) {
         let clients = (0..concurrency).map(|client| {
-            let (node, kv, topic) = (self.node.clone(), self.kv.clone(), self.topic.clone());
+            let node = self.node.clone();
+            let kv = self.kv.clone();
+            let topic = self.topic.clone();
             let payload = self.payload.clone();
             let first = self.cluster.id(0).to_owned();
             let mut rng = fastrand::Rng::with_seed(client as u64);

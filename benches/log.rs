@@ -126,7 +126,8 @@ async fn compaction(rounds: usize, records: u64) {
         let options =
             TopicOptions { compaction: Some(Compaction::default()), ..Default::default() };
         topic.configure(options).await.unwrap();
-        let (began, mut latencies) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut latencies = Vec::new();
         let left = loop {
             latencies.push(bench.run(Operation::Append, 64, Duration::from_millis(100)).await);
             let bytes = topic.view().await.unwrap().bytes;
@@ -134,8 +135,8 @@ async fn compaction(rounds: usize, records: u64) {
                 break bytes;
             }
         };
-        let (per_second, during) =
-            (records as f64 / began.elapsed().as_secs_f64(), Sample::median(&latencies));
+        let per_second = records as f64 / began.elapsed().as_secs_f64();
+        let during = Sample::median(&latencies);
         println!(
             "{round:<8}{records:>14}{per_second:>14.0}{left:>14}{:>12.2}{:>12.2}",
             during.p50_us / before.p50_us,
@@ -176,7 +177,8 @@ impl Bench {
     }
 
     fn write(&self, end: Instant) -> (Histogram<u64>, u64) {
-        let (mut latencies, mut disk) = (histogram(), &self.disk);
+        let mut latencies = histogram();
+        let mut disk = &self.disk;
         while Instant::now() < end {
             let began = Instant::now();
             disk.write_all(&[0; DISK_BYTES]).unwrap();
@@ -209,7 +211,8 @@ impl Bench {
 
     async fn follow(&self, end: Instant) -> (Histogram<u64>, u64) {
         let first = self.followed.append(Record::new(VALUE)).await.unwrap().first;
-        let (mut latencies, mut tail) = (histogram(), self.followed.tail(Start::Offset(first)));
+        let mut latencies = histogram();
+        let mut tail = self.followed.tail(Start::Offset(first));
         tail.next().await.unwrap();
         while Instant::now() < end {
             let began = Instant::now();
@@ -226,7 +229,9 @@ impl Bench {
     }
 
     async fn read(&self, end: Instant) -> (Histogram<u64>, u64) {
-        let (mut latencies, mut count, mut from) = (histogram(), 0, 0);
+        let mut latencies = histogram();
+        let mut count = 0;
+        let mut from = 0;
         while Instant::now() < end {
             let began = Instant::now();
             let page = self.topic.read(from, ReadLimits::default()).await.unwrap();

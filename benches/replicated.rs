@@ -155,7 +155,9 @@ impl Bench {
         client: usize,
         end: Instant,
     ) -> tokio::task::JoinHandle<Histogram<u64>> {
-        let (kv, node, leader) = (self.kv.clone(), self.node.clone(), self.leader.clone());
+        let kv = self.kv.clone();
+        let node = self.node.clone();
+        let leader = self.leader.clone();
         let mut disk = self.disk.try_clone().unwrap();
         tokio::spawn(async move {
             let mut latencies = Histogram::<u64>::new(3).unwrap();
@@ -241,6 +243,7 @@ fn print_json(medians: &BTreeMap<(Operation, usize), Sample>) {
     let ratios = ratios(medians).into_iter().map(|Ratio { name, value, target }| {
         serde_json::json!({ "name": name, "value": value, "target": target })
     });
-    let (figures, ratios) = (rounds::to_json(medians), ratios.collect::<Vec<_>>());
+    let figures = rounds::to_json(medians);
+    let ratios = ratios.collect::<Vec<_>>();
     println!("{}", serde_json::json!({ "figures": figures, "ratios": ratios }));
 }

@@ -85,8 +85,10 @@ impl Cluster {
 
     /// Starts each write on schedule, whether or not the previous one has finished.
     async fn measure(&self, writes: u32) -> Sample {
-        let (before, mut tasks) = (self.cpu(), JoinSet::new());
-        let (mut interval, mut rng) = (tokio::time::interval(INTERVAL), fastrand::Rng::new());
+        let before = self.cpu();
+        let mut tasks = JoinSet::new();
+        let mut interval = tokio::time::interval(INTERVAL);
+        let mut rng = fastrand::Rng::new();
         for _ in 0..writes {
             interval.tick().await;
             let set = self.kv.set(format!("key-{:012}", rng.u64(0..KEYS)), VALUE);

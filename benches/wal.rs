@@ -32,7 +32,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("{:>7} {:>12} {:>12} {:>12} {:>7}", "entries", "log", "log p99", "plain", "ratio");
     for entries in BATCHES {
         let (mut log, mut plain) = measure(&dir.path().join(entries.to_string()), entries, rounds)?;
-        let (log_median, log_tail) = (quantile(&mut log, 50), quantile(&mut log, 99));
+        let log_median = quantile(&mut log, 50);
+        let log_tail = quantile(&mut log, 99);
         let plain_median = quantile(&mut plain, 50);
         let ratio = log_median / plain_median;
         println!(
@@ -61,7 +62,8 @@ fn measure(
 
     let data = Bytes::from(vec![0xAB; ENTRY_BYTES]);
     let block = vec![0xAB; batch_bytes];
-    let (mut log, mut plain) = (Vec::new(), Vec::new());
+    let mut log = Vec::new();
+    let mut plain = Vec::new();
     for round in 0..rounds {
         let batch: Vec<Entry> = (1..=entries)
             .map(|at| round * entries + at)

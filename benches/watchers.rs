@@ -33,7 +33,8 @@ const VALUE: &[u8] = &[b'v'; 128];
 async fn main() {
     zmesh::transport::libzmq::check_descriptors();
     let rounds = if bench::is_test() { 1 } else { 31 };
-    let (mut processes, mut gateways) = (Processes::describe(3, &[]), Vec::new());
+    let mut processes = Processes::describe(3, &[]);
+    let mut gateways = Vec::new();
     for number in 0..3 {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         processes.set_environment(number, [("ZMESH_HTTP", address.to_string().into())]);
@@ -67,10 +68,13 @@ fn watched_key(number: u32) -> String {
 async fn write(kv: &Kv) -> (f64, u32) {
     // Exclude the cost of opening and closing connections.
     sleep(Duration::from_millis(100)).await;
-    let (began, mut writers) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut writers = JoinSet::new();
     let is_running = move || began.elapsed() < Duration::from_secs(1);
     for seed in 0..64 {
-        let (kv, mut rng, mut count) = (kv.clone(), fastrand::Rng::with_seed(seed), 0);
+        let kv = kv.clone();
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut count = 0;
         writers.spawn(async move {
             while is_running() {
                 kv.set(format!("key-{:012}", rng.u32(..KEYS)), VALUE).await.unwrap();
@@ -79,7 +83,8 @@ async fn write(kv: &Kv) -> (f64, u32) {
             count
         });
     }
-    let (mut ticker, mut changes) = (interval(Duration::from_millis(10)), 0);
+    let mut ticker = interval(Duration::from_millis(10));
+    let mut changes = 0;
     while is_running() {
         kv.set(watched_key(changes * 7), VALUE).await.unwrap();
         changes += 1;
@@ -89,11 +94,12 @@ async fn write(kv: &Kv) -> (f64, u32) {
 }
 
 async fn watched(kv: &Kv, gateway: SocketAddr) -> f64 {
-    let (arrived, mut tasks) = (Arc::new(Semaphore::new(0)), JoinSet::new());
+    let arrived = Arc::new(Semaphore::new(0));
+    let mut tasks = JoinSet::new();
     for number in 0..WATCHERS {
         let path = format!("/v1/keys/{}", watched_key(number));
-        let (mut lines, arrived) =
-            (get(gateway, &path, "text/event-stream").await, arrived.clone());
+        let mut lines = get(gateway, &path, "text/event-stream").await;
+        let arrived = arrived.clone();
         tasks.spawn(async move {
             while let Some(line) = lines.next_line().await.unwrap() {
                 arrived.add_permits(line.contains("\"event\":\"set\"").into());

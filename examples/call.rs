@@ -31,7 +31,8 @@ async fn menu(_from: Peer, (): (), items: Sender<String>) -> Result<(), HandlerE
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (mut guest, mut shops) = (Node::builder("guest"), Vec::new());
+    let mut guest = Node::builder("guest");
+    let mut shops = Vec::new();
     for id in ["shop-1", "shop-2"] {
         let shop = Node::builder(id).bind("tcp://127.0.0.1:0").start()?;
         PRICE.serve(&shop, price)?;

@@ -38,8 +38,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let documents = Documents::new(&node.start()?).with_timeout(Duration::from_secs(30));
         Ok::<_, Box<dyn std::error::Error>>(documents.open("plan").await?)
     };
-    let (ada, bob) = (open("ada").await?, open("bob").await?);
-    let (mut seen_by_ada, mut seen_by_bob) = (ada.changes(), bob.changes());
+    let ada = open("ada").await?;
+    let bob = open("bob").await?;
+    let mut seen_by_ada = ada.changes();
+    let mut seen_by_bob = bob.changes();
 
     let version = ada.set(&json!({ "title": "Plan A", "tasks": [] })).await?;
     println!("ada wrote version {version}");

@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Processes records until the consumer group has no lag. The job `burn` always fails.
 async fn work(group: Group, name: &str) -> Result<BTreeMap<u64, String>, GroupError> {
-    let (mut member, mut done) = (group.member(name).join().await?, BTreeMap::new());
+    let mut member = group.member(name).join().await?;
+    let mut done = BTreeMap::new();
     while group.status().await?.lag > 0 {
         let next = tokio::time::timeout(Duration::from_millis(100), member.next()).await;
         let Ok(next) = next else { continue };
@@ -52,7 +53,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let appended = topic.append_batch(jobs.to_vec()).await?;
     println!("six jobs at offsets {} to {}", appended.first, appended.first + appended.count - 1);
 
-    let (mut tail, mut seen) = (topic.tail(Start::First), BTreeMap::new());
+    let mut tail = topic.tail(Start::First);
+    let mut seen = BTreeMap::new();
     while seen.len() < 6 {
         let next = tail.next().await?;
         seen.insert(next.offset, String::from_utf8_lossy(next.value()).into_owned());
@@ -61,7 +63,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let group = topic.group("laundry");
     group.create(Start::First, GroupOptions { tries_max: 2, ..GroupOptions::default() }).await?;
-    let (ada, bob) = (work(group.clone(), "ada"), work(group.clone(), "bob"));
+    let ada = work(group.clone(), "ada");
+    let bob = work(group.clone(), "bob");
     let (mut done, others) = tokio::try_join!(ada, bob)?;
     done.extend(others);
     println!("two workers completed: {}", list(&done));

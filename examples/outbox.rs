@@ -27,7 +27,8 @@ async fn deposit(kv: &Kv, receipts: &Topic, job: &Delivery) -> Result<Committed,
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = TestCluster::builder(3).log_groups(1).start().await?;
-    let (kv, log) = (cluster.kv().with_timeout(TIMEOUT), cluster.log().with_timeout(TIMEOUT));
+    let kv = cluster.kv().with_timeout(TIMEOUT);
+    let log = cluster.log().with_timeout(TIMEOUT);
     let [deposits, receipts, balances] =
         ["deposits", "receipts", "balances"].map(|it| log.topic(it));
     kv.create_feed("balances", "balance/", &balances).await?;

@@ -25,7 +25,8 @@ type Error = Box<dyn std::error::Error>;
 
 async fn hear(who: &Node, room: &mut Subscription) -> Result<(), Error> {
     let message = room.next().await?.ok_or("the node has stopped")?;
-    let (subject, text): (_, String) = (message.subject(), message.decode()?);
+    let subject = message.subject();
+    let text: String = message.decode()?;
     println!("{} heard {} in {subject}: {text}", who.id(), message.from);
     Ok(())
 }
@@ -35,7 +36,8 @@ async fn main() -> Result<(), Error> {
     let ada = Node::builder("ada").bind("tcp://127.0.0.1:0").start()?;
     let address = ada.address().ok_or("not bound")?;
     let join = |name: &str| Node::builder(name).bind("tcp://127.0.0.1:0").connect(address).start();
-    let (bob, cy) = (join("bob")?, join("cy")?);
+    let bob = join("bob")?;
+    let cy = join("cy")?;
     for node in [&ada, &bob, &cy] {
         node.wait_for_peers(&Filter::any(), 2, Duration::from_secs(5)).await?;
     }

@@ -35,7 +35,8 @@ struct Bookings(BTreeSet<&'static str>);
 
 impl Bookings {
     fn book(&mut self, step: &'static str) -> bool {
-        let (is_available, is_new) = (step != "car", step != "car" && self.0.insert(step));
+        let is_available = step != "car";
+        let is_new = step != "car" && self.0.insert(step);
         let outcome = match (is_available, is_new) {
             (true, true) => "booked",
             (true, false) => "booked already",

@@ -46,7 +46,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The changes of one transaction share a revision.
     let size = Operation::set("config/size", "14");
     kv.txn().then(Operation::clear("config/mode")).then(size).await?;
-    let (cleared, set) = (next(&mut watch).await?, next(&mut watch).await?);
+    let cleared = next(&mut watch).await?;
+    let set = next(&mut watch).await?;
     let together = if cleared.revision == set.revision { "one revision" } else { "two revisions" };
     let size = set.entry.map(|entry| text(&entry.value)).unwrap_or_default();
     println!("{} was cleared, and size became {size}, in {together}", name(&cleared.key));
@@ -65,8 +66,10 @@ async fn next(watch: &mut Watch) -> Result<Event, zmesh::kv::Error> {
 
 fn print_change(event: &Event) {
     let value = |entry: &Option<zmesh::kv::Entry>| entry.as_ref().map(|it| text(&it.value));
-    let (now, before) = (value(&event.entry), value(&event.previous));
-    let (now, before) = (now.unwrap_or_default(), before.unwrap_or_default());
+    let now = value(&event.entry);
+    let before = value(&event.previous);
+    let now = now.unwrap_or_default();
+    let before = before.unwrap_or_default();
     println!("{} became {now}, previously {before}", name(&event.key));
 }
 

@@ -100,7 +100,9 @@ impl Bench {
 
     /// Returns the median and 99th percentile latency in microseconds, and operations per second.
     async fn measure(&self, kind: Kind, clients: usize, scale: Scale) -> (f64, f64, f64) {
-        let (mut p50, mut p99, mut rate) = (Vec::new(), Vec::new(), Vec::new());
+        let mut p50 = Vec::new();
+        let mut p99 = Vec::new();
+        let mut rate = Vec::new();
         for _ in 0..scale.rounds {
             let began = Instant::now();
             let end = began + scale.period;
@@ -123,7 +125,9 @@ impl Bench {
         client: usize,
         end: Instant,
     ) -> impl Future<Output = Histogram<u64>> + use<> {
-        let (kv, follower, keys) = (self.kv.clone(), self.follower.clone(), self.keys);
+        let kv = self.kv.clone();
+        let follower = self.follower.clone();
+        let keys = self.keys;
         async move {
             let mut latencies = Histogram::<u64>::new(3).unwrap();
             let mut rng = fastrand::Rng::with_seed(client as u64);

@@ -28,7 +28,8 @@ pub(super) async fn run(scale: Scale) {
         let baseline = scale.period * u32::try_from(scale.rounds).unwrap();
         // A first fill shows how far ahead the common expiry must be.
         let took = fill(&kv, keys, Expiry::After(Duration::from_secs(3_600))).await;
-        let (left, now) = (took * 2 + baseline * 2, kv.usage().await.unwrap().unix_ms().unwrap());
+        let left = took * 2 + baseline * 2;
+        let now = kv.usage().await.unwrap().unix_ms().unwrap();
         let due = Instant::now() + left;
         fill(&kv, keys, Expiry::At(now + u64::try_from(left.as_millis()).unwrap())).await;
         tokio::time::sleep_until((due - baseline).into()).await;
@@ -39,14 +40,16 @@ pub(super) async fn run(scale: Scale) {
             }
         };
         let meanwhile = p99(&kv, clients, deleted).await;
-        let (ratio, took) = (meanwhile / before, due.elapsed().as_secs_f64());
+        let ratio = meanwhile / before;
+        let took = due.elapsed().as_secs_f64();
         println!("{clients:<10}{before:>14.0}{meanwhile:>14.0}{ratio:>8.2}{took:>14.1}");
     }
 }
 
 /// Writes the keys with an expiry, and returns how long that took.
 async fn fill(kv: &Kv, keys: u64, expiry: Expiry) -> Duration {
-    let (began, mut work) = (Instant::now(), JoinSet::<Result<Settled, Error>>::new());
+    let began = Instant::now();
+    let mut work = JoinSet::<Result<Settled, Error>>::new();
     for first in (0..keys / FILL).map(|batch| batch * FILL) {
         let txn = (first..first + FILL).fold(kv.txn(), |txn, number| {
             let key = format!("session:{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
@@ -67,7 +70,8 @@ async fn p99(kv: &Kv, clients: u64, end: impl Future<Output = ()>) -> f64 {
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut work = JoinSet::new();
     for client in 0..clients {
-        let (kv, stopped) = (kv.clone(), stopped.clone());
+        let kv = kv.clone();
+        let stopped = stopped.clone();
         work.spawn(async move {
             let mut latencies = Histogram::<u64>::new(3).unwrap();
             while !*stopped.borrow() {

@@ -133,7 +133,8 @@ fn snapshot(bench: &mut Bench) {
     let us =
         |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
     for quantile in [0.5, 0.99, 0.999] {
-        let (baseline, during) = (us(&baseline, quantile), us(&during, quantile));
+        let baseline = us(&baseline, quantile);
+        let during = us(&during, quantile);
         println!(
             "  set p{:<5} {baseline:.1} us before, {during:.1} us during it",
             quantile * 100.0

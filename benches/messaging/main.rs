@@ -221,7 +221,8 @@ async fn run(options: Options) -> Outcome<()> {
                 samples[side as usize] = match side {
                     // On a separate thread, so that the node keeps answering pings.
                     Side::Raw => {
-                        let (case, time) = (*case, options.round);
+                        let case = *case;
+                        let time = options.round;
                         let measure = move || raw.measure(case, time).map(|sample| (raw, sample));
                         let (back, sample) = tokio::task::spawn_blocking(measure).await??;
                         raw = back;

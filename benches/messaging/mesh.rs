@@ -43,7 +43,8 @@ impl Client {
     /// Runs a case for about `time`.
     pub(crate) async fn measure(&self, case: Case, time: Duration) -> Outcome<Sample> {
         let payload = Bytes::from(vec![0; case.bytes]);
-        let (client, server) = (Usage::own()?, self.server.usage()?);
+        let client = Usage::own()?;
+        let server = self.server.usage()?;
         let start = Instant::now();
         let (messages, latencies) = match case.load {
             Load::RoundTrips => self.round_trips(payload, start + time).await?,
@@ -51,13 +52,15 @@ impl Client {
             Load::Ticks => (self.ticks(payload, start + time).await?, Vec::new()),
         };
         let elapsed = start.elapsed();
-        let (client, server) = (Usage::own()? - client, self.server.usage()? - server);
+        let client = Usage::own()? - client;
+        let server = self.server.usage()? - server;
         Ok(Sample { messages, elapsed, latencies, client, server })
     }
 
     async fn round_trips(&self, payload: Bytes, end: Instant) -> Outcome<(u64, Vec<Duration>)> {
         let mut latencies = Vec::new();
-        let (subjects, mut before) = (subjects(ECHO, self.subjects), Instant::now());
+        let subjects = subjects(ECHO, self.subjects);
+        let mut before = Instant::now();
         while before < end {
             let subject = &subjects[latencies.len() % subjects.len()];
             self.node.request_raw("server", subject, payload.clone()).await?;
@@ -73,7 +76,9 @@ impl Client {
         let over = Arc::new(AtomicBool::new(false));
         let mut tasks = tokio::task::JoinSet::new();
         for subject in subjects(ECHO, self.subjects).into_iter().cycle().take(size) {
-            let (node, payload, over) = (self.node.clone(), payload.clone(), Arc::clone(&over));
+            let node = self.node.clone();
+            let payload = payload.clone();
+            let over = Arc::clone(&over);
             tasks.spawn(async move {
                 let mut replies: u64 = 0;
                 while !over.load(Ordering::Relaxed) {
@@ -94,7 +99,8 @@ impl Client {
 
     async fn ticks(&self, payload: Bytes, end: Instant) -> Outcome<u64> {
         let before = self.counted().await?;
-        let (subjects, mut sent) = (subjects(TICK, self.subjects), 0_u64);
+        let subjects = subjects(TICK, self.subjects);
+        let mut sent = 0_u64;
         while Instant::now() < end {
             for (_, subject) in (0..BATCH).zip(subjects.iter().cycle()) {
                 self.tick(subject, &payload).await?;

@@ -75,8 +75,10 @@ fn enforce(node: &Node, client: PublicKey, rules: usize) -> Outcome<()> {
     if rules == 0 {
         return Ok(());
     }
-    let (mut definition, mut account) = (Definition::default(), Account::new(Role::Client));
-    (definition.revision, definition.enforced) = (1, true);
+    let mut definition = Definition::default();
+    let mut account = Account::new(Role::Client);
+    definition.revision = 1;
+    definition.enforced = true;
     account.keys.insert(client);
     definition.identities.insert("client".parse()?, account);
     let others = (0..).map(|number| format!("bench.other{number}.*"));

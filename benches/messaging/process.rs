@@ -26,7 +26,8 @@ impl Server {
         client: PublicKey,
         rules: usize,
     ) -> io::Result<Self> {
-        let (client, rules) = (client.to_string(), rules.to_string());
+        let client = client.to_string();
+        let rules = rules.to_string();
         Self::spawn(Side::Mesh, options, &["--client-key", &client, "--rules", &rules])
     }
 

@@ -28,7 +28,8 @@ impl Client {
 
     /// Runs a case for about `time`.
     pub(crate) fn measure(&mut self, case: Case, time: Duration) -> Outcome<Sample> {
-        let (client, server) = (Usage::own()?, self.server.usage()?);
+        let client = Usage::own()?;
+        let server = self.server.usage()?;
         let start = Instant::now();
         let (messages, latencies) = match case.load {
             Load::RoundTrips => self.round_trips(case.bytes, start + time)?,
@@ -36,7 +37,8 @@ impl Client {
             Load::Ticks => (self.ticks(case.bytes, start + time)?, Vec::new()),
         };
         let elapsed = start.elapsed();
-        let (client, server) = (Usage::own()? - client, self.server.usage()? - server);
+        let client = Usage::own()? - client;
+        let server = self.server.usage()? - server;
         Ok(Sample { messages, elapsed, latencies, client, server })
     }
 

@@ -103,7 +103,8 @@ impl Report {
 
     /// Prints the latency of requests to an absent peer.
     pub(crate) fn absent(&mut self, latencies: &[Duration]) {
-        let (p50, p99) = (percentile_us(latencies, 50), percentile_us(latencies, 99));
+        let p50 = percentile_us(latencies, 50);
+        let p99 = percentile_us(latencies, 99);
         if self.json {
             let line = serde_json::json!({
                 "scenario": ABSENT, "peer": "zmesh", "p50_us": p50, "p99_us": p99,

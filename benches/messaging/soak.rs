@@ -81,7 +81,8 @@ async fn requests(client: &mesh::Client, window: usize, options: &Options) -> Ou
     let each = options.soak_messages / u64::try_from(window)?;
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..window {
-        let (node, progress) = (client.node.clone(), progress.clone());
+        let node = client.node.clone();
+        let progress = progress.clone();
         tasks.spawn(async move {
             let payload = Bytes::from_static(&[0; PAYLOAD_BYTES]);
             for _ in 0..each {

@@ -48,7 +48,8 @@ impl Slot {
     /// Whether this member is the leader. `None` if there is no leader.
     pub(crate) async fn leads(&self) -> Option<bool> {
         let status = self.call("/etcdserverpb.Maintenance/Status", &[]).await?;
-        let (mut own, mut leader) = (None, None);
+        let mut own = None;
+        let mut leader = None;
         for (number, value) in Fields(&status) {
             match (number, value) {
                 (1, Value::Bytes(header)) => {

@@ -97,7 +97,9 @@ fn prepared(stream: TcpStream) -> TcpStream {
 
 /// The next message, or `None` if the connection is closed.
 fn receive(stream: &mut TcpStream) -> Option<Message> {
-    let (mut message, mut filled, began) = (VALUE, 0, Instant::now());
+    let mut message = VALUE;
+    let mut filled = 0;
+    let began = Instant::now();
     while filled < message.len() && began.elapsed() < POLL_FOR {
         match stream.read(&mut message[filled..]) {
             Ok(bytes @ 1..) => filled += bytes,

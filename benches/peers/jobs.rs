@@ -54,7 +54,8 @@ impl Slot {
     pub(crate) async fn zmesh(node: &Node, is_ordered: bool) -> Self {
         let [topic, consumed] =
             [(); 2].map(|()| Log::new(node).with_timeout(DEADLINE).topic("jobs"));
-        let (group, pending) = (consumed.group("workers"), Arc::<Pending>::default());
+        let group = consumed.group("workers");
+        let pending = Arc::<Pending>::default();
         let policy = GroupPolicy::default().ordered_by_key(is_ordered);
         let options = GroupOptions { member_pending_max: PENDING, ..GroupOptions::default() };
         group.create_with(Start::End, options, policy).await.unwrap();
@@ -71,13 +72,15 @@ impl Slot {
     pub(crate) async fn jetstream(server: &Endpoint) -> Self {
         let (out, messages) = mpsc::unbounded_channel();
         let messages = Arc::new(tokio::sync::Mutex::new(messages));
-        let (acks, pending) =
-            (nats::Slot::connect(server).await.unwrap(), Arc::<Pending>::default());
+        let acks = nats::Slot::connect(server).await.unwrap();
+        let pending = Arc::<Pending>::default();
         acks.create_consumer(PENDING).await;
         nats::await_consumer(server).await;
         tokio::spawn(nats::pull(server.clone(), BATCH, out));
         for _ in 0..WORKERS {
-            let (messages, acks, pending) = (messages.clone(), acks.clone(), pending.clone());
+            let messages = messages.clone();
+            let acks = acks.clone();
+            let pending = pending.clone();
             tokio::spawn(async move {
                 loop {
                     let Some((reply, value)) = messages.lock().await.recv().await else { return };
@@ -103,7 +106,8 @@ impl Slot {
 impl Pending {
     /// Returns a new job, and the channel on which a worker returns it.
     fn add(&self) -> (Vec<u8>, oneshot::Receiver<Handled>) {
-        let ((done, handled), mut value) = (oneshot::channel(), VALUE.to_vec());
+        let (done, handled) = oneshot::channel();
+        let mut value = VALUE.to_vec();
         let (id, waiting) = &mut *self.0.lock();
         *id += 1;
         waiting.insert(*id, done);

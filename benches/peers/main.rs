@@ -130,7 +130,9 @@ fn main() {
         return floor::serve(leads);
     }
     if options.test {
-        (options.rounds, options.round, options.keys) = (1, Duration::from_millis(50), 100);
+        options.rounds = 1;
+        options.round = Duration::from_millis(50);
+        options.keys = 100;
     }
     let cases = options.cases();
     let setups = options.only.map_or_else(|| vec![Setup::Deployed, Setup::Loopback], |it| vec![it]);
@@ -179,7 +181,8 @@ async fn compare(
     for peer in case.peers.iter().filter(|peer| peer.belongs_to(setup)) {
         systems.extend(System::start(*peer, setup, environment).await);
     }
-    let (mut slots, mut samples) = (Vec::new(), Vec::new());
+    let mut slots = Vec::new();
+    let mut samples = Vec::new();
     for system in &systems {
         let mut prepared = system.prepare(case, options.keys.into()).await;
         let _warm_up = measure(&mut prepared, case, options).await;
@@ -201,11 +204,15 @@ async fn compare(
 
 /// Runs the operation for one round, in a loop on every slot, each in a task of its own.
 async fn measure(slots: &mut Vec<Slot>, case: &Case, options: &Options) -> Sample {
-    let (operation, keys, began) = (case.operation, u64::from(options.keys), Instant::now());
+    let operation = case.operation;
+    let keys = u64::from(options.keys);
+    let began = Instant::now();
     let end = began + options.round;
     let work = |mut slot: Slot| async move {
         // A histogram per slot would cost more than the operations of a short round.
-        let (mut latencies, mut rng, mut last) = (Vec::new(), fastrand::Rng::new(), Instant::now());
+        let mut latencies = Vec::new();
+        let mut rng = fastrand::Rng::new();
+        let mut last = Instant::now();
         while latencies.is_empty() || last < end {
             slot.run(operation, || rng.u64(0..keys)).await;
             let before = std::mem::replace(&mut last, Instant::now());

@@ -85,7 +85,8 @@ impl Slot {
     }
 
     async fn call(&self, method: &str, argument: &Value) -> Option<Value> {
-        let (subject, payload) = (format!("$JS.API.{method}"), argument.to_string());
+        let subject = format!("$JS.API.{method}");
+        let payload = argument.to_string();
         serde_json::from_slice(&self.request(&subject, payload.as_bytes()).await?).ok()
     }
 }
@@ -112,9 +113,11 @@ pub(crate) async fn pull(
     batch: usize,
     out: mpsc::UnboundedSender<(String, Vec<u8>)>,
 ) -> Option<()> {
-    let (subject, inbox) = (pull_subject(), "_INBOX.pull");
+    let subject = pull_subject();
+    let inbox = "_INBOX.pull";
     let (mut reader, mut writer) = subscribe(&server, inbox).await.unwrap();
-    let (mut next, mut received) = (Vec::new(), 0_usize);
+    let mut next = Vec::new();
+    let mut received = 0_usize;
     publish(&[&subject, inbox], json!({ "batch": batch }).to_string().as_bytes(), &mut next);
     send(&mut writer, &next.repeat(2)).await?;
     loop {

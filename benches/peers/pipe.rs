@@ -43,7 +43,8 @@ impl Pipe {
     pub(crate) async fn connect(server: &Endpoint) -> Option<Self> {
         let inbox = format!("_INBOX.{}", uuid::Uuid::new_v4().simple());
         let (reader, writer) = subscribe(server, &inbox).await?;
-        let ((requests, queue), waiting) = (mpsc::unbounded_channel(), Waiting::default());
+        let (requests, queue) = mpsc::unbounded_channel();
+        let waiting = Waiting::default();
         tokio::spawn(write(writer, queue, Arc::clone(&waiting)));
         tokio::spawn(read(reader, requests.downgrade(), waiting));
         Some(Self { requests, inbox })
@@ -51,7 +52,8 @@ impl Pipe {
 
     /// Returns the reply, or `None` if the connection is closed.
     pub(crate) async fn request(&self, subject: &str, payload: &[u8]) -> Option<Vec<u8>> {
-        let ((sender, reply), mut message) = (oneshot::channel(), Vec::new());
+        let (sender, reply) = oneshot::channel();
+        let mut message = Vec::new();
         publish(&[subject, &self.inbox], payload, &mut message);
         self.requests.send((message, Some(sender))).ok()?;
         reply.await.ok()
@@ -59,7 +61,8 @@ impl Pipe {
 }
 
 async fn write(mut writer: Writer, mut queue: mpsc::UnboundedReceiver<Request>, waiting: Waiting) {
-    let (mut batch, mut bytes) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut bytes = Vec::new();
     while queue.recv_many(&mut batch, BATCH).await > 0 {
         bytes.clear();
         for (request, sender) in batch.drain(..) {

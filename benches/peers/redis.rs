@@ -35,7 +35,8 @@ impl Slot {
             | Operation::Request(_)
             | Operation::SetMany => panic!("no Redis case"),
         };
-        let (count, peer) = (operation.count(), self.peer);
+        let count = operation.count();
+        let peer = self.peer;
         let commands = (0..count).map(|at| {
             if peer == Peer::ReadsLast {
                 pattern[at * pattern.len() / count]
@@ -76,7 +77,8 @@ impl Slot {
     }
 
     fn push_command(&mut self, command: Command, mut number: impl FnMut() -> u64) {
-        let (key, element) = (*b"key:000000000000", *b"element:000000000000");
+        let key = *b"key:000000000000";
+        let element = *b"element:000000000000";
         match command {
             Command::Get => self.push(&[b"GET", &numbered(key, number())]),
             Command::Hset => self.push(&[b"HSET", b"myhash", &numbered(element, number()), &VALUE]),

@@ -27,7 +27,8 @@ impl Row {
     pub(crate) fn of(case: &Case, setups: &[Vec<(Peer, Vec<Sample>)>]) -> Vec<Self> {
         let cell = |peer: Peer, systems: &[(Peer, Vec<Sample>)]| {
             let of = |peer| systems.iter().find(|(it, _)| *it == peer).map(|(_, samples)| samples);
-            let (ours, theirs) = (of(case.peers[0]).filter(|_| peer != case.peers[0]), of(peer)?);
+            let ours = of(case.peers[0]).filter(|_| peer != case.peers[0]);
+            let theirs = of(peer)?;
             Some(Cell { sample: Sample::median(theirs), ratio: ours.map(|it| ratio(it, theirs)) })
         };
         let rows = case.peers.iter().map(|&peer| Self {

@@ -29,12 +29,15 @@ pub(crate) struct Servers {
 impl Servers {
     /// Starts etcd. Returns the leader's endpoint.
     pub(crate) async fn etcd(program: &'static str, tls: Option<&Certificate>) -> (Self, Endpoint) {
-        let (mut servers, ports) = (Self::new(program), free_ports::<9>());
+        let mut servers = Self::new(program);
+        let ports = free_ports::<9>();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let urls = ports.map(|port| format!("{scheme}://{HOST}:{port}"));
         let members = [0, 1, 2].map(|at| format!("e{at}={}", urls[3 + at])).join(",");
         for at in 0..3 {
-            let (client, peer, http) = (&urls[at], &urls[3 + at], &urls[6 + at]);
+            let client = &urls[at];
+            let peer = &urls[3 + at];
+            let http = &urls[6 + at];
             let mut command = servers.command();
             command.args(["--name", &format!("e{at}"), "--initial-cluster", &members]);
             command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
@@ -69,7 +72,8 @@ impl Servers {
         tls: Option<&Certificate>,
         peer: Peer,
     ) -> (Self, Endpoint) {
-        let (mut servers, ports) = (Self::new(program), free_ports::<6>());
+        let mut servers = Self::new(program);
+        let ports = free_ports::<6>();
         let routes = [3, 4, 5].map(|at| format!("nats://{HOST}:{}", ports[at])).join(", ");
         let secure = tls.map(Certificate::files).map_or_else(String::new, |[cert, key]| {
             format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {cert:?} }}")
@@ -81,7 +85,8 @@ impl Servers {
             format!("jetstream {{ store_dir: js{sync} }}")
         };
         for at in 0..3 {
-            let (client, route) = (ports[at], ports[3 + at]);
+            let client = ports[at];
+            let route = ports[3 + at];
             let config = format!(
                 "server_name: n{at}\nlisten: \"{HOST}:{client}\"\n{secure}\n{jetstream}\n\
                  authorization {{ token: {SECRET:?} }}\n\
@@ -109,7 +114,8 @@ impl Servers {
         program: &'static str,
         tls: Option<&Certificate>,
     ) -> (Self, Endpoint) {
-        let (mut servers, ports) = (Self::new(program), free_ports::<3>());
+        let mut servers = Self::new(program);
+        let ports = free_ports::<3>();
         for port in ports {
             let mut command = servers.command();
             command.args(["--bind", HOST, "--requirepass", SECRET, "--masterauth", SECRET]);

@@ -143,7 +143,8 @@ impl System {
     }
 
     async fn connect(&self, operation: Operation) -> Slot {
-        let (peer, is_job) = (self.peer, operation == Operation::Job);
+        let peer = self.peer;
+        let is_job = operation == Operation::Job;
         let endpoint = || self.endpoint.as_ref().unwrap();
         match peer {
             Peer::Etcd => Slot::Etcd(etcd::Slot::connect(endpoint()).await.unwrap()),

@@ -125,7 +125,8 @@ async fn client(members: &Processes, transport: Kind) -> Node {
 
 /// The name of the port that `peer` uses, and what its flags call a client's secret.
 fn port_of(peer: Peer) -> Option<(&'static str, &'static str)> {
-    let (nats, redis) = (("nats", "token"), ("redis", "password"));
+    let nats = ("nats", "token");
+    let redis = ("redis", "password");
     let ports = [(Peer::NatsPort, nats), (Peer::ReadsLast, redis), (Peer::RedisPort, redis)];
     ports.into_iter().find_map(|(user, port)| (user == peer).then_some(port))
 }

@@ -48,9 +48,11 @@ impl Subscribers {
         work: Work,
         run: impl Fn(usize, mpsc::Sender<()>) -> Instant + Clone + Send + 'static,
     ) -> Self {
-        let (count, (signal_ready, ready)) = (work.subscribers.min(THREADS), mpsc::channel());
+        let count = work.subscribers.min(THREADS);
+        let (signal_ready, ready) = mpsc::channel();
         let threads = (0..count).map(|_| {
-            let (run, signal_ready) = (run.clone(), signal_ready.clone());
+            let run = run.clone();
+            let signal_ready = signal_ready.clone();
             std::thread::spawn(move || run(work.subscribers / count, signal_ready))
         });
         Self { threads: threads.collect(), ready }

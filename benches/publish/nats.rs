@@ -22,14 +22,16 @@ impl Server {
     /// Returns `None` if `nats-server` is not installed.
     pub(crate) fn start() -> Option<Self> {
         let version = Command::new("nats-server").arg("--version").output().ok()?.stdout;
-        let (mut command, address) = (Command::new("nats-server"), free_address());
+        let mut command = Command::new("nats-server");
+        let address = free_address();
         command.args(["-a", "127.0.0.1", "-p", &address.port().to_string()]);
         Some(Self::spawn(String::from_utf8_lossy(&version).trim(), address, command))
     }
 
     /// Starts a node with a NATS port.
     pub(crate) fn zmesh() -> Self {
-        let (mut command, address) = (Command::new(zmesh_testkit::binary()), free_address());
+        let mut command = Command::new(zmesh_testkit::binary());
+        let address = free_address();
         command.args(["serve", "--bind", "tcp://127.0.0.1:0", "--nats", &address.to_string()]);
         Self::spawn("zmesh --nats", address, command)
     }

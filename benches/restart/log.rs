@@ -31,9 +31,11 @@ pub(super) fn run(sizes: &[u64], rounds: usize) -> [Vec<Point>; 2] {
     let mut lines = [const { Vec::new() }; 2];
     let sizes = sizes.iter().flat_map(|size| [0, 1].map(|line| (*size, line)));
     for (size, line) in sizes {
-        let (dir, entry) = (tempfile::tempdir().unwrap(), ENTRIES[line]);
+        let dir = tempfile::tempdir().unwrap();
+        let entry = ENTRIES[line];
         write(dir.path(), size, entry);
-        let (mut opened, mut plain) = (Vec::new(), Vec::new());
+        let mut opened = Vec::new();
+        let mut plain = Vec::new();
         for _ in 0..rounds {
             plain.push(read(dir.path()));
             opened.push(open_in_child(dir.path()));
@@ -74,8 +76,10 @@ fn wal(dir: &Path) -> Wal {
 }
 
 fn write(dir: &Path, size: u64, entry: usize) {
-    let (mut wal, data) = (wal(dir), Bytes::from(vec![0xAB; entry]));
-    let (count, batch) = (size / entry as u64, (MIB / entry as u64).max(1));
+    let mut wal = wal(dir);
+    let data = Bytes::from(vec![0xAB; entry]);
+    let count = size / entry as u64;
+    let batch = (MIB / entry as u64).max(1);
     for first in (1..=count).step_by(usize::try_from(batch).unwrap()) {
         let entry = |index| Entry { term: 1, index, kind: EntryKind::Normal, data: data.clone() };
         let batch: Vec<_> = (first..(first + batch).min(count + 1)).map(entry).collect();
@@ -86,7 +90,8 @@ fn write(dir: &Path, size: u64, entry: usize) {
 
 /// Reads every file and computes its checksum.
 fn read(dir: &Path) -> Duration {
-    let (began, mut sum) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut sum = 0;
     for file in std::fs::read_dir(dir).unwrap() {
         let mut file = std::fs::File::open(file.unwrap().path()).unwrap();
         let mut chunk = vec![0; 256 << 10];

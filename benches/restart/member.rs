@@ -58,7 +58,8 @@ async fn measure(size: u64) {
     caught_up(&cluster, &node, leader, other).await;
     let applied = began.elapsed();
     let process = cluster.pid(other);
-    let (peak, after) = (memory(process, "VmHWM").unwrap(), memory(process, "VmRSS").unwrap());
+    let peak = memory(process, "VmHWM").unwrap();
+    let after = memory(process, "VmRSS").unwrap();
 
     let baseline = append(&topic, BASELINE_PERIOD, std::future::pending).await;
     cluster.kill(other).await;

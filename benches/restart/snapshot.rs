@@ -41,11 +41,15 @@ pub(super) async fn run(keys: u64) {
         let is_writing = Arc::new(AtomicBool::new(false));
         let ends = Arc::new(AtomicBool::new(false));
         let work = |client: usize| {
-            let (kv, is_writing, ends) = (kv.clone(), is_writing.clone(), ends.clone());
+            let kv = kv.clone();
+            let is_writing = is_writing.clone();
+            let ends = ends.clone();
             tokio::spawn(set(kv, keys, client, is_writing, ends))
         };
         let work: Vec<_> = (0..clients).map(work).collect();
-        let (mut seen, mut wrote, began) = (0, false, Instant::now());
+        let mut seen = 0;
+        let mut wrote = false;
+        let began = Instant::now();
         while seen < SNAPSHOTS && began.elapsed() < within {
             let status = status::ask(&node, &leader, DEADLINE).await.unwrap();
             let writes = status.replica.unwrap().running().unwrap().snapshot_writing;
@@ -94,7 +98,8 @@ async fn set(
     let [mut baseline, mut busy] = [(); 2].map(|()| Histogram::<u64>::new(3).unwrap());
     let mut rng = fastrand::Rng::with_seed(client as u64);
     while !ends.load(Ordering::Relaxed) {
-        let (began, before) = (Instant::now(), is_writing.load(Ordering::Relaxed));
+        let began = Instant::now();
+        let before = is_writing.load(Ordering::Relaxed);
         kv.set(key(rng.u64(0..keys)), VALUE).await.unwrap();
         let elapsed = u64::try_from(began.elapsed().as_nanos()).unwrap();
         match (before, is_writing.load(Ordering::Relaxed)) {

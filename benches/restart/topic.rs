@@ -87,7 +87,8 @@ impl Member {
 
     /// Grows the topic to about `records`. Returns the number of entries after the last snapshot.
     async fn grow(&mut self, records: u64) -> u64 {
-        let (mut replayed, has_snapshot) = (0, records > 4 * REPLAYED);
+        let mut replayed = 0;
+        let has_snapshot = records > 4 * REPLAYED;
         // The last steps are small, so that the last snapshot finds the index paged out.
         let bulk = if has_snapshot { records - 3 * REPLAYED } else { records };
         while self.records < bulk {
@@ -129,7 +130,8 @@ impl Member {
         let options =
             Options { segment_bytes: SEGMENT_BYTES, reserve_bytes: 0, window_bytes_max: 0 };
         let (mut wal, found) = Wal::open(Arc::new(RealDisk), &dir, options, identity).unwrap();
-        let (term, last) = (found.last_term, found.last_index + records);
+        let term = found.last_term;
+        let last = found.last_index + records;
         let data = submission(ENTRY_BYTES - submission(0).len());
         for first in (found.last_index + 1..=last).step_by(4_096) {
             let entry = |index| Entry { term, index, kind: EntryKind::Normal, data: data.clone() };

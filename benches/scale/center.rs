@@ -60,7 +60,8 @@ impl Center {
         let stdout = child.stdout.take().unwrap();
         BufReader::new(stdout).read_line(&mut line).unwrap();
         let (address, inherited) = line.trim().split_once(' ').unwrap();
-        let (address, inherited) = (address.to_owned(), inherited.parse().unwrap());
+        let address = address.to_owned();
+        let inherited = inherited.parse().unwrap();
         Self { child, address, inherited }
     }
 

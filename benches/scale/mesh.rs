@@ -163,7 +163,8 @@ impl Mesh {
         }
         let node = (0..SEEDS).map(address).fold(builder, |it, seed| it.connect(seed));
         let node = node.start().unwrap();
-        let (mut events, ghosts) = (node.events(), Arc::clone(&self.ghosts));
+        let mut events = node.events();
+        let ghosts = Arc::clone(&self.ghosts);
         tokio::spawn(async move {
             while let Some(event) = events.next().await.transpose() {
                 if let Ok(Event::PeerLeft { reason: LeaveReason::Ghost, .. }) = event {

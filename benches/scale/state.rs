@@ -33,8 +33,8 @@ pub(crate) async fn run(options: &Options) {
 /// key.
 async fn keys(options: &Options, count: u64) {
     // With one key, memory stops growing once the history is full.
-    let ((one, _), (many, micros)) =
-        (filled_keys(count.min(1_000_000), true).await, filled_keys(count, false).await);
+    let (one, _) = filled_keys(count.min(1_000_000), true).await;
+    let (many, micros) = filled_keys(count, false).await;
     let figures = [
         ("resident_mib", many),
         ("one_key_mib", one),
@@ -50,7 +50,8 @@ async fn filled_keys(count: u64, is_same: bool) -> (f64, f64) {
     let kv = Kv::new(&node).with_timeout(DEADLINE);
     kv.limits(Limits { bytes_max: 8 << 30, ..Limits::default() }).await.unwrap();
     let set = |number: u64| {
-        let (kv, number) = (kv.clone(), if is_same { 0 } else { number });
+        let kv = kv.clone();
+        let number = if is_same { 0 } else { number };
         async move { drop(kv.set(format!("key-{number:012}"), VALUE).await.unwrap()) }
     };
     let micros = run_concurrently(count, set).await;

@@ -101,7 +101,9 @@ impl Document {
 
     /// Waits until no other caller edits this copy, so that they do not race each other.
     fn turn(&self) -> PyResult<Operation> {
-        let (turn, within, engine) = (Arc::clone(&self.turn), self.timeout, self.document.engine());
+        let turn = Arc::clone(&self.turn);
+        let within = self.timeout;
+        let engine = self.document.engine();
         self.run(|_| async move {
             let turn =
                 timeout(within, turn.lock_owned()).await.map_err(|_| Error::Busy { within })?;

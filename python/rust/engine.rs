@@ -172,7 +172,8 @@ impl<T> Owned<T> {
 
     /// Calls `call` within the runtime, for a method that does not wait but may start work.
     pub(crate) fn with<R>(&self, call: impl FnOnce(&T) -> R) -> Result<R, Failure> {
-        let (value, _entered) = (self.get()?, self.engine.enter());
+        let value = self.get()?;
+        let _entered = self.engine.enter();
         let result = call(value);
         self.engine.resume();
         Ok(result)

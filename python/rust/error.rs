@@ -24,7 +24,8 @@ pub(crate) struct Failure {
 impl Failure {
     /// A failure with the effect and the retryability that its code implies.
     pub(crate) fn new(code: ErrorCode, message: impl ToString) -> Self {
-        let (effect, retry) = (code.effect(), code.is_retryable());
+        let effect = code.effect();
+        let retry = code.is_retryable();
         Self { code, message: message.to_string(), effect, retry, next_step: "", detail: 0 }
     }
 
@@ -37,7 +38,8 @@ impl Failure {
     /// Adds to the message why configured addresses of the node have no link.
     pub(crate) fn unlinked(mut self, node: &zmesh::Node) -> Self {
         for unlinked in node.unlinked() {
-            let (address, cause) = (unlinked.address.with_key(None), unlinked.cause);
+            let address = unlinked.address.with_key(None);
+            let cause = unlinked.cause;
             self.message = format!("{}; {address}: {cause}", self.message);
             if cause == KEY_NOT_ALLOWED {
                 self.next_step = "a key that is not allowed can be added with `zmesh key allow`";

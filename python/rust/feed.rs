@@ -74,7 +74,8 @@ impl<F: Feed> Items for Confirmed<F> {
 
 async fn next<F: Feed>(feed: &mut F, wait: Duration) -> Result<Option<F::Item>, Failure> {
     let began = Instant::now();
-    let (mut unreachable_since, mut left) = (None, wait);
+    let mut unreachable_since = None;
+    let mut left = wait;
     loop {
         match timeout(left, feed.next()).await {
             Ok(Err(failure)) if failure.is_retryable() => sleep(PAUSE).await,

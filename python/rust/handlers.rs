@@ -54,7 +54,8 @@ struct Queue {
 impl Jobs {
     #[new]
     fn new(node: &Node) -> Self {
-        let (engine, jobs) = (node.inner.engine(), Mutex::new(Some(VecDeque::new())));
+        let engine = node.inner.engine();
+        let jobs = Mutex::new(Some(VecDeque::new()));
         let (idle, submitted) = Default::default();
         let queue = Arc::new(Queue { engine, jobs, changed: Notify::new(), idle, submitted });
         Self { queue: Owned::new(engine, queue), offers: Owned::new(engine, Mutex::default()) }
@@ -98,7 +99,8 @@ impl Jobs {
         let offer = node.inner.with(|node| {
             let options = OfferOptions::new().concurrent(usize::MAX);
             node.offer_stream(pattern, options, move |call, replies| {
-                let (queue, places) = (Arc::clone(&queue), Arc::clone(&places));
+                let queue = Arc::clone(&queue);
+                let places = Arc::clone(&places);
                 async move {
                     let Ok(Ok(place)) = timeout(PLACE_WAIT, places.acquire_owned()).await else {
                         let message = format!("the handler has its limit of {concurrency} streams");
@@ -286,7 +288,8 @@ impl Job {
 
     /// Sends one reply of a stream, once there is capacity. Returns false if the stream has ended.
     fn send(&self, value: &Bound<'_, PyAny>) -> PyResult<Operation> {
-        let ((format, payload), stream) = (Value::new(value).encode()?, self.stream()?);
+        let (format, payload) = Value::new(value).encode()?;
+        let stream = self.stream()?;
         Ok(Operation::new(self.running.engine(), async move {
             let mut ended = stream.ended.clone();
             tokio::select! {

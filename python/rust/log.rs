@@ -68,7 +68,8 @@ impl Log {
 impl Log {
     #[new]
     fn new(node: &Node, timeout: Seconds, copies: Option<Unsigned<u8>>) -> PyResult<Self> {
-        let (engine, node) = (node.inner.engine(), node.inner.get()?);
+        let engine = node.inner.engine();
+        let node = node.inner.get()?;
         let log = log::Log::new(node).with_timeout(timeout.0);
         let log = copies.into_iter().fold(log, |log, copies| log.with_min_insync(copies.0));
         let acks = copies.map_or(Acks::Quorum, |copies| Acks::All { min_insync: copies.0 });
@@ -84,7 +85,8 @@ impl Log {
         once: Option<Once>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
-        let (records, acks) = (records.into_iter().map(|it| it.0).collect::<Vec<_>>(), self.acks);
+        let records = records.into_iter().map(|it| it.0).collect::<Vec<_>>();
+        let acks = self.acks;
         self.on_topic(topic, timeout, |topic| async move {
             Ok(match (once, expect.map(|it| it.0)) {
                 (Some(key), expect) => {
@@ -231,7 +233,8 @@ impl Log {
         self.log.start(|log| {
             let log = within(log, timeout);
             async move {
-                let (mut all, mut after) = (Vec::new(), String::new());
+                let mut all = Vec::new();
+                let mut after = String::new();
                 loop {
                     let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
                     all.extend(page.iter().map(|(name, view)| topic_row(name.clone(), view)));
@@ -297,7 +300,8 @@ impl Log {
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
             let (options, backoff, ordered_by_key, updates, patterns) = settings;
-            let (group, start) = (topic.group(group), start(offset, only_new));
+            let group = topic.group(group);
+            let start = start(offset, only_new);
             let backoff = backoff.map(|backoff| backoff.0).unwrap_or_default();
             let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(ordered_by_key);
             if !patterns.is_empty() {
@@ -324,7 +328,8 @@ impl Log {
 
     fn groups(&self, topic: &str, timeout: Option<Seconds>) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            let (groups, ages) = (topic.groups().await?, topic.group_ages().await?);
+            let groups = topic.groups().await?;
+            let ages = topic.group_ages().await?;
             Ok(Vec::from_iter(groups.into_iter().map(|it| status_row(it, &ages))))
         })
     }
@@ -371,7 +376,8 @@ impl Log {
         name: String,
         prefetch: Unsigned<usize>,
     ) -> PyResult<Operation> {
-        let (engine, node) = (self.node.engine(), self.node.get()?.clone());
+        let engine = self.node.engine();
+        let node = self.node.get()?.clone();
         self.on_topic(topic, None, |topic| {
             Consumer::join(engine, node, topic.group(group), name, prefetch.0)
         })
@@ -385,7 +391,8 @@ impl Log {
         concurrency: Unsigned<usize>,
         time_limit: Option<Seconds>,
     ) -> PyResult<Operation> {
-        let (engine, node) = (self.node.engine(), self.node.get()?.clone());
+        let engine = self.node.engine();
+        let node = self.node.get()?.clone();
         self.on_topic(topic, None, |topic| {
             Worker::start(
                 engine,

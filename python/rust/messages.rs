@@ -74,7 +74,8 @@ pub(crate) fn request(
     headers: Option<Pairs>,
     timeout: Seconds,
 ) -> PyResult<Operation> {
-    let (from, value) = (sender(node, headers)?, Value::new(payload));
+    let from = sender(node, headers)?;
+    let value = Value::new(payload);
     to.check(&from)?;
     let request = match (to, value.raw()?) {
         (To::Id(id) | To::Incarnation(id, _), Some(raw)) => {
@@ -106,7 +107,8 @@ pub(crate) fn tick(
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
 ) -> PyResult<()> {
-    let (from, value) = (sender(node, headers)?, Value::new(payload));
+    let from = sender(node, headers)?;
+    let value = Value::new(payload);
     to.check(&from)?;
     let raw = value.raw()?;
     let sent = node.inner.with(|_| match (&to, raw) {
@@ -129,7 +131,8 @@ pub(crate) fn tick_all(
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
 ) -> PyResult<usize> {
-    let (from, value) = (sender(node, headers)?, Value::new(payload));
+    let from = sender(node, headers)?;
+    let value = Value::new(payload);
     let raw = value.raw()?;
     let sent = node.inner.with(|_| match raw {
         Some(raw) => from.tick_all_raw(&filter(&labels), subject, raw),

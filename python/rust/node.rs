@@ -94,7 +94,8 @@ async fn until_stopped(node: &zmesh::Node) {
 impl Node {
     #[new]
     fn new(py: Python<'_>, settings: Settings, allow: Option<&str>) -> PyResult<Self> {
-        let (engine, builder) = (Engine::current(py)?, settings.builder(allow)?);
+        let engine = Engine::current(py)?;
+        let builder = settings.builder(allow)?;
         let timeout = timing(&builder).1.as_secs_f64();
         let started = crate::callback::detach(py, || {
             let _entered = engine.enter();
@@ -131,7 +132,8 @@ impl Node {
 
     fn reachable(&self) -> PyResult<Vec<(Peer, String, String)>> {
         let row = |view: FarView| {
-            let (via, reason) = (view.via.to_string(), serde_json::json!(view.reason));
+            let via = view.via.to_string();
+            let reason = serde_json::json!(view.reason);
             (view.into(), via, reason.as_str().unwrap_or_default().to_owned())
         };
         Ok(self.inner.get()?.reachable().into_iter().map(row).collect())

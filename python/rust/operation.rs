@@ -143,7 +143,8 @@ impl Operation {
         let engine = pending.engine();
         let waker = wakeups.get().waker(token);
         let polled = {
-            let (future, _entered) = (pending.get_mut()?, engine.enter());
+            let future = pending.get_mut()?;
+            let _entered = engine.enter();
             future.as_mut().poll(&mut Context::from_waker(&waker))
         };
         engine.resume();

@@ -68,7 +68,8 @@ impl<'a, 'py> Value<'a, 'py> {
 
 impl Serialize for Value<'_, '_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let (object, failed) = (self.object, <S::Error as ser::Error>::custom::<PyErr>);
+        let object = self.object;
+        let failed = <S::Error as ser::Error>::custom::<PyErr>;
         if self.depth > 2 * DEPTH_MAX {
             Err(ser::Error::custom(PayloadError::Depth))
         } else if object.is_none() {

@@ -35,7 +35,8 @@ pub(crate) fn publish(
     starting: Option<Seconds>,
     timeout: Seconds,
 ) -> PyResult<Operation> {
-    let (from, value) = (messages::sender(node, headers)?, Value::new(payload));
+    let from = messages::sender(node, headers)?;
+    let value = Value::new(payload);
     let publish = match value.raw()? {
         Some(raw) => from.publish_raw(subject, raw),
         None => from.publish(subject, &value),
@@ -45,7 +46,8 @@ pub(crate) fn publish(
         let sent = async move { Ok(send(&from, publish, needs_link, timeout.0).await?) };
         return Ok(Operation::new(engine, sent));
     }
-    let (turns, began) = (Arc::clone(&node.starting), Instant::now());
+    let turns = Arc::clone(&node.starting);
+    let began = Instant::now();
     let left = move |limit: Seconds| limit.0.saturating_sub(began.elapsed());
     Ok(Operation::new(engine, async move {
         let linked = async {

@@ -33,7 +33,8 @@ pub(crate) struct Source(Owned<Arc<dyn Erased>>);
 
 impl Source {
     pub(crate) fn new(engine: &'static Engine, items: impl Items) -> Self {
-        let (items, is_closed) = (Mutex::new(Some(items)), watch::Sender::new(false));
+        let items = Mutex::new(Some(items));
+        let is_closed = watch::Sender::new(false);
         Self(Owned::new(engine, Arc::new(Shared { items, is_closed })))
     }
 }

@@ -44,7 +44,8 @@ impl Store {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         self.kv.start(|kv| {
-            let (node, result) = (kv.client().node().clone(), call(within(kv, timeout)));
+            let node = kv.client().node().clone();
+            let result = call(within(kv, timeout));
             async move { result.await.map_err(|failure| failure.explained(&node)) }
         })
     }
@@ -152,7 +153,8 @@ impl Store {
         bound: Option<At>,
         timeout: Seconds,
     ) -> PyResult<Operation> {
-        let (engine, log) = (self.kv.engine(), log.log.get()?.within(timeout.0));
+        let engine = self.kv.engine();
+        let log = log.log.get()?.within(timeout.0);
         self.run(Some(timeout), |kv| {
             let run = transaction::run(engine, (bound_to(kv, bound), log), when, then, otherwise);
             transaction::within(timeout.0, run)
@@ -228,7 +230,8 @@ impl Pages {
     /// Returns the entries of the next page, which may be empty, or `None` after the last.
     fn next(&self) -> PyResult<Operation> {
         self.0.start(|(kv, pages)| {
-            let (kv, pages) = (kv.clone(), Arc::clone(pages));
+            let kv = kv.clone();
+            let pages = Arc::clone(pages);
             async move {
                 let page = pages.lock().await.next_with_attributes().await?;
                 let cluster = cluster_of(&kv);

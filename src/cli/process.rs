@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn child_is_listed_until_it_exits() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let (pid, own) = (Pid::from_child(&child), rustix::process::getpid());
+        let pid = Pid::from_child(&child);
+        let own = rustix::process::getpid();
         let listed = all().into_iter().find(|it| it.pid == pid).unwrap();
         let here = find(own).unwrap();
         assert_eq!(listed, ProcessEntry { pid, parent: Some(own), ..here });

@@ -322,7 +322,8 @@ fn printed_configuration_reads_back() {
         join = true\nread_leases = true\nsnapshot_part = \"4KiB\"\nhash_interval = \"0s\"";
     let mut config = resolve(text).unwrap();
     let mut again = resolve(&config.to_toml()).unwrap();
-    (config.origins, again.origins) = (Origins::default(), Origins::default());
+    config.origins = Origins::default();
+    again.origins = Origins::default();
     assert_eq!(config, again);
 }
 
@@ -359,7 +360,8 @@ fn keys_are_used_only_when_needed() {
     let config = resolve(&format!("[node]\nkey_file = \"k\"\npeers = [\"b@tcp://b:1{key}\"]"));
     let mut config = config.unwrap();
     let mut again = resolve(&config.to_toml()).unwrap();
-    (config.origins, again.origins) = (Origins::default(), Origins::default());
+    config.origins = Origins::default();
+    again.origins = Origins::default();
     assert_eq!(config, again);
 }
 

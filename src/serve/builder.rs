@@ -38,7 +38,8 @@ impl ServerBuilder {
     ///
     /// The cluster's [first token](Server::first_token) expires after `token_ttl`, if there is one.
     pub fn create_cluster(mut self, token_ttl: Option<Duration>) -> Self {
-        (self.entitlement.is_founder, self.first_token_ttl) = (true, token_ttl);
+        self.entitlement.is_founder = true;
+        self.first_token_ttl = token_ttl;
         self
     }
 
@@ -199,7 +200,8 @@ impl PreparedServer {
     }
 
     async fn launch(self, backup_target: Option<BackupTarget>) -> Result<Server, Error> {
-        let (is_founding, first_token_ttl) = (self.creates_cluster(), self.builder.first_token_ttl);
+        let is_founding = self.creates_cluster();
+        let first_token_ttl = self.builder.first_token_ttl;
         let Self { id, config, enrollment, .. } = self;
         Startup { id, config, enrollment, backup_target, is_founding, first_token_ttl }.run().await
     }

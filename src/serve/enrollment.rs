@@ -81,9 +81,11 @@ impl Entitlement {
             let hint = "generate one: head -c 32 /dev/urandom | base64";
             return Err(Error::new(ErrorKind::Credentials, message).with_hint(hint));
         }
-        let (secret, is_founder) = (self.secret.clone(), self.is_founder);
+        let secret = self.secret.clone();
+        let is_founder = self.is_founder;
         let is_asked = is_founder || secret.is_some() || self.token.is_some();
-        let (data_dir, key_file) = (&mut settings.replica.data_dir, &settings.node.key_file);
+        let data_dir = &mut settings.replica.data_dir;
+        let key_file = &settings.node.key_file;
         if is_founder || secret.is_some() || is_asked && key_file.is_none() {
             data_dir.get_or_insert_with(|| DEFAULT_DATA_DIR.into());
         }
@@ -244,7 +246,9 @@ fn interface_towards(address: &Address) -> Option<IpAddr> {
 
 fn complete_derived(settings: &mut Settings, secret: &Secret) -> Result<(), Error> {
     default_to_host_name(settings)?;
-    let (node, mut names, mut own) = (&mut settings.node, Vec::new(), None);
+    let node = &mut settings.node;
+    let mut names = Vec::new();
+    let mut own = None;
     for PeerAddress { node: name, address } in node.peers.iter_mut().flatten() {
         // A peer with a key is not one of those who share the secret.
         let Some(name) = name.as_ref().filter(|_| address.key().is_none()) else { continue };

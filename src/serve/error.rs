@@ -102,7 +102,8 @@ impl Error {
 
     /// The error for a replica in `dir` that has stopped by itself.
     pub(super) fn stopped(Stopped { cause, reason }: Stopped, dir: &Path) -> Self {
-        let (error, dir) = (Self::new(kind_of(cause), reason), dir.display());
+        let error = Self::new(kind_of(cause), reason);
+        let dir = dir.display();
         match cause {
             StopCause::Asked | StopCause::Failed => error
                 .with_code(ErrorCode::IoError)

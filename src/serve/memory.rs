@@ -27,7 +27,8 @@ pub(super) struct ProcessMemory {
 impl ProcessMemory {
     /// Returns `None` if the memory is neither configured nor known.
     pub(super) fn of(config: &Config) -> Option<Self> {
-        let (configured, system) = (config.memory().max, available());
+        let configured = config.memory().max;
+        let system = available();
         let (total, source) = match (configured, system) {
             (Some(Size(bytes)), _) => (bytes, "memory.max"),
             (None, Some(Available::Cgroup(bytes))) => (bytes, "cgroup"),
@@ -66,7 +67,8 @@ impl ProcessMemory {
     /// Logs the plan, and warns if it overrides a configured limit.
     pub(super) fn report(self, node: &Node, config: &Config) {
         let MemoryPlan { total, messages, store, other } = self.plan;
-        let (budget, queue_total) = (node.budget().limit() as u64, node.queue_total() as u64);
+        let budget = node.budget().limit() as u64;
+        let queue_total = node.queue_total() as u64;
         tracing::info!(
             total = %rounded(total), from = %self.source, store = %rounded(store.bytes),
             other_state = %rounded(other), messages = %rounded(messages),
@@ -111,7 +113,8 @@ pub(super) fn contradiction(own: Ceiling, limits: Limits) -> Error {
 /// The command that lowers `limits` until they fit under `ceiling`.
 pub fn fitting_limits(ceiling: Ceiling, limits: Limits) -> String {
     let Limits { bytes_max, history_bytes_max, .. } = ceiling.fit(limits);
-    let (bytes, history) = (Size(bytes_max), Size(history_bytes_max));
+    let bytes = Size(bytes_max);
+    let history = Size(history_bytes_max);
     format!("zmesh kv limits --bytes-max {bytes} --history-bytes-max {history}")
 }
 
@@ -132,7 +135,8 @@ mod tests {
         let log = tempfile::NamedTempFile::new().unwrap();
         let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(log.reopen().unwrap()));
         let _guard = tracing::subscriber::set_default(subscriber.finish());
-        let (plan, reads) = (MemoryPlan::new(512 * MIB, false, true, None), Cell::new(0));
+        let plan = MemoryPlan::new(512 * MIB, false, true, None);
+        let reads = Cell::new(0);
         let limit = || Some(if reads.replace(reads.get() + 1) < 3 { 512 * MIB } else { 256 * MIB });
         let watched = ProcessMemory { plan, source: "cgroup" }.watch(limit);
         tokio::time::timeout(LIMIT_INTERVAL * 9, watched).await.unwrap_err();

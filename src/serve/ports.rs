@@ -126,7 +126,8 @@ fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> St
         data_dir: config.replica.as_ref().map(|replica| replica.data_dir.clone()),
         build: build.clone(),
     };
-    let (settings, mut exposure) = (config.ports(), Exposure::default());
+    let settings = config.ports();
+    let mut exposure = Exposure::default();
     exposure.requires_token = settings.require_tokens();
     exposure.public_url.clone_from(&settings.http_public_url);
     exposure.origins = settings.http_origins.clone().unwrap_or_default();
@@ -164,13 +165,15 @@ mod tcp {
 
     /// Returns the security of the plain TCP ports.
     fn plain(config: &Config) -> Security {
-        let (ports, mut security) = (config.ports(), Security::default());
+        let ports = config.ports();
+        let mut security = Security::default();
         security.tls = ports.tcp_cert.clone().zip(ports.tcp_key.clone());
         security
     }
 
     pub(super) fn nats(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
-        let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
+        let settings = config.ports().clone();
+        let mut options = NatsOptions::default();
         options.requires_token = settings.require_tokens();
         options.token_file = settings.nats_token_file;
         options.tls = settings.nats_cert.zip(settings.nats_key);
@@ -192,7 +195,8 @@ mod tcp {
 
     pub(super) fn redis(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
-        let (ports, mut security) = (config.ports(), Security::default());
+        let ports = config.ports();
+        let mut security = Security::default();
         security.token_file.clone_from(&settings.redis_password_file);
         security.requires_token = ports.require_tokens();
         security.tls = ports.redis_cert.clone().zip(ports.redis_key.clone());

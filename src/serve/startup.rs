@@ -188,7 +188,8 @@ impl Startup {
                 .save(node)
                 .or_else(|error| if keeper.has_files() { Ok(()) } else { Err(error) })?;
         }
-        let (store, log) = (host.map(Host::store), host.map(Host::log).unwrap_or_default());
+        let store = host.map(Host::store);
+        let log = host.map(Host::log).unwrap_or_default();
         status::serve(node, store, log, options::build(&self.config)).map_err(taken)?;
         if host.is_some() {
             crate::mirror::serve_requests(node).map_err(taken)?;

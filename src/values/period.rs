@@ -51,7 +51,8 @@ pub fn has_ambiguous_unit(text: &str) -> bool {
 /// Returns the number in front of the unit `M`, if there is one.
 fn number_before_m(text: &str) -> Option<&str> {
     let is_unit = |(at, _): &(usize, &str)| {
-        let (before, after) = (&text[..*at], &text[at + 1..]);
+        let before = &text[..*at];
+        let after = &text[at + 1..];
         !before.ends_with(char::is_alphabetic) && !after.starts_with(char::is_alphabetic)
     };
     let (at, _) = text.match_indices('M').find(is_unit)?;

@@ -50,13 +50,15 @@ impl FromStr for Size {
     fn from_str(text: &str) -> Result<Self, InvalidSize> {
         let text = text.trim();
         let end = text.find(|character: char| character.is_alphabetic()).unwrap_or(text.len());
-        let (number, unit) = (text[..end].trim_end(), &text[end..]);
+        let number = text[..end].trim_end();
+        let unit = &text[end..];
         let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
         let digits =
             |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let bytes = || {
             let factor = u128::from(factor(unit)?);
-            let (whole, tenths) = (whole.parse::<u64>().ok()?, part.parse::<u64>().ok()?);
+            let whole = whole.parse::<u64>().ok()?;
+            let tenths = part.parse::<u64>().ok()?;
             let one = 10_u128.checked_pow(u32::try_from(part.len()).ok()?)?;
             let part = u128::from(tenths) * factor;
             // Reject fractions of a byte.

@@ -90,7 +90,8 @@ fn is_on_disk(dir: &Path, (index, term): (u64, u64)) -> bool {
 #[tokio::test]
 async fn every_level_is_reached_when_nothing_fails() {
     let cluster = start().await;
-    let (kv, client) = (cluster.kv(), client(&cluster));
+    let kv = cluster.kv();
+    let client = client(&cluster);
     for (acks, level) in [
         (Acks::None, AckLevel::None),
         (Acks::Leader, AckLevel::Leader),
@@ -262,7 +263,8 @@ async fn acknowledged_write_survives_a_leader_crash() {
 #[tokio::test]
 async fn accepted_write_is_on_the_disk_of_a_crashed_leader() {
     let mut cluster = start().await;
-    let (kv, client) = (cluster.kv(), client(&cluster));
+    let kv = cluster.kv();
+    let client = client(&cluster);
     for round in 0..4 {
         let key = format!("round-{round}");
         let leader = cluster.leader().await.unwrap();
@@ -284,8 +286,10 @@ async fn accepted_write_is_on_the_disk_of_a_crashed_leader() {
 #[tokio::test]
 async fn leadership_transfer_under_load_loses_no_accepted_write() {
     let cluster = start().await;
-    let (kv, client) = (cluster.kv(), client(&cluster));
-    let (mut accepted, mut transfers) = (Vec::new(), 0);
+    let kv = cluster.kv();
+    let client = client(&cluster);
+    let mut accepted = Vec::new();
+    let mut transfers = 0;
     for round in 0.. {
         if transfers == 6 {
             break;

@@ -140,7 +140,8 @@ async fn options_apply_to_every_key() {
     guard.release().await.unwrap();
     assert_eq!(refusal(kv.set_many(pairs(3)).fenced_by(&fence).await), Failure::Fenced.into());
     assert_eq!(refusal(kv.clear_many(keys(2)).fenced_by(&fence).await), Failure::Fenced.into());
-    let (absent, conflict) = (|| Condition::absent("k1"), Error::Conflict { current });
+    let absent = || Condition::absent("k1");
+    let conflict = Error::Conflict { current };
     assert_eq!(refusal(kv.set_many(pairs(3)).when(absent()).await), conflict);
     assert_eq!(refusal(kv.clear_many(keys(2)).when(absent()).await), conflict);
     assert_eq!(initials(kv.get_many(keys(3)).await), "vv-");
@@ -247,7 +248,8 @@ impl Machine for EarlierRelease {
 
 #[tokio::test]
 async fn member_of_an_earlier_release_is_read_key_by_key_at_one_revision() {
-    let (dir, node) = (tempfile::tempdir().unwrap(), Node::builder("a").start().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder("a").start().unwrap();
     let settings = ReplicaSettings::new(dir.path(), vec![node.id().clone()]);
     let replica = Replica::start(&node, SERVICE, settings, EarlierRelease(KvMachine::new()));
     let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);

@@ -118,7 +118,8 @@ async fn call_without_a_server_fails_immediately_and_names_the_subject() {
 #[tokio::test(start_paused = true)]
 async fn handlers_are_announced_and_withdrawn_across_sites() {
     let world = World::new();
-    let (caller, server) = (world.peer("caller").await, world.gateway("server").await);
+    let caller = world.peer("caller").await;
+    let server = world.gateway("server").await;
     caller.learn_subjects().await;
     let id = serve_name(&server, "who.*").await;
     assert!(caller.is_served("who.name", None) && !caller.is_served("who", None));
@@ -132,7 +133,8 @@ async fn handlers_are_announced_and_withdrawn_across_sites() {
 async fn serving_sends_nothing_until_a_node_calls_and_is_no_subscription() {
     let world = World::new();
     let server = world.peer("server").await;
-    let (sent, labels) = (server.status().counters.sent, server.labels());
+    let sent = server.status().counters.sent;
+    let labels = server.labels();
     serve_name(&server, "who.name").await;
     assert_eq!((server.status().counters.sent, server.labels()), (sent, labels));
     assert_eq!(shares(&world.hub).await, "server:12");
@@ -154,7 +156,8 @@ async fn node_of_an_earlier_release_is_not_asked() {
 async fn calls_prefer_the_zone_then_the_site_and_are_balanced_there() {
     let world = World::new();
     let (other_zone, _) = world.start("zone", |it| it.label("zone", "b").connect(HUB)).await;
-    let (other_site, near) = (world.gateway("site").await, world.peer("near").await);
+    let other_site = world.gateway("site").await;
+    let near = world.peer("near").await;
     for (node, expected) in [
         (&other_zone, "zone:12"),
         (&other_site, "site:12"),
@@ -185,7 +188,8 @@ async fn most_specific_pattern_gets_the_calls() {
 #[tokio::test(start_paused = true)]
 async fn server_with_a_call_in_flight_is_chosen_last() {
     let world = World::new();
-    let (slow, quick) = (world.peer("slow").await, world.peer("quick").await);
+    let slow = world.peer("slow").await;
+    let quick = world.peer("quick").await;
     NAME.serve(&slow, |_, ()| pending::<Result<String, HandlerError>>()).unwrap();
     world.hub.learn_subjects().await;
     let _in_flight = NAME.call(&world.hub, &()).into_future();
@@ -203,7 +207,8 @@ async fn call_goes_elsewhere_only_after_no_effect() {
         (HandlerError::failed("halfway"), false),
     ] {
         let world = World::new();
-        let (first, second) = (world.peer("first").await, world.gateway("second").await);
+        let first = world.peer("first").await;
+        let second = world.gateway("second").await;
         serve_error(&first, error.clone()).await;
         assert_eq!(NAME.call(&world.hub, &()).await.unwrap_err().code(), error.code);
         serve_name(&second, "who.name").await;
@@ -216,10 +221,12 @@ async fn call_goes_elsewhere_only_after_no_effect() {
 #[tokio::test(start_paused = true)]
 async fn lost_server_fails_only_calls_that_reached_it_and_are_not_idempotent() {
     let world = World::new();
-    let (lost, other) = (world.peer("lost").await, world.gateway("other").await);
+    let lost = world.peer("lost").await;
+    let other = world.gateway("other").await;
     NAME.serve(&lost, |_, ()| pending::<Result<String, HandlerError>>()).unwrap();
     serve_name(&other, "who.name").await;
-    let (call, began) = (|| NAME.call(&world.hub, &()), Instant::now());
+    let call = || NAME.call(&world.hub, &());
+    let began = Instant::now();
     let stop = async {
         sleep(SECOND / 10).await;
         lost.stop().await;

@@ -59,7 +59,8 @@ async fn within_deadline<T>(what: impl Future<Output = T>) -> T {
 }
 
 async fn read_all(topic: &Topic) -> Vec<Stored> {
-    let (mut all, mut from) = (Vec::<Stored>::new(), 0);
+    let mut all = Vec::<Stored>::new();
+    let mut from = 0;
     loop {
         let page =
             topic.read(from, ReadLimits { records: 500, ..Default::default() }).await.unwrap();
@@ -194,7 +195,8 @@ async fn record_without_a_key_does_not_fail_other_appends() {
     let cluster = cluster().await;
     let topic = topic(&cluster).await;
     let append = |number: u64| {
-        let (topic, is_good) = (topic.clone(), number % 3 != 1);
+        let topic = topic.clone();
+        let is_good = number % 3 != 1;
         let with_key = if is_good { record(number) } else { Record::new("x") };
         tokio::spawn(async move { (is_good, topic.append(with_key).await) })
     };

@@ -147,7 +147,8 @@ async fn state_hashes_match_across_writes_snapshots_and_restarts() {
     let builder = TestCluster::builder(3).options(options).log_groups(1);
     let mut cluster = builder.start().await.unwrap();
     for round in 0..3 {
-        let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+        let kv = cluster.kv().with_timeout(DEADLINE);
+        let log = cluster.log().with_timeout(DEADLINE);
         let topic = log.topic("orders");
         cluster.kill(round);
         for number in 0..80 {

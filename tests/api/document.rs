@@ -15,8 +15,10 @@ async fn next(changes: &mut Changes) -> Result<Change, Error> {
 async fn handles_see_each_others_changes_but_not_their_own() {
     let cluster = TestCluster::start(1).await.unwrap();
     let documents = Documents::new(cluster.client());
-    let (ada, bob) = (documents.open("plan").await.unwrap(), documents.open("plan").await.unwrap());
-    let (mut to_ada, mut to_bob) = (ada.changes(), bob.changes());
+    let ada = documents.open("plan").await.unwrap();
+    let bob = documents.open("plan").await.unwrap();
+    let mut to_ada = ada.changes();
+    let mut to_bob = bob.changes();
     ada.set(&json!({ "list": [] })).await.unwrap();
     for number in 0..100 {
         let append = |list: &mut Value| list["list"].as_array_mut().unwrap().push(json!(number));
@@ -77,7 +79,8 @@ async fn bad_input_is_refused_and_changes_nothing() {
 async fn buffered_changes_and_open_documents_are_bounded() {
     let cluster = TestCluster::start(1).await.unwrap();
     let documents = Documents::new(cluster.client());
-    let (writer, reader) = (documents.open("n").await.unwrap(), documents.open("n").await.unwrap());
+    let writer = documents.open("n").await.unwrap();
+    let reader = documents.open("n").await.unwrap();
     let mut slow = reader.changes();
     for number in 0..=CHANGES_KEPT {
         writer.set(&number).await.unwrap();

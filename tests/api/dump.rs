@@ -107,7 +107,8 @@ async fn cluster() -> TestCluster {
 
 /// Removes all content, which is faster than starting another cluster.
 async fn empty(cluster: &TestCluster) {
-    let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    let log = cluster.log().with_timeout(DEADLINE);
     kv.txn().then(Operation::ClearRange { range: KeyRange::all() }).await.unwrap();
     for (name, _) in log.topics("", "", 1_000).await.unwrap() {
         log.topic(name).delete().await.unwrap();
@@ -152,7 +153,8 @@ async fn fill(cluster: &TestCluster, plan: &Plan) {
 
 async fn read_all(topic: &Topic) -> Vec<Record> {
     let view = topic.view().await.unwrap();
-    let (mut all, mut from) = (Vec::new(), view.first);
+    let mut all = Vec::new();
+    let mut from = view.first;
     while from < view.next {
         let page = topic.read(from, ReadLimits::default()).await.unwrap();
         from = page.records.last().map_or(view.next, |last| last.offset + 1);
@@ -162,8 +164,10 @@ async fn read_all(topic: &Topic) -> Vec<Record> {
 }
 
 async fn content(cluster: &TestCluster) -> Content {
-    let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
-    let (mut keys, mut pages) = (Vec::new(), kv.list(KeyRange::all()).pages());
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    let log = cluster.log().with_timeout(DEADLINE);
+    let mut keys = Vec::new();
+    let mut pages = kv.list(KeyRange::all()).pages();
     while let Some(page) = pages.next().await.unwrap() {
         keys.extend(page.entries.into_iter().map(|entry| (entry.key, entry.value)));
     }
@@ -216,7 +220,8 @@ async fn check_round_trip(
     }
     let restored = restore(to, &dump, dump.len()).await;
     prop_assert!(restored.is_ok(), "restored: {}", restored.unwrap_err());
-    let (before, after) = (content(from).await, content(to).await);
+    let before = content(from).await;
+    let after = content(to).await;
     prop_assert!(before == after, "the restored content differs");
     let again = restore(to, &dump, dump.len()).await;
     prop_assert!(again.is_ok(), "restored again: {}", again.unwrap_err());
@@ -277,11 +282,13 @@ async fn restore_runs_again_over_a_compacted_topic() {
     let (dump, last) = until("a dump with all records", async || {
         let from = cluster().await;
         let topic = compacted(&from, 0..RECORDS).await;
-        let (dump, mut all) = (dumped(&from).await, read_all(&topic).await);
+        let dump = dumped(&from).await;
+        let mut all = read_all(&topic).await;
         (all.len() as u64 == RECORDS).then(|| (dump, all.split_off(57)))
     })
     .await;
-    let (done, half) = (cluster().await, cluster().await);
+    let done = cluster().await;
+    let half = cluster().await;
     restore(&done, &dump, dump.len()).await.unwrap();
     let topic = done.log().with_timeout(DEADLINE).topic("state");
     compact(&done, &topic).await;
@@ -336,7 +343,8 @@ async fn cleared_keys_are_restored_from_the_previous_revision() {
 #[tokio::test]
 async fn waiting_consumer_continues_at_the_position_of_the_dump() {
     let start = || TestCluster::builder(1).log_groups(1).start();
-    let (source, target) = (start().await.unwrap(), start().await.unwrap());
+    let source = start().await.unwrap();
+    let target = start().await.unwrap();
     let jobs = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("jobs");
     jobs(&source).append_batch(vec![Record::new("done"), Record::new("open")]).await.unwrap();
     let options = GroupOptions { tries_max: 9, ..GroupOptions::default() };

@@ -37,7 +37,8 @@ async fn variables_name_label_and_connect_a_node() {
 #[tokio::test]
 async fn key_file_and_the_allow_list_beside_it_secure_the_links() {
     let [(server, ours), (client, theirs)] = [(); 2].map(|()| {
-        let (dir, pair) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let pair = KeyPair::generate().unwrap();
         write_key_pair(&dir.path().join("node.key"), &pair).unwrap();
         (dir, pair.public())
     });

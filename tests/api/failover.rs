@@ -43,7 +43,8 @@ impl World {
             Self { network: Network::new(1), wall, nodes: Vec::new(), hosts: Vec::new() };
         let ids: Vec<NodeId> = (0..members).map(|at| format!("n{at}").parse().unwrap()).collect();
         let mut settings = ReplicaSettings::new("/data", ids);
-        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
+        settings.wal.segment_bytes = 1 << 20;
+        settings.wal.reserve_bytes = 0;
         for number in 0..members {
             let node = world.add(0..number);
             let host = Host::start_on(Arc::new(MemoryDisk::new()), &node, &settings, 1);
@@ -58,7 +59,8 @@ impl World {
     /// Starts a node that is linked to `peers` only.
     fn add(&mut self, peers: impl IntoIterator<Item = usize>) -> Node {
         let address = |number| Address::tcp("memory", 7_000 + u16::try_from(number).unwrap());
-        let (number, transport) = (self.nodes.len(), self.network.transport(Options::default()));
+        let number = self.nodes.len();
+        let transport = self.network.transport(Options::default());
         let station = transport.station();
         let builder = Node::builder(format!("n{number}")).gossip(false).bind(address(number));
         let builder = peers.into_iter().fold(builder, |it, peer| it.connect(address(peer)));
@@ -116,8 +118,8 @@ async fn every_client_resumes_as_soon_as_a_silent_leader_is_replaced() {
     }
     world.isolate(leader);
     let pending: Vec<_> = clients.iter().map(read_and_add).collect();
-    let (old, mut leadership) =
-        (world.nodes[leader].0.id(), world.hosts[follower].store().leadership());
+    let old = world.nodes[leader].0.id();
+    let mut leadership = world.hosts[follower].store().leadership();
     leadership.wait_for(|it| it.leader.as_ref().is_some_and(|new| new != old)).await.unwrap();
     let elected = Instant::now();
     for (number, done) in pending.into_iter().enumerate() {
@@ -162,7 +164,8 @@ async fn tail_reads_elsewhere_what_its_local_replica_lacks() {
     let leader = world.nodes.iter().position(|(node, _)| *node.id() == leader).unwrap();
     let follower = (leader + 1) % 3;
     world.cut(leader, follower);
-    let (topic, mut tail) = (log(leader).topic("t"), log(follower).topic("t").tail(Start::First));
+    let topic = log(leader).topic("t");
+    let mut tail = log(follower).topic("t").tail(Start::First);
     for offset in 0..2 {
         topic.append(Record::new("tea")).await.unwrap();
         assert_eq!(timeout(SOON, tail.next()).await.unwrap().unwrap().offset, offset);
@@ -323,8 +326,10 @@ async fn membership_changes_accept_the_longest_timeout() {
     const MAX: Duration = Duration::MAX;
     let mut world = World::new(3).await;
     let (leader, follower) = world.roles();
-    let (client, member) = (world.add(0..3), world.nodes[follower].0.id());
-    let (admin, replica) = (Admin::new(&client, kv::SERVICE), world.hosts[leader].store());
+    let client = world.add(0..3);
+    let member = world.nodes[follower].0.id();
+    let admin = Admin::new(&client, kv::SERVICE);
+    let replica = world.hosts[leader].store();
     let changes = async {
         admin.members(MAX).await.unwrap();
         admin.mark(MAX).await.unwrap();

@@ -26,7 +26,8 @@ async fn lower_limits_keep_the_position_and_the_dead_letters() {
     let mut consumer = group.member("w").join().await.unwrap();
     consumer.next().await.unwrap().bury().await.unwrap();
     consumer.next().await.unwrap().ack().await.unwrap();
-    let (failed, held) = (consumer.next().await.unwrap(), consumer.next().await.unwrap());
+    let failed = consumer.next().await.unwrap();
+    let held = consumer.next().await.unwrap();
     failed.nack(Duration::ZERO).await.unwrap();
 
     let options = GroupOptions { tries_max: 1, pending_max: 1, ..GroupOptions::default() };
@@ -94,7 +95,8 @@ async fn record_that_is_twice_in_a_transaction_counts_once() {
     let options = GroupOptions { ack_timeout: Duration::from_secs(1), ..GroupOptions::default() };
     group.configure(options, GroupPolicy::default()).await.unwrap();
     let mut consumer = group.member("w").join().await.unwrap();
-    let (first, again) = (consumer.next().await.unwrap(), consumer.next().await.unwrap());
+    let first = consumer.next().await.unwrap();
+    let again = consumer.next().await.unwrap();
     let deposit = || cluster.kv().txn().then(Operation::add("balance", 5));
     let both = deposit().then_ack(&first).then(Operation::add("balance", 5)).then_ack(&again);
     assert!(both.await.unwrap().was_processed);

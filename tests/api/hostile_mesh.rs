@@ -201,7 +201,8 @@ impl Attacker {
 
     fn request(&self, subject: &'static str, payload: &[u8]) -> Bytes {
         self.frame(Kind::Request, payload, |outgoing| {
-            (outgoing.subject, outgoing.request) = (subject, RequestId(7));
+            outgoing.subject = subject;
+            outgoing.request = RequestId(7);
         })
     }
 
@@ -349,7 +350,8 @@ async fn bad_payloads_are_refused_before_the_handler() {
         target.assert_healthy(what).await;
     }
     let raw = attacker.frame(Kind::Request, b"raw", |outgoing| {
-        (outgoing.subject, outgoing.request) = ("order", RequestId(8));
+        outgoing.subject = "order";
+        outgoing.request = RequestId(8);
         outgoing.format = Format::Raw;
     });
     attacker.send(&raw);
@@ -508,7 +510,8 @@ async fn requester_that_does_not_read_holds_back_only_its_own_requests() {
     let target = Target::describe(|builder| builder.queue(100, 1024 * 1024)).await;
     let attacker = Attacker::join(&target, "attacker", 666);
     let request = attacker.frame(Kind::Request, b"", |outgoing| {
-        (outgoing.subject, outgoing.request) = ("large", RequestId(7));
+        outgoing.subject = "large";
+        outgoing.request = RequestId(7);
         outgoing.format = Format::Raw;
     });
     for number in 0..10_000 {

@@ -174,7 +174,8 @@ async fn request_at(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> Response {
-    let (head, body) = (head(method, path, headers, body.len()), body.to_vec());
+    let head = head(method, path, headers, body.len());
+    let body = body.to_vec();
     response(move || open(address, &head, &body)).await
 }
 
@@ -207,10 +208,12 @@ async fn events(
 ) -> Vec<(Option<String>, Value)> {
     let mut headers = vec![("Accept", "text/event-stream")];
     headers.extend(last.map(|last| ("Last-Event-ID", last)));
-    let (address, head) = (served.address, head("GET", path, &headers, 0));
+    let address = served.address;
+    let head = head("GET", path, &headers, 0);
     let read = tokio::task::spawn_blocking(move || {
         let stream = BufReader::new(open(address, &head, b""));
-        let (mut found, mut id) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut id = None;
         for line in stream.lines() {
             let line = line.unwrap();
             if let Some(text) = line.strip_prefix("id: ") {
@@ -289,7 +292,8 @@ async fn list_pages_share_one_revision() {
         request(&served, "PUT", &format!("/v1/keys/p%20{at}"), &[], b"x").await;
     }
     request(&served, "PUT", "/v1/keys/other", &[], b"x").await;
-    let (mut next, mut keys) = ("/v1/keys?prefix=p+&limit=3".to_owned(), Vec::new());
+    let mut next = "/v1/keys?prefix=p+&limit=3".to_owned();
+    let mut keys = Vec::new();
     loop {
         let page = get(&served, &next).await.json();
         keys.extend(page["keys"].as_array().unwrap().iter().map(|it| it["key"].clone()));
@@ -696,7 +700,8 @@ async fn mirrors_and_plain_tcp_are_among_the_metrics() {
     let put = request(&served, "PUT", "/v1/keys/_mirror/topics/orders", &[], note).await;
     assert_eq!(put.status, 200, "{put:?}");
     let anywhere = "tcp://127.0.0.1:0".parse().unwrap();
-    let (node, host) = (&served.nodes[0], Some(&served.host));
+    let node = &served.nodes[0];
+    let host = Some(&served.host);
     let tcp = zmesh::tcp::Server::kv(node, host, &anywhere, Default::default()).unwrap();
     served.gateway.measure(&tcp);
     let address = tcp.address();

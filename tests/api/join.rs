@@ -209,7 +209,8 @@ async fn start_of_a_program_reaches_only_the_nodes_that_may_meet_it() {
         node.access().policy().identify_key(&other.keys().unwrap().public())
     };
     until("the dialer has the policy", async || knows(&dialer, &dialer)).await;
-    let (revision, copy) = (member.node.access().policy().revision(), dialer.access().policy());
+    let revision = member.node.access().policy().revision();
+    let copy = dialer.access().policy();
 
     let newcomer = start("newcomer").start().unwrap();
     until("the listener knows the newcomer", async || knows(&listener, &newcomer)).await;

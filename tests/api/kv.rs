@@ -44,7 +44,8 @@ async fn borrowed_string_is_a_key_and_a_cluster_starts_in_a_task() {
         cluster.leader().await.unwrap();
         cluster
     });
-    let (cluster, name) = (cluster.await.unwrap(), String::from("visits"));
+    let cluster = cluster.await.unwrap();
+    let name = String::from("visits");
     let kv = kv(&cluster);
     let key = kv.key(&name);
     kv.txn().when(Condition::absent(&key)).then(Operation::set(&key, "1")).await.unwrap();

@@ -63,8 +63,8 @@ struct Probes {
 
 impl Probes {
     fn spawn(replica: &Replica, behaviour: Behaviour) -> Self {
-        let (behaviour, (sender, events)) =
-            (Arc::new(Mutex::new(behaviour)), mpsc::unbounded_channel());
+        let behaviour = Arc::new(Mutex::new(behaviour));
+        let (sender, events) = mpsc::unbounded_channel();
         let shared = Arc::clone(&behaviour);
         spawn_leader_task(replica, move || {
             let _ = sender.send("created");
@@ -151,7 +151,8 @@ async fn repeated_failures_are_in_the_status_until_a_step_succeeds() {
 #[tokio::test]
 async fn task_ends_with_its_replica_and_does_not_keep_it_running() {
     for is_dropped in [false, true] {
-        let (node, dir) = (Node::builder("solo").start().unwrap(), tempfile::tempdir().unwrap());
+        let node = Node::builder("solo").start().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let settings = ReplicaSettings::new(dir.path(), vec![node.id().clone()]);
         let mut replica = Some(Replica::start(&node, SERVICE, settings, KvMachine::new()));
         let mut probes = Probes::spawn(replica.as_ref().unwrap(), Behaviour::Hang);

@@ -60,7 +60,8 @@ async fn append_all(topic: &Topic, count: u64) {
 
 /// Reads a topic from its beginning to its end, in small pages.
 async fn read_all(topic: &Topic) -> Vec<Stored> {
-    let (mut all, limits) = (Vec::new(), ReadLimits { bytes: 2_000, records: 50 });
+    let mut all = Vec::new();
+    let limits = ReadLimits { bytes: 2_000, records: 50 };
     loop {
         let page = topic.read(all.len() as u64, limits).await.unwrap();
         if page.records.is_empty() {
@@ -98,7 +99,9 @@ async fn headers_stay_with_their_record() {
         assert_eq!(tenant(delivery.headers()), expected);
         delivery.ack().await.unwrap();
     }
-    let (topic, bytes_max, records_max) = ("orders".into(), 9_999, 99);
+    let topic = "orders".into();
+    let bytes_max = 9_999;
+    let records_max = 99;
     let read = Query::Read(Read { topic, id: 0, from: 0, bytes_max, records_max });
     let client = replica::Client::new(cluster.client(), "log0").timeout(DEADLINE);
     let (_, answer) = client.query(read.encode().unwrap()).await.unwrap();
@@ -146,7 +149,9 @@ async fn records_are_stored_once_and_in_order_across_leader_crashes() {
     let appended = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicU64::new(u64::MAX));
     let writer = tokio::spawn({
-        let (topic, appended, done) = (topic.clone(), Arc::clone(&appended), Arc::clone(&done));
+        let topic = topic.clone();
+        let appended = Arc::clone(&appended);
+        let done = Arc::clone(&done);
         async move {
             let mut next = 0;
             while next < done.load(Ordering::SeqCst) {
@@ -168,7 +173,8 @@ async fn records_are_stored_once_and_in_order_across_leader_crashes() {
         }
     });
     let reader = tokio::spawn({
-        let (topic, done) = (topic.clone(), Arc::clone(&done));
+        let topic = topic.clone();
+        let done = Arc::clone(&done);
         async move {
             let mut tail = topic.tail(Start::First);
             let mut next = 0;
@@ -326,7 +332,8 @@ async fn tail_waits_for_its_topic_and_ends_with_it() {
 #[tokio::test]
 async fn offset_of_a_deleted_topic_is_invalid_in_the_recreated_one() {
     let cluster = cluster(1).await;
-    let (topic, other) = (log(&cluster).topic("a"), log(&cluster).topic("a"));
+    let topic = log(&cluster).topic("a");
+    let other = log(&cluster).topic("a");
     append_all(&other, 3).await;
     let cursor = topic.cursor("reader");
     assert_eq!(cursor.load().await.unwrap(), None);
@@ -441,7 +448,8 @@ async fn check_skips_trimmed_records(topic: &Topic) {
     let end = Instant::now() + DEADLINE;
     loop {
         let mut skips = topic.tail(Start::Offset(50)).on_lag(OnLag::DropOldest(lag));
-        let (offset, skipped) = (skips.next().await.unwrap().offset, skips.skipped());
+        let offset = skips.next().await.unwrap().offset;
+        let skipped = skips.skipped();
         match offset {
             95 => return assert_eq!(skipped, 45),
             other => assert_eq!(other, 50),
@@ -577,7 +585,8 @@ async fn ten_thousand_topics_in_four_raft_groups() {
     for begin in (0..TOPICS).step_by(1_000) {
         join_in_order((begin..begin + 1_000).map(append).collect()).await;
     }
-    let (mut names, mut after) = (Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut after = String::new();
     loop {
         let page = log.topics("topic-", &after, 1_000).await.unwrap();
         let Some((last, _)) = page.last() else { break };

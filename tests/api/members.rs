@@ -56,9 +56,11 @@ struct Load {
 
 impl Load {
     fn start(kv: &Kv) -> Self {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::default();
         let writer = |writer: usize| {
-            let (kv, stop) = (kv.clone(), Arc::clone(&stop));
+            let kv = kv.clone();
+            let stop = Arc::clone(&stop);
             let acknowledged: Arc<AtomicU64> = Arc::clone(&acknowledged);
             tokio::spawn(async move {
                 let mut written = BTreeMap::new();
@@ -66,7 +68,8 @@ impl Load {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let (key, value) = (format!("{writer}-{number}"), number.to_string());
+                    let key = format!("{writer}-{number}");
+                    let value = number.to_string();
                     if kv.set(key.clone(), value.clone()).await.is_ok() {
                         written.insert(key, value);
                         acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -174,7 +177,8 @@ async fn every_member_is_replaced_under_load_and_no_acknowledged_write_is_lost()
         let new = cluster.join().await.unwrap();
         // Any member accepts the request. Use the next one to be replaced, and finally a new one.
         let via = cluster.replica(if old < 2 { old + 1 } else { new - 1 });
-        let (old_id, new_id) = (cluster.id(old).clone(), cluster.id(new).clone());
+        let old_id = cluster.id(old).clone();
+        let new_id = cluster.id(new).clone();
         let add = async || via.add_learner(&new_id, timeout).await.map(drop);
         change("added", add).await;
         let promote = async || via.promote(&new_id, timeout).await.map(drop);
@@ -213,7 +217,8 @@ async fn member_follows_a_leader_that_joined_while_it_was_down() {
     let absent = (0..3).find(|number| *number != leader).unwrap();
     cluster.kill(absent);
     let new = cluster.join().await.unwrap();
-    let (via, new_id) = (cluster.replica(leader), cluster.id(new).clone());
+    let via = cluster.replica(leader);
+    let new_id = cluster.id(new).clone();
     let add = async || via.add_learner(&new_id, timeout).await.map(drop);
     change("added", add).await;
     let promote = async || via.promote(&new_id, timeout).await.map(drop);
@@ -322,7 +327,8 @@ async fn removed_members_that_still_run_direct_clients_to_the_leader() {
     let mut removed = Vec::new();
     for _ in 0..2 {
         let leader = cluster.leader().await.unwrap();
-        let (via, id) = (cluster.replica(leader), cluster.id(leader));
+        let via = cluster.replica(leader);
+        let id = cluster.id(leader);
         let remove = async || match via.remove(id, Duration::from_secs(5)).await {
             // The reply to the first attempt may have been lost with the old leader.
             Err(error) if error.code() == ErrorCode::MemberUnknown => Ok(()),
@@ -367,7 +373,8 @@ async fn unsafe_membership_changes_are_refused_with_a_reason() {
     };
     until("the transfer target leads", leads).await;
 
-    let (new_id, other_id) = (id(new), id(other));
+    let new_id = id(new);
+    let other_id = id(other);
     // In-flight messages must not arrive after the member was seen as inactive.
     let replica = cluster.replica(follower);
     let heard = async || is_active(replica, &new_id).await.filter(|is_active| *is_active);

@@ -107,7 +107,8 @@ async fn large_read_is_refused_while_the_budget_is_exhausted_and_small_reads_con
     for (node, kv) in pair.stores() {
         kv.set("large", value(1)).await.unwrap();
         kv.set("small", "value").await.unwrap();
-        let (budget, reply) = (node.budget(), Priority::Reply);
+        let budget = node.budget();
+        let reply = Priority::Reply;
         let others = budget.reserve(budget.largest(reply), reply).await.unwrap();
         let hasty = kv.clone().with_timeout(Duration::from_millis(300));
         let refusal = until("a refusal", async || {

@@ -105,7 +105,8 @@ async fn check_one_any_and_all() {
             async move { Ok::<_, HandlerError>(name) }
         };
         member.on_request("who", answer).unwrap();
-        let (name, took) = (id.to_owned(), took.clone());
+        let name = id.to_owned();
+        let took = took.clone();
         member
             .on_tick("news.*", move |from: Peer, text: String| {
                 let news = (name.clone(), from.id().to_string(), from.subject().to_owned(), text);
@@ -363,7 +364,8 @@ async fn panic_of_a_handler_fails_its_request_and_nothing_else() {
 #[tokio::test]
 async fn messages_are_handled_in_order_per_peer_and_concurrently_across_peers() {
     let server = start("server");
-    let (first, second) = (dial("first", &server).await, dial("second", &server).await);
+    let first = dial("first", &server).await;
+    let second = dial("second", &server).await;
     let release = Arc::new(Notify::new());
     let (began, mut begun) = mpsc::unbounded_channel();
     let gate = Arc::clone(&release);
@@ -459,12 +461,14 @@ async fn concurrent_handler_overlaps_and_refuses_beyond_its_limit() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let running = Arc::new(AtomicUsize::new(0));
-    let (held, inside) = (Arc::clone(&gate), Arc::clone(&running));
+    let held = Arc::clone(&gate);
+    let inside = Arc::clone(&running);
     server
         .on("work")
         .concurrent(2)
         .request(move |_: Peer, (): ()| {
-            let (held, inside) = (Arc::clone(&held), Arc::clone(&inside));
+            let held = Arc::clone(&held);
+            let inside = Arc::clone(&inside);
             async move {
                 inside.fetch_add(1, Ordering::SeqCst);
                 held.acquire().await.unwrap().forget();
@@ -554,7 +558,8 @@ async fn handlers_match_by_pattern_and_can_be_removed() {
 #[tokio::test]
 async fn handler_may_call_other_nodes_and_its_caller() {
     let server = start("server");
-    let (client, third) = (dial("client", &server).await, dial("third", &server).await);
+    let client = dial("client", &server).await;
+    let third = dial("third", &server).await;
     third
         .on_request("double", |_: Peer, n: u64| async move { Ok::<_, HandlerError>(2 * n) })
         .unwrap();

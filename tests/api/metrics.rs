@@ -25,7 +25,8 @@ struct Metric {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_reference_is_current() {
     let cluster = TestCluster::builder(3).log_groups(1).start().await.unwrap();
-    let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    let log = cluster.log().with_timeout(DEADLINE);
     kv.set("_mirror/topics/orders", r#"{"position": null, "end": 0, "told": 0}"#).await.unwrap();
     let topic = log.topic("jobs");
     topic.append(Record::new("one")).await.unwrap();
@@ -56,7 +57,8 @@ async fn metrics_reference_is_current() {
 }
 
 fn open_ports(cluster: &TestCluster, member: usize, build: Build) -> (Gateway, [Server; 2]) {
-    let (node, host) = (cluster.node(member), Some(cluster.host(member)));
+    let node = cluster.node(member);
+    let host = Some(cluster.host(member));
     let address = "tcp://127.0.0.1:0".parse().unwrap();
     let redis = Server::redis(node, host, &address, None).unwrap();
     let nats = Server::nats(node, &address, NatsOptions::default()).unwrap();
@@ -90,7 +92,9 @@ fn declared() -> impl Iterator<Item = &'static str> {
 }
 
 fn parse(exposition: &str, metrics: &mut BTreeMap<String, Metric>) {
-    let (mut name, mut help, mut kind) = ("", "", "");
+    let mut name = "";
+    let mut help = "";
+    let mut kind = "";
     for line in exposition.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             (name, help) = rest.split_once(' ').unwrap();
@@ -98,7 +102,8 @@ fn parse(exposition: &str, metrics: &mut BTreeMap<String, Metric>) {
             kind = line.rsplit(' ').next().unwrap();
         } else if line.starts_with("zmesh_") {
             let metric = metrics.entry(name.to_owned()).or_default();
-            (metric.help, metric.kind) = (help.to_owned(), kind.to_owned());
+            metric.help = help.to_owned();
+            metric.kind = kind.to_owned();
             let labels = line.split(['{', ',']).filter_map(|pair| Some(pair.split_once("=\"")?.0));
             metric.labels.extend(labels.filter(|it| *it != "le").map(|it| format!("`{it}`")));
         }

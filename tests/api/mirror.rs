@@ -53,7 +53,8 @@ async fn proxy(to: Address, cut: watch::Receiver<bool>) -> Address {
     let to = Arc::new(to.to_string().trim_start_matches("tcp://").to_owned());
     tokio::spawn(async move {
         while let Ok((mut inbound, _)) = listener.accept().await {
-            let (to, mut cut) = (Arc::clone(&to), cut.clone());
+            let to = Arc::clone(&to);
+            let mut cut = cut.clone();
             tokio::spawn(async move {
                 let pass = async {
                     let Ok(mut outbound) = TcpStream::connect(to.as_str()).await else { return };
@@ -70,7 +71,8 @@ async fn proxy(to: Address, cut: watch::Receiver<bool>) -> Address {
 }
 
 async fn all(topic: &Topic) -> Vec<(Stored, Headers)> {
-    let (mut found, mut from) = (Vec::new(), topic.view().await.unwrap().first);
+    let mut found = Vec::new();
+    let mut from = topic.view().await.unwrap().first;
     loop {
         let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
         let Some(last) = page.records.last() else { return found };
@@ -104,7 +106,8 @@ async fn topic_keeps_its_offsets_across_failures() {
     let mut world = World::new().await;
     let what = What::Topic("orders".to_owned());
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
-    let (source, target) = (topic(&world.source), topic(&world.target));
+    let source = topic(&world.source);
+    let target = topic(&world.target);
     append(&source, 0..50).await;
     source.trim(20).await.unwrap();
     let running = world.run(&what);
@@ -163,7 +166,8 @@ async fn topic_keeps_its_offsets_across_failures() {
 async fn large_headers_are_copied() {
     let world = World::new().await;
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("traced");
-    let (source, target) = (topic(&world.source), topic(&world.target));
+    let source = topic(&world.source);
+    let target = topic(&world.target);
     let headers = Headers::from_pairs([("trace", "x".repeat(8_000))]).unwrap();
     for _ in 0..4 {
         let records = vec![Record::new("v").with_headers(headers.clone()); 500];
@@ -180,7 +184,8 @@ async fn recreated_source_topic_does_not_erase_the_copy() {
     let world = World::new().await;
     let what = What::Topic("orders".to_owned());
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
-    let (source, target) = (topic(&world.source), topic(&world.target));
+    let source = topic(&world.source);
+    let target = topic(&world.target);
     append(&source, 0..10).await;
     let running = world.run(&what);
     wait_for_same_records(&source, &target).await;
@@ -223,7 +228,8 @@ async fn keys_match_the_source_across_failures() {
     let mut world = World::new().await;
     let what = What::Keys("users/".to_owned());
     let kv = |cluster: &TestCluster| cluster.kv().with_timeout(DEADLINE);
-    let (source, target) = (kv(&world.source), kv(&world.target));
+    let source = kv(&world.source);
+    let target = kv(&world.target);
     let set = async |number: u32, value: &str| {
         source.set(format!("users/{number}"), value.to_owned()).await.unwrap();
     };
@@ -334,7 +340,8 @@ async fn reversed_and_overlapping_mirrors_are_refused() {
 async fn replace_applies_only_at_startup() {
     let world = World::new().await;
     let topic = |cluster: &TestCluster| cluster.log().with_timeout(DEADLINE).topic("orders");
-    let (source, target) = (topic(&world.source), topic(&world.target));
+    let source = topic(&world.source);
+    let target = topic(&world.target);
     append(&source, 0..5).await;
     let mirror = world.mirror(&What::Topic("orders".to_owned())).replace();
     let running = tokio::spawn(async move { mirror.run().await });

@@ -36,7 +36,8 @@ impl Site {
 
     /// Starts one member on this thread, so that time can be paused and mistakes planted.
     async fn with_log_groups(groups: u16) -> Self {
-        let (network, address) = (Network::new(1), Address::tcp("memory", 7_000));
+        let network = Network::new(1);
+        let address = Address::tcp("memory", 7_000);
         // The system's wall clock would stand almost still while paused time advances.
         let wall = Wall::set_by_hand(Duration::from_millis(Wall::system().unix_ms()));
         let node = |name| {
@@ -44,14 +45,15 @@ impl Site {
         };
         let member = node("member").bind(address.clone()).start().unwrap();
         let mut settings = ReplicaSettings::new("/data", vec![member.id().clone()]);
-        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (8 << 20, 0);
+        settings.wal.segment_bytes = 8 << 20;
+        settings.wal.reserve_bytes = 0;
         let host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, groups).unwrap();
         Self { _host: Some(host), ..Self::of(&node("client").connect(address).start().unwrap()) }
     }
 
     fn of(node: &Node) -> Self {
-        let (kv, log) =
-            (Kv::new(node).with_timeout(DEADLINE), Log::new(node).with_timeout(DEADLINE));
+        let kv = Kv::new(node).with_timeout(DEADLINE);
+        let log = Log::new(node).with_timeout(DEADLINE);
         Self { node: node.clone(), kv, log, _host: None }
     }
 
@@ -133,7 +135,8 @@ async fn transaction_changes_keys_appends_and_acknowledges() {
     let group = site.jobs(&["a"]).await;
     let mut member = join(&group, "ada").await;
     let job = member.next().await.unwrap();
-    let (receipts, audit) = (site.log.topic("receipts"), site.log.topic("audit"));
+    let receipts = site.log.topic("receipts");
+    let audit = site.log.topic("audit");
     receipts.append(Record::new("earlier")).await.unwrap();
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
     let noted = Record::with_key("k", "v").with_headers(headers.clone());
@@ -156,7 +159,8 @@ async fn only_the_branch_that_runs_appends_and_acknowledges() {
     let site = Site::start().await;
     let group = site.jobs(&["a"]).await;
     let mut member = join(&group, "ada").await;
-    let (job, rejected) = (member.next().await.unwrap(), site.log.topic("rejected"));
+    let job = member.next().await.unwrap();
+    let rejected = site.log.topic("rejected");
     let guard = site.kv.lock("ledger", DEADLINE).await.unwrap();
     let fence = guard.fence().clone();
     guard.release().await.unwrap();
@@ -269,7 +273,8 @@ async fn recreated_consumer_group_processes_its_records_again() {
 #[tokio::test(start_paused = true)]
 async fn ordered_consumer_group_processes_every_relayed_record_in_order() {
     let site = Site::start().await;
-    let (topic, policy) = (site.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
+    let topic = site.log.topic("jobs");
+    let policy = GroupPolicy::default().ordered_by_key(true);
     let group = topic.group("workers");
     group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
     for key in ["a", "a", "b", "a"] {
@@ -357,7 +362,8 @@ async fn cluster_without_a_log_or_the_feature_level_refuses() {
     {
         zmesh_node::replica::understand_only(level);
         let site = Site::with_log_groups(groups).await;
-        let (kv, topic) = (&site.kv, site.log.topic("events"));
+        let kv = &site.kv;
+        let topic = site.log.topic("events");
         let txn = kv.txn().then(Operation::set("k", "v")).then_append(&topic, Record::new("v"));
         assert_eq!(txn.await.unwrap_err().code(), code);
         assert_eq!(kv.create_feed("feed", "", &topic).await.unwrap_err().code(), code);

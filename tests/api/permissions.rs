@@ -33,7 +33,8 @@ impl Site {
 
     async fn of(builder: TestClusterBuilder, rules: &str) -> Self {
         let cluster = builder.memory_disks().log_groups(1).start().await.unwrap();
-        let (kv, log) = (cluster.kv().with_timeout(DEADLINE), cluster.log().with_timeout(DEADLINE));
+        let kv = cluster.kv().with_timeout(DEADLINE);
+        let log = cluster.log().with_timeout(DEADLINE);
         until("feature level 4", async || kv.require_level().await.ok()).await;
         let site = Self { cluster, kv, log };
         let grants = rules.split(';').map(|rule| Change::Grant(rule.trim().parse().unwrap()));

@@ -91,7 +91,8 @@ async fn only_an_administrator_changes_the_policy_or_its_audit_topic() {
         change(&member, [add("app", Role::Client, 2), add("ops", Role::Admin, 3)]).await,
     )
     .await;
-    let (app, ops) = (keyed_client(&member, "a", 2).await, keyed_client(&member, "o", 3).await);
+    let app = keyed_client(&member, "a", 2).await;
+    let ops = keyed_client(&member, "o", 3).await;
     applies(&ops, 1).await;
 
     let refused = app.access().change([grant("app write *")]).await.unwrap_err();
@@ -116,7 +117,8 @@ async fn only_an_administrator_changes_the_policy_or_its_audit_topic() {
 
 #[tokio::test]
 async fn a_node_keeps_its_copy_and_refuses_clients_if_it_is_damaged() {
-    let (cluster, dir) = (TestCluster::start(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::start(1).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("app.policy");
     let start = || Node::builder("app").policy_file(&file);
     let node = start().connect(cluster.node(0).address().unwrap()).start().unwrap();
@@ -178,14 +180,16 @@ async fn a_site_behind_a_hub_follows_it_but_a_client_hub_admits_nobody() {
 #[tokio::test]
 async fn a_token_follows_the_clock_of_the_cluster_on_every_node_and_in_both_directions() {
     const DAY_MS: i64 = 86_400_000;
-    let (dir, start) = (tempfile::tempdir().unwrap(), Duration::from_secs(1 << 31));
+    let dir = tempfile::tempdir().unwrap();
+    let start = Duration::from_secs(1 << 31);
     let [wall, wrong] = [start, 2 * start].map(zmesh::Wall::set_by_hand);
     let member = listening("n1").wall(wall.clone()).start().unwrap();
     let settings = ReplicaSettings::new(dir.path(), vec![member.id().clone()]);
     let host = Host::start(&member, &settings, 1).unwrap();
     host.store().ready(DEADLINE).await.unwrap();
     let port = Node::builder("port").wall(wrong).connect(member.address().unwrap());
-    let (port, access) = (port.start().unwrap(), member.access().with_timeout(DEADLINE));
+    let port = port.start().unwrap();
+    let access = member.access().with_timeout(DEADLINE);
     change(&member, [add("app", Role::Client, 2)]).await;
     let tomorrow: SystemTime = UNIX_EPOCH + start + Duration::from_secs(86_400);
     let token = access.issue_token("app".parse().unwrap(), Some(tomorrow)).await.unwrap();
@@ -221,7 +225,8 @@ async fn the_policy_changes_in_a_full_store_but_not_below_level_4() {
 #[tokio::test]
 async fn a_restore_adds_the_policy_and_nodes_follow_the_new_cluster() {
     let start = || TestCluster::builder(1).log_groups(1).start();
-    let (mut source, target) = (start().await.unwrap(), start().await.unwrap());
+    let mut source = start().await.unwrap();
+    let target = start().await.unwrap();
     for number in 0..5 {
         change(source.client(), [grant(&format!("app read {number}")), Change::Enforce(true)])
             .await;
@@ -231,7 +236,8 @@ async fn a_restore_adds_the_policy_and_nodes_follow_the_new_cluster() {
     let node = Node::builder("app").connect(source.node(0).address().unwrap()).start().unwrap();
     applies(&node, 5).await;
     let export = || Export::new(source.client(), "zmesh");
-    let (full, keys_only) = (dump(export()).await, dump(export().keys_only()).await);
+    let full = dump(export()).await;
+    let keys_only = dump(export().keys_only()).await;
     source.stop(0).await;
 
     change(target.client(), [add("ops", Role::Admin, 3)]).await;
@@ -252,7 +258,8 @@ async fn a_restore_adds_the_policy_and_nodes_follow_the_new_cluster() {
 #[tokio::test]
 async fn a_merge_restores_the_policy_without_join_tokens_if_the_cluster_has_no_rules() {
     let start = || TestCluster::builder(1).log_groups(1).start();
-    let (source, target) = (start().await.unwrap(), start().await.unwrap());
+    let source = start().await.unwrap();
+    let target = start().await.unwrap();
     let token = Change::AddJoinToken(JoinToken::new(keys(5).public(), Role::Peer));
     change(source.client(), [add("app", Role::Client, 2), token, Change::Enforce(true)]).await;
     let full = dump(Export::new(source.client(), "zmesh")).await;
@@ -265,8 +272,8 @@ async fn a_merge_restores_the_policy_without_join_tokens_if_the_cluster_has_no_r
 
 #[tokio::test]
 async fn a_mirror_copies_keys_and_not_the_policy() {
-    let (source, target) =
-        (TestCluster::start(1).await.unwrap(), TestCluster::start(1).await.unwrap());
+    let source = TestCluster::start(1).await.unwrap();
+    let target = TestCluster::start(1).await.unwrap();
     change(source.client(), [Change::Enforce(true)]).await;
     source.kv().with_timeout(DEADLINE).set("k", "v").await.unwrap();
     let mirror = Mirror::new(source.client(), target.client(), What::Keys("k".to_owned()));

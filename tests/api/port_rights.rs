@@ -66,7 +66,8 @@ impl World {
     }
 
     fn with(has_edge: bool, rules: &[&str]) -> Self {
-        let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+        let runtime = Runtime::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let entered = runtime.enter();
         let [own, of_edge] = [(); 2].map(|()| KeyPair::generate().unwrap());
         let app_keys = KeyPair::from_secret(&APP_SECRET).unwrap();
@@ -156,7 +157,8 @@ impl World {
 
     /// Sends an HTTP request without a chunked response. `headers` end with `|` each.
     fn http(&self, request: &str, headers: &str, body: &str) -> Wire {
-        let (mut wire, length) = (self.dial("http"), body.len());
+        let mut wire = self.dial("http");
+        let length = body.len();
         wire.send(&format!("{request} HTTP/1.0|{headers}Content-Length: {length}||{body}"));
         wire
     }
@@ -206,11 +208,12 @@ fn ports(
     host: Option<&Host>,
     dir: &TempDir,
 ) -> (Gateway, Vec<(&'static str, Server)>) {
-    let (address, file): (Address, _) =
-        ("tcp://127.0.0.1:0".parse().unwrap(), dir.path().join("t"));
+    let address: Address = "tcp://127.0.0.1:0".parse().unwrap();
+    let file = dir.path().join("t");
     std::fs::write(&file, FILE_TOKEN).unwrap();
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
-    let (mut security, mut exposure) = (Security::default(), Exposure::default());
+    let mut security = Security::default();
+    let mut exposure = Exposure::default();
     security.token_file = Some(file);
     exposure.public_url = Some("https://ops.example/zmesh/".to_owned());
     exposure.origins = vec!["https://app.example".to_owned()];

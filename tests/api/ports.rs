@@ -112,7 +112,8 @@ async fn client_that_has_closed_its_sending_side_gets_its_reply() {
 #[ignore = "full tier: a command waits through an outage for a minute"]
 async fn blocked_pop_fails_when_no_replica_is_left() {
     let mut served = Served::start(64 * MIB, None).await;
-    let (mut worker, mut other) = (served.client().await, served.client().await);
+    let mut worker = served.client().await;
+    let mut other = served.client().await;
     worker.send(command(&["BLPOP", "jobs", "0"])).await;
     // The worker is blocked long before another client has timed out.
     assert_eq!(other.ask(&["BLPOP", "other", "2"]).await, "*-1");
@@ -126,12 +127,14 @@ async fn blocked_pop_fails_when_no_replica_is_left() {
 #[tokio::test]
 async fn readers_of_one_value_share_its_bytes() {
     let served = Served::start(128 * MIB, None).await;
-    let (kv, value) = (served.cluster.kv(), vec![7; 7_000_000]);
+    let kv = served.cluster.kv();
+    let value = vec![7; 7_000_000];
     until("the value is set", async || kv.set("big", value.clone()).await.ok()).await;
     let simple = Server::kv(&served.node, None, &anywhere(), Replies::Code).unwrap();
     let mut readers = Vec::new();
     for _ in 0..8 {
-        let (mut redis, mut plain) = (served.client().await, Client::of(&simple).await);
+        let mut redis = served.client().await;
+        let mut plain = Client::of(&simple).await;
         assert_eq!(redis.ask(&["GET", "big"]).await, "$7000000");
         plain.send(b"\0\0\0\0\0\0\x03big").await;
         let head = (plain.0.read_u16().await.unwrap(), plain.0.read_u32().await.unwrap());
@@ -152,7 +155,8 @@ async fn a_reply_that_does_not_fit_is_an_error_and_small_commands_still_work() {
     let served = Served::start(64 * MIB, None).await;
     let mut client = served.client().await;
     assert_eq!(client.ask(&["SET", "big", &"x".repeat(100_000)]).await, "+OK");
-    let (budget, mut held) = (served.node.budget(), Vec::new());
+    let budget = served.node.budget();
+    let mut held = Vec::new();
     for priority in Priority::ALL {
         held.extend(std::iter::from_fn(|| budget.try_reserve(4 << 10, *priority).ok()));
     }
@@ -194,7 +198,8 @@ async fn blocked_and_watching_clients_hold_no_memory_of_requests() {
     let served = Served::start(64 * MIB, None).await;
     let keys: Vec<_> = (0..3_000).map(|number| format!("key{number}")).collect();
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-    let (mut watching, mut blocked) = (served.client().await, served.client().await);
+    let mut watching = served.client().await;
+    let mut blocked = served.client().await;
     assert_eq!(watching.ask(&[&["WATCH"], &keys[..]].concat()).await, "+OK");
     let watched = served.used(Priority::Subscription);
     assert!(watched > 0);
@@ -230,7 +235,8 @@ async fn many_arguments_and_long_transactions_are_charged() {
 
 #[tokio::test]
 async fn clients_without_the_password_take_no_memory_from_those_with_it() {
-    let (dir, password) = (tempfile::tempdir().unwrap(), "0123456789abcdef");
+    let dir = tempfile::tempdir().unwrap();
+    let password = "0123456789abcdef";
     let file = dir.path().join("passwords");
     fs::write(&file, password).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -271,7 +277,8 @@ async fn a_pipeline_is_answered_although_its_client_reads_only_afterwards() {
 #[tokio::test]
 async fn a_subscriber_gets_one_publishers_messages_in_order_across_channels() {
     let served = Served::start(64 * MIB, None).await;
-    let (mut subscriber, mut publisher) = (served.client().await, served.client().await);
+    let mut subscriber = served.client().await;
+    let mut publisher = served.client().await;
     subscriber.send("SUBSCRIBE gone data done\r\nPSUBSCRIBE log.*\r\nUNSUBSCRIBE gone\r\n").await;
     for count in [":1", ":2", ":3", ":4", ":3"] {
         assert_eq!(subscriber.push().await.unwrap(), count);
@@ -287,7 +294,8 @@ async fn a_subscriber_gets_one_publishers_messages_in_order_across_channels() {
 #[tokio::test]
 async fn a_subscriber_may_lag_by_32_mb_and_is_notified_beyond_that() {
     let served = Served::start(512 * MIB, None).await;
-    let (mut subscriber, mut publisher) = (served.client().await, served.client().await);
+    let mut subscriber = served.client().await;
+    let mut publisher = served.client().await;
     subscriber.send("SUBSCRIBE news\r\n").await;
     subscriber.push().await.unwrap();
     let message = "x".repeat(MIB);

@@ -166,7 +166,8 @@ async fn both_ends_count_dropped_messages() {
 async fn named_peer_publishes_for_its_sender() {
     let hub = listen("hub").start().unwrap();
     let dial = |name: &str| Node::builder(name).connect(hub.address().unwrap()).start().unwrap();
-    let (ada, bob) = (dial("ada"), dial("bob"));
+    let ada = dial("ada");
+    let bob = dial("bob");
     for node in [&ada, &bob] {
         node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
     }
@@ -213,7 +214,8 @@ async fn queue_groups_share_a_subject() {
 async fn one_publishers_messages_stay_in_order_across_patterns() {
     let nodes = mesh(&["publisher", "reader"]).await;
     let mut all = nodes[1].subscribe("job.data").timeout(DEADLINE).await.unwrap();
-    let (done, any) = (all.add("job.done").await.unwrap(), all.add("job.*").await.unwrap());
+    let done = all.add("job.done").await.unwrap();
+    let any = all.add("job.*").await.unwrap();
     let kinds = [("job.data", PatternId::FIRST), ("job.done", done)];
     let kind = |n: u64| kinds[usize::from(n % 5 == 4)];
     for n in 0..100 {
@@ -352,7 +354,8 @@ async fn lose_and_reconnect(seed: u64) {
     writer.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
     let mut subscription = reader.subscribe("n").queue(50, 1 << 20).await.unwrap();
 
-    let (mut rng, mut sent) = (fastrand::Rng::with_seed(seed), 0);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut sent = 0;
     let delay_max = Duration::from_millis(20);
     let mut received = Received::default();
     for _ in 0..10 {
@@ -411,7 +414,8 @@ impl Received {
                 Ok(message) => {
                     let number: u64 = message.unwrap().decode().unwrap();
                     assert!(number >= self.next, "{number} after {}", self.next);
-                    (self.delivered, self.next) = (self.delivered + 1, number + 1);
+                    self.delivered = self.delivered + 1;
+                    self.next = number + 1;
                 }
                 Err(Loss::Missed { count, .. }) => self.missing += count,
                 Err(loss) => panic!("{loss}"),

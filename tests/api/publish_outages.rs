@@ -90,7 +90,8 @@ async fn silent_node_delays_only_the_first_subscription_and_fails_none() {
 #[tokio::test(start_paused = true)]
 async fn late_confirmation_is_a_possible_gap_only_if_the_node_has_published_since() {
     let world = World::new();
-    let ((busy, one), (idle, other)) = (world.peer("busy").await, world.peer("idle").await);
+    let (busy, one) = world.peer("busy").await;
+    let (idle, other) = world.peer("idle").await;
     idle.publish("news", &0).await.unwrap();
     [one, other].into_iter().for_each(|station| world.cut_off(station));
     let mut news = world.hub.subscribe("news").await.unwrap();
@@ -167,7 +168,8 @@ async fn stopping_publisher_reports_what_it_dropped_last() {
 #[tokio::test(start_paused = true)]
 async fn queue_group_stays_in_the_site_while_it_has_a_member_there() {
     let world = World::new();
-    let ((near, _), (far, _)) = (world.peer("near").await, world.gateway("far").await);
+    let (near, _) = world.peer("near").await;
+    let (far, _) = world.gateway("far").await;
     let mut first = near.subscribe("n").group("g").await.unwrap();
     let mut second = far.subscribe("n").group("g").await.unwrap();
     for n in 1..=4 {
@@ -183,11 +185,13 @@ async fn queue_group_stays_in_the_site_while_it_has_a_member_there() {
 #[tokio::test(start_paused = true)]
 async fn stalled_subscriber_blocks_the_publisher_once() {
     let world = World::new();
-    let ((sleeper, _), (other, _)) = (world.peer("sleeper").await, world.peer("other").await);
+    let (sleeper, _) = world.peer("sleeper").await;
+    let (other, _) = world.peer("other").await;
     let subscribe = sleeper.subscribe("n").on_slow(OnSlow::Block(SECOND));
     let mut sleeper = subscribe.queue(4, 1 << 20).await.unwrap();
     let mut other = other.subscribe("n").await.unwrap();
-    let (began, mut sent) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut sent = 0;
     for n in 0..1_000 {
         sent += world.hub.publish("n", &n).await.unwrap();
     }
@@ -204,7 +208,8 @@ async fn stalled_subscriber_blocks_the_publisher_once() {
 #[tokio::test(start_paused = true)]
 async fn drained_members_of_a_queue_group_lose_nothing() {
     let world = World::new();
-    let (mut workers, mut readers) = (Vec::new(), Vec::new());
+    let mut workers = Vec::new();
+    let mut readers = Vec::new();
     for name in ["a", "b", "stays"] {
         let (node, _) = world.peer(name).await;
         let mut mails = node.subscribe("mail").group("senders").await.unwrap();

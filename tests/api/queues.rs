@@ -64,7 +64,8 @@ async fn dropped_and_timed_out_deliveries_follow_the_backoff() {
     let group = create(&topic, options, GroupPolicy::default().backoff(backoff)).await;
     let mut member = group.member("ada").join().await.unwrap();
 
-    let (delivery, began) = (member.next().await.unwrap(), Instant::now());
+    let delivery = member.next().await.unwrap();
+    let began = Instant::now();
     drop(delivery);
     let delivery = member.next().await.unwrap();
     assert_on_time(began, ms(100));
@@ -105,10 +106,13 @@ async fn keys_stay_in_order_through_retries_and_a_failover() {
     let last = Arc::new(Mutex::new(BTreeMap::new()));
     for number in 0..4 {
         let member = group.member(format!("w{number}")).prefetch(number);
-        let (mut member, last, done) = (member.join().await.unwrap(), last.clone(), done.clone());
+        let mut member = member.join().await.unwrap();
+        let last = last.clone();
+        let done = done.clone();
         tokio::spawn(async move {
             while let Ok(delivery) = member.next().await {
-                let (offset, key) = (delivery.offset, delivery.offset % 7);
+                let offset = delivery.offset;
+                let key = delivery.offset % 7;
                 if offset % 5 == 0 && delivery.tries == 1 {
                     continue;
                 }
@@ -129,8 +133,10 @@ async fn keys_stay_in_order_through_retries_and_a_failover() {
 #[ignore = "full tier: waits for compaction"]
 async fn consumer_groups_skip_what_was_compacted_away() {
     let (_cluster, topic) = jobs(1).await;
-    let (options, plain) = (GroupOptions::default(), topic.group("plain"));
-    let (behind, blocked) = (create(&topic, options, ordered()).await, topic.group("blocked"));
+    let options = GroupOptions::default();
+    let plain = topic.group("plain");
+    let behind = create(&topic, options, ordered()).await;
+    let blocked = topic.group("blocked");
     plain.create(Start::First, options).await.unwrap();
     blocked.create_with(Start::First, options, ordered()).await.unwrap();
     for _ in 0..10 {
@@ -147,7 +153,8 @@ async fn consumer_groups_skip_what_was_compacted_away() {
     let is_unblocked = async || (blocked.status().await.ok()?.dead == 0).then_some(());
     until("the end of the dead letter", is_unblocked).await;
     for group in [plain, behind, blocked] {
-        let (mut member, mut offsets) = (group.member("ada").join().await.unwrap(), Vec::new());
+        let mut member = group.member("ada").join().await.unwrap();
+        let mut offsets = Vec::new();
         for _ in 0..2 {
             let delivery = timeout(DEADLINE, member.next()).await.unwrap().unwrap();
             offsets.push(delivery.offset);
@@ -172,7 +179,8 @@ async fn policy_is_refused_until_an_upgrade_which_keeps_pending_retries() {
     topic.append_batch(vec![Record::new("v"); 2]).await.unwrap();
     let group = create(&topic, options, GroupPolicy::default()).await;
     let mut member = group.member("ada").join().await.unwrap();
-    let (_held, delayed) = (member.next().await.unwrap(), member.next().await.unwrap());
+    let _held = member.next().await.unwrap();
+    let delayed = member.next().await.unwrap();
     delayed.nack(ms(1_000)).await.unwrap();
     cluster.upgrade();
     cluster.stop(0).await;

@@ -64,7 +64,8 @@ async fn heartbeats_of_idle_raft_groups_share_frames() {
     // About twenty heartbeats for 9 Raft groups with 2 followers each, in both directions.
     let (envelopes, frames) = until("enough heartbeats", async || {
         let now = sent(&cluster);
-        let (envelopes, frames) = (now.0 - before.0, now.1 - before.1);
+        let envelopes = now.0 - before.0;
+        let frames = now.1 - before.1;
         (envelopes > 9 * 2 * 2 * 20).then_some((envelopes, frames))
     })
     .await;
@@ -183,7 +184,8 @@ async fn members_that_disagree_on_the_number_of_raft_groups_do_not_start() {
         let settings = ReplicaSettings::new(dir.path().join(node.id().as_str()), members.clone());
         Host::start(node, &settings, groups).unwrap()
     };
-    let (two, three) = (host(&first, 2), host(&second, 3));
+    let two = host(&first, 2);
+    let three = host(&second, 3);
     // The store has all its members and forms; the third Raft group of the log does not.
     let conflict = tokio::time::timeout(DEADLINE, three.disagreement(&second)).await.unwrap();
     assert_eq!((conflict.node.as_str(), conflict.theirs.as_str(), conflict.ours), ("n1", "2", 3));

@@ -33,7 +33,8 @@ impl Mesh {
         cluster.kv().with_timeout(DEADLINE).require_level().await.unwrap();
         let address = "tcp://127.0.0.1:0".parse().unwrap();
         let port = |at| {
-            let (node, host) = (cluster.node(at), Some(cluster.host(at)));
+            let node = cluster.node(at);
+            let host = Some(cluster.host(at));
             Server::redis_with_options(node, host, &address, &Security::default(), options.clone())
         };
         let ports = (0..3).map(|at| port(at).unwrap()).collect();
@@ -90,7 +91,8 @@ impl Client {
 
     /// The values in the next reply, separated by spaces.
     async fn read(&mut self) -> String {
-        let (mut left, mut values) = (1, Vec::new());
+        let mut left = 1;
+        let mut values = Vec::new();
         while left > 0 {
             let line = self.line().await;
             match (line.split_at(1), line.ends_with("-1")) {
@@ -161,7 +163,8 @@ async fn job_passes_over_workers_that_have_left_or_whose_member_has_failed() {
 #[tokio::test]
 async fn database_is_kept_by_transactions_and_by_blocked_commands() {
     let mesh = Mesh::start().await;
-    let (mut client, mut worker) = (mesh.client(0).await, mesh.client(1).await);
+    let mut client = mesh.client(0).await;
+    let mut worker = mesh.client(1).await;
     worker.call("SELECT 2").await;
     worker.send("BLPOP jobs 0").await;
     let both = client.call("MULTI; RPUSH jobs a; SELECT 2; RPUSH jobs b; SET k v; EXEC").await;
@@ -175,8 +178,8 @@ async fn database_is_kept_by_transactions_and_by_blocked_commands() {
 async fn notifications_of_all_members_arrive_once_and_in_order_through_a_failover() {
     let mut mesh = Mesh::start().await;
     let leader = mesh.cluster.leader().await.unwrap();
-    let (mut subscriber, mut writer) =
-        (mesh.client(leader + 1).await, mesh.client(leader + 2).await);
+    let mut subscriber = mesh.client(leader + 1).await;
+    let mut writer = mesh.client(leader + 2).await;
     subscriber.call("PSUBSCRIBE __keyspace@0__:*").await;
     let mut first = mesh.client(leader).await;
     assert_eq!(first.call("CONFIG SET notify-keyspace-events KA; SET k 1").await, "OK");
@@ -211,10 +214,12 @@ async fn mixed_pipelines_are_answered_in_order_through_a_failover() {
 #[tokio::test]
 async fn pipeline_to_a_full_store_takes_log_space_in_proportion_to_its_length() {
     let mesh = Mesh::start().await;
-    let (disk, dir) = (mesh.cluster.disk(0).unwrap(), mesh.cluster.data_dir(0));
+    let disk = mesh.cluster.disk(0).unwrap();
+    let dir = mesh.cluster.data_dir(0);
     let limits = Limits { bytes_max: 1, ..Limits::default() };
     mesh.cluster.kv().with_timeout(DEADLINE).limits(limits).await.unwrap();
-    let (mut client, files) = (mesh.client(0).await, disk.list(dir).unwrap());
+    let mut client = mesh.client(0).await;
+    let files = disk.list(dir).unwrap();
     client.send(&vec![format!("SET key {}", "v".repeat(100)); 500].join("\r\n")).await;
     for _ in 0..500 {
         assert!(client.read().await.starts_with("OOM"));
@@ -245,7 +250,8 @@ async fn large_replies_before_writes_do_not_block_the_port() {
 #[tokio::test]
 async fn move_notifies_its_push_first_and_an_unchanged_bit_notifies_nothing() {
     let mesh = Mesh::start().await;
-    let (mut subscriber, mut writer) = (mesh.client(0).await, mesh.client(1).await);
+    let mut subscriber = mesh.client(0).await;
+    let mut writer = mesh.client(1).await;
     writer.call("RPUSH a 1; SETBIT bits 1 1; CONFIG SET notify-keyspace-events KA").await;
     subscriber.call("PSUBSCRIBE __keyspace@0__:*").await;
     writer.call("SETBIT bits 1 1; LMOVE a b LEFT RIGHT").await;
@@ -258,7 +264,8 @@ async fn move_notifies_its_push_first_and_an_unchanged_bit_notifies_nothing() {
 #[tokio::test]
 async fn shard_channels_are_apart_from_channels_and_patterns() {
     let mesh = Mesh::start().await;
-    let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(1).await);
+    let mut subscriber = mesh.client(0).await;
+    let mut publisher = mesh.client(1).await;
     assert_eq!(publisher.call("PUBLISH news early").await, "0");
     assert_eq!(subscriber.call("PSUBSCRIBE n*; SSUBSCRIBE news").await, "ssubscribe news 1");
     until("both subscriptions", async || {
@@ -309,7 +316,8 @@ async fn statistics_start_again_after_resetstat() {
 #[tokio::test]
 async fn client_unblock_ends_a_wait_as_a_timeout_or_with_an_error() {
     let mesh = Mesh::start().await;
-    let (mut worker, mut operator) = (mesh.client(0).await, mesh.client(0).await);
+    let mut worker = mesh.client(0).await;
+    let mut operator = mesh.client(0).await;
     let id = worker.call("CLIENT ID").await;
     assert_eq!(operator.call(&format!("CLIENT UNBLOCK {id}")).await, "0");
     for (reason, reply) in [("TIMEOUT", "nil"), ("ERROR", "UNBLOCKED")] {

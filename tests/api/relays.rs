@@ -71,7 +71,8 @@ async fn large_replies_outlast_their_relay() {
         let second = dialing(listening("second").transport_kind(kind), &first).await;
         let node =
             |name| dialing(Node::builder(name).transport_kind(kind).queue(100, 1 << 20), &first);
-        let (server, caller) = (node("server").await, node("caller").await);
+        let server = node("server").await;
+        let caller = node("caller").await;
         let large =
             async |_: Peer, digit: u8| Ok::<_, HandlerError>(digit.to_string().repeat(200_000));
         server.serve("large", large).unwrap();
@@ -119,7 +120,8 @@ async fn identity_crosses_two_relays_if_both_accept_it() {
     until("the link", async || first.peer("n2")).await;
     let client =
         |name, key, relay| dialing(Node::builder(name).keys(keys(key)).gossip(false), relay);
-    let (shop, guest) = (client("shop-7", 3, &first).await, client("shop-8", 5, &first).await);
+    let shop = client("shop-7", 3, &first).await;
+    let guest = client("shop-8", 5, &first).await;
     let mailer = client("mailer-7", 4, &second).await;
     mailer.serve("who", who).unwrap();
     reaches(&shop, &mailer).await;

@@ -131,7 +131,8 @@ async fn keys_and_values_are_any_bytes_within_their_limits() {
 async fn largest_key_and_value_are_replicated() {
     let cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
-    let (key, value) = (vec![b'k'; KEY_BYTES_MAX], vec![0xA5; VALUE_BYTES_MAX]);
+    let key = vec![b'k'; KEY_BYTES_MAX];
+    let value = vec![0xA5; VALUE_BYTES_MAX];
     kv.set(key.clone(), value.clone()).await.unwrap();
     let found = kv.get(key).await.unwrap().unwrap();
     assert!(found.value == value, "the value differs");
@@ -195,7 +196,8 @@ fn frozen_disk_stops_nothing_else_when_writes_are_not_synced() {
 }
 
 async fn freeze_and_thaw(sync: SyncMode) {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FrozenDisk::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = FrozenDisk::default();
     let node = Node::builder("a").start().unwrap();
     let mut settings = ReplicaSettings::new(dir.path(), vec!["a".parse().unwrap()]);
     settings.sync = sync;
@@ -203,7 +205,8 @@ async fn freeze_and_thaw(sync: SyncMode) {
     let replica = Replica::start_on(shared, &node, SERVICE, settings, KvMachine::new());
     let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);
     // Thaw from another thread, so that the test ends even if this thread is blocked too.
-    let (thaws, began) = (disk.clone(), Instant::now());
+    let thaws = disk.clone();
+    let began = Instant::now();
     std::thread::spawn(move || {
         std::thread::sleep(DEADLINE / 2);
         thaws.freeze(false);
@@ -223,12 +226,14 @@ async fn freeze_and_thaw(sync: SyncMode) {
 
 #[tokio::test]
 async fn watch_leaves_a_local_replica_whose_disk_hangs() {
-    let (dir, ids) = (tempfile::tempdir().unwrap(), ["a", "b", "c"]);
+    let dir = tempfile::tempdir().unwrap();
+    let ids = ["a", "b", "c"];
     let mut members: Vec<(Node, Kv, FrozenDisk)> = Vec::new();
     for id in ids {
         let builder = Node::builder(id).bind("tcp://127.0.0.1:0");
         let node = members.iter().fold(builder, |it, (to, ..)| it.connect(to.address().unwrap()));
-        let (node, disk) = (node.start().unwrap(), FrozenDisk::default());
+        let node = node.start().unwrap();
+        let disk = FrozenDisk::default();
         let settings =
             ReplicaSettings::new(dir.path().join(id), ids.map(|id| id.parse().unwrap()).into());
         let shared = std::sync::Arc::new(disk.clone());
@@ -490,7 +495,8 @@ async fn member_that_missed_the_bootstrap_learns_the_initial_membership() {
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.set("k", "v").await.unwrap();
     let early = cluster.leader().await.unwrap();
-    let (late, wiped) = ((early + 1) % 3, (early + 2) % 3);
+    let late = (early + 1) % 3;
+    let wiped = (early + 2) % 3;
     let raft_id = cluster.node(late).labels()["_kv.raft"].clone();
     (0..3).for_each(|number| cluster.kill(number));
     for number in [late, wiped] {
@@ -758,7 +764,8 @@ async fn node_uses_its_local_replica_and_middleware_does_not_intercept_replicati
         });
     }
     for number in 0..3 {
-        let (node, replica) = (cluster.node(number), cluster.replica(number));
+        let node = cluster.node(number);
+        let replica = cluster.replica(number);
         let kv = Kv::local(node, replica).with_timeout(DEADLINE);
         kv.set("k", format!("from {number}")).await.unwrap();
         assert_eq!(read(&cluster.kv(), "k").await.unwrap(), format!("from {number}"));

@@ -33,7 +33,8 @@ fn numbered(numbers: std::ops::Range<u64>) -> Vec<Record> {
 /// Waits until nothing is pending, and returns the numbers of all records.
 async fn numbers(topic: &Topic) -> Vec<u64> {
     until("delivery", async || (topic.scheduled_count().await.ok()? == 0).then_some(())).await;
-    let (mut tail, mut all) = (topic.tail(Start::First), Vec::new());
+    let mut tail = topic.tail(Start::First);
+    let mut all = Vec::new();
     for _ in 0..topic.end().await.unwrap() {
         all.push(str::from_utf8(tail.next().await.unwrap().value()).unwrap().parse().unwrap());
     }
@@ -51,9 +52,11 @@ async fn restore(text: &[u8], mut import: Import) -> u64 {
 #[tokio::test]
 async fn record_is_never_early_and_blocks_nothing() {
     let cluster = builder(3).network(Network::new(1)).start().await.unwrap();
-    let (topic, delay) = (jobs(&cluster), Duration::from_millis(200));
+    let topic = jobs(&cluster);
+    let delay = Duration::from_millis(200);
     topic.append(Record::new("distant")).deliver_after(HOUR).await.unwrap();
-    let (mut tail, began) = (topic.tail(Start::First), Instant::now());
+    let mut tail = topic.tail(Start::First);
+    let began = Instant::now();
     topic.append(Record::new("now")).await.unwrap();
     topic.append(Record::new("later")).deliver_after(delay).await.unwrap();
     assert_eq!(tail.next().await.unwrap().value(), "now");
@@ -65,7 +68,8 @@ async fn record_is_never_early_and_blocks_nothing() {
 #[tokio::test]
 async fn records_are_scheduled_once_listed_and_cancelled() {
     let cluster = builder(1).start().await.unwrap();
-    let (topic, due) = (jobs(&cluster), UNIX_EPOCH + Duration::from_secs(4_000_000_000));
+    let topic = jobs(&cluster);
+    let due = UNIX_EPOCH + Duration::from_secs(4_000_000_000);
     let schedule = || {
         let key = IdempotencyKey::new(7, 7);
         topic.append_batch(numbered(0..3)).deliver_at(due).once(key)
@@ -93,7 +97,8 @@ async fn scheduling_is_refused_during_a_rolling_upgrade() {
 #[tokio::test]
 async fn records_are_appended_once_through_a_failover() {
     let mut cluster = builder(3).network(Network::new(1)).start().await.unwrap();
-    let (topic, delay) = (jobs(&cluster), Duration::from_millis(100));
+    let topic = jobs(&cluster);
+    let delay = Duration::from_millis(100);
     topic.append_batch(numbered(0..2_000)).deliver_after(delay).await.unwrap();
     let leader = cluster.log_leader(0).await.unwrap();
     topic.tail(Start::First).next().await.unwrap();
@@ -119,7 +124,8 @@ impl Write for Stalling {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_fall_due_during_a_dump_are_restored_once() {
-    let (source, target) = (builder(1).start().await.unwrap(), builder(1).start().await.unwrap());
+    let source = builder(1).start().await.unwrap();
+    let target = builder(1).start().await.unwrap();
     let topic = jobs(&source);
     topic.append_batch(numbered(0..5)).await.unwrap();
     topic.append_batch(numbered(5..700)).deliver_after(Duration::from_secs(1)).await.unwrap();
@@ -133,7 +139,8 @@ async fn records_that_fall_due_during_a_dump_are_restored_once() {
 
 #[tokio::test]
 async fn repeated_restore_reports_a_cancelled_record_but_no_appended_one() {
-    let (source, target) = (builder(1).start().await.unwrap(), builder(1).start().await.unwrap());
+    let source = builder(1).start().await.unwrap();
+    let target = builder(1).start().await.unwrap();
     jobs(&source).append(Record::new("soon")).deliver_after(Duration::from_secs(1)).await.unwrap();
     let distant = jobs(&source).append_batch(numbered(0..2)).deliver_after(HOUR).await.unwrap();
     let mut out = Vec::new();
@@ -147,9 +154,11 @@ async fn repeated_restore_reports_a_cancelled_record_but_no_appended_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promoted_mirror_has_the_pending_records_of_its_source() {
-    let (mut source, target) =
-        (builder(1).start().await.unwrap(), builder(1).start().await.unwrap());
-    let (topic, copy, what) = (jobs(&source), jobs(&target), What::Topic("jobs".to_owned()));
+    let mut source = builder(1).start().await.unwrap();
+    let target = builder(1).start().await.unwrap();
+    let topic = jobs(&source);
+    let copy = jobs(&target);
+    let what = What::Topic("jobs".to_owned());
     let distant = topic.append_batch(numbered(10..610)).deliver_after(HOUR).await.unwrap();
     let mirror = Mirror::new(source.client(), target.client(), what.clone());
     let running = tokio::spawn(async move { mirror.run().await });

@@ -75,7 +75,8 @@ struct QuietCluster {
 
 impl QuietCluster {
     async fn start() -> Self {
-        let (network, ports) = (Network::new(0), [1, 2, 3]);
+        let network = Network::new(0);
+        let ports = [1, 2, 3];
         let address = |port| Address::tcp("memory", port);
         let id = |port| NodeId::new(&format!("n{port}")).unwrap();
         let node = |port| {
@@ -139,7 +140,8 @@ async fn leader(cluster: &TestCluster) -> usize {
 /// Increments until stopped and returns the number of increments. Results must strictly increase: a
 /// repeated one would belong to another increment.
 async fn increment_until(client: Client, stop: Arc<AtomicBool>, done: Arc<AtomicU64>) -> u64 {
-    let (mut increments, mut last) = (0, 0);
+    let mut increments = 0;
+    let mut last = 0;
     while !stop.load(Ordering::SeqCst) {
         let (_, applied) = client.command(increment()).await.unwrap();
         let result = number(&applied.response);
@@ -161,7 +163,8 @@ async fn waiting_query_is_answered_when_its_condition_holds_or_at_its_deadline()
     let two = Bytes::copy_from_slice(&2_u64.to_le_bytes());
     let waiting: Vec<_> = (0..cluster.nodes())
         .map(|node| {
-            let (replica, two) = (cluster.service(node, NAME).clone(), two.clone());
+            let replica = cluster.service(node, NAME).clone();
+            let two = two.clone();
             tokio::spawn(async move { replica.wait(two, DEADLINE).await })
         })
         .collect();
@@ -186,7 +189,8 @@ async fn counter_is_exact_after_many_leaders_were_killed() {
     let kills =
         std::env::var("ZMESH_KILLS").map_or_else(|_| scale(3, 20), |kills| kills.parse().unwrap());
     let mut cluster = cluster().await;
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let done = Arc::new(AtomicU64::new(0));
     let clients = (0..CLIENTS).map(|at| {
         // Some sessions are used by one task and some by two.
         let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
@@ -275,7 +279,8 @@ async fn write_is_one_entry_of_the_log() {
         client.end().await.unwrap();
         assert_eq!((applied.index, end().await), (before + number, before + number));
     }
-    let (client, before) = (client(), before + 3);
+    let client = client();
+    let before = before + 3;
     let mut indexes = Vec::new();
     for _ in 0..10 {
         indexes.push(client.command(increment()).await.unwrap().1.index - before);

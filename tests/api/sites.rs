@@ -123,7 +123,8 @@ async fn errors_are_the_same_across_hops_as_within_a_site() {
     };
     api.serve("refuse", refuse).unwrap();
     let refused: Result<(), _> = till.request("api", "refuse", &()).await;
-    let (code, message) = (ErrorCode::Other(0x8001), "two\nlines".to_owned());
+    let code = ErrorCode::Other(0x8001);
+    let message = "two\nlines".to_owned();
     assert_eq!(refused, Err(RequestError::Handler { peer: api.id().clone(), code, message }));
     let missing: RequestError = till.request::<_, ()>("api", "nothing", &()).await.unwrap_err();
     assert_eq!((missing.code(), missing.effect()), (ErrorCode::NoHandler, Effect::None));
@@ -405,7 +406,8 @@ async fn hub_speaks_only_for_the_nodes_in_the_allow_list() {
         let list = [lines.join("\n"), speakers.join("\n")].join("\n");
         listen(name).keys(keys[place(name)].clone()).allow(list.parse().unwrap())
     };
-    let (client, peer) = (Role::Client, Role::Peer);
+    let client = Role::Client;
+    let peer = Role::Peer;
     let may = [("api", peer), ("gateway", client)];
     let hub = started("hub", &may, &["gateway speaks-for till"]).start().unwrap();
     let api = started("api", &[("hub", peer)], &["hub speaks-for *"]);
@@ -417,7 +419,8 @@ async fn hub_speaks_only_for_the_nodes_in_the_allow_list() {
         let node = started(name, &[("gateway", peer)], &["gateway speaks-for api hub"]);
         node.connect(address(&gateway)).start().unwrap()
     };
-    let (till, mole) = (of_site("till"), of_site("mole"));
+    let till = of_site("till");
+    let mole = of_site("mole");
     serve_greet(&api);
     wait_reachable(&till, &["api"]).await;
     wait_reachable(&api, &["till"]).await;

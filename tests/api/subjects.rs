@@ -59,14 +59,16 @@ async fn purge(topic: &Topic, pattern: &str) -> u64 {
 }
 
 async fn filtered(topic: &Topic, name: &str, pattern: &str, is_ordered: bool) -> Group {
-    let (group, filter) = (topic.group(name), SubjectFilter::new([pattern]));
+    let group = topic.group(name);
+    let filter = SubjectFilter::new([pattern]);
     let policy = GroupPolicy::default().ordered_by_key(is_ordered);
     group.create_filtered(filter, Start::First, GroupOptions::default(), policy).await.unwrap();
     group
 }
 
 async fn records(topic: &Topic) -> Vec<(Stored, Headers)> {
-    let (first, mut all) = (topic.view().await.unwrap().first, Vec::<(Stored, _)>::new());
+    let first = topic.view().await.unwrap().first;
+    let mut all = Vec::<(Stored, _)>::new();
     loop {
         let from = all.last().map_or(first, |last| last.0.offset + 1);
         let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
@@ -83,8 +85,8 @@ async fn offsets(topic: &Topic) -> Vec<u64> {
 
 /// Acknowledges the next records, and returns their offsets.
 async fn consume(group: &Group, count: usize) -> Vec<u64> {
-    let (mut consumer, mut all) =
-        (group.member("ada").prefetch(1).join().await.unwrap(), Vec::new());
+    let mut consumer = group.member("ada").prefetch(1).join().await.unwrap();
+    let mut all = Vec::new();
     for _ in 0..count {
         let delivery = timeout(DEADLINE, consumer.next()).await.unwrap().unwrap();
         all.push(delivery.offset);
@@ -163,7 +165,8 @@ async fn assert_continues(cluster: &TestCluster, expected: &[String]) {
 }
 
 async fn dump(cluster: &TestCluster) -> Vec<u8> {
-    let (mut text, export) = (Vec::new(), Export::new(cluster.client(), "zmesh"));
+    let mut text = Vec::new();
+    let export = Export::new(cluster.client(), "zmesh");
     let report = export.write_with_report(&mut text, &mut |_, _, _| {}).await.unwrap();
     assert_eq!((report.renumbered_topics, report.removed_records), (0, 0));
     text
@@ -205,13 +208,14 @@ async fn records_are_found_and_removed_by_subject() {
 async fn ordered_workers_get_what_transactions_append_to_their_subjects() {
     let cluster = start().await;
     let topic = indexed(&cluster, "t", |it| it.retention = SubjectRetention::WorkQueue).await;
-    let (group, (done, mut jobs)) =
-        (filtered(&topic, "g", "a.*", true).await, mpsc::unbounded_channel());
+    let group = filtered(&topic, "g", "a.*", true).await;
+    let (done, mut jobs) = mpsc::unbounded_channel();
     let worker = group.worker("w").concurrency(4).start(move |job| {
         done.send(job.offset).unwrap();
         async { Ok(()) }
     });
-    let (worker, kv) = (worker.await.unwrap(), cluster.kv());
+    let worker = worker.await.unwrap();
+    let kv = cluster.kv();
     for subject in ["a.0", "a.1", "other"].repeat(10) {
         kv.txn().then_append(&topic, Record::with_key(subject, "value")).await.unwrap();
     }
@@ -239,7 +243,8 @@ async fn merged_appends_fill_a_topic_exactly_and_the_outbox_waits_for_room() {
     let cluster = start().await;
     let topic =
         indexed(&cluster, "t", |it| (it.records, it.rejects_when_full) = (Some(3), true)).await;
-    let (mut appends, kv) = (JoinSet::new(), cluster.kv());
+    let mut appends = JoinSet::new();
+    let kv = cluster.kv();
     for topic in vec![topic.clone(); 9] {
         appends.spawn(async move { topic.append(Record::new("direct")).await });
     }
@@ -311,7 +316,8 @@ async fn index_survives_a_restart() {
 async fn restore_keeps_offsets_times_and_groups_even_if_interrupted() {
     let source = start().await;
     fill(&source).await;
-    let (expected, text) = (content(&source).await, dump(&source).await);
+    let expected = content(&source).await;
+    let text = dump(&source).await;
     for interruptions in [vec![], vec![text.len() * 3 / 4, text.len() - 800, text.len() - 10]] {
         let target = start().await;
         for bytes in interruptions {
@@ -391,7 +397,8 @@ async fn dump_of_work_queue() -> Vec<u8> {
 
 #[tokio::test]
 async fn merge_waits_until_a_recreated_queue_has_finished_its_own_jobs() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     let topic = work_queue(&target).await;
     append(&topic, "a a").await;
     assert_refused(&target, &text, "created separately").await;
@@ -403,7 +410,8 @@ async fn merge_waits_until_a_recreated_queue_has_finished_its_own_jobs() {
 
 #[tokio::test]
 async fn merge_spares_a_queue_that_is_recreated_after_its_check() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     let open = || Reader::new(&text[..]);
     let counts = open().unwrap().check(&mut |_| {}).unwrap();
     let mut import = Import::new(target.client()).merge();
@@ -444,7 +452,8 @@ async fn advance(mut future: Pin<&mut impl Future>, mut steps: usize) -> bool {
 
 #[tokio::test]
 async fn merge_delivers_a_job_that_arrives_at_any_of_its_steps() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     for is_interrupted in [false, true] {
         let mut outcomes = BTreeSet::new();
         for step in 0.. {
@@ -474,7 +483,8 @@ async fn merge_delivers_a_job_that_arrives_at_any_of_its_steps() {
 
 #[tokio::test]
 async fn merge_spares_a_consumer_group_that_is_created_after_its_check() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     let open = || Reader::new(&text[..]);
     let counts = open().unwrap().check(&mut |_| {}).unwrap();
     let mut import = Import::new(target.client()).merge();
@@ -487,11 +497,13 @@ async fn merge_spares_a_consumer_group_that_is_created_after_its_check() {
 /// Without the dump's consumer group, that retention would remove its job.
 #[tokio::test]
 async fn merge_keeps_its_job_from_an_application_that_starts_at_any_of_its_steps() {
-    let (source, target) = (start().await, start().await);
+    let source = start().await;
+    let target = start().await;
     let topic = indexed(&source, "t", |it| it.retention = SubjectRetention::Interest).await;
     filtered(&topic, "dumped", "a", false).await;
     append(&topic, "a").await;
-    let (text, options) = (dump(&source).await, topic.subject_status().await.unwrap().options);
+    let text = dump(&source).await;
+    let options = topic.subject_status().await.unwrap().options;
     let mut refusals = 0;
     for step in 0.. {
         let topic = target.log().with_timeout(DEADLINE).topic("t");
@@ -515,7 +527,8 @@ async fn merge_keeps_its_job_from_an_application_that_starts_at_any_of_its_steps
 async fn interrupted_restore_keeps_the_ids_of_its_scheduled_records_free() {
     let delay = Duration::from_secs(3_600);
     for has_index in [false, true] {
-        let (source, target) = (start().await, start().await);
+        let source = start().await;
+        let target = start().await;
         if has_index {
             work_queue(&source).await;
         }
@@ -528,7 +541,8 @@ async fn interrupted_restore_keeps_the_ids_of_its_scheduled_records_free() {
                 .await
                 .unwrap();
         }
-        let (text, topic) = (dump(&source).await, target.log().topic("t"));
+        let text = dump(&source).await;
+        let topic = target.log().topic("t");
         merge(&target, &text, text.len() / 2).await.unwrap_err();
         assert_eq!(
             topic.append(Record::new("new")).deliver_after(delay).await.err(),
@@ -548,7 +562,8 @@ async fn merge_skips_no_scheduled_record_for_one_that_arrives_at_any_of_its_step
     };
     let dumped = schedule(&source.log().topic("t")).await.unwrap().id;
     append(&source.log().topic("earlier"), "plain").await;
-    let (text, topic) = (dump(&source).await, target.log().topic("t"));
+    let text = dump(&source).await;
+    let topic = target.log().topic("t");
     let own = schedule(&topic).await.unwrap().id;
     topic.cancel_scheduled(own).await.unwrap();
     assert_refused(&target, &text, "scheduled records of its own").await;
@@ -577,8 +592,10 @@ async fn merge_skips_no_scheduled_record_for_one_that_arrives_at_any_of_its_step
 
 #[tokio::test]
 async fn index_is_read_only_until_its_restore_is_complete() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
-    let (topic, refusal) = (target.log().topic("t"), Some(Refusal::Restoring.into()));
+    let text = dump_of_work_queue().await;
+    let target = start().await;
+    let topic = target.log().topic("t");
+    let refusal = Some(Refusal::Restoring.into());
     merge(&target, &text, text.len() - 5).await.unwrap_err();
     assert_eq!(topic.append(Record::new("new")).await.err(), refusal);
     assert_eq!(topic.purge(SubjectFilter::default(), PurgeRange::Keep(0)).await.err(), refusal);
@@ -602,13 +619,15 @@ async fn consumer_group_without_a_filter_obeys_the_index() {
 
 /// Returns whether the consumer group was created.
 async fn add_other_group(topic: &Topic, pattern: &str) -> bool {
-    let (filter, (options, policy)) = (SubjectFilter::new([pattern]), Default::default());
+    let filter = SubjectFilter::new([pattern]);
+    let (options, policy) = Default::default();
     topic.group("other").create_filtered(filter, Start::First, options, policy).await.is_ok()
 }
 
 #[tokio::test]
 async fn work_queue_gets_no_second_consumer_group_at_any_step_of_a_merge() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     for step in 0.. {
         let topic = work_queue(&target).await;
         let mut merged = Box::pin(merge(&target, &text, text.len()));
@@ -625,14 +644,16 @@ async fn work_queue_gets_no_second_consumer_group_at_any_step_of_a_merge() {
 
 #[tokio::test]
 async fn merge_keeps_a_seal() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     indexed(&target, "t", |it| it.is_sealed = true).await;
     assert_refused(&target, &text, "sealed").await;
 }
 
 #[tokio::test]
 async fn merge_adds_only_consumer_groups_that_suit_the_present_ones() {
-    let (text, target) = (dump_of_work_queue().await, start().await);
+    let text = dump_of_work_queue().await;
+    let target = start().await;
     let topic = work_queue(&target).await;
     for (patterns, reason) in [(&["*"][..], "the same jobs"), (&["b", "c"], "the limit")] {
         let mut groups = Vec::new();
@@ -665,14 +686,16 @@ async fn erased_last_id_leaves_the_state_and_still_serves_as_a_condition() {
 #[tokio::test]
 async fn only_a_standby_of_the_whole_cluster_copies_an_index() {
     let (source, target) = tokio::join!(start(), start());
-    let (from, to) = (source.client(), target.client());
+    let from = source.client();
+    let to = target.client();
     let early = indexed(&source, "early", |_| {}).await;
     append(&early, "a b a b").await;
     let error = Mirror::new(from, to, What::Topic("early".to_owned())).run().await;
     assert!(matches!(error, MirrorError::Indexed(_)), "{error}");
     assert!(target.log().topics("", "", 9).await.unwrap().is_empty());
 
-    let (standby, mut running) = (ClusterMirror::new(from, to), JoinSet::new());
+    let standby = ClusterMirror::new(from, to);
+    let mut running = JoinSet::new();
     running.spawn(async move { standby.run().await });
     let copy = target.log().topic("early");
     let has = async |records| copy.subject_status().await.ok().filter(|it| it.records == records);

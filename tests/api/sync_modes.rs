@@ -259,7 +259,8 @@ async fn repeated_power_loss_before_the_replacement_is_survived() {
     for _ in 0..4 {
         cluster.cut_power(down);
         cluster.restart(down).await.unwrap();
-        let (disk, dir) = (cluster.disk(down).unwrap().clone(), cluster.data_dir(down));
+        let disk = cluster.disk(down).unwrap().clone();
+        let dir = cluster.data_dir(down);
         until("the rejoin starts", async || {
             let files = zmesh::wal::Disk::list(&disk, dir).unwrap();
             files.contains(&dir.join("rejoin")) && files.contains(&dir.join("unsynced"))

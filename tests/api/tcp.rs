@@ -102,7 +102,8 @@ async fn documented_clients_work() {
         let (_, block) = document.split_once(&format!("\n```{kind} {name}\n")).unwrap();
         block.split_once("```").unwrap().0.to_owned()
     };
-    let (kv, log) = (serve_kv(&cluster, Replies::Blog), serve_log(&cluster));
+    let kv = serve_kv(&cluster, Replies::Blog);
+    let log = serve_log(&cluster);
     for (name, port, server) in [("kv", "6555", &kv), ("log", "9000", &log)] {
         let client = block("python", name);
         assert!(client.contains(port) && client.lines().filter(|it| !it.is_empty()).count() < 14);
@@ -281,7 +282,8 @@ async fn errors_of_the_log_have_their_codes() {
 #[tokio::test]
 async fn no_write_is_lost_when_the_leader_fails() {
     let mut cluster = cluster(3).await;
-    let (kv, log) = (serve_kv(&cluster, Replies::Blog), serve_log(&cluster));
+    let kv = serve_kv(&cluster, Replies::Blog);
+    let log = serve_log(&cluster);
     let store_leader = cluster.leader().await.unwrap();
     let mut store = TcpStream::connect(kv.address()).await.unwrap();
     let mut topic = TcpStream::connect(log.address()).await.unwrap();
@@ -290,7 +292,8 @@ async fn no_write_is_lost_when_the_leader_fails() {
         let endings = ["(nothing was done)", "(it may have been done)"];
         assert!(endings.iter().any(|known| message.ends_with(known)), "{message}");
     };
-    let (mut values, mut records) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut records = Vec::new();
     for number in 0..300_u32 {
         if number == 100 {
             cluster.kill(store_leader);
@@ -300,7 +303,8 @@ async fn no_write_is_lost_when_the_leader_fails() {
             let leader = cluster.log_leader(0).await.unwrap();
             cluster.kill(leader);
         }
-        let (name, value) = (format!("k{number}"), format!("r{number}"));
+        let name = format!("k{number}");
+        let value = format!("r{number}");
         match ask(&mut store, SET, &[name.as_bytes(), value.as_bytes()]).await {
             (b'0', _) => values.push((name, value.clone())),
             (_, message) => assert_effect_stated(&message),
@@ -327,12 +331,14 @@ async fn clients_are_redirected_to_the_leader_if_enabled() {
     let cluster = cluster(3).await;
     let leader = cluster.log_leader(0).await.unwrap();
     let serve = |number: usize, redirect: bool| {
-        let (node, host) = (cluster.node(number), cluster.host(number));
+        let node = cluster.node(number);
+        let host = cluster.host(number);
         let options = Options { redirect, ..Options::default() };
         Server::log(node, Some(host), &anywhere(), options).unwrap()
     };
     let follower = (leader + 1) % 3;
-    let (forwarding, direct) = (serve(follower, false), serve(follower, true));
+    let forwarding = serve(follower, false);
+    let direct = serve(follower, true);
     let append = async |address: SocketAddr, value: &str| {
         packet(&mut TcpStream::connect(address).await.unwrap(), 0x01, &record(value)).await
     };

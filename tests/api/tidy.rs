@@ -273,7 +273,8 @@ fn commands_write_through_the_terminal_module() {
     // The watchdog's standard output is a pipe to its parent.
     let exempt = ["src/cli/output/terminal.rs", "src/cli/commands/data/lock/watchdog.rs"];
     for (file, text) in sources("src").iter().filter(|(file, _)| !exempt.contains(&file.as_str())) {
-        let (code, signs) = (code(text), ["io::stdout()", "io::stderr()", "print!", "println!"]);
+        let code = code(text);
+        let signs = ["io::stdout()", "io::stderr()", "print!", "println!"];
         assert_eq!(signs.iter().find(|sign| code.contains(*sign)), None, "{file}");
     }
 }
@@ -294,7 +295,8 @@ fn every_dependency_has_its_reason() {
     for manifest in
         files("crates", "Cargo.toml").into_iter().map(|(_, text)| text).chain([workspace])
     {
-        let (mut section, mut previous) = ("", "");
+        let mut section = "";
+        let mut previous = "";
         for line in manifest.lines() {
             let is_exempt = line.contains("workspace = true")
                 || line.starts_with('#')

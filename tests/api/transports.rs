@@ -77,8 +77,8 @@ async fn slow_proxy(to: &Address, bytes_per_second: u32) -> Address {
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let server = TcpStream::connect(&to).await.unwrap();
-            let ((client_in, client_out), (server_in, server_out)) =
-                (client.into_split(), server.into_split());
+            let (client_in, client_out) = client.into_split();
+            let (server_in, server_out) = server.into_split();
             tokio::spawn(trickle(client_in, server_out, bytes_per_second));
             tokio::spawn(trickle(server_in, client_out, bytes_per_second));
         }
@@ -111,7 +111,8 @@ async fn large_message_may_take_longer_than_the_ghost_timeout() {
         let client =
             describe("client", client).heartbeat(heartbeat).connect(proxy).start().unwrap();
         client.wait_for_peers(&Filter::any().up(), 1, DEADLINE).await.unwrap();
-        let (sent, begun) = ("x".repeat(1_500_000), tokio::time::Instant::now());
+        let sent = "x".repeat(1_500_000);
+        let begun = tokio::time::Instant::now();
         let reply: Result<String, RequestError> = client.request("server", "echo", &sent).await;
         assert!(reply.unwrap() == sent);
         assert!(begun.elapsed() > 4 * ghost_timeout, "{:?}", begun.elapsed());

@@ -91,7 +91,8 @@ async fn dumped(export: Export) -> Vec<u8> {
 async fn batches_treat_a_collection_as_one_key() {
     let store = Store::start().await;
     store.redis(EVERY_TYPE).await;
-    let (kv, keys) = (&store.kv, ["app:plain", "app:user", "app:jobs"]);
+    let kv = &store.kv;
+    let keys = ["app:plain", "app:user", "app:jobs"];
     let error = Error::Collection { key: "app:user".into(), kind: Kind::Hash };
     assert_eq!(kv.get_many(keys).await, Err(error));
     let found = kv.get_many(keys).with_attributes().await.unwrap();

@@ -310,8 +310,11 @@ fn every_documented_refusal_decodes() {
 /// Checks each row of the sessions table: submissions, and the responses of replicas.
 #[test]
 fn table_of_sessions_has_the_bytes_of_the_code() {
-    let (session, index, bytes) = (7, 3, Bytes::from_static(&[0xaa]));
-    let (id, lowest) = (CommandId { session, serial: 9 }, 8);
+    let session = 7;
+    let index = 3;
+    let bytes = Bytes::from_static(&[0xaa]);
+    let id = CommandId { session, serial: 9 };
+    let lowest = 8;
     let refused = |error| Outcome::Refused(error).encode();
     let expected = [
         Submission::Once { command: bytes.clone() }.encode(),
@@ -367,15 +370,18 @@ fn table_of_names_has_the_bytes_of_the_code() {
 #[test]
 fn tables_of_the_log_have_the_bytes_of_the_code() {
     use zmesh::log::{Answer, Append, Command, Expected, Page, Query, Read, Record, TopicView};
-    let (topic, cursor) = (Bytes::from_static(b"t"), Bytes::from_static(b"c"));
-    let (offset, opaque) = (9, Bytes::from_static(&[0xaa]));
+    let topic = Bytes::from_static(b"t");
+    let cursor = Bytes::from_static(b"c");
+    let offset = 9;
+    let opaque = Bytes::from_static(&[0xaa]);
     let options = zmesh::log::TopicOptions {
         age: Some(Duration::from_secs(3_600)),
         records: Some(10),
         ..Default::default()
     };
     let append = Append::new(topic.clone(), 1_000, &[Record::with_key("k", "vx")]).unwrap();
-    let (t, c) = (|| topic.clone(), || cursor.clone());
+    let t = || topic.clone();
+    let c = || cursor.clone();
     let commands = [
         Command::Append(Append { expected: Some(offset), ..append }),
         Command::Create { topic: t(), options },
@@ -390,7 +396,8 @@ fn tables_of_the_log_have_the_bytes_of_the_code() {
         Command::Compact(opaque.clone()),
     ];
     check_rows("Commands of the log", commands.iter().map(|command| command.encode().unwrap()));
-    let (after, limit) = (Bytes::new(), 10);
+    let after = Bytes::new();
+    let limit = 10;
     let read = Read { topic: t(), id: 0, from: offset, bytes_max: 4_096, records_max: 100 };
     let queries = [
         Query::Read(read),
@@ -405,7 +412,10 @@ fn tables_of_the_log_have_the_bytes_of_the_code() {
         Query::Sweep { topic: t(), id: 2, until: offset },
     ];
     check_rows("Queries of the log", queries.iter().map(|query| query.encode().unwrap()));
-    let (first, next, bytes, timestamp) = (0, offset, 120, 0);
+    let first = 0;
+    let next = offset;
+    let bytes = 120;
+    let timestamp = 0;
     let view = TopicView { id: 2, options, first, next, bytes, timestamp, cursors: 1 };
     let answers = [
         Answer::Done,
@@ -426,7 +436,8 @@ fn tables_of_the_log_have_the_bytes_of_the_code() {
 
 /// Compares the last column of the first rows with the bytes.
 fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
-    let (rows, expected) = (table(heading), expected.collect::<Vec<_>>());
+    let rows = table(heading);
+    let expected = expected.collect::<Vec<_>>();
     assert!(rows.len() >= expected.len(), "{heading} lacks rows");
     for (row, expected) in rows.iter().zip(expected) {
         assert_eq!(row[2], hex(&expected).replace(' ', ""), "{}", row[0]);

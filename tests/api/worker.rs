@@ -45,9 +45,11 @@ async fn next<T>(events: &mut mpsc::UnboundedReceiver<T>) -> T {
 #[tokio::test]
 async fn handlers_run_concurrently_up_to_the_limit_and_through_a_failover() {
     let (mut cluster, group) = queue(3, 4, GroupOptions::default()).await;
-    let (together, slots) = (Arc::new(Barrier::new(4)), Arc::new(Semaphore::new(4)));
+    let together = Arc::new(Barrier::new(4));
+    let slots = Arc::new(Semaphore::new(4));
     let worker = group.worker("w").concurrency(4).start(move |_| {
-        let (together, slot) = (Arc::clone(&together), Arc::clone(&slots).try_acquire_owned());
+        let together = Arc::clone(&together);
+        let slot = Arc::clone(&slots).try_acquire_owned();
         async move {
             let _slot = slot?;
             together.wait().await;
@@ -105,10 +107,12 @@ async fn result_of_the_handler_decides_unless_it_settles_the_job() {
 async fn job_outlasts_its_ack_timeout_and_blocks_no_prefetched_record() {
     let options = GroupOptions { ack_timeout: 2 * SECOND, ..Default::default() };
     let (_cluster, group) = queue(1, 20, options).await;
-    let ((report, mut reports), gate) = (mpsc::unbounded_channel(), Arc::new(Semaphore::new(1)));
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let gate = Arc::new(Semaphore::new(1));
     let held = Arc::clone(&gate).try_acquire_owned().unwrap();
     let slow = group.worker("slow").start(move |job| {
-        let (report, gate) = (report.clone(), Arc::clone(&gate));
+        let report = report.clone();
+        let gate = Arc::clone(&gate);
         async move {
             // The jobs before this one make the worker prefetch.
             if job.offset == 5 {
@@ -157,10 +161,12 @@ async fn handler_learns_that_another_consumer_has_its_job() {
 async fn drain_finishes_running_jobs_and_costs_the_others_no_attempt() {
     for of_node in [false, true] {
         let (cluster, group) = queue(1, 50, GroupOptions::default()).await;
-        let ((report, mut reports), gate) = (mpsc::unbounded_channel(), Arc::new(Barrier::new(2)));
+        let (report, mut reports) = mpsc::unbounded_channel();
+        let gate = Arc::new(Barrier::new(2));
         let opens = Arc::clone(&gate);
         let worker = group.worker("w").start(move |job| {
-            let (report, gate) = (report.clone(), Arc::clone(&gate));
+            let report = report.clone();
+            let gate = Arc::clone(&gate);
             async move {
                 if job.offset == 5 {
                     report.send(())?;
@@ -227,7 +233,8 @@ async fn values_and_records_are_serde_types_that_others_read_as_json() {
     let page = group.topic().read(1, ReadLimits::default()).await.unwrap();
     assert_eq!(page.records[0].decode(), Ok(1_u8));
 
-    let (kv, order) = (cluster.kv().with_timeout(DEADLINE), ("tea".to_owned(), 2_u8));
+    let kv = cluster.kv().with_timeout(DEADLINE);
+    let order = ("tea".to_owned(), 2_u8);
     let mut watch = kv.watch(KeyRange::prefix("order")).await.unwrap();
     kv.txn().then(Operation::set("order", json::encode(&order).unwrap())).await.unwrap();
     assert_eq!(kv.get("order").await.unwrap().unwrap().value, r#"["tea",2]"#);

@@ -31,8 +31,9 @@ async fn slow_disk_only_slows_writes() {
     let mut attempts = Attempts::new("too many elections or unknown outcomes");
     for _ in 0..rounds(1) {
         let is_stable = async || {
-            let (leader, term, before) =
-                (scenario.leader().await, scenario.term().await, scenario.load.oracle.counts());
+            let leader = scenario.leader().await;
+            let term = scenario.term().await;
+            let before = scenario.load.oracle.counts();
             scenario.shims[leader].slow_syncs(ms(50));
             scenario.wait_for_progress("the leader's disk is slow").await;
             let echo = scenario.echo(leader).await;

@@ -41,7 +41,8 @@ async fn killed_processes_lose_nothing_with_libzmq() {
 
 async fn kill_members(name: &'static str, requirements: Requirements) {
     let mut scenario = Scenario::start(name, requirements).await;
-    let (mut failovers, mut attempts) = (Vec::new(), Attempts::new("failover took too long"));
+    let mut failovers = Vec::new();
+    let mut attempts = Attempts::new("failover took too long");
     for round in 0..rounds(1) {
         scenario.load.record(&format!("round {round}"));
         let is_fast = async || {
@@ -89,8 +90,8 @@ async fn kill_leader(scenario: &mut Scenario) -> Duration {
 #[ignore = "full tier: a long scenario at full load"]
 async fn suspended_leader_is_replaced_and_resumes_safely() {
     let mut scenario = Scenario::start("halted", Requirements::default()).await;
-    let (mut ghosts, mut attempts) =
-        (Vec::new(), Attempts::new("the suspended leader was not detected in time"));
+    let mut ghosts = Vec::new();
+    let mut attempts = Attempts::new("the suspended leader was not detected in time");
     for round in 0..rounds(2) {
         // A process that is not polled for 10 s also loses its connections. If all pauses were that
         // long, the history would be too large for the linearizability checker.
@@ -231,7 +232,8 @@ async fn roll(
         scenario.wait_for_progress("the member restarted").await;
     }
     let after = scenario.load.oracle.counts();
-    let (unknown, refused) = (after.unknown - before.unknown, after.refused - before.refused);
+    let unknown = after.unknown - before.unknown;
+    let refused = after.refused - before.refused;
     let longest_gap = scenario.load.longest_gap();
     eprintln!(
         "{unknown} with an unknown outcome, {refused} refused, {longest_gap:?} without a response"
@@ -247,7 +249,8 @@ async fn few_descriptors_and_little_memory_are_enough_for_a_small_cluster() {
     let mut scenario = Scenario::start("descriptors", requirements).await;
     let leader = scenario.leader().await;
     // More connections than there are descriptors.
-    let (host, port) = ("127.0.0.1", port(&scenario, leader));
+    let host = "127.0.0.1";
+    let port = port(&scenario, leader);
     let mut held = Vec::new();
     for _ in 0..200 {
         held.extend(tokio::net::TcpStream::connect((host, port)).await);

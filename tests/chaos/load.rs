@@ -44,7 +44,8 @@ impl Load {
         seed: u64,
         timeout_min: Duration,
     ) -> Self {
-        let (trace, clock) = (Trace::default(), Clock::start());
+        let trace = Trace::default();
+        let clock = Clock::start();
         log_into(&trace);
         let oracle = Oracle::new(trace.clone(), SLACK);
         let first = cluster.client("first", 0).await;
@@ -53,9 +54,10 @@ impl Load {
         // A restored consumer group has finished the records of the previous load.
         oracle.set_initial_deliveries(Log::new(&first).topic(TOPIC).end().await.unwrap_or(0));
         drop(first);
-        let (stop, values) =
-            (Arc::<AtomicBool>::default(), Arc::new(AtomicU64::new(above(&found))));
-        let (mut writers, mut readers) = (JoinSet::new(), JoinSet::new());
+        let stop = Arc::<AtomicBool>::default();
+        let values = Arc::new(AtomicU64::new(above(&found)));
+        let mut writers = JoinSet::new();
+        let mut readers = JoinSet::new();
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut nodes = Vec::new();
         for client in 0..CLIENTS {
@@ -110,7 +112,8 @@ impl Load {
     /// Waits until `operations` more operations have succeeded, on both the store and the log.
     /// Returns the elapsed time.
     pub(crate) async fn wait_for_progress(&self, operations: u64) -> Duration {
-        let (begin, before) = (self.clock.now(), self.oracle.counts());
+        let begin = self.clock.now();
+        let before = self.oracle.counts();
         loop {
             let now = self.oracle.counts();
             let waited = self.clock.now().saturating_since(begin);
@@ -215,7 +218,8 @@ impl Drop for Load {
 
 /// All entries of the store.
 async fn all_entries(node: &Node) -> Vec<Entry> {
-    let (mut pages, mut found) = (Kv::new(node).list(KeyRange::all()).pages(), Vec::new());
+    let mut pages = Kv::new(node).list(KeyRange::all()).pages();
+    let mut found = Vec::new();
     while let Some(page) = pages.next().await.unwrap() {
         found.extend(page.entries);
     }
@@ -242,7 +246,8 @@ fn log_into(trace: &Trace) {
 
 /// Updates the trace's clock, and measures the gaps between responses of the store.
 async fn monitor(clock: Clock, trace: Trace, oracle: Oracle, longest_gap: Arc<AtomicU64>) {
-    let (mut answered, mut since) = (0, clock.now());
+    let mut answered = 0;
+    let mut since = clock.now();
     loop {
         let now = clock.now();
         trace.set_now(now);
@@ -250,7 +255,8 @@ async fn monitor(clock: Clock, trace: Trace, oracle: Oracle, longest_gap: Arc<At
         longest_gap.fetch_max(lasts, Ordering::Relaxed);
         let count = oracle.counts().stored;
         if count != answered {
-            (answered, since) = (count, now);
+            answered = count;
+            since = now;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

@@ -33,7 +33,9 @@ impl Namespaces {
     }
 
     fn add(&self, number: usize) -> bool {
-        let (prefix, name, host) = (&self.prefix, self.name(number), self.host(number));
+        let prefix = &self.prefix;
+        let name = self.name(number);
+        let host = self.host(number);
         ip(&format!("netns add {name}"))
             && ip(&format!("link add {prefix}v{number} type veth peer name eth0 netns {name}"))
             && ip(&format!("link set {prefix}v{number} master {prefix}b up"))
@@ -69,7 +71,8 @@ impl Namespaces {
 
     /// Drops the packets from one member to another. The reverse direction stays open.
     pub(crate) fn blackhole(&self, from: usize, to: usize) {
-        let (name, host) = (self.name(from), self.host(to));
+        let name = self.name(from);
+        let host = self.host(to);
         assert!(ip(&format!("-n {name} route add blackhole {host}/32")));
     }
 

@@ -68,7 +68,8 @@ impl Shape {
 
 /// Partitions the network and heals it. Returns the longest gap between responses.
 async fn cut(scenario: &Scenario, shape: Shape) -> Duration {
-    let (leader, count) = (scenario.leader().await, scenario.cluster.count());
+    let leader = scenario.leader().await;
+    let count = scenario.cluster.count();
     let from_leader = |number: usize| (number + count - leader) % count;
     for (from, to) in pairs(count) {
         if shape.is_cut(from_leader(from), from_leader(to)) {
@@ -115,7 +116,8 @@ async fn slow_links_cause_no_election() {
         proxy.back.send_replace(conditions);
     }
     let is_stable = async || {
-        let (leader, before) = (scenario.leader().await, scenario.term().await);
+        let leader = scenario.leader().await;
+        let before = scenario.term().await;
         for _ in 0..rounds(1) {
             scenario.wait_for_progress("all links are slow").await;
         }

@@ -47,7 +47,8 @@ impl Proxy {
         let (host, port) = host_and_port(target);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::tcp("127.0.0.1", listener.local_addr().unwrap().port());
-        let (forward, back) = (watch::Sender::default(), watch::Sender::default());
+        let forward = watch::Sender::default();
+        let back = watch::Sender::default();
         let resets = watch::Sender::new(0);
         let ends = Ends {
             forward: forward.subscribe(),
@@ -57,7 +58,8 @@ impl Proxy {
         let ends = Arc::new(ends);
         let task = tokio::spawn(async move {
             while let Ok((dialer, _)) = listener.accept().await {
-                let (host, ends) = (host.clone(), Arc::clone(&ends));
+                let host = host.clone();
+                let ends = Arc::clone(&ends);
                 tokio::spawn(async move {
                     if let Ok(target) = TcpStream::connect((host.as_str(), port)).await {
                         ends.join(dialer, target).await;
@@ -100,7 +102,8 @@ impl Ends {
             // Close immediately, without waiting for unread data.
             stream.set_zero_linger().unwrap();
         }
-        let ((from, to), (back, forward)) = (dialer.into_split(), target.into_split());
+        let (from, to) = dialer.into_split();
+        let (back, forward) = target.into_split();
         let mut resets = self.resets.clone();
         resets.mark_unchanged();
         tokio::select! {

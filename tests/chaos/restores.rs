@@ -15,7 +15,8 @@ const KILLS: u64 = 25;
 #[ignore = "full tier: needs root and mount"]
 async fn kills_with_full_disks_and_restores_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut left, mut dump) = (rounds(4), None);
+    let mut left = rounds(4);
+    let mut dump = None;
     // Restore at least once, however few kills there are.
     let kills = left.div_ceil(2).min(KILLS);
     let mut number = 0;

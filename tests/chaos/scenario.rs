@@ -111,7 +111,8 @@ impl Scenario {
         if requirements.keys {
             cluster.generate_keys();
         }
-        let (mut proxies, mut shims) = (BTreeMap::new(), Vec::new());
+        let mut proxies = BTreeMap::new();
+        let mut shims = Vec::new();
         if requirements.proxies {
             for (from, to) in pairs(count) {
                 let proxy = Proxy::to(cluster.address(to)).await;
@@ -263,7 +264,8 @@ impl Attempts {
 pub(crate) fn check_durations(what: &str, mut times: Vec<Duration>, longest: Duration) {
     times.sort();
     let at = |part: usize| times[(times.len() - 1) * part / 100];
-    let (count, worst) = (times.len(), at(100));
+    let count = times.len();
+    let worst = at(100);
     let summary = format!("{count} samples, median {:?}, p99 {:?}, max {worst:?}", at(50), at(99));
     eprintln!("{what}: {summary}");
     assert!(!is_long() || at(99) <= longest * 3 / 2, "{what}: {summary}, limit {longest:?}");

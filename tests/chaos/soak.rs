@@ -44,8 +44,10 @@ impl Pair {
         let builder = Node::builder("receiver").heartbeat(heartbeat).gossip(false);
         let receiver = builder.bind("tcp://127.0.0.1:0").start().unwrap();
         let handled = Arc::new(AtomicU64::new(0));
-        let (twice, seen) = (Arc::new(AtomicU64::new(0)), Mutex::new(HashSet::new()));
-        let (count, again) = (Arc::clone(&handled), Arc::clone(&twice));
+        let twice = Arc::new(AtomicU64::new(0));
+        let seen = Mutex::new(HashSet::new());
+        let count = Arc::clone(&handled);
+        let again = Arc::clone(&twice);
         let handle = move |_: Peer, (number, _): (u64, String)| {
             count.fetch_add(1, Ordering::Relaxed);
             again.fetch_add(u64::from(!seen.lock().insert(number)), Ordering::Relaxed);
@@ -66,7 +68,8 @@ impl Pair {
 
     /// Sends `messages` ticks in bursts, and counts how many are accepted and rejected.
     async fn send(&mut self, messages: u64, rng: &mut fastrand::Rng) {
-        let (mut sent, payload) = (0, "x".repeat(PAYLOAD_BYTES));
+        let mut sent = 0;
+        let payload = "x".repeat(PAYLOAD_BYTES);
         while sent < messages {
             for _ in 0..rng.u64(1..BURST) {
                 let number = self.accepted + self.refused;
@@ -91,7 +94,8 @@ impl Pair {
     async fn settle(&self) {
         let mut waited = Duration::ZERO;
         while self.handled.load(Ordering::Relaxed) + self.counted() < self.accepted {
-            let (handled, counted) = (self.handled.load(Ordering::Relaxed), self.counted());
+            let handled = self.handled.load(Ordering::Relaxed);
+            let counted = self.counted();
             assert!(
                 waited < TIMEOUT,
                 "{} accepted, {handled} handled, {counted} counted",
@@ -100,7 +104,8 @@ impl Pair {
             tokio::time::sleep(ms(20)).await;
             waited += ms(20);
         }
-        let (handled, counted) = (self.handled.load(Ordering::Relaxed), self.counted());
+        let handled = self.handled.load(Ordering::Relaxed);
+        let counted = self.counted();
         eprintln!(
             "{} accepted: {handled} handled, {counted} counted as dropped; {} refused",
             self.accepted, self.refused

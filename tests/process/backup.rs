@@ -64,7 +64,8 @@ async fn metric(cluster: &Processes, number: usize, name: &str, is_wanted: fn(f6
     let mut words = cluster.ready_line(number).split_whitespace();
     let address = words.find_map(|word| word.strip_prefix("http=")).unwrap();
     until(name, async || {
-        let (mut stream, mut text) = (TcpStream::connect(address).await.unwrap(), String::new());
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let mut text = String::new();
         stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await.unwrap();
         stream.read_to_string(&mut text).await.unwrap();
         let value = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -80,7 +81,8 @@ async fn has_backup(cluster: &Processes, number: usize) {
 #[tokio::test]
 async fn replacement_cluster_neither_retires_nor_shadows_the_backups_of_the_lost_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (target, flags) = (dir.path().to_str().unwrap(), [RARELY, "--backup-keep=2"]);
+    let target = dir.path().to_str().unwrap();
+    let flags = [RARELY, "--backup-keep=2"];
     let mut lost = start(1, dir.path(), &flags).await;
     succeeds(&lost, &["kv", "set", "colour", "green"]).await;
     succeeds(&lost, &["log", "append", "jobs", "one"]).await;

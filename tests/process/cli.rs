@@ -181,8 +181,10 @@ fn every_setting_of_serve_documents_its_default() {
 /// CURVE and the monotonic clock come from the vendored library; this detects a build without it.
 #[test]
 fn version_names_the_libraries() {
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("ZMESH_COMMIT"));
-    let (text, json) = (commit.unwrap_or("unknown"), serde_json::json!(commit));
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = option_env!("ZMESH_COMMIT");
+    let text = commit.unwrap_or("unknown");
+    let json = serde_json::json!(commit);
     assert_eq!(
         run(&["version"]),
         Run {

@@ -38,7 +38,9 @@ impl Load {
         let (count, acknowledged) = watch::channel(0);
         let count = Arc::new(count);
         let writer = |writer: usize| {
-            let (kv, stop, count) = (kv.clone(), Arc::clone(&stop), Arc::clone(&count));
+            let kv = kv.clone();
+            let stop = Arc::clone(&stop);
+            let count = Arc::clone(&count);
             tokio::spawn(write(writer, kv, stop, count))
         };
         let writers = (0..WRITERS).map(writer).collect();
@@ -82,7 +84,8 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("{writer}-{number}"), format!("value {number} of {writer}"));
+        let key = format!("{writer}-{number}");
+        let value = format!("value {number} of {writer}");
         match kv.set(key.clone(), value.clone()).await {
             Ok(_) => {
                 acknowledged.insert(key, value);

@@ -17,7 +17,8 @@ async fn next(changes: &mut Changes) -> Result<Change, Error> {
 /// Edits a document until stopped. Returns the acknowledged items and those with an unknown
 /// outcome.
 async fn edit(document: Document, who: &'static str, stop: Arc<AtomicBool>) -> [Vec<String>; 2] {
-    let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
+    let mut acknowledged = Vec::new();
+    let mut unknown = Vec::new();
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -45,7 +46,8 @@ async fn leader_crash_loses_no_acknowledged_change() {
     let flags = ["--log-groups", "0", "--election-timeout", "1s"];
     let mut processes = Processes::start_with(3, &flags).await;
     let client = processes.client("editors", 0).await;
-    let (ada, bob) = (open(&client).await, open(&client).await);
+    let ada = open(&client).await;
+    let bob = open(&client).await;
     ada.set(&json!({ "items": [] })).await.unwrap();
     bob.refresh().await.unwrap();
     let stop = Arc::<AtomicBool>::default();

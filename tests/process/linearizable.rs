@@ -57,7 +57,8 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_linearizable_while_processes_fail() {
-    let (seed, faults) = (setting("ZMESH_TEST_SEED", 1), setting("ZMESH_TEST_FAULTS", scale(2, 6)));
+    let seed = setting("ZMESH_TEST_SEED", 1);
+    let faults = setting("ZMESH_TEST_FAULTS", scale(2, 6));
     let mut cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let run = Arc::new(Run {
         clock: Clock::start(),
@@ -88,7 +89,8 @@ async fn history_is_linearizable_while_processes_fail() {
     }
     wait_for_operations(&run, BETWEEN, faults).await;
     run.stop.store(true, Ordering::Relaxed);
-    let (mut history, mut transactions) = (Vec::new(), Vec::new());
+    let mut history = Vec::new();
+    let mut transactions = Vec::new();
     while let Some(client) = clients.join_next().await {
         let client = client.unwrap();
         history.extend(client.history);
@@ -150,7 +152,8 @@ impl Client {
     }
 
     async fn use_register(&mut self) {
-        let (kv, run) = (&self.kv, &self.run);
+        let kv = &self.kv;
+        let run = &self.run;
         let key = self.rng.usize(0..KEYS);
         let name = format!("key-{key}");
         let start = run.now();
@@ -175,7 +178,8 @@ impl Client {
 
     /// Reads several lists atomically and appends to some of them.
     async fn transact(&mut self) {
-        let (client, start) = (self.number, self.run.now());
+        let client = self.number;
+        let start = self.run.now();
         let element = self.run.values.fetch_add(1, Ordering::Relaxed);
         let appends = Appender::draw(&mut self.rng, element);
         let mut transaction = Transaction { client, reads: vec![], appends, start, end: None };

@@ -178,7 +178,8 @@ fn parse_file(block: &[(usize, &str)]) -> Option<Step> {
 /// Whether `actual` is the output that a page shows.
 fn is_shown(shown: &str, actual: &str) -> bool {
     let normalize = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let (shown, actual) = (normalize(shown), normalize(actual));
+    let shown = normalize(shown);
+    let actual = normalize(actual);
     let Some((head, tail)) = shown.split_once("...") else { return shown == actual };
     let (middle, end) = tail.rsplit_once("...").unwrap_or(("", tail));
     let rest = actual.strip_prefix(head.trim()).and_then(|rest| rest.strip_suffix(end.trim()));

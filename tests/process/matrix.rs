@@ -160,7 +160,8 @@ fn holds(outcome: Outcome, before: &Reading, after: Option<&Reading>) -> bool {
 
 /// Describes each difference between a column's declarations and what happened.
 fn faults(operation: Operation, evidence: &Evidence) -> Vec<String> {
-    let (mut faults, mut omitted) = (Vec::new(), BTreeMap::new());
+    let mut faults = Vec::new();
+    let mut omitted = BTreeMap::new();
     for data in Data::ALL {
         let declared = outcome(*data, operation);
         let (Some(before), after) = (evidence.before.get(data), evidence.after.get(data)) else {

@@ -149,7 +149,8 @@ async fn member_restored_from_a_copy_rejoins_without_its_stale_state() {
     let before = voter_raft_id(&kv, processes.id(2)).await.unwrap();
     processes.stop(2).await;
     let data_dir = processes.data_dir(2);
-    let (dir, name) = (data_dir.parent().unwrap(), data_dir.file_name().unwrap().to_str().unwrap());
+    let dir = data_dir.parent().unwrap();
+    let name = data_dir.file_name().unwrap().to_str().unwrap();
     assert!(run_shell(&format!("cp -r {name} copy"), dir).status.success());
     processes.spawn(2).await;
     kv.set("money", "paid").await.unwrap();

@@ -27,7 +27,8 @@ struct Span {
 /// Starts a collector that forwards the received spans to the test.
 fn collector() -> (SocketAddr, Receiver<Span>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, (out, spans)) = (listener.local_addr().unwrap(), mpsc::channel());
+    let address = listener.local_addr().unwrap();
+    let (out, spans) = mpsc::channel();
     thread::spawn(move || {
         for stream in listener.incoming() {
             let out = out.clone();
@@ -115,7 +116,8 @@ fn trace_of_a_write_leads_from_http_to_the_commit() {
     let gateway = ["--id", "gateway", "--bind", "tcp://127.0.0.1:0", "--peer", address];
     let gateway = Node::start(collector, &[&gateway[..], &["--http", "127.0.0.1:0"]].concat());
 
-    let (trace, caller) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+    let trace = "0af7651916cd43dd8448eb211c80319c";
+    let caller = "b7ad6b7169203331";
     let mut put = TcpStream::connect(gateway.ready["http"].as_str().unwrap()).unwrap();
     let head =
         format!("traceparent: 00-{trace}-{caller}-01\r\nConnection: close\r\nContent-Length: 1");
@@ -124,7 +126,8 @@ fn trace_of_a_write_leads_from_http_to_the_commit() {
     put.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 
-    let (mut found, began) = (Vec::new(), Instant::now());
+    let mut found = Vec::new();
+    let began = Instant::now();
     while chain(&found).first().is_none_or(|first| first.parent != bytes(caller)) {
         let left = DEADLINE.saturating_sub(began.elapsed());
         found.push(spans.recv_timeout(left).unwrap_or_else(|_| panic!("only {found:#?}")));

@@ -146,7 +146,8 @@ async fn clients_and_administrators_are_not_members() {
 async fn send_raft_frame(pair: &KeyPair, address: &Address) {
     let ours = Incarnation(77);
     let mut transport = ZmqTransport::new(Options::default()).with_keys(pair.clone());
-    let (link, route) = (LinkId(1), Route::Upstream(LinkId(1)));
+    let link = LinkId(1);
+    let route = Route::Upstream(LinkId(1));
     transport.dial(link, address, RoutingId::new(ours, 1)).unwrap();
     let identity = Identity::new("zmesh", "forger".parse().unwrap(), ours);
     let envelope = |kind, to, subject: &str, payload: &[u8], sequence| {
@@ -244,7 +245,8 @@ async fn served_after_revocation(cluster: &Processes, watched: Duration) -> Vec<
     const BETWEEN: Duration = Duration::from_millis(150);
     let mut guests = Vec::new();
     for (number, role) in (0..8).zip([Role::Client, Role::Peer].into_iter().cycle()) {
-        let (name, pair) = (format!("guest{number}"), KeyPair::generate().unwrap());
+        let name = format!("guest{number}");
+        let pair = KeyPair::generate().unwrap();
         cluster.allow(0, &name, role, pair.public());
         let guest = Node::builder(&name).heartbeat(HEARTBEAT).keys(pair.clone());
         guests.push((guest.connect(cluster.address(0)).start().unwrap(), pair.public()));
@@ -283,7 +285,8 @@ async fn is_served(guest: &Node) -> bool {
 /// Increments a counter until stopped and returns the number of increments.
 async fn count(client: Node, mut stop: oneshot::Receiver<()>) -> i64 {
     let kv = Kv::new(&client).with_timeout(DEADLINE);
-    let (mut written, mut longest) = (0, Duration::ZERO);
+    let mut written = 0;
+    let mut longest = Duration::ZERO;
     while stop.try_recv() == Err(TryRecvError::Empty) {
         let begin = Instant::now();
         written += 1;

@@ -118,7 +118,8 @@ impl Year {
     async fn begin() -> Self {
         let network = Network::new(0);
         let since_epoch = Duration::from_millis(Wall::system().unix_ms());
-        let (began, wall) = (SystemTime::UNIX_EPOCH + since_epoch, Wall::set_by_hand(since_epoch));
+        let began = SystemTime::UNIX_EPOCH + since_epoch;
+        let wall = Wall::set_by_hand(since_epoch);
         let member = AgeingMember::start(0, MemoryDisk::new(), &network, &wall);
         let client = node("client", &network, &wall).connect(address(0)).start().unwrap();
         let (silent, sizes) = Default::default();
@@ -175,7 +176,8 @@ impl Year {
 
     /// A topic and a consumer group come and go. Of the day's jobs, one blocks its key for good.
     async fn queues_work(&self, day: u32) {
-        let (log, options) = (self.log(), GroupOptions::default());
+        let log = self.log();
+        let options = GroupOptions::default();
         let brief = log.topic(format!("brief-{day}"));
         brief.create(TopicOptions { age: Some(DAY / 4), ..TopicOptions::default() }).await.unwrap();
         brief.append(Record::new(vec![0; 50_000])).await.unwrap();
@@ -198,7 +200,8 @@ impl Year {
     async fn reports_are_built(&self, day: u32) {
         let jobs = Jobs::of(&self.kv(), &self.log().topic("reports"));
         jobs.topic().configure_queue(QueueOptions::JOBS).await.unwrap();
-        let (group, half_day) = (jobs.topic().group("builders"), Duration::from_secs(30));
+        let group = jobs.topic().group("builders");
+        let half_day = Duration::from_secs(30);
         group
             .create(Start::First, GroupOptions { tries_max: 1, ..GroupOptions::default() })
             .await
@@ -218,10 +221,11 @@ impl Year {
 
     /// Transactions work off a queue that has no limit, beside a key that the first job has blocked.
     async fn queue_is_worked_off(&self, day: u32) {
-        let (queue, policy) =
-            (self.log().topic("queue"), GroupPolicy::default().ordered_by_key(true));
+        let queue = self.log().topic("queue");
+        let policy = GroupPolicy::default().ordered_by_key(true);
         queue.configure_queue(QueueOptions::JOBS).await.unwrap();
-        let (group, kv) = (queue.group("workers"), self.kv());
+        let group = queue.group("workers");
+        let kv = self.kv();
         group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
         let mut worker = group.member(format!("w{day}")).join().await.unwrap();
         if day == 1 {
@@ -238,8 +242,10 @@ impl Year {
     /// Behind a record that stays, subjects expire or are overwritten, and each append is repeated.
     /// A watcher leaves its consumer group behind.
     async fn bucket_is_updated(&self, day: u32) {
-        let (bucket, mut options) = (self.log().topic("bucket"), SubjectOptions::default());
-        (options.subject_records, options.id_window) = (Some(1), DAY * 2);
+        let bucket = self.log().topic("bucket");
+        let mut options = SubjectOptions::default();
+        options.subject_records = Some(1);
+        options.id_window = DAY * 2;
         bucket.configure_subjects(options).await.unwrap();
         if day == 1 {
             bucket.append(Record::with_key("constant", "x")).await.unwrap();
@@ -265,10 +271,12 @@ impl Year {
 
     /// A consumer group with a filter works off its jobs, behind one that matches no filter.
     async fn stream_is_worked_off(&self, day: u32) {
-        let (stream, mut options) = (self.log().topic("stream"), SubjectOptions::default());
+        let stream = self.log().topic("stream");
+        let mut options = SubjectOptions::default();
         options.retention = SubjectRetention::WorkQueue;
         stream.configure_subjects(options).await.unwrap();
-        let (group, filter) = (stream.group("workers"), SubjectFilter::new(["mail.*"]));
+        let group = stream.group("workers");
+        let filter = SubjectFilter::new(["mail.*"]);
         if day == 1 {
             let (options, policy) = Default::default();
             group.create_filtered(filter, Start::First, options, policy).await.unwrap();
@@ -281,7 +289,8 @@ impl Year {
 
     /// A topic with a short age limit exists half of the time, until the day ends.
     async fn scratch_topic_flickers(&self, end: Instant) {
-        let (scratch, turn) = (self.log().topic("scratch"), DAY / 20);
+        let scratch = self.log().topic("scratch");
+        let turn = DAY / 20;
         while Instant::now() + 2 * turn <= end {
             scratch
                 .create(TopicOptions { age: Some(DAY), ..TopicOptions::default() })
@@ -296,8 +305,8 @@ impl Year {
 
     /// A service gets tokens that expire on the next day.
     async fn tokens_are_issued(&self, day: u32) {
-        let (access, name) =
-            (self.client.access().with_timeout(TIMEOUT), NodeId::new("app").unwrap());
+        let access = self.client.access().with_timeout(TIMEOUT);
+        let name = NodeId::new("app").unwrap();
         if day == 1 {
             let add = Change::AddIdentity(name.clone(), Account::new(Role::Client));
             access.change([add]).await.unwrap();
@@ -313,9 +322,11 @@ impl Year {
         let key = |number: u8| {
             PublicKey::from_bytes(&[&day.to_le_bytes()[..], &[number; 28]].concat()).unwrap()
         };
-        let (name, role) = (NodeId::new("cron").unwrap(), Role::Client);
+        let name = NodeId::new("cron").unwrap();
+        let role = Role::Client;
         let mut token = JoinToken::new(key(1), role);
-        (token.name, token.until) = (Some(name.clone()), Some(self.began + DAY * (day + 2)));
+        token.name = Some(name.clone());
+        token.until = Some(self.began + DAY * (day + 2));
         let starts = (2..12).map(|number| {
             Change::Redeem(Redemption {
                 token: key(1),
@@ -346,7 +357,8 @@ impl Year {
         let new = AgeingMember::start(old.number + 1, MemoryDisk::new(), &self.network, &self.wall);
         new.node.connect(address(old.number)).unwrap();
         self.client.connect(address(new.number)).unwrap();
-        let (old_id, new_id) = (old.node.id(), new.node.id());
+        let old_id = old.node.id();
+        let new_id = new.node.id();
         for ((_, leader), (_, successor)) in old.host.replicas().zip(new.host.replicas()) {
             until_ok(async || leader.add_learner(new_id, TIMEOUT).await).await;
             until_ok(async || leader.promote(new_id, TIMEOUT).await).await;
@@ -436,8 +448,8 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
             let window = &sizes[from as usize..][..compared as usize];
             (*window.iter().min().unwrap(), *window.iter().max().unwrap())
         };
-        let ((early_low, early), (late_low, late)) =
-            (bounds(WARM_UP_DAYS), bounds(days - compared));
+        let (early_low, early) = bounds(WARM_UP_DAYS);
+        let (late_low, late) = bounds(days - compared);
         eprintln!("{part}: {early_low} to {early} bytes, then {late_low} to {late}");
         // Sessions and the ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);

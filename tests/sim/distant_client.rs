@@ -94,7 +94,8 @@ async fn write(store: &RedisStore, line: &str) -> Result<Vec<u8>, String> {
 
 /// Pops a job from a leader that is slow, and then gone. A pop that was never sent fails early.
 async fn pop_through_outage(outage: Duration) -> Result<Vec<u8>, String> {
-    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    let network = Network::new(0);
+    let disk = MemoryDisk::new();
     let (node, host) = member(&network, &disk);
     let store = RedisStore::with_seed(client(&network).await, 0);
     let run = |line| write(&store, line);
@@ -129,7 +130,8 @@ async fn pop_that_may_have_been_applied_outlasts_an_outage_of_up_to_an_hour() {
 #[tokio::test(start_paused = true)]
 async fn pops_outlast_an_outage_if_they_may_have_been_applied_and_otherwise_wait_a_minute() {
     for (is_sent, outage) in [(true, 200), (false, 45)] {
-        let (network, disk) = (Network::new(0), MemoryDisk::new());
+        let network = Network::new(0);
+        let disk = MemoryDisk::new();
         let (node, host) = member(&network, &disk);
         let store =
             RedisStore::with_seed(client(&network).await, 0).waiting(Duration::from_secs(60));
@@ -154,7 +156,8 @@ async fn pops_outlast_an_outage_if_they_may_have_been_applied_and_otherwise_wait
 /// The jobs are already removed while the port reads the parts of their reply.
 #[tokio::test(start_paused = true)]
 async fn reply_of_several_parts_outlasts_an_outage() {
-    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    let network = Network::new(0);
+    let disk = MemoryDisk::new();
     let (node, host) = member(&network, &disk);
     let store = RedisStore::with_seed(client(&network).await, 0);
     let job = "x".repeat(2_000_000);
@@ -182,7 +185,8 @@ async fn reply_of_several_parts_outlasts_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn write_through_an_outage_is_applied_once() {
     for (jobs, bytes) in [(1, 10), (5, 2_000_000)] {
-        let (network, disk) = (Network::new(0), MemoryDisk::new());
+        let network = Network::new(0);
+        let disk = MemoryDisk::new();
         let (node, host) = member(&network, &disk);
         let store = RedisStore::with_seed(client(&network).await, 0);
         write(&store, "DEL queue").await.unwrap();

@@ -30,7 +30,8 @@ async fn burst_that_fills_the_disk_leaves_the_reserve() {
 }
 
 async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
-    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    let network = Network::new(0);
+    let disk = MemoryDisk::new();
     disk.set_capacity(Some(disk_bytes));
     let node = |name| Node::builder(name).transport(network.transport(Options::default()));
     let member = node("a").bind(Address::tcp("memory", 1)).start().unwrap();

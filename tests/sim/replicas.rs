@@ -85,8 +85,11 @@ fn retries_through_sessions_are_applied_once() {
         return;
     }
     // Sum over several runs, since one run may have few events of some kind.
-    let (mut done, mut retries, mut expired) = (0, 0, 0);
-    let (mut named, mut forgotten) = (0, 0);
+    let mut done = 0;
+    let mut retries = 0;
+    let mut expired = 0;
+    let mut named = 0;
+    let mut forgotten = 0;
     for seed in 0..20 {
         let report = World::run(seed, Plan::sessions()).unwrap();
         done += report.done;
@@ -164,7 +167,8 @@ fn diverged_replica_stops_itself() {
     let failures = (0..12).filter_map(|seed| World::run(seed, plan).err());
     let failures: Vec<String> = failures.collect();
     let of = |text: &str| failures.iter().filter(|failure| failure.contains(text)).count();
-    let (found, condemned) = (of("node 0 is condemned: the state after"), of("is condemned"));
+    let found = of("node 0 is condemned: the state after");
+    let condemned = of("is condemned");
     assert!(found > 5, "{found} of 12: {failures:#?}");
     assert_eq!(condemned, found, "a correct replica was condemned: {failures:#?}");
 }

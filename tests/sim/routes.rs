@@ -144,7 +144,8 @@ fn change_from_a_lagging_relay_to_a_direct_link_is_invisible() {
 #[tokio::test(start_paused = true)]
 async fn ticks_lost_with_a_direct_link_are_counted_when_a_relay_takes_over() {
     let world = World::new(0, RouteKind::Direct).await;
-    let (caller, server) = (world.node("caller"), world.node("server"));
+    let caller = world.node("caller");
+    let server = world.node("server");
     let (sender, arrivals) = tokio::sync::mpsc::unbounded_channel();
     let record = move |_: Peer, (): ()| {
         sender.send(()).unwrap();
@@ -159,8 +160,8 @@ async fn ticks_lost_with_a_direct_link_are_counted_when_a_relay_takes_over() {
         accepted += u64::from(caller.tick("server", "tick", &()).is_ok());
         sleep(SECOND / 10).await;
     }
-    let (unsent, lost) =
-        (caller.status().counters.dropped_not_connected, server.status().counters.ticks_lost);
+    let unsent = caller.status().counters.dropped_not_connected;
+    let lost = server.status().counters.ticks_lost;
     assert!(lost > 0 && arrivals.len() > 100, "{lost} lost, {} arrived", arrivals.len());
     assert_eq!(arrivals.len() as u64 + unsent + lost, accepted);
 }
@@ -197,7 +198,8 @@ async fn mesh_heals_after_a_long_outage_without_its_seed() {
 #[tokio::test(start_paused = true)]
 async fn caller_that_does_not_read_holds_back_only_its_own_requests() {
     let world = World::new(0, RouteKind::OneRelay).await;
-    let (caller, started) = (world.node("caller"), Arc::new(AtomicUsize::new(0)));
+    let caller = world.node("caller");
+    let started = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&started);
     let large = move |_: Peer, (): ()| {
         count.fetch_add(1, Ordering::Relaxed);

@@ -108,7 +108,8 @@ fn open_with<M: Machine>(
         now,
     });
     let core = core.unwrap();
-    let (frames, done) = (Vec::new(), BTreeMap::new());
+    let frames = Vec::new();
+    let done = BTreeMap::new();
     NodeOf {
         core,
         store,
@@ -186,7 +187,8 @@ impl<M: Machine> ClusterOf<M> {
     fn of(machine: fn() -> M, voters: u64, options: &Options) -> Self {
         let node = |raft_id| {
             let disk = MemoryDisk::new();
-            let (shared, dir) = (Arc::new(disk.clone()), Path::new("/data"));
+            let shared = Arc::new(disk.clone());
+            let dir = Path::new("/data");
             let members = bootstrap(voters);
             let store = Store::create(shared, dir, wal_options(), name(raft_id), raft_id, &members);
             open_with(machine(), store.unwrap(), disk, options.clone(), Time::ZERO)
@@ -647,7 +649,8 @@ fn commit_is_durable_as_far_as_the_log_is() {
         }
         let core = &mut cluster.at(late).core;
         core.turn(now);
-        let (commit, written) = (core.consensus().commit(), core.consensus().persisted_index());
+        let commit = core.consensus().commit();
+        let written = core.consensus().persisted_index();
         assert_eq!(core.durable_commit(), commit.min(written));
         if commit > written {
             return;
@@ -672,7 +675,8 @@ fn long_log_is_applied_in_steps() {
         }
     }
     let Node { core, mut store, disk, .. } = cluster.nodes.pop().unwrap();
-    let (commit, before) = (core.consensus().commit(), core.machine().clone());
+    let commit = core.consensus().commit();
+    let before = core.machine().clone();
     store.store_commit(commit).unwrap();
     drop((core, store));
     let store = Store::open(Arc::new(disk.clone()), Path::new("/data"), wal_options());

@@ -275,7 +275,8 @@ mod tests {
         let (store, _log) = account();
         let limit = || store.update(holding(StatePart::Keys, 0, 4_000)).other_limit;
         assert_eq!(limit(), 1_600 + 2 * 1_000);
-        let (small, plan) = (NodeId::new("small").unwrap(), StatePlan { store: 10, other: 70 });
+        let small = NodeId::new("small").unwrap();
+        let plan = StatePlan { store: 10, other: 70 };
         store.set_members([(small.clone(), StatePlan::parse(&plan.label()))]);
         store.set_members([(small, None)]);
         assert_eq!(limit(), 70);

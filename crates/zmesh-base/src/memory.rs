@@ -37,7 +37,9 @@ impl Budget {
     /// A budget of `bytes`: 3/8 for replies, 1/4 for subscriptions, 1/32 for unauthenticated
     /// clients, and the rest for requests.
     pub fn new(bytes: usize) -> Self {
-        let (anonymous, reply, subscription) = (bytes / 32, bytes / 8 * 3, bytes / 4);
+        let anonymous = bytes / 32;
+        let reply = bytes / 8 * 3;
+        let subscription = bytes / 4;
         let share = |priority, limit| Arc::new(Share::new(priority, limit));
         let shares = [
             share(Priority::Anonymous, anonymous),
@@ -229,7 +231,8 @@ impl Reservation {
     ///
     /// Dropping the future leaves the reservation unchanged, and counts as a refusal.
     pub async fn grow(&mut self, additional: usize) -> Result<(), Exhausted> {
-        let (share, total) = (&self.share, self.bytes.saturating_add(additional));
+        let share = &self.share;
+        let total = self.bytes.saturating_add(additional);
         if !share.take(additional, total) {
             let (mut waiter, stalled) = BudgetWaiter::new(share, self.bytes);
             if stalled.saturating_add(total) > share.ceiling(total) {

@@ -34,7 +34,8 @@ pub fn parse_timestamp(text: &str) -> Option<SystemTime> {
         Some(parts) => parts,
         None => offset[1..].split_at_checked(2)?,
     };
-    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: u8 = hours.parse().ok()?;
+    let minutes: u8 = minutes.parse().ok()?;
     let offset_by = Duration::from_secs((u64::from(hours) * 60 + u64::from(minutes)) * 60);
     let time = humantime::parse_rfc3339_weak(time.trim_end()).ok()?;
     if offset.starts_with('+') { time.checked_sub(offset_by) } else { time.checked_add(offset_by) }

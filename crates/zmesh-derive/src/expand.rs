@@ -10,12 +10,15 @@ use syn::{DeriveInput, Ident};
 use crate::layout::{EncodedField, ItemShape, Layout};
 
 pub(crate) fn wire(input: &DeriveInput, layout: &Layout) -> TokenStream {
-    let (name, codec) = (&input.ident, quote!(::zmesh_protocol::codec));
+    let name = &input.ident;
+    let codec = quote!(::zmesh_protocol::codec);
     let (generics, arguments, bounds) = input.generics.split_for_impl();
     let error = layout.error.as_ref().map_or_else(|| quote!(#codec::Malformed), |it| quote!(#it));
-    let (sizes, writes) = (layout.shapes.iter().map(size), layout.shapes.iter().map(write));
+    let sizes = layout.shapes.iter().map(size);
+    let writes = layout.shapes.iter().map(write);
     let read = read(layout, &quote!(::core::convert::From::from(#codec::Malformed)));
-    let (ensure, check) = (layout.ensure.iter(), layout.check.iter());
+    let ensure = layout.ensure.iter();
+    let check = layout.check.iter();
     quote! {
         #[automatically_derived]
         impl #generics #codec::Wire for #name #arguments #bounds {
@@ -48,19 +51,22 @@ pub(crate) fn wire(input: &DeriveInput, layout: &Layout) -> TokenStream {
 /// A pattern that binds the encoded fields, and their variables.
 fn bind(shape: &ItemShape) -> (TokenStream, Vec<Ident>) {
     let variables: Vec<_> = (0..shape.fields.len()).map(|at| format_ident!("field{at}")).collect();
-    let (path, members) = (&shape.path, shape.fields.iter().map(|field| &field.member));
+    let path = &shape.path;
+    let members = shape.fields.iter().map(|field| &field.member);
     (quote!(#path { #(#members: #variables,)* .. }), variables)
 }
 
 fn size(shape: &ItemShape) -> TokenStream {
     let (pattern, variables) = bind(shape);
-    let (tag, encodings) = (shape.tag.len(), shape.fields.iter().map(|field| &field.encoding));
+    let tag = shape.tag.len();
+    let encodings = shape.fields.iter().map(|field| &field.encoding);
     quote!(#pattern => #tag #(+ #encodings::size(#variables))*,)
 }
 
 fn write(shape: &ItemShape) -> TokenStream {
     let (pattern, variables) = bind(shape);
-    let (tag, encodings) = (&shape.tag, shape.fields.iter().map(|field| &field.encoding));
+    let tag = &shape.tag;
+    let encodings = shape.fields.iter().map(|field| &field.encoding);
     let tag = (!tag.is_empty()).then(|| quote!(out.extend_from_slice(&[#(#tag),*]);));
     quote!(#pattern => { #tag #(#encodings::write(#variables, out);)* })
 }
@@ -75,7 +81,9 @@ fn read(layout: &Layout, malformed: &TokenStream) -> TokenStream {
     }
     shapes.sort_by_key(|shape| Reverse(shape.tag.len()));
     let arms = shapes.iter().map(|shape| {
-        let (tag, length, value) = (&shape.tag, shape.tag.len(), construct(shape));
+        let tag = &shape.tag;
+        let length = shape.tag.len();
+        let value = construct(shape);
         quote!([#(#tag,)* ..] => { ::bytes::Buf::advance(input, #length); #value })
     });
     let prefixes = shapes.iter().flat_map(|it| (0..it.tag.len()).map(|end| &it.tag[..end]));
@@ -98,6 +106,7 @@ fn construct(shape: &ItemShape) -> TokenStream {
         let invalid = invalid.iter();
         quote!(#member: #encoding::read(input)#(.map_err(|_| #invalid))*?)
     });
-    let (path, skipped) = (&shape.path, &shape.skipped);
+    let path = &shape.path;
+    let skipped = &shape.skipped;
     quote!(#path { #(#fields,)* #(#skipped: ::core::default::Default::default(),)* })
 }

@@ -94,7 +94,9 @@ impl ItemShape {
     fn with(mut self, fields: &syn::Fields) -> Result<Self> {
         let codec = quote!(::zmesh_protocol::codec);
         for (field, member) in fields.iter().zip(fields.members()) {
-            let (mut with, mut invalid, mut is_skipped) = (None::<Type>, None, false);
+            let mut with = None::<Type>;
+            let mut invalid = None;
+            let mut is_skipped = false;
             each_option(&field.attrs, |name, option| {
                 match name {
                     "invalid" => invalid = Some(option.value()?.parse()?),
@@ -104,8 +106,8 @@ impl ItemShape {
                 }
                 Ok(())
             })?;
-            let (with, ty) =
-                (with.map_or_else(|| quote!(#codec::Plain), |it| quote!(#it)), &field.ty);
+            let with = with.map_or_else(|| quote!(#codec::Plain), |it| quote!(#it));
+            let ty = &field.ty;
             if is_skipped {
                 self.skipped.push(member);
             } else {

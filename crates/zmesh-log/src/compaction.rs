@@ -84,7 +84,8 @@ impl Compact {
         level: u32,
     ) -> Option<Vec<IndexPoint>> {
         let batches = Batch::take_all(&mut self.batches.clone()).ok()?;
-        let (mut points, mut sources) = (Vec::<IndexPoint>::new(), sources.iter().peekable());
+        let mut points = Vec::<IndexPoint>::new();
+        let mut sources = sources.iter().peekable();
         let mut left = sources.clone().map(|source| u64::from(source.point.bytes)).sum::<u64>();
         for batch in batches {
             record::walk(&batch.records, batch.count, level, |_| {}).ok()?;
@@ -174,7 +175,9 @@ mod tests {
     }
 
     fn source(offset: u64, end: u64, bytes: u32) -> SourcePoint {
-        let (index, timestamp, stamp) = (offset + 2, offset, 1);
+        let index = offset + 2;
+        let timestamp = offset;
+        let stamp = 1;
         let point = IndexPoint { offset, index, timestamp, stamp, bytes, span: 0, checksum: 5 };
         SourcePoint { point, end, newest: (end, 2) }
     }
@@ -182,7 +185,8 @@ mod tests {
     fn compact(batches: &[Batch]) -> Compact {
         let mut out = BytesMut::new();
         batches.iter().for_each(|batch| batch.put(&mut out));
-        let (topic, batches) = (Bytes::from_static(b"t"), out.freeze());
+        let topic = Bytes::from_static(b"t");
+        let batches = out.freeze();
         Compact { topic, id: 2, round: 3, until: 9, sources: vec![(2, 5)], batches }
     }
 

@@ -73,7 +73,8 @@ impl CorpusRun {
     }
 
     fn advance(&mut self, level: u32) {
-        let (time, effects) = (self.corpus.later(), &mut Effects::at_level(level));
+        let time = self.corpus.later();
+        let effects = &mut Effects::at_level(level);
         self.machine.advance(Stamp { time, step: None }, effects);
         if self.machine.next_timer(0).is_some_and(|due| due <= time) {
             self.machine.tick(self.log.0.len() as u64, effects);
@@ -82,7 +83,8 @@ impl CorpusRun {
 
     fn apply(&mut self, command: &Bytes, level: u32) {
         self.log.0.push(command.clone());
-        let (index, mut effects) = (self.log.0.len() as u64, Effects::at_level(level));
+        let index = self.log.0.len() as u64;
+        let mut effects = Effects::at_level(level);
         let response = self.machine.apply(index, command, &mut effects);
         note(&mut self.applied, &(&response, effects.take_alarms(), self.machine.log_floor()));
         self.accepted.extend(command.first().filter(|_| response[0] != 255));

@@ -347,7 +347,8 @@ impl LogMachine {
         change: impl FnOnce(&mut TopicState) -> T,
     ) -> Result<T, Refusal> {
         let topic = self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?;
-        let (before, bytes) = (topic.floor(), topic.bytes);
+        let before = topic.floor();
+        let bytes = topic.bytes;
         let topic = Arc::make_mut(topic);
         let changed = change(topic);
         let is_indexed = topic.subjects.is_some();

@@ -177,7 +177,8 @@ impl TopicState {
         self.take_skip();
         if self.points.len() == 0 {
             // An empty mirror starts at the source's first offset.
-            (self.first, self.next) = (first.base, first.base);
+            self.first = first.base;
+            self.next = first.base;
         }
         let count: u64 = batches.iter().map(|batch| u64::from(batch.count)).sum();
         if end - self.next > count {
@@ -200,7 +201,8 @@ impl TopicState {
         let latest = batches.iter().map(|batch| batch.timestamp).max();
         self.timestamp = self.timestamp.max(latest.unwrap_or(0));
         batches.iter().for_each(|batch| self.add_rows(batch, batch.timestamp, place.wall));
-        (self.next, self.open) = (end, None);
+        self.next = end;
+        self.open = None;
         self.bytes += u64::from(bytes);
         self.trim_to_size();
     }
@@ -213,7 +215,8 @@ impl TopicState {
     /// Makes sure that no further record gets an offset below `offset`.
     pub(crate) fn skip_to(&mut self, offset: u64) {
         if offset > self.end() {
-            (self.skip, self.open) = (Some(offset), None);
+            self.skip = Some(offset);
+            self.open = None;
             if self.points.len() == 0 {
                 self.take_skip();
             }
@@ -389,7 +392,8 @@ impl TopicState {
             return None;
         }
         let source = |(position, (index, checksum)): (usize, &(u64, u32))| {
-            let (point, end) = (self.points.at(position)?, self.end_of(position));
+            let point = self.points.at(position)?;
+            let end = self.end_of(position);
             let matches = (point.index, point.checksum) == (*index, *checksum)
                 && end <= until
                 && self.points.page(position).is_none();
@@ -405,7 +409,8 @@ impl TopicState {
         let Some(CompactionRound { until, .. }) = self.round else { return };
         let next = self.points.at(self.points.swept()).map(|point| point.offset);
         if next.is_none_or(|next| next >= until) {
-            (self.round, self.cleaned) = (None, until);
+            self.round = None;
+            self.cleaned = until;
             if self.origin.is_none() {
                 self.groups.compacted(until);
             }

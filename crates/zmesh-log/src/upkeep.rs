@@ -176,7 +176,8 @@ impl Maintenance {
 
 /// Runs one compaction round for every topic that is due.
 async fn compact(leader: &Leader, keys_max: usize) -> Result<(), TaskError> {
-    let (mut after, mut result) = (Bytes::new(), Ok(()));
+    let mut after = Bytes::new();
+    let mut result = Ok(());
     loop {
         let Some(Answer::Dirty(Some(dirty))) =
             query_replica(leader, &Query::Dirty { after }).await?

@@ -136,7 +136,8 @@ impl Access {
     /// Up to 100 credentials in that policy that expire within a week, soonest first. Tokens that a
     /// rotation has replaced are left out.
     pub fn expiring(&self) -> Vec<ExpiringCredential> {
-        let (policy, member) = (self.policy(), PolicyFollower::of(&self.node).member());
+        let policy = self.policy();
+        let member = PolicyFollower::of(&self.node).member();
         let ledger = member.as_ref().map(|member| &member.table.ledger);
         let all = policy.expiring(self.now()).into_iter();
         all.filter(|it| !is_replaced(it, policy.definition(), ledger)).take(EXPIRING_MAX).collect()
@@ -215,7 +216,8 @@ impl Access {
         steps: Vec<LedgerStep>,
         changes: Vec<Change>,
     ) -> Result<u64, Error> {
-        let (clock, forced) = (self.node.clock(), self.forced.clone());
+        let clock = self.node.clock();
+        let forced = self.forced.clone();
         let deadline = clock.now() + self.timeout;
         let is_plain =
             steps.is_empty() && (forced.is_empty() || !self.has(Feature::FinalRevocations).await?);

@@ -105,7 +105,8 @@ impl TokenDraft {
         stored: Option<&StoredPolicy>,
         now: SystemTime,
     ) -> Result<Self, access::Error> {
-        let (node, members) = (access.node(), members(access.node()));
+        let node = access.node();
+        let members = members(access.node());
         let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
             let reason = "a join token needs members with keys, such as those of `zmesh init`";
             return Err(access::Rejected::Invalid(reason.to_owned()).into());
@@ -114,7 +115,8 @@ impl TokenDraft {
         let mut record = JoinToken::new(key, terms.role);
         record.name.clone_from(&terms.name);
         record.until = terms.ttl.and_then(|ttl| now.checked_add(ttl));
-        (record.single_use, record.discoverable) = (terms.single_use, terms.discoverable);
+        record.single_use = terms.single_use;
+        record.discoverable = terms.discoverable;
         let secret = Secret::generate().map_err(no_randomness)?;
         let (mut token, record) = Token::issue(secret, &node.status().cluster, record);
         let mut steps = Vec::new();

@@ -486,7 +486,9 @@ impl From<Usage> for StoreStatus {
     fn from(usage: Usage) -> Self {
         let Usage { state, expiring, leases, evicted, reserve_bytes, is_full, eviction, .. } =
             usage;
-        let (keys, bytes, bytes_max) = (state.keys, state.bytes, state.limits.bytes_max);
+        let keys = state.keys;
+        let bytes = state.bytes;
+        let bytes_max = state.limits.bytes_max;
         Self {
             keys,
             bytes,

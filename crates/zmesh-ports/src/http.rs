@@ -148,7 +148,8 @@ impl Gateway {
         let site = PublicSite::new(public_url.as_deref(), &origins, security.needs_token());
         let site = site.map_err(GatewayError::Exposure)?;
         let mesh = Mesh::new(node, host, build, data_dir);
-        let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));
+        let tcp = Arc::clone(&mesh.tcp);
+        let connections = Arc::clone(&mesh.connections);
         let server = HttpServer::new(mesh, site);
         let listening = Listening::start(server, node, &address, &security);
         let listening = listening.map_err(|error| match error {

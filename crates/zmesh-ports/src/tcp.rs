@@ -133,7 +133,8 @@ impl Server {
         options: log::Options,
         security: &Security,
     ) -> Result<Self, ServerError> {
-        let (security, (_, log)) = (without_tokens(security)?, Host::clients(host, node));
+        let security = without_tokens(security)?;
+        let (_, log) = Host::clients(host, node);
         Self::start(Simple(log::Service::new(node, host, &log, options)), node, address, security)
     }
 
@@ -226,7 +227,8 @@ impl Server {
         address: &Address,
         options: NatsOptions,
     ) -> Result<Self, ServerError> {
-        let (security, (_, log)) = (options.security(), Host::clients(host, node));
+        let security = options.security();
+        let (_, log) = Host::clients(host, node);
         let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
         let bridge = bridge.map_err(ServerError::Start)?;
         let port = |bound, caller| Nats::new(node, bridge, log, options, bound, caller);

@@ -388,7 +388,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The applied commands that are still in the log.
     #[doc(hidden)]
     pub fn past(&self) -> LogReader<'_, L> {
-        let (now, depends_on_now) = (self.log_now(), Cell::new(false));
+        let now = self.log_now();
+        let depends_on_now = Cell::new(false);
         LogReader { consensus: &self.consensus, applied: self.applier.index(), now, depends_on_now }
     }
 
@@ -423,7 +424,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Passes a frame that is not one of the consensus layer to the part that it is for.
     fn handle_own_frame(&mut self, from: u64, frame: &Bytes) -> Result<(), Refusal> {
-        let (cluster, to) = (self.consensus.cluster(), self.raft_id());
+        let cluster = self.consensus.cluster();
+        let to = self.raft_id();
         self.consensus.check_sender(from)?;
         let frame = PeerFrame::decode(frame, Envelope { cluster, from, to })?;
         if let FrameContent::Hash { hash, bytes, format } = frame.content {

@@ -248,8 +248,10 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         self.turn().await;
         while !self.shared.is_closed() {
             let is_armed = self.arm_timer();
-            let (job, preparation) = (joined(&mut self.job), joined(&mut self.preparation));
-            let (command, read) = (joined(&mut self.slow_command), joined(&mut self.slow_read));
+            let job = joined(&mut self.job);
+            let preparation = joined(&mut self.preparation);
+            let command = joined(&mut self.slow_command);
+            let read = joined(&mut self.slow_read);
             let scrub = async {
                 match &mut self.pass {
                     Pass::Reading(job) => job.await,
@@ -488,7 +490,8 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
             return;
         }
         if let Some(job) = self.core.take_job() {
-            let (files, log) = (self.store.files().clone(), self.store.log());
+            let files = self.store.files().clone();
+            let log = self.store.log();
             // Beside another copy, the versions that a slow snapshot retains would be a third.
             let is_throttled = files.blocks() && !self.core.has_copies();
             let job = if is_throttled { job.with_image(throttled) } else { job };
@@ -519,7 +522,8 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
             Pass::Between(scrubber) => scrubber,
             Pass::Idle | Pass::Reading(_) => Box::new(self.store.scrubber()),
         };
-        let (bytes, log) = (self.scrub_limiter.step_bytes(), self.store.log());
+        let bytes = self.scrub_limiter.step_bytes();
+        let log = self.store.log();
         self.pass = Pass::Reading(spawn_background(self.store.files().blocks(), move || {
             let step = scrubber.step(bytes);
             // The log handle holds the directory lock, which must be kept until the step has
@@ -587,7 +591,8 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     }
 
     fn announce_in_sync(&self, in_sync: InSync) {
-        let (members, lagging) = (&in_sync.members, &in_sync.lagging);
+        let members = &in_sync.members;
+        let lagging = &in_sync.lagging;
         // The list of members is empty while another replica is the leader.
         if in_sync.is_under_replicated() {
             tracing::warn!(group = self.name, ?members, ?lagging, "under-replicated");

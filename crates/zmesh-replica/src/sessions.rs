@@ -474,7 +474,8 @@ impl<M: Machine> Sessions<M> {
         inner.is_awaited = effects.is_awaited;
         inner.pinned_bytes_max = self.pinned_bytes_max();
         let response = change(&mut self.inner, &mut inner);
-        (effects.is_stale, effects.cached_response) = (inner.is_stale, inner.cached_response);
+        effects.is_stale = inner.is_stale;
+        effects.cached_response = inner.cached_response;
         effects.count_work(inner.work);
         if inner.marked {
             effects.mark();

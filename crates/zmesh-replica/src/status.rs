@@ -214,7 +214,9 @@ pub fn roster(service: &str, node: NodeId, status: &Status) -> Roster {
     });
     let mut members: Vec<_> = members.collect();
     members.sort_by(|a, b| a.node.cmp(&b.node));
-    let (role, term, leader) = (status.role, status.term, status.leader.clone());
+    let role = status.role;
+    let term = status.term;
+    let leader = status.leader.clone();
     let service = service.to_owned();
     Roster { service, node, role, term, leader, commit: status.commit, members }
 }

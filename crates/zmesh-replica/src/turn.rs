@@ -222,7 +222,8 @@ impl TurnWork {
                 if store.has_promised(&persist) {
                     core.promised(persist.number);
                 }
-                (*unwritten, self.is_full) = (Some(persist), true);
+                *unwritten = Some(persist);
+                self.is_full = true;
             }
             TaskDone::SpaceChecked(Err(error)) | TaskDone::Written(_, Err(error)) => {
                 core.fail(error.to_string());
@@ -305,7 +306,8 @@ fn report<M: Machine, T>(core: &mut Core<M, T>, result: FileResult) {
 
 fn install<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let Some(snapshot) = core.installable() else { return false };
-    let (point, level) = (snapshot.point, snapshot.membership.level());
+    let point = snapshot.point;
+    let level = snapshot.membership.level();
     match store.prepare_to_begin_after(point) {
         Ok(()) => {}
         // The installation must wait for free space.

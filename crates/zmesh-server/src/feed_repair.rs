@@ -71,7 +71,8 @@ async fn find_gone(view: &PinnedView, topic: &Topic, feed: &Feed) -> Result<Vec<
 
 impl ReportedKeys<'_> {
     async fn read_topic(&mut self, topic: &Topic) -> Result<(), log::Error> {
-        let (mut offset, mut end) = (0, u64::MAX);
+        let mut offset = 0;
+        let mut end = u64::MAX;
         while offset < end {
             let (page, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await
             {

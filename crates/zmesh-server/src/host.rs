@@ -235,7 +235,8 @@ impl Host {
         let wal = wal::Options { reserve_bytes: 0, ..settings.wal };
         let (policy, policies) = watch::channel(Arc::default());
         let start = |service: Service| {
-            let (disk, name) = (Arc::clone(&disk), service.name());
+            let disk = Arc::clone(&disk);
+            let name = service.name();
             let data_dir = settings.data_dir.join(name);
             let settings = ReplicaSettings { data_dir, wal, ..settings.clone() };
             match service {
@@ -326,7 +327,8 @@ impl Host {
         while self.is_forming().await {
             for peer in node.peers() {
                 if let Some(theirs) = peer.labels.get(GROUPS_LABEL).filter(|it| **it != ours) {
-                    let (node, theirs) = (peer.node, theirs.clone());
+                    let node = peer.node;
+                    let theirs = theirs.clone();
                     return GroupsDisagree { node, theirs, ours: self.groups };
                 }
             }
@@ -436,7 +438,8 @@ fn planned_store_bytes(node: &Node) -> Option<u64> {
 
 /// Keeps the space allocated that the replicas need in order to shrink.
 fn with_reserve(disk: Arc<dyn Disk>, node: &Node, settings: &ReplicaSettings) -> Arc<dyn Disk> {
-    let (least, account) = (settings.wal.reserve_bytes, state_account(node).clone());
+    let least = settings.wal.reserve_bytes;
+    let account = state_account(node).clone();
     if least == 0 {
         return disk;
     }

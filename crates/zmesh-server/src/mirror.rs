@@ -275,7 +275,8 @@ impl Mirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
     /// `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
-        let (source, target) = (source.clone(), target.clone());
+        let source = source.clone();
+        let target = target.clone();
         Self {
             source,
             target,
@@ -311,7 +312,8 @@ impl Mirror {
     async fn retry(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
         // Only a promotion that precedes this run can be what its operator meant to override.
-        let (mut may_override, mut last_error) = (self.may_replace(), None);
+        let mut may_override = self.may_replace();
+        let mut last_error = None;
         loop {
             let error = match promotion::admit(self, &store, may_override).await {
                 Ok(()) => {

@@ -43,7 +43,8 @@ struct Scheduler {
 }
 
 pub(crate) fn start(node: &Node, store: &Replica) {
-    let (log, clock) = (Log::new(&node.weak()), node.clock());
+    let log = Log::new(&node.weak());
+    let clock = node.clock();
     spawn_leader_task(store, move || Scheduler {
         log: log.clone(),
         clock,
@@ -89,7 +90,9 @@ impl Scheduler {
             if *due > self.clock.now() {
                 return Some(*due);
             }
-            let ((_, id), store, log) = (self.queue.pop_first()?, store.clone(), self.log.clone());
+            let (_, id) = self.queue.pop_first()?;
+            let store = store.clone();
+            let log = self.log.clone();
             self.times.remove(&id);
             self.runs.spawn(async move {
                 let wait = run::advance(&store, &log, &id).await;

@@ -27,7 +27,8 @@ pub(crate) async fn group_terms(topic: &Topic) -> Result<BTreeMap<String, GroupT
     let mut all = BTreeMap::<String, _>::new();
     let mut has_more = index_of(topic).await?.is_some();
     while has_more {
-        let (known, from) = (all.len(), all.keys().next_back().map_or("", String::as_str));
+        let known = all.len();
+        let from = all.keys().next_back().map_or("", String::as_str);
         let page = groups_from(topic, from, PAGE_ROWS_MAX).await?;
         all.extend(page.into_iter().map(|group| (group.name, group.definition.terms)));
         has_more = all.len() > known;

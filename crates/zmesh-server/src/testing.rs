@@ -488,7 +488,8 @@ impl TestCluster {
             self.client.connect(address.clone())?;
         }
         let member = &mut self.members[number];
-        (member.address, member.running) = (address, Some(running));
+        member.address = address;
+        member.running = Some(running);
         Ok(())
     }
 

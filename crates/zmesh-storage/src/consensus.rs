@@ -130,7 +130,8 @@ impl<L: Log> Consensus<L> {
         }
         let bootstrap = wal::Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
         let start = setup.snapshot.as_ref().map_or(bootstrap, |snapshot| snapshot.point);
-        let (first, last) = (setup.log.first_index(), setup.log.last_index());
+        let first = setup.log.first_index();
+        let last = setup.log.last_index();
         if first > start.index + 1 || setup.log.term(start.index) != Some(start.term) {
             return Err(StartError::Inconsistent {
                 what: "log does not reach back to the snapshot or the bootstrap",
@@ -150,7 +151,8 @@ impl<L: Log> Consensus<L> {
         let mut window = RaftWindow::new(setup.log, hard_state, membership.conf_state().clone());
         window.set_snapshot(setup.snapshot);
         let config = setup::raft_config(setup.raft_id, start.index, &setup.options);
-        let (lease, promise) = (ReadLease::new(&setup.options), Promise::new(&setup.options));
+        let lease = ReadLease::new(&setup.options);
+        let promise = Promise::new(&setup.options);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, window, &logger)
             .map_err(|error| StartError::Raft { reason: error.to_string() })?;
@@ -432,7 +434,8 @@ impl<L: Log> Consensus<L> {
         let entries = ready.take_entries();
         let committed: Vec<_> = ready.take_committed_entries().iter().map(entry_to_log).collect();
         let reads = ready.take_read_states();
-        let (now, later) = (ready.take_messages(), ready.take_persisted_messages());
+        let now = ready.take_messages();
+        let later = ready.take_persisted_messages();
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
         self.newest = number;
@@ -628,7 +631,9 @@ impl<L: Log> Consensus<L> {
     }
 
     fn post(&mut self, messages: Vec<Message>) {
-        let (has_room, is_low, committed) = (!self.room.is_full, self.room.is_low, self.commit());
+        let has_room = !self.room.is_full;
+        let is_low = self.room.is_low;
+        let committed = self.commit();
         let report = Report {
             promise: self.promise.advertised(),
             has_room,
@@ -664,7 +669,8 @@ impl<L: Log> Consensus<L> {
         let key = (self.node.raft.term, self.node.raft.state, self.node.raft.leader_id);
         if key != self.timeout_key {
             self.timeout_key = key;
-            let (min, max) = (self.options.election_ticks_min(), self.options.election_ticks_max());
+            let min = self.options.election_ticks_min();
+            let max = self.options.election_ticks_max();
             self.election_ticks = self.rng.usize(min..max);
         }
         self.node.raft.set_randomized_election_timeout(self.election_ticks);

@@ -561,12 +561,14 @@ impl Wal {
         let mut bytes = 0;
         for entry in entries {
             if entry.index != last.index + 1 || entry.term < last.term {
-                let (index, term) = (entry.index, entry.term);
+                let index = entry.index;
+                let term = entry.term;
                 let Point { index: after, term: after_term } = last;
                 return Err(WalError::Gap { index, term, after, after_term });
             }
             if entry.data.len() > PAYLOAD_BYTES_MAX {
-                let (bytes, bytes_max) = (entry.data.len() as u64, PAYLOAD_BYTES_MAX as u64);
+                let bytes = entry.data.len() as u64;
+                let bytes_max = PAYLOAD_BYTES_MAX as u64;
                 return Err(WalError::TooLarge { bytes, bytes_max });
             }
             last = Point { index: entry.index, term: entry.term };
@@ -597,7 +599,8 @@ impl Wal {
         if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
             checkpoint::write(&*self.disk, &segment, &self.table);
         }
-        let (file, unused) = (Arc::clone(&self.active.file), self.offset..self.active.allocated);
+        let file = Arc::clone(&self.active.file);
+        let unused = self.offset..self.active.allocated;
         self.activate(segment);
         self.finish_segment()?;
         // Otherwise, records could take more space after their relocation than before.

@@ -64,7 +64,8 @@ impl Gauge {
 
     /// Updates [`is_full`](Self::is_full), and logs a change.
     pub(crate) fn update(&mut self, store: &KeyStore, can_evict: bool) {
-        let (bytes, bytes_max) = (store.bytes(), store.limits.bytes_max);
+        let bytes = store.bytes();
+        let bytes_max = store.limits.bytes_max;
         // The margin keeps a store near its limit from changing state with every write.
         let margin = bytes_max / if self.is_full { 50 } else { 100 };
         // One value that is too large for a half-empty store does not make it full.
@@ -135,8 +136,10 @@ impl Keyspace<'_> {
         if self.draft.fits_easily() {
             return true;
         }
-        let (bytes, limits) = (self.draft.store.bytes(), self.draft.store.limits);
-        let (own, total) = (self.draft.growth_since(mark), self.draft.growth());
+        let bytes = self.draft.store.bytes();
+        let limits = self.draft.store.limits;
+        let own = self.draft.growth_since(mark);
+        let total = self.draft.growth();
         let over = i128::from(bytes) + total - i128::from(limits.bytes_max);
         let needed = own.min(total).min(over);
         let mut freed = self.reclaim_bytes(needed);
@@ -150,7 +153,8 @@ impl Keyspace<'_> {
     /// Returns their size.
     fn reclaim_bytes(&mut self, needed: i128) -> i128 {
         let access = std::mem::replace(&mut self.draft.access, DraftAccess::Upkeep);
-        let (mut expired, mut freed) = (self.draft.index.expired(self.reading), 0);
+        let mut expired = self.draft.index.expired(self.reading);
+        let mut freed = 0;
         while freed < needed {
             let mark = self.draft.mark();
             if !self.reclaim(RECLAIMED_ROWS) {

@@ -27,7 +27,8 @@ const LEASE_BYTES: u64 = 400;
 
 impl KvMachine {
     pub(crate) fn measure(&self) -> Footprint {
-        let (state, mut footprint) = (self.store.state(), Footprint::default());
+        let state = self.store.state();
+        let mut footprint = Footprint::default();
         let outbox = self.index.backlogs.bytes().min(state.bytes);
         footprint.add(StatePart::Keys, state.bytes - outbox);
         footprint.add(StatePart::Keys, self.standby.as_ref().map_or(0, |it| it.bytes()));

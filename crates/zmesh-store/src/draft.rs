@@ -195,7 +195,8 @@ impl<'a> Draft<'a> {
     #[cfg(feature = "lua")]
     pub(crate) fn restore(&mut self, savepoint: Savepoint) {
         self.roll_back(savepoint.mark);
-        (self.budget, self.limit) = (savepoint.budget, OnceCell::new());
+        self.budget = savepoint.budget;
+        self.limit = OnceCell::new();
     }
 
     /// Ends a Redis command. Other commands are not affected.
@@ -493,7 +494,9 @@ impl<'a> Draft<'a> {
             |row: &&Bytes| matches!(Row::of(row), Row::Header { .. }) && self.changes.contains(row);
         let expired = (self.ended.iter().filter(is_ended).count() as u64).saturating_sub(evicted);
         let was_limited = matches!(self.limit(), Some(DraftLimit::Memory | DraftLimit::Work));
-        let (changes, purge, steps) = (self.changes, self.purge, self.budget.steps());
+        let changes = self.changes;
+        let purge = self.purge;
+        let steps = self.budget.steps();
         Drafted { changes, purge, steps, evicted, expired, was_rejected, was_limited }
     }
 }

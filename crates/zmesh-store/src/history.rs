@@ -329,7 +329,8 @@ mod tests {
     #[test]
     fn every_version_is_found_however_long_ago() {
         let (mut history, latest) = filled(5_000);
-        let (image, before) = (history.clone(), latest.clone());
+        let image = history.clone();
+        let before = latest.clone();
         for forgotten in [1, 2, 3, 128, 1_023, 1_024, 1_025, 2_048, 2_500, 4_998, 5_000] {
             while history.forget(forgotten).is_some() {}
             for revision in (forgotten..=5_000).step_by(7) {

@@ -77,7 +77,8 @@ impl KvMachine {
             let Some(string) = self.store.get(collection.key) else { continue };
             let name = [SHADOWED, collection.key].concat();
             let name = Bytes::copy_from_slice(&name[..name.len().min(KEY_BYTES_MAX)]);
-            let (key, to) = (collection.key.escape_ascii(), name.escape_ascii());
+            let key = collection.key.escape_ascii();
+            let to = name.escape_ascii();
             if keys.find(&name).is_some() {
                 tracing::warn!(%key, %to, "a collection hides a string, whose new name is in use");
                 continue;

@@ -327,7 +327,8 @@ impl KvMachine {
             return;
         }
         let Self { store, leases, index, meter, .. } = self;
-        let (mut has_marks_changed, earlier) = (false, store.events.len());
+        let mut has_marks_changed = false;
+        let earlier = store.events.len();
         store.commit(revision, changes, mode, |event| {
             has_marks_changed |= mirrors::is_mark(event.key());
             index.changed(event);
@@ -536,11 +537,14 @@ impl Machine for KvMachine {
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
         self.index.scan_order.release();
-        let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
+        let restored = snapshot::read(snapshot)?;
+        let pins = std::mem::take(&mut self.pins);
         #[cfg(feature = "lua")]
         let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };
-        let (policy_observer, switch) = (self.policy_observer.clone(), Arc::clone(&self.switch));
-        let (gauge, limited) = (self.gauge, Arc::clone(&self.limited));
+        let policy_observer = self.policy_observer.clone();
+        let switch = Arc::clone(&self.switch);
+        let gauge = self.gauge;
+        let limited = Arc::clone(&self.limited);
         *self = Self { pins, policy_observer, gauge, limited, switch, ..restored };
         for script in self.spool.killed() {
             self.switch.kill(script);

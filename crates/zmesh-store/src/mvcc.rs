@@ -139,7 +139,8 @@ impl KeyStore {
 
     /// Changes the limits, and starts to drop the history that exceeds them.
     pub(crate) fn limit(&mut self, configured: Limits, ceiling: Option<Ceiling>) {
-        (self.configured, self.ceiling) = (configured, ceiling);
+        self.configured = configured;
+        self.ceiling = ceiling;
         self.limits = ceiling.map_or(configured, |ceiling| ceiling.fit(configured));
         self.trim();
     }
@@ -237,7 +238,8 @@ impl KeyStore {
         let start = ranges.iter().map(|it| &it.start).min();
         let end = ranges.iter().map(|it| &it.end).max_by_key(|end| (end.is_empty(), *end));
         let [start, end] = [start, end].map(|bound| bound.cloned().unwrap_or_default());
-        let (all, mut store) = (KeyRange::between(start, end), self.clone());
+        let all = KeyRange::between(start, end);
+        let mut store = self.clone();
         // Undo the archived changes, newest first.
         for event in archive.since(Position::after(revision)).rev().map(|it| &it.event) {
             let row = event.key();
@@ -281,8 +283,10 @@ impl KeyStore {
         &self,
         mut take: impl FnMut(&Version) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (chains, mut versions) = (self.events.chains(), Vec::new());
-        let (mut live, mut cleared) = (self.live.values(), self.cleared.values().peekable());
+        let chains = self.events.chains();
+        let mut versions = Vec::new();
+        let mut live = self.live.values();
+        let mut cleared = self.cleared.values().peekable();
         let mut next = live.next();
         while next.is_some() || cleared.peek().is_some() {
             let cleared_first = cleared.next_if(|latest| {
@@ -391,7 +395,9 @@ impl KeyStore {
         new: &NewValue<'_>,
         make: impl FnOnce(Option<&Version>) -> Version,
     ) -> HistoryEvent {
-        let (number, cleared, mut event) = (self.events.next(), &mut self.cleared, None);
+        let number = self.events.next();
+        let cleared = &mut self.cleared;
+        let mut event = None;
         if let Some(latest) = new.path.and_then(|path| self.live.get_mut_at(path, key)) {
             latest.is_bare |= new.is_bare;
             return latest.change(make(Some(&latest.version)), number);
@@ -411,7 +417,8 @@ impl KeyStore {
                 }
                 None => LatestChange::first(make(None), number),
             };
-            (latest.is_bare, event) = (new.is_bare, Some(change));
+            latest.is_bare = new.is_bare;
+            event = Some(change);
             Some((latest.version.key.clone(), latest))
         });
         if self.live.len() > rows {
@@ -485,7 +492,8 @@ impl KeyStore {
 
     /// Drops the history before `revision`, and offers its changes to the archive.
     pub(crate) fn retire(&mut self, revision: u64) {
-        let (revision, mut last) = (revision.min(self.revision), Position::after(0));
+        let revision = revision.min(self.revision);
+        let mut last = Position::after(0);
         while let Some(event) = self.events.forget(revision) {
             if let Some(archive) = &mut self.archive {
                 let ordinal = if last.revision == event.revision() { last.ordinal } else { 0 };
@@ -522,7 +530,8 @@ impl KeyStore {
     /// Like [`trim`](Self::trim), after a command has `added` changes. If that drops a recent
     /// revision from `guard` on, it returns the store as it was before.
     pub(crate) fn trim_guarding(&mut self, guard: Option<u64>, added: usize) -> Option<Self> {
-        let (mut steps, mut before) = (0, None);
+        let mut steps = 0;
+        let mut before = None;
         while self.exceeds_history_limits() && (steps < FORGET_MAX || self.exceeds_ceiling()) {
             if self.archive.as_mut().is_some_and(|archive| archive.shrink(self.limits)) {
                 continue;

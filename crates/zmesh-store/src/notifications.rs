@@ -105,7 +105,9 @@ pub(crate) fn retain(mut row: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Result<
     out.put_name(&row.name()?);
     while !row.is_empty() {
         let start = row;
-        let (_, _, key) = (row.u8()?, row.name()?, row.key()?);
+        let _kind = row.u8()?;
+        let _name = row.name()?;
+        let key = row.key()?;
         if is_kept(&key) {
             out.put_slice(&start[..start.len() - row.len()]);
         }
@@ -119,9 +121,12 @@ pub(crate) fn retain(mut row: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Result<
 ///
 /// [`Malformed`] if the row is corrupt.
 pub fn messages(mut row: Bytes) -> Result<Vec<(Bytes, Bytes)>, Malformed> {
-    let (flags, mut messages) = (Flags::parse(&row.name()?).ok_or(Malformed)?, Vec::new());
+    let flags = Flags::parse(&row.name()?).ok_or(Malformed)?;
+    let mut messages = Vec::new();
     while !row.is_empty() {
-        let (database, event, key) = (row.u8()?, row.name()?, row.key()?);
+        let database = row.u8()?;
+        let event = row.name()?;
+        let key = row.key()?;
         for (flag, kind, name, payload) in
             [(KEYSPACE, "space", &key, &event), (KEYEVENT, "event", &event, &key)]
         {

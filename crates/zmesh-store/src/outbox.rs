@@ -150,7 +150,8 @@ impl Draft<'_> {
     fn dequeue(&mut self, lane: &Lane, through: u128) -> u64 {
         debug_assert_eq!(self.access, DraftAccess::Upkeep, "no transaction removes an entry");
         let end = entry_row(lane, through.saturating_add(1));
-        let (store, mut records) = (self.store, 0);
+        let store = self.store;
+        let mut records = 0;
         for row in store.range(&KeyRange::between(entry_row(lane, 0), end)).take(ENTRIES_MAX) {
             records += LaneEntry::count(row.value());
             self.clear(row.key());
@@ -179,8 +180,8 @@ impl KvMachine {
     }
 
     pub(crate) fn copy_keys(&mut self, revision: u64, topic: &[u8]) -> Maintained {
-        let (stamp, reading) =
-            (EntryStamp::new(revision, self.time), ClockReading::new(self.time, None));
+        let stamp = EntryStamp::new(revision, self.time);
+        let reading = ClockReading::new(self.time, None);
         self.maintain(revision, |machine, draft| {
             draft.copy_keys(machine.view(&reading), stamp, topic);
             Ok(0)
@@ -221,7 +222,8 @@ impl KvMachine {
     }
 
     pub(crate) fn discard(&mut self, revision: u64, command: DiscardRecords) -> Maintained {
-        let (lane, through) = (Lane::records(command.topic), sequence(command.revision, u64::MAX));
+        let lane = Lane::records(command.topic);
+        let through = sequence(command.revision, u64::MAX);
         self.maintain(revision, |_, draft| Ok(draft.dequeue(&lane, through)))
     }
 
@@ -309,8 +311,8 @@ impl KvMachine {
             return Ok(Transacted::Committed { source: self.source(), settled });
         }
         // A recovery of the log may have lost the first acknowledgement.
-        let (stamp, reading) =
-            (EntryStamp::new(revision, self.time), ClockReading::new(self.time, None));
+        let stamp = EntryStamp::new(revision, self.time);
+        let reading = ClockReading::new(self.time, None);
         let mut keys = self.keyspace(&reading, DraftAccess::Native);
         for (position, job) in &repeated {
             keys.draft.enqueue(stamp, u64::from(*position), LaneItem::Ack((*job).clone()));
@@ -335,7 +337,9 @@ impl KvMachine {
     }
 
     fn entries(&self, lane: &Lane, after: u128) -> Vec<(u128, LaneEntry)> {
-        let (mut entries, mut records, mut bytes) = (Vec::new(), 0, 0);
+        let mut entries = Vec::new();
+        let mut records = 0;
+        let mut bytes = 0;
         for row in self.store.range(&entry_rows(lane, after)) {
             records += LaneEntry::count(row.value());
             bytes += row.value().len();

@@ -80,7 +80,8 @@ pub(crate) fn write(table: &PolicyTable, out: &mut dyn Write) -> io::Result<()> 
 }
 
 pub(crate) fn read(input: &mut dyn Read) -> Result<PolicyTable, InvalidSnapshot> {
-    let (mut length, mut json) = ([0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut json = Vec::new();
     input.read_exact(&mut length)?;
     (&mut *input).take(u64::from_le_bytes(length)).read_to_end(&mut json)?;
     let table = serde_json::from_slice::<PolicyTable>(&json).ok();

@@ -56,20 +56,27 @@ impl Unwrapped {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let inner = |bytes: &Bytes| StoreQuery::read(bytes, |feature| feature == Feature::Initial);
         let mut query = StoreQuery::read(bytes, |_| true)?;
-        let (mut read_mode, mut as_of, mut at_least) = (ReadMode::Rows, 0, 0);
+        let mut read_mode = ReadMode::Rows;
+        let mut as_of = 0;
+        let mut at_least = 0;
         if let StoreQuery::Logical(logical) = query {
-            (query, read_mode, as_of) = (inner(&logical.query)?, ReadMode::Keys, logical.as_of);
+            query = inner(&logical.query)?;
+            read_mode = ReadMode::Keys;
+            as_of = logical.as_of;
         } else if let StoreQuery::GetEntries(entries) = &query {
-            (read_mode, as_of, at_least) = (ReadMode::Keys, entries.as_of, entries.at_least);
+            read_mode = ReadMode::Keys;
+            as_of = entries.as_of;
+            at_least = entries.at_least;
         } else if let StoreQuery::GetRowEvents(rows) = query {
-            (query, read_mode) =
-                (StoreQuery::GetEvents(GetEvents { query: rows.query }), ReadMode::RowsOfKeys);
+            query = StoreQuery::GetEvents(GetEvents { query: rows.query });
+            read_mode = ReadMode::RowsOfKeys;
         }
         if let StoreQuery::AtLeast(outer) = query {
             if AtLeast::matches(&outer.query) {
                 return Err(InvalidCommand::Unknown);
             }
-            (query, at_least) = (inner(&outer.query)?, outer.revision);
+            query = inner(&outer.query)?;
+            at_least = outer.revision;
             if let StoreQuery::GetEvents(_) = query {
                 return Err(InvalidCommand::Unknown);
             }
@@ -96,7 +103,8 @@ impl KvMachine {
         use StoreQuery as Q;
         let (restriction, query) = Unwrapped::restricted(bytes);
         let Unwrapped { query, read_mode, as_of, at_least } = query.map_err(Response::Refused)?;
-        let (restriction, revision) = (restriction.as_ref(), self.revision());
+        let restriction = restriction.as_ref();
+        let revision = self.revision();
         if revision < at_least {
             return Err(failed(Failure::Behind { revision }));
         }
@@ -211,11 +219,13 @@ impl KvMachine {
 
     fn usage(&self, reading: &ClockReading) -> Usage {
         let mut usage = Usage::default();
-        (usage.state, usage.time) = (self.state(reading), reading.time);
+        usage.state = self.state(reading);
+        usage.time = reading.time;
         usage.expiring = (self.index.timers.keys() - self.index.expired(reading).count()) as u64;
         usage.expired = self.gauge.expired;
         usage.leases = self.leases.open.len() as u64;
-        (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
+        usage.evicted = self.gauge.evicted;
+        usage.is_full = self.gauge.is_full;
         usage.reserve_bytes = if reading.features().has(Feature::LogicalKeys) {
             capacity::reserve(self.store.limits)
         } else {
@@ -247,13 +257,15 @@ impl KeyReader<'_> {
             return Ok(Response::Absent { revision: self.machine.revision() }.encode());
         };
         let value = view.value(found).ok_or(Failure::WrongType { kind: found.header.kind })?;
-        let (revision, value) = (found.row.revision, self.shown(value.into_owned().into()));
+        let revision = found.row.revision;
+        let value = self.shown(value.into_owned().into());
         let response = Response::Value { revision, value };
         Ok(self.encode::<GetValue>(&response, Vec::from_iter(found.annotation(0)), false))
     }
 
     fn entry(&self, key: &Bytes, at: u64) -> Result<Bytes, Failure> {
-        let (revision, then) = (self.machine.revision(), self.then());
+        let revision = self.machine.revision();
+        let then = self.then();
         let view = self.view(at, &then, || vec![KeyRange::key(key.clone())])?;
         let Some(found) = view.get(key).filter(|_| !self.hides(key, at)) else {
             return Ok(self.encode::<GetEntry>(&Lookup::Absent { revision }, Vec::new(), false));
@@ -266,10 +278,12 @@ impl KeyReader<'_> {
 
     /// The caller's right to each key has been checked, so no restriction applies.
     fn entries(&self, query: &GetEntries) -> Result<Bytes, Failure> {
-        let (then, mut annotations) = (self.then(), Vec::new());
+        let then = self.then();
+        let mut annotations = Vec::new();
         let ranges = || query.keys.iter().cloned().map(KeyRange::key).collect();
         let view = self.view(query.revision, &then, ranges)?;
-        let (mut page, mut bytes) = (Page { revision: view.revision, ..Page::default() }, 0);
+        let mut page = Page { revision: view.revision, ..Page::default() };
+        let mut bytes = 0;
         for key in &query.keys {
             let Some(found) = view.get(key) else { continue };
             bytes += view.size(found) + ENTRY_BYTES;

@@ -78,11 +78,14 @@ pub(crate) fn run(
     mode: BatchMode<'_>,
     scripting: &mut Scripting,
 ) -> (Drafted, Outcome) {
-    let (mut db, may_write) = (Db::new(keyspace, batch.seed), mode.may_write());
+    let mut db = Db::new(keyspace, batch.seed);
+    let may_write = mode.may_write();
     db.is_query = !may_write;
     scripting.killed.clear();
-    let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
-    let (mut bytes_max, mut spooled) = (REPLIES_BYTES_MAX, 0);
+    let is_resp3 = batch.is_resp3;
+    let allows_spooling = batch.allows_spooling;
+    let mut bytes_max = REPLIES_BYTES_MAX;
+    let mut spooled = 0;
     let is_exact = db.draft.supports(Feature::ExactRedis);
     let spool_size = SpoolSize::new(db.draft.store.limits, is_exact);
     if may_write {
@@ -138,7 +141,8 @@ pub(crate) fn run(
         scripting.published.clear();
         scripting.killed.clear();
     }
-    let (numbered, published) = (db.numbered, std::mem::take(&mut scripting.published));
+    let numbered = db.numbered;
+    let published = std::mem::take(&mut scripting.published);
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
     let mut drafted = db.keyspace.draft.finish();
     drafted.was_limited = !is_postponed && (drafted.was_limited || (is_first && is_large));
@@ -156,7 +160,8 @@ fn pipeline(
 ) -> BatchEnd {
     let is_extended = db.draft.supports(Feature::ExtendedRedis);
     for words in commands {
-        let (mark, published) = (db.draft.mark(), scripting.published.len());
+        let mark = db.draft.mark();
+        let published = scripting.published.len();
         let reply = call(db, words, Some(scripting));
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
@@ -235,7 +240,8 @@ fn call(
 ) -> Result<Reply, Error> {
     db.draft.begin_command();
     let mark = db.draft.mark();
-    (db.end, db.priority) = (BatchEnd::Done, SpacePriority::Ordinary);
+    db.end = BatchEnd::Done;
+    db.priority = SpacePriority::Ordinary;
     let reply = commands::find(words).and_then(|command| {
         if db.draft.supports(Feature::ExtendedRedis) {
             db.priority = command.priority;

@@ -77,8 +77,10 @@ const BUFFER_BYTES: usize = 2_000;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(crate) fn image(machine: &KvMachine) -> Image {
-    let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
-    let (time, eviction) = (machine.time, machine.index.eviction());
+    let store = machine.store.clone();
+    let leases = machine.leases.open.clone();
+    let time = machine.time;
+    let eviction = machine.index.eviction();
     let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
     let spool = Some(machine.spool.clone()).filter(|spool| !spool.is_empty());
     let flags = table.as_ref().map_or(0, |_| WITH_POLICY)
@@ -195,7 +197,8 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
     }
-    let (revision, first) = (number(input)?, number(input)?);
+    let revision = number(input)?;
+    let first = number(input)?;
     let limits = Limits {
         bytes_max: number(input)?,
         history_changes_max: number(input)?,
@@ -252,9 +255,11 @@ fn read_leases(
 ) -> Result<LeaseTable, InvalidSnapshot> {
     let mut leases = LeaseTable::default();
     for _ in 0..number(input)? {
-        let (id, ttl, kept) = (number(input)?, number(input)?, number(input)?);
-        let (ttl, deadline) =
-            (Duration::from_millis(ttl), if is_timed { number(input)? } else { 0 });
+        let id = number(input)?;
+        let ttl = number(input)?;
+        let kept = number(input)?;
+        let ttl = Duration::from_millis(ttl);
+        let deadline = if is_timed { number(input)? } else { 0 };
         let is_valid = (LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&ttl) && kept >= id && id > 0;
         let last = leases.open.iter().next_back().map_or(0, |(last, _)| *last);
         ensure(is_valid && id > last && is_timed == (deadline > 0), "invalid lease")?;
@@ -273,12 +278,14 @@ struct Scores {
 }
 
 fn read_scores(input: &mut dyn Read, store: &KeyStore) -> Result<Scores, InvalidSnapshot> {
-    let (mut entries, mut changes) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut changes = Vec::new();
     for _ in 0..number(input)? {
         entries.push(read_name(input, LONG_ROW_BYTES_MAX)?);
     }
     for _ in 0..number(input)? {
-        let (revision, exists) = (number(input)?, short_number(input)?);
+        let revision = number(input)?;
+        let exists = short_number(input)?;
         let is_valid = exists < 2 && revision > store.first && revision <= store.revision;
         ensure(is_valid, "invalid change of a score index")?;
         let row = read_name(input, LONG_ROW_BYTES_MAX)?;
@@ -303,7 +310,8 @@ fn read_versions(
     machine: &mut KvMachine,
     mut unversioned: Vec<HistoryEvent>,
 ) -> Result<(), InvalidSnapshot> {
-    let (mut last, mut changes) = (None::<Version>, Vec::new());
+    let mut last = None::<Version>;
+    let mut changes = Vec::new();
     let is_timed = machine.time.now > 0;
     for _ in 0..number(input)? {
         let version =
@@ -338,16 +346,19 @@ fn read_versions(
 
 /// Reads the archive of a store whose history starts at `end`.
 fn read_archive(input: &mut dyn Read, end: u64) -> Result<Archive, InvalidSnapshot> {
-    let (first, mut spans) = (number(input)?, Vec::new());
+    let first = number(input)?;
+    let mut spans = Vec::new();
     ensure(first <= end, "the archive starts after the history")?;
     for _ in 0..number(input)? {
         spans.push([read_name(input, BOUND_BYTES_MAX)?, read_name(input, BOUND_BYTES_MAX)?]);
     }
     let spans =
         KeySpans::of(spans).ok_or_else(|| InvalidSnapshot::new("spans are not in order"))?;
-    let (mut archive, mut last) = (Archive::new(first, spans), None);
+    let mut archive = Archive::new(first, spans);
+    let mut last = None;
     for _ in 0..number(input)? {
-        let (ordinal, has_replaced) = (short_number(input)?, short_number(input)?);
+        let ordinal = short_number(input)?;
+        let has_replaced = short_number(input)?;
         let now = read_version(input, LONG_ROW_BYTES_MAX)?;
         let before =
             (has_replaced > 0).then(|| read_version(input, LONG_ROW_BYTES_MAX)).transpose()?;
@@ -381,18 +392,22 @@ fn attach(leases: &mut LeaseTable, last: &Version) -> Result<(), InvalidSnapshot
 }
 
 fn read_version(input: &mut dyn Read, key_bytes_max: usize) -> Result<Version, InvalidSnapshot> {
-    let (key_bytes, value_bytes) = (length(input)?, length(input)?);
+    let key_bytes = length(input)?;
+    let value_bytes = length(input)?;
     let is_valid = (1..=key_bytes_max).contains(&key_bytes)
         && value_bytes <= key_bytes_max.max(VALUE_BYTES_MAX);
     ensure(is_valid, "invalid key or value length")?;
-    let (revision, created) = (number(input)?, number(input)?);
-    let (version, lease) = (number(input)?, number(input)?);
+    let revision = number(input)?;
+    let created = number(input)?;
+    let version = number(input)?;
+    let lease = number(input)?;
     let is_valid = match version {
         0 => created == 0 && lease == 0 && value_bytes == 0 && revision > 0,
         version => created > 0 && created <= revision && version <= revision - created + 1,
     };
     ensure(is_valid, "invalid version metadata")?;
-    let (key, value) = (bytes(input, key_bytes)?, bytes(input, value_bytes)?);
+    let key = bytes(input, key_bytes)?;
+    let value = bytes(input, value_bytes)?;
     Ok(Version::new(Key::new(&key), &value, VersionNumbers { revision, created, version, lease }))
 }
 

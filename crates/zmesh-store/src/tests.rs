@@ -67,7 +67,8 @@ fn effects(machine: &KvMachine) -> Effects {
 }
 
 fn apply(machine: &mut KvMachine, index: u64, command: &Command) -> Response {
-    let (bytes, mut effects) = (command.encode().unwrap(), effects(machine));
+    let bytes = command.encode().unwrap();
+    let mut effects = effects(machine);
     Response::decode(&machine.apply(index, &bytes, &mut effects)).unwrap()
 }
 
@@ -86,7 +87,8 @@ fn settled(response: Response) -> Result<Settled, Error> {
 }
 
 fn set(machine: &mut KvMachine, index: u64, key: &str, value: &str) {
-    let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
+    let key = Bytes::from(key.to_owned());
+    let value = Bytes::from(value.to_owned());
     let response = apply(machine, index, &Command::Set { key, value });
     assert_eq!(response, Response::Done { revision: index });
 }
@@ -171,7 +173,8 @@ impl Pair {
             Step::Grant => Command::Grant { ttl: Duration::from_secs(1) },
             Step::Keep { lease: number } => Command::Keep { lease: lease(number) },
             Step::Attach { key, lease: number } => {
-                let (value, lease) = (Bytes::from_static(b"lent"), Some(lease(number)));
+                let value = Bytes::from_static(b"lent");
+                let lease = Some(lease(number));
                 let set = Operation::Set { key, value, lease, wants_previous: false };
                 Command::Transaction(Transaction { then: vec![set], ..Transaction::default() })
             }
@@ -312,7 +315,8 @@ proptest! {
         is_legacy in any::<bool>(),
     ) {
         let limits = Limits { history_changes_max: history, ..Limits::default() };
-        let (mut pair, mut since) = (Pair::new(is_legacy), 1);
+        let mut pair = Pair::new(is_legacy);
+        let mut since = 1;
         apply(&mut pair.machine, 1, &Command::Limits(limits));
         let from = Position::after(after);
         let events = EventQuery { range, from, limit: 9, bytes_max: 99, wants_previous: false };
@@ -355,7 +359,8 @@ proptest! {
     ) {
         let mut pair = Pair::new(is_legacy);
         for (index, value) in (2..6).zip(["1", "2", "3", "4"]) {
-            let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value));
+            let key = Bytes::from_static(b"k");
+            let value = Bytes::from(value);
             pair.step(index, Step::Do(Command::Set { key, value }));
         }
         pair.step(6, Step::Grant);
@@ -389,7 +394,8 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
     set(&mut machine, 2, "a", "1");
     set(&mut machine, 3, "b", "2");
     set(&mut machine, 4, "b", "3");
-    let (snapshot, before) = (image_bytes(machine.snapshot()), machine.clone());
+    let snapshot = image_bytes(machine.snapshot());
+    let before = machine.clone();
     for cut in 0..snapshot.len() {
         assert!(machine.restore(&mut &snapshot[..cut]).is_err(), "cut at {cut}");
     }
@@ -466,7 +472,8 @@ fn idle_watch_gets_progress_before_compaction() {
             panic!("the position was compacted at {index}")
         };
         assert!(found.events.is_empty() && found.next > from);
-        (from, notifications) = (found.next, notifications + 1);
+        from = found.next;
+        notifications = notifications + 1;
     }
     assert!((1..100).contains(&notifications), "notified {notifications} times");
 }
@@ -509,7 +516,8 @@ fn counter_rejects_overflow_and_non_numbers() {
 /// The leader's timer proposes the expiry, but an intervening renewal overrides it.
 #[test]
 fn renewed_lease_does_not_expire_without_a_clock() {
-    let (mut machine, mut effects) = (KvMachine::new(), Effects::at_level(LEVEL_MIN));
+    let mut machine = KvMachine::new();
+    let mut effects = Effects::at_level(LEVEL_MIN);
     let grant = Command::Grant { ttl: Duration::from_secs(3) }.encode().unwrap();
     machine.apply(2, &grant, &mut effects);
     let [alarm] = &machine.alarms()[..] else { panic!("expected one timer") };

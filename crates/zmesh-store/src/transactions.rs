@@ -77,8 +77,8 @@ impl<'a> Transactor<'a> {
         for (number, step) in steps.iter().enumerate() {
             results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
         }
-        let (store, stamp) =
-            (self.before.store, EntryStamp::new(self.revision, self.keys.reading.time));
+        let store = self.before.store;
+        let stamp = EntryStamp::new(self.revision, self.keys.reading.time);
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
         let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
         let fits = if self.is_logical() {
@@ -194,7 +194,8 @@ impl<'a> Transactor<'a> {
         keys.retain(|key| self.find(key).is_some());
         keys.extend(untouched);
         keys.sort_unstable();
-        let (cleared, has_more) = (keys.len().min(CLEARED_MAX), keys.len() > CLEARED_MAX);
+        let cleared = keys.len().min(CLEARED_MAX);
+        let has_more = keys.len() > CLEARED_MAX;
         for key in &keys[..cleared] {
             self.clear(key);
         }
@@ -204,7 +205,8 @@ impl<'a> Transactor<'a> {
     /// Deletes a range of any size. There is no other step, so the draft has no changes yet.
     fn clear_all(&mut self, range: &KeyRange) -> Result<StepResult, Failure> {
         let before = self.before;
-        let (store, keys) = (before.store, || before.keys(range));
+        let store = before.store;
+        let keys = || before.keys(range);
         if self.keys.draft.index.has_mirrors {
             mirrors::check_range(store, range, keys())?;
         }
@@ -288,7 +290,8 @@ impl<'a> Transactor<'a> {
     fn entry(&mut self, key: &Bytes, wants_value: bool) -> Option<Entry> {
         let object = self.find(key)?;
         let row = if object.is_collection() { header_row(key) } else { key.clone() };
-        let (draft, stored) = (&self.keys.draft, self.before.store.get(&row));
+        let draft = &self.keys.draft;
+        let stored = self.before.store.get(&row);
         let value = if !wants_value {
             Bytes::new()
         } else if object.is_collection() {

@@ -103,7 +103,8 @@ impl<'a> Search<'a> {
         for value in operations.iter().filter_map(Operation::seen).flatten() {
             *reads.entry(value).or_default() += 1;
         }
-        let (order, seen) = (Vec::new(), HashSet::new());
+        let order = Vec::new();
+        let seen = HashSet::new();
         Self { operations, done, value: None, left, reads, order, seen, words: 0 }
     }
 
@@ -326,11 +327,13 @@ mod tests {
     /// Pruning must not change any verdict.
     #[test]
     fn verdicts_match_brute_force_on_short_histories() {
-        let (mut rng, mut good) = (fastrand::Rng::with_seed(1), 0);
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut good = 0;
         let histories = scale(1_000, 20_000);
         for _ in 0..histories {
             let draw = |number| {
-                let (start, any) = (rng.u64(..20), rng.u64(..7));
+                let start = rng.u64(..20);
+                let any = rng.u64(..7);
                 let actions = [Read(None), Read(Some(any)), Write(None), Write(Some(number))];
                 let action = actions[rng.usize(..4)];
                 let is_answered = matches!(action, Read(_)) || rng.bool();
@@ -350,7 +353,8 @@ mod tests {
     fn histories_of_a_register_are_linearizable_until_one_read_is_falsified() {
         for seed in 0..scale(20, 200) {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (mut value, mut history) = (None, Vec::new());
+            let mut value = None;
+            let mut history = Vec::new();
             // Keep it short: proving non-linearizability requires exhausting the search.
             for point in 0..60_u64 {
                 let action = match rng.u8(0..10) {
@@ -363,7 +367,8 @@ mod tests {
                 }
                 // Overlap with a few other operations.
                 let at = 100 + point * 10;
-                let (start, end) = (at - rng.u64(0..20), at + rng.u64(1..20));
+                let start = at - rng.u64(0..20);
+                let end = at + rng.u64(1..20);
                 let is_unknown = matches!(action, Write(_)) && rng.u8(0..30) == 0;
                 history.push(operation(start, (!is_unknown).then_some(end), action));
             }

@@ -171,7 +171,8 @@ pub fn http(data: &[u8]) {
 pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
     let machine = Sessions::new(KvMachine::new());
     let mut store = fresh::store(raft_id, &fresh::members(3), fresh::SMALL);
-    let (index, term) = (Bootstrap::INDEX + 1, Bootstrap::TERM);
+    let index = Bootstrap::INDEX + 1;
+    let term = Bootstrap::TERM;
     let level = Entry { term, index, kind: EntryKind::Membership, data: encode_level(LEVEL_MAX) };
     let hard_state = Some(HardState { term, vote: 0, commit: index });
     for (hard_state, entries) in [(None, vec![level]), (hard_state, Vec::new())] {
@@ -210,7 +211,8 @@ pub fn frames(data: &[u8]) {
         {
             // This stop is expected: a member reported that the replica acknowledged entries which
             // it no longer has. Continue with a new replica.
-            ((core, store), unwritten) = (replica(1, now), None);
+            (core, store) = replica(1, now);
+            unwritten = None;
         }
     }
     assert_eq!(core.failure(), None, "no other peer input may stop a replica");
@@ -326,7 +328,8 @@ fn written(disk: &MemoryDisk, dir: &Path) -> (Identity, Vec<Entry>) {
 /// WAL fails to open.
 pub fn segment(data: &[u8]) {
     let Some((header, patch)) = data.split_at_checked(3) else { return };
-    let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+    let disk = MemoryDisk::new();
+    let dir = Path::new("/data");
     let (identity, entries) = written(&disk, dir);
     let file = dir.join(segment_name(&disk, dir));
     let mut contents = disk.contents(&file).expect("a segment");
@@ -358,7 +361,8 @@ fn segment_name(disk: &MemoryDisk, dir: &Path) -> String {
 
 /// Fuzzes WAL recovery with a corrupted metadata file.
 pub fn metadata(data: &[u8]) {
-    let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+    let disk = MemoryDisk::new();
+    let dir = Path::new("/data");
     let (identity, entries) = written(&disk, dir);
     let file = dir.join("meta");
     let mut contents = disk.contents(&file).expect("metadata");
@@ -420,7 +424,9 @@ pub fn tcp(data: &[u8]) {
 
 /// Decodes the requests in `data`, which arrives in chunks of the given size.
 fn requests<D: Decode>(data: &[u8], chunk: usize) -> Vec<D::Request> {
-    let (mut decoder, mut input, mut found) = (D::default(), BytesMut::new(), Vec::new());
+    let mut decoder = D::default();
+    let mut input = BytesMut::new();
+    let mut found = Vec::new();
     for chunk in data.chunks(chunk) {
         input.extend_from_slice(chunk);
         loop {
@@ -449,8 +455,9 @@ pub fn redis(data: &[u8]) {
 /// Decodes the Redis commands in `data`, and checks the memory that the port would reserve: it must
 /// cover each command, and be bounded by the input.
 fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
-    let (mut decoder, mut input, mut found) =
-        (RedisDecoder::default(), BytesMut::new(), Vec::new());
+    let mut decoder = RedisDecoder::default();
+    let mut input = BytesMut::new();
+    let mut found = Vec::new();
     for chunk in data.chunks(chunk) {
         input.extend_from_slice(chunk);
         loop {

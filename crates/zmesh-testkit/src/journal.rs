@@ -84,7 +84,8 @@ impl Journal {
     /// Restores the state from a snapshot.
     pub fn read_from(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let mut retained = VecDeque::new();
-        let (mut number, mut checksum) = ([0; 8], [0; 4]);
+        let mut number = [0; 8];
+        let mut checksum = [0; 4];
         snapshot.read_exact(&mut number)?;
         for _ in 0..u64::from_le_bytes(number) {
             snapshot.read_exact(&mut number)?;

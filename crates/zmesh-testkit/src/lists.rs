@@ -364,7 +364,8 @@ mod tests {
                 }
             }
             // Overlap with a few other transactions, and leave some outcomes unknown.
-            let (start, end) = (at - rng.u64(..20), at + rng.u64(1..20));
+            let start = at - rng.u64(..20);
+            let end = at + rng.u64(1..20);
             let end = (wrong.is_some() || rng.u8(..20) > 0).then_some(end);
             history.push(Transaction { client: 0, reads, appends, start, end });
         }

@@ -446,7 +446,9 @@ impl State {
 impl ClusterHistory {
     /// Records `entries` as the first writes of the history.
     fn begin_with(&mut self, entries: &[kv::Entry]) {
-        let (client, start, end) = (usize::MAX, self.began, Some(self.began));
+        let client = usize::MAX;
+        let start = self.began;
+        let end = Some(self.began);
         for entry in entries {
             if let Some(key) = register_of(&entry.key) {
                 let action = Action::Write(Some(number(&entry.value)));
@@ -459,7 +461,8 @@ impl ClusterHistory {
         let lists = entries.iter().filter(|entry| Appender::range().contains(&entry.key));
         let lists = Appender::default().read(lists).into_iter();
         let appends = lists.flat_map(|(key, list)| list.into_iter().map(move |it| (key, it)));
-        let (appends, reads) = (appends.collect(), Vec::new());
+        let appends = appends.collect();
+        let reads = Vec::new();
         self.transactions.insert(0, Transaction { client, reads, appends, start, end });
     }
 
@@ -544,7 +547,8 @@ impl ClusterHistory {
     fn check_sums(&self, sum: i64) -> Result<(), String> {
         let done = i64::try_from(self.sums.len()).expect("few");
         let lost = i64::try_from(self.sums_lost).expect("few");
-        let (highest, added) = (self.sums.last().copied().unwrap_or(0), sum - self.sum);
+        let highest = self.sums.last().copied().unwrap_or(0);
+        let added = sum - self.sum;
         if added < done || added > done + lost || highest > sum {
             return Err(format!("{done} acknowledged and {lost} unknown increments added {added}"));
         }

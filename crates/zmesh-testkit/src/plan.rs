@@ -123,7 +123,8 @@ impl Mutant {
         if self != Self::CopyVotes {
             return plan;
         }
-        let (kinds, sync) = (vec![Kind::OldCopyAmongLaggards], SyncMode::Always);
+        let kinds = vec![Kind::OldCopyAmongLaggards];
+        let sync = SyncMode::Always;
         Plan {
             computers: 3,
             victim: 0,

@@ -9,7 +9,8 @@ pub(crate) type Variables = Vec<(&'static str, OsString)>;
 /// Compiles `NAME.cc` of this crate, and returns the variables that load it.
 pub(crate) fn compile(name: &str) -> Variables {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{name}.cc"));
-    let (dir, library) = (crate::target::scratch_dir(), format!("{name}.so"));
+    let dir = crate::target::scratch_dir();
+    let library = format!("{name}.so");
     // Another test process may be using the library, so it is replaced atomically.
     let draft = dir.join(format!("{library}.{}", std::process::id()));
     let mut compiler = crate::command("c++");

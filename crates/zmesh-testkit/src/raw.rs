@@ -45,7 +45,8 @@ impl Raw {
         let local = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
         transport.dial(LINK, address, RoutingId::new(local, 1)).unwrap();
         let remote = Incarnation::UNKNOWN;
-        let (received, ticks) = (VecDeque::new(), Vec::new());
+        let received = VecDeque::new();
+        let ticks = Vec::new();
         let mut raw = Self { transport, local, remote, sequence: 0, requests: 0, received, ticks };
         while !matches!(raw.event().await, Event::Ready { .. }) {}
         let greeting = Greeting {

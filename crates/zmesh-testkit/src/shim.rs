@@ -111,7 +111,8 @@ fn records(mut bytes: &[u8]) -> Vec<Record<'_>> {
             wide[..count].copy_from_slice(&head[at..at + count]);
             u64::from_le_bytes(wide)
         };
-        let (path_bytes, old_bytes) = (number(1, 4), number(21, 4));
+        let path_bytes = number(1, 4);
+        let old_bytes = number(21, 4);
         let (Ok(path_bytes), Ok(old_bytes)) = (path_bytes.try_into(), old_bytes.try_into()) else {
             break;
         };

@@ -12,7 +12,8 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Calls `poll` until it returns a value. The pauses grow, so that polling does not take the CPU
 /// from what it waits for.
 pub async fn until<R>(what: &str, mut poll: impl AsyncFnMut() -> Option<R>) -> R {
-    let (end, mut pause) = (Instant::now() + 2 * DEADLINE, Duration::from_millis(5));
+    let end = Instant::now() + 2 * DEADLINE;
+    let mut pause = Duration::from_millis(5);
     loop {
         if let Some(found) = poll().await {
             return found;

@@ -342,7 +342,8 @@ impl Workload {
     }
 
     async fn transfer(&mut self, kv: &Kv, from: i64, to: i64) {
-        let ([one, other], amount) = (ACCOUNTS, self.rng.i64(-50..50));
+        let [one, other] = ACCOUNTS;
+        let amount = self.rng.i64(-50..50);
         let moving = kv
             .txn()
             .when(Condition::value(one, from.to_string()))
@@ -355,7 +356,8 @@ impl Workload {
 
     /// Reads several lists atomically, and appends to some of them.
     async fn use_lists(mut self) {
-        let (kv, mut appender) = (self.kv(), Appender::default());
+        let kv = self.kv();
+        let mut appender = Appender::default();
         while self.should_continue() {
             self.pause(200).await;
             if self.rng.u8(..4) == 0 {
@@ -387,7 +389,8 @@ impl Workload {
         if self.mutant == Some(Mutant::CachedLists) {
             reads = remembered;
         }
-        let (client, end) = (self.client, Some(self.oracle.trace.stamp()));
+        let client = self.client;
+        let end = Some(self.oracle.trace.stamp());
         self.oracle.transaction(Transaction { client, reads, appends: vec![], start, end });
         true
     }
@@ -398,7 +401,9 @@ impl Workload {
         appender: &mut Appender,
         appends: &[(usize, u64)],
     ) -> Outcome {
-        let (client, appends, start) = (self.client, appends.to_vec(), self.oracle.trace.stamp());
+        let client = self.client;
+        let appends = appends.to_vec();
+        let start = self.oracle.trace.stamp();
         let half = self.mutant == Some(Mutant::HalfTransactions) && appends.len() == 2;
         let sent = if half { &appends[..1] } else { &appends };
         let settled = self.within_timeout(appender.transaction(kv, sent)).await;
@@ -443,7 +448,8 @@ impl Workload {
                 continue;
             };
             self.pause(500).await;
-            let (token, fence) = (guard.token(), guard.fence().clone());
+            let token = guard.token();
+            let fence = guard.fence().clone();
             let written =
                 self.within_timeout(kv.set(FENCED, token.to_string()).fenced_by(&fence)).await;
             self.note("write under lock", &written);
@@ -556,7 +562,8 @@ impl Workload {
         for _ in 0..self.rng.u8(10..100) {
             let delivery = member.next().await?;
             let offset = delivery.offset;
-            let (client, tries) = (self.client, delivery.tries);
+            let client = self.client;
+            let tries = delivery.tries;
             self.oracle.trace.line(format_args!("c{client}: received {offset}, attempt {tries}"));
             self.oracle.delivered(offset, &delivery.record.value);
             // After the writers stop, drain the topic without pausing.

@@ -56,9 +56,12 @@ impl Consumer {
     ) -> Result<Self, Failure> {
         let member = Some(group.member(&name).join().await?);
         let options = group.status().await?.options;
-        let (left, record_time) = (watch::Sender::new(false), options.ack_timeout);
+        let left = watch::Sender::new(false);
+        let record_time = options.ack_timeout;
         let membership = Membership { node: node.clone(), record_time, left: left.subscribe() };
-        let (ending, waiting, seen) = (membership.ending(), VecDeque::new(), Vec::new());
+        let ending = membership.ending();
+        let waiting = VecDeque::new();
+        let seen = Vec::new();
         let jobs =
             Jobs { engine, group, name, batch, member, membership, waiting, seen, error: None };
         let jobs = Arc::new(Mutex::new(jobs));

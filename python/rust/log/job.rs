@@ -41,11 +41,14 @@ pub(crate) struct Job {
 
 impl Job {
     pub(super) fn new(delivery: groups::Delivery, ack_timeout: Option<Duration>) -> Arc<Self> {
-        let (offset, timestamp, tries) = (delivery.offset, delivery.timestamp, delivery.tries);
+        let offset = delivery.offset;
+        let timestamp = delivery.timestamp;
+        let tries = delivery.tries;
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
         let result = ResultKey::of(delivery.group().topic().name(), delivery.headers());
-        let (claim, delivery) = (delivery.claim(), Some(delivery).into());
+        let claim = delivery.claim();
+        let delivery = Some(delivery).into();
         let expires = watch::Sender::new(ack_timeout.map(|time| Instant::now() + time));
         let is_seen = false.into();
         Arc::new(Self { record, tries, claim, result, delivery, is_seen, ack_timeout, expires })
@@ -75,7 +78,8 @@ impl Job {
     }
 
     pub(super) async fn extend(&self) -> Result<(), GroupError> {
-        let (sent, delivery) = (Instant::now(), self.delivery.lock().await);
+        let sent = Instant::now();
+        let delivery = self.delivery.lock().await;
         let extended = delivery.as_ref().ok_or_else(|| self.stale())?.extend().await;
         match (&extended, self.ack_timeout) {
             (Ok(()), Some(time)) => drop(self.expires.send_replace(Some(sent + time))),
@@ -132,7 +136,8 @@ pub(super) struct Membership {
 impl Membership {
     /// Waits until the consumer leaves or its node drains. Does not keep the node running.
     pub(super) fn ending(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut left, draining) = (self.left.clone(), self.node.draining());
+        let mut left = self.left.clone();
+        let draining = self.node.draining();
         async move {
             tokio::select! {
                 _ = left.wait_for(|left| *left) => {}
@@ -152,8 +157,9 @@ impl Drop for Seen {
     fn drop(&mut self) {
         let Self(job, membership) = self;
         if !job.is_settled() {
-            let (job, time, ending) =
-                (Arc::clone(job), membership.record_time, membership.ending());
+            let job = Arc::clone(job);
+            let time = membership.record_time;
+            let ending = membership.ending();
             membership.node.spawn(async move {
                 if timeout(time, ending).await.is_ok() {
                     job.give_back().await;
@@ -205,7 +211,8 @@ impl Delivery {
 
     /// Returns whether the job was lost within `wait`.
     fn lost(&self, wait: Option<Seconds>) -> PyResult<Operation> {
-        let (job, wait) = (self.job()?, wait.map_or(Duration::MAX, |wait| wait.0));
+        let job = self.job()?;
+        let wait = wait.map_or(Duration::MAX, |wait| wait.0);
         self.0.start(|_| async move { Ok(timeout(wait, job.lost()).await.is_ok()) })
     }
 

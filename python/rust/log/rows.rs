@@ -132,7 +132,8 @@ impl<'py> FromPyObject<'_, 'py> for Backoff {
 pub(super) type GroupRow = (f64, f64, u32, u32, u32, u32);
 
 pub(super) fn group_row(it: &groups::GroupOptions) -> GroupRow {
-    let (record_time, silence) = (it.ack_timeout.as_secs_f64(), it.session_timeout.as_secs_f64());
+    let record_time = it.ack_timeout.as_secs_f64();
+    let silence = it.session_timeout.as_secs_f64();
     (record_time, silence, it.tries_max, it.pending_max, it.member_pending_max, it.dead_max)
 }
 

@@ -148,7 +148,8 @@ fn status_row(status: &SubjectStatus) -> SubjectStatusRow {
         SubjectRetention::Limits => "limits",
         SubjectRetention::WorkQueue => "work_queue",
     };
-    let (age, id_window) = (it.age.map(|age| age.as_secs_f64()), it.id_window.as_secs_f64());
+    let age = it.age.map(|age| age.as_secs_f64());
+    let id_window = it.id_window.as_secs_f64();
     let options =
         (retention, age, it.bytes, it.records, it.subject_records, it.rejects_when_full, id_window);
     (options, status.first, status.next, status.records, status.bytes, status.subjects)

@@ -72,13 +72,16 @@ impl Worker {
     ) -> Result<Self, Failure> {
         // The library's concurrency limits the queue.
         let (lend, jobs) = mpsc::unbounded_channel();
-        let ((expired, overdue), loans) = (mpsc::unbounded_channel(), AtomicU64::new(1));
+        let (expired, overdue) = mpsc::unbounded_channel();
+        let loans = AtomicU64::new(1);
         let handler = move |job: groups::Job| {
-            let (expired, number) = (expired.clone(), loans.fetch_add(1, Ordering::Relaxed));
+            let expired = expired.clone();
+            let number = loans.fetch_add(1, Ordering::Relaxed);
             let (end, mut left) = watch::channel(false);
             let record_time = groups::TIMEOUT_MAX;
             let membership = Membership { node: node.clone(), record_time, left: left.clone() };
-            let (lost, job) = (job_lost(&job), Job::new(job.into_delivery(), None));
+            let lost = job_lost(&job);
+            let job = Job::new(job.into_delivery(), None);
             let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
             let delivery = Delivery::new(engine, job, membership);
             drop(lend.send((delivery, Loan(Owned::new(engine, end)), number)));

@@ -40,7 +40,8 @@ impl Lock {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Self>, Failure> {
-        let (began, mut left) = (Instant::now(), wait);
+        let began = Instant::now();
+        let mut left = wait;
         loop {
             match kv.elect_within(&name, value.clone(), ttl, left).await {
                 Ok(None) if kv.client().replicas().is_empty() => {
@@ -56,7 +57,8 @@ impl Lock {
     }
 
     fn new(engine: &'static Engine, guard: Guard) -> Self {
-        let (name, key) = (guard.name().to_owned(), Key(guard.fence().key.clone()));
+        let name = guard.name().to_owned();
+        let key = Key(guard.fence().key.clone());
         let token = (guard.token(), guard.cluster().map(|cluster| cluster.to_string()));
         Self { guard: Owned::new(engine, Mutex::new(Some(guard))), name, key, token }
     }

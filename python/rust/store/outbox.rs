@@ -52,7 +52,8 @@ impl Outbox {
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         self.0.start(|(kv, _)| {
-            let (node, result) = (kv.client().node().clone(), call(within(kv, timeout)));
+            let node = kv.client().node().clone();
+            let result = call(within(kv, timeout));
             async move { result.await.map_err(|error| Failure::from(error).explained(&node)) }
         })
     }

@@ -29,7 +29,8 @@ impl<'py> FromPyObject<'_, 'py> for Condition {
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         let text = |name| object.getattr(name)?.extract::<String>();
-        let (Data(key), operand) = (object.getattr("key")?.extract()?, object.getattr("operand")?);
+        let Data(key) = object.getattr("key")?.extract()?;
+        let operand = object.getattr("operand")?;
         let comparison = match text("how")?.as_str() {
             "==" => Comparison::Equal,
             "!=" => Comparison::NotEqual,
@@ -44,7 +45,8 @@ impl<'py> FromPyObject<'_, 'py> for Condition {
             "exists" => return Ok(Self(kv::Condition::Exists { key })),
             "held" => return Ok(Self(kv::Condition::Held { key, token: number()? })),
             "value" => {
-                let (Data(value), is_equal) = (operand.extract()?, comparison == Comparison::Equal);
+                let Data(value) = operand.extract()?;
+                let is_equal = comparison == Comparison::Equal;
                 return Ok(Self(kv::Condition::Value { key, is_equal, value }));
             }
             "created" => Field::Created,
@@ -82,7 +84,8 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
-        let (Data(key), operand) = (object.getattr("key")?.extract()?, object.getattr("operand")?);
+        let Data(key) = object.getattr("key")?.extract()?;
+        let operand = object.getattr("operand")?;
         let wants_previous = object.getattr("previous")?.is_truthy()?;
         let ttl = object.getattr("ttl")?.extract::<Option<Seconds>>()?.map(|ttl| ttl.0);
         let expiry = ttl.map(|ttl| (key.clone(), Some(ttl)));
@@ -116,8 +119,8 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
             "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)), output: None }),
             "get" => kv::Operation::Get { key },
             "set" => {
-                let (Data(value), lease) =
-                    (operand.extract()?, object.getattr("lease")?.extract()?);
+                let Data(value) = operand.extract()?;
+                let lease = object.getattr("lease")?.extract()?;
                 kv::Operation::Set { key, value, lease, wants_previous }
             }
             other => return Err(unknown("operation", other)),
@@ -183,10 +186,11 @@ pub(super) async fn run(
     let revision_in = (revision, cluster_of(&kv));
     let branch = if unmet.is_none() { then } else { otherwise };
     let was_processed = committed.as_ref().is_some_and(|it| it.was_processed);
-    let (mut results, mut returned) = (results.into_iter(), Vec::new());
+    let mut results = results.into_iter();
+    let mut returned = Vec::new();
     for Operation { main, expiry, output } in branch.into_iter().filter(|_| !was_processed) {
-        let (main, expiry) =
-            (main.and_then(|_| results.next()), expiry.and_then(|_| results.next()));
+        let main = main.and_then(|_| results.next());
+        let expiry = expiry.and_then(|_| results.next());
         returned.push(match main {
             None if output.is_some() => Returned::Entry(None),
             None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
@@ -254,7 +258,8 @@ async fn commit(
             job.forget_if_processed().await;
         }
     }
-    let (unmet, results) = (committed.unmet.take(), std::mem::take(&mut committed.results));
+    let unmet = committed.unmet.take();
+    let results = std::mem::take(&mut committed.results);
     Ok((kv::Settled { revision: committed.revision, unmet, results }, Some(committed)))
 }
 

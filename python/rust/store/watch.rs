@@ -53,9 +53,11 @@ impl Feed for Watch {
     }
 
     async fn has_backlog(&mut self, _: Duration) -> Result<bool, Failure> {
-        let (kv, mut from) = (self.pinned(), Position::after(self.watch.seen()));
+        let kv = self.pinned();
+        let mut from = Position::after(self.watch.seen());
         while self.current.is_none() {
-            let (range, bytes_max) = (self.range.clone(), PAGE_BYTES_MAX);
+            let range = self.range.clone();
+            let bytes_max = PAGE_BYTES_MAX;
             let query = EventQuery { range, from, limit: 1, bytes_max, wants_previous: false };
             let found = kv.changes(query).await?;
             if !found.events.is_empty() {

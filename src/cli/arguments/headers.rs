@@ -32,7 +32,8 @@ impl FromStr for HeaderArg {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once(['=', ':']).ok_or("must be NAME=VALUE")?;
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         Headers::from_pairs([(name, value)]).map_err(|error| error.to_string())?;
         Ok(Self(name.to_owned(), value.to_owned()))
     }

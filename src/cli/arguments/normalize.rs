@@ -73,7 +73,8 @@ impl Lists {
 
     /// Normalizes the arguments before `--`; the rest belong to another program.
     fn arguments(&self, args: Vec<OsString>) -> Vec<OsString> {
-        let (mut is_list, mut is_ours) = (false, true);
+        let mut is_list = false;
+        let mut is_ours = true;
         let normalize = |arg: OsString| {
             is_ours &= arg != "--";
             let Some(text) = arg.to_str().filter(|_| is_ours) else { return arg };

@@ -16,7 +16,8 @@ fn cli_reference_is_current() {
     let mut page = "# Command line\n\n`zmesh COMMAND --help` prints the same descriptions. Exit codes are in [Errors](errors.md).\n\n".to_owned();
     page += "| Command | Purpose |\n|---|---|\n";
     for command in visible(&zmesh) {
-        let (name, about) = (command.get_name(), command.get_about().unwrap().to_string());
+        let name = command.get_name();
+        let about = command.get_about().unwrap().to_string();
         writeln!(page, "| [`{name}`](#zmesh-{name}) | {} |", escape(&about)).unwrap();
     }
     let peers = zmesh.find_subcommand("peers").unwrap();
@@ -66,7 +67,8 @@ fn setting<'a>(zmesh: &'a Command, group: &str, key: &str) -> &'a Arg {
 
 fn describe(command: &Command, level: &str, zmesh: &Command, page: &mut String) {
     let about = command.get_long_about().or_else(|| command.get_about()).unwrap().to_string();
-    let (name, usage) = (command.get_bin_name().unwrap(), command.clone().render_usage());
+    let name = command.get_bin_name().unwrap();
+    let usage = command.clone().render_usage();
     write!(page, "\n{level} {name}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
     let settings = Settings::KEYS
         .iter()

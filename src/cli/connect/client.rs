@@ -234,7 +234,9 @@ impl KnownNode {
 
     /// Whether the node would match once this command has reached it.
     pub(crate) fn matches(&self, filter: &Filter) -> bool {
-        let (node, labels, up) = (&self.node, &self.labels, self.place == NodePlace::Listening);
+        let node = &self.node;
+        let labels = &self.labels;
+        let up = self.place == NodePlace::Listening;
         filter.accepts(&Candidate { node, labels, up, down: false, in_flight: 0 })
     }
 }
@@ -271,7 +273,8 @@ pub(crate) fn start_over(
             "append #KEY, as printed by `zmesh key show` on that node, or use --insecure"
         })
     })?;
-    let (seeds, file) = (addresses.to_vec(), access.token_file.clone());
+    let seeds = addresses.to_vec();
+    let file = access.token_file.clone();
     match access.token.clone() {
         Some(token) if access.key_file.is_some() => follow_replacements(&node, &token, seeds),
         Some(token) => HeldToken { token, file, seeds, keys: KeyOrigin::Guest }.maintain(&node),
@@ -473,7 +476,8 @@ pub(crate) fn leader(statuses: &BTreeMap<NodeId, Status>) -> Option<(NodeId, u64
 
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
-        let (code, effect) = (error.code(), error.effect());
+        let code = error.code();
+        let effect = error.effect();
         if let RequestError::Handler { peer, message, .. } = error {
             // `Failure` already prints the code in front of the message.
             let failure = Self::coded(Exit::of(code, effect), code, format!("{peer}: {message}"));

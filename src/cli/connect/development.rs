@@ -73,7 +73,8 @@ impl Development {
             Address::Inproc { .. } | Address::Ipc { .. } | Address::Tcp { .. } => false,
         };
         addresses.iter().find(is_foreign).map_or(Self::Unrelated, |address| {
-            let (address, dir) = (address.clone().with_key(None), dir.display());
+            let address = address.clone().with_key(None);
+            let dir = dir.display();
             Self::Bypassed(format!(
                 "{source} leads to {address}, which is not the development cluster in {dir}"
             ))

@@ -171,7 +171,8 @@ impl Failure {
     }
 
     fn write_text(&self, to: &mut impl Write) -> io::Result<()> {
-        let (red, bold) = (Style::new().bold().fg_color(Some(AnsiColor::Red.into())), Style::new());
+        let red = Style::new().bold().fg_color(Some(AnsiColor::Red.into()));
+        let bold = Style::new();
         let code = self.code.map(|code| format!("{code}: ")).unwrap_or_default();
         writeln!(to, "{red}error:{red:#} {code}{}", escaped(&self.message))?;
         match &self.next {
@@ -216,7 +217,8 @@ impl From<serve::Error> for Failure {
                 Exit::Refused
             }
         };
-        let (code, next) = (error.code(), error.hint().map(str::to_owned));
+        let code = error.code();
+        let next = error.hint().map(str::to_owned);
         Self { code, next, ..Self::from_error(exit, &error) }
     }
 }

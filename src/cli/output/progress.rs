@@ -62,7 +62,8 @@ impl ProgressMeter {
                 if now >= *next && line != *last {
                     // Progress output is best effort.
                     drop(writeln!(terminal::stderr(), "{line}"));
-                    (*last, *next) = (line, now + LINE_INTERVAL);
+                    *last = line;
+                    *next = now + LINE_INTERVAL;
                 }
             }
         }

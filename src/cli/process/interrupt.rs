@@ -35,7 +35,8 @@ pub(crate) fn install() -> watch::Receiver<bool> {
 
 /// Starts the thread, and returns once it has installed the handlers or has failed.
 fn start() -> watch::Receiver<bool> {
-    let ((sender, received), (starting, started)) = (watch::channel(false), mpsc::channel());
+    let (sender, received) = watch::channel(false);
+    let (starting, started) = mpsc::channel();
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(listen(&sender, starting))

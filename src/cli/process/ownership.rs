@@ -16,7 +16,8 @@ pub(crate) fn give_to_owner_of(dir: &Path, path: &Path) {
     if let Some(owner) = other_owner(dir)
         && let Err(error) = give(path, &owner)
     {
-        let (dir, path) = (dir.display(), path.display());
+        let dir = dir.display();
+        let path = path.display();
         tracing::warn!(%error, "the member may be unable to read {path}: chown -R --reference {dir} {path}");
     }
 }

@@ -27,7 +27,9 @@ impl Resolver {
             let reason = format!("must be 1 to {CLUSTER_NAME_BYTES_MAX} bytes");
             return Err(self.origins.refuse("node.cluster", reason));
         }
-        let (bind, insecure, peers) = (given.bind(), given.insecure(), given.peers());
+        let bind = given.bind();
+        let insecure = given.insecure();
+        let peers = given.peers();
         self.advertise(&bind, given.advertise.as_ref())?;
         self.peers(&peers)?;
         let keys = self.keys(given, data_dir)?;

@@ -127,7 +127,8 @@ impl Resolver {
     }
 
     fn election(&self, given: &ReplicaSettings) -> Result<()> {
-        let (heartbeat, election) = (given.heartbeat_interval(), given.election_timeout());
+        let heartbeat = given.heartbeat_interval();
+        let election = given.election_timeout();
         if heartbeat.0 * HEARTBEATS_PER_ELECTION_MIN <= election.0 {
             return Ok(());
         }

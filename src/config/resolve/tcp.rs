@@ -43,7 +43,8 @@ impl Resolver {
         }
         self.redis(given, ports, node)?;
         if given.kv.is_none() && given.log.is_none() {
-            (given.redirect, given.without_keys) = (None, None);
+            given.redirect = None;
+            given.without_keys = None;
             return Ok(());
         }
         given.complete(&self.origins)?;
@@ -51,7 +52,8 @@ impl Resolver {
             given.replies = None;
         }
         if given.log.is_none() {
-            (given.topic, given.redirect) = (None, None);
+            given.topic = None;
+            given.redirect = None;
         }
         let without_keys = given.without_keys();
         for (key, value, port) in

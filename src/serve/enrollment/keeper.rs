@@ -96,7 +96,8 @@ impl RecordKeeper {
         let members = self.members(node);
         if members != self.record.members {
             node.introduce(&members);
-            (self.record.members, self.is_saved) = (members, false);
+            self.record.members = members;
+            self.is_saved = false;
         }
         self.set_cluster_key(cluster_key(node));
         if self.is_saved {
@@ -121,7 +122,8 @@ impl RecordKeeper {
             && !token.is_redeemable()
             && token.cluster_key() != key
         {
-            (*token, self.is_saved) = (token.clone().with_cluster_key(key), false);
+            *token = token.clone().with_cluster_key(key);
+            self.is_saved = false;
         }
     }
 
@@ -168,7 +170,8 @@ impl RecordKeeper {
     /// Lets the store know which keys come from the cluster secret, so that it bans no member's name.
     async fn mark_derived(&mut self, node: &Node) -> Result<(), access::Error> {
         let access = node.access().with_timeout(POLL_INTERVAL * 4);
-        let (policy, mut present) = (access.policy(), self.derived.clone());
+        let policy = access.policy();
+        let mut present = self.derived.clone();
         present.retain(|key| policy.identify_key(key).is_some_and(|it| it.role() == Role::Peer));
         if !present.is_subset(&self.marked) {
             if !has_ledger(&access).await? {

@@ -16,7 +16,8 @@ fn offer_name(node: &Node, pattern: &str, options: OfferOptions, name: &str) -> 
 #[tokio::test(start_paused = true)]
 async fn each_offer_is_a_server_until_it_is_dropped() {
     let world = World::new();
-    let (port, other) = (world.peer("port").await, world.peer("other").await);
+    let port = world.peer("port").await;
+    let other = world.peer("other").await;
     let [a, _b] = ["a", "b"].map(|name| offer_name(&port, "who.name", OfferOptions::new(), name));
     serve_name(&other, "who.name").await;
     assert_eq!(shares(&world.hub).await, "a:4 b:4 other:4");
@@ -28,7 +29,8 @@ async fn each_offer_is_a_server_until_it_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn payloads_and_headers_pass_middleware_and_hubs_unchanged() {
     let world = World::new();
-    let (caller, server) = (world.peer("caller").await, world.gateway("server").await);
+    let caller = world.peer("caller").await;
+    let server = world.gateway("server").await;
     let echo = |call: Call| {
         let headers = call.peer.headers().clone();
         ready(Ok(Answer::new(call.format, call.payload).with_headers(headers)))

@@ -42,7 +42,8 @@ async fn count_to(caller: &Node, to: u32) -> (u32, Option<RequestError>) {
 #[tokio::test(start_paused = true)]
 async fn replies_arrive_in_order_locally_and_across_sites() {
     let world = World::new();
-    let (caller, server) = (world.peer("caller").await, world.gateway("server").await);
+    let caller = world.peer("caller").await;
+    let server = world.gateway("server").await;
     COUNT.serve(&server, count).unwrap();
     server.wrap(|call: Call, next: Next| next.run(call));
     for (caller, to) in [(&caller, 5_000), (&server, 5_000), (&caller, 0)] {
@@ -82,11 +83,15 @@ async fn single_replies_and_streams_can_be_mixed() {
 #[tokio::test(start_paused = true)]
 async fn server_waits_for_a_slow_reader_and_stops_when_it_is_dropped() {
     let world = World::new();
-    let (caller, server) = (world.peer("caller").await, world.gateway("server").await);
-    let (sent, (alive, mut ended)) = (Arc::new(AtomicU32::new(0)), mpsc::channel::<()>(1));
-    let (counter, weak) = (Arc::clone(&sent), alive.downgrade());
+    let caller = world.peer("caller").await;
+    let server = world.gateway("server").await;
+    let sent = Arc::new(AtomicU32::new(0));
+    let (alive, mut ended) = mpsc::channel::<()>(1);
+    let counter = Arc::clone(&sent);
+    let weak = alive.downgrade();
     let endless = move |_: Call, replies: Sender<Answer>| {
-        let (counter, alive) = (Arc::clone(&counter), weak.upgrade());
+        let counter = Arc::clone(&counter);
+        let alive = weak.upgrade();
         async move {
             let _alive = alive;
             loop {
@@ -109,7 +114,8 @@ async fn server_waits_for_a_slow_reader_and_stops_when_it_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn stream_goes_elsewhere_only_before_its_first_reply() {
     let world = World::new();
-    let (near, far) = (world.peer("near").await, world.gateway("far").await);
+    let near = world.peer("near").await;
+    let far = world.gateway("far").await;
     let gives_up = |from, to, replies| async move {
         count(from, to % 10, replies).await?;
         Err(HandlerError::declined("no more"))

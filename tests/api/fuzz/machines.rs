@@ -112,10 +112,13 @@ fn reach<M: Fuzzed>(seeds: Range<u64>) {
 }
 
 fn explore<M: Fuzzed>() {
-    let (first, seconds) = (setting("ZMESH_FUZZ_SEED", 100), setting("ZMESH_FUZZ_SECONDS", 0));
+    let first = setting("ZMESH_FUZZ_SEED", 100);
+    let seconds = setting("ZMESH_FUZZ_SECONDS", 0);
     let count = setting("ZMESH_FUZZ_SEQUENCES", scale(2, 500));
     let spent = || clock_gettime(ClockId::ThreadCPUTime).tv_sec.unsigned_abs();
-    let (end, mut seed, mut failed) = (spent() + seconds, first, Vec::new());
+    let end = spent() + seconds;
+    let mut seed = first;
+    let mut failed = Vec::new();
     while (seed < first + count || spent() < end) && failed.len() < FAILURES_MAX {
         if let Err(trace) = run::<M>(&input(seed)) {
             let shown = if count == 1 { shrink::<M>(input(seed)) } else { Vec::new() };

@@ -261,7 +261,8 @@ fn message_packs() -> Vec<Vec<u8>> {
 }
 
 fn kv_commands() -> Vec<Bytes> {
-    let (key, value) = (Bytes::from("key"), Bytes::from("value"));
+    let key = Bytes::from("key");
+    let value = Bytes::from("value");
     let commands = [
         Command::Set { key: key.clone(), value },
         Command::Clear { key },
@@ -310,7 +311,8 @@ fn clients() -> Vec<Vec<u8>> {
         add(3, &command);
         add(7, &command);
     }
-    let (group, member) = ("g".to_owned(), 7);
+    let group = "g".to_owned();
+    let member = 7;
     add(8, &GroupCommand::Fetch { group: group.clone(), member, max: 9 }.encode());
     add(8, &GroupCommand::Requeue { group, offsets: vec![1, 2] }.encode());
     add(8, &GroupQuery::Groups { after: String::new(), max: 9 }.encode());
@@ -319,7 +321,8 @@ fn clients() -> Vec<Vec<u8>> {
 
 fn snapshots() -> Vec<Vec<u8>> {
     let mut inputs = Vec::new();
-    let (mut kv, mut log) = (started::<KvMachine>(), started::<LogMachine>());
+    let mut kv = started::<KvMachine>();
+    let mut log = started::<LogMachine>();
     for (index, command) in (3..).zip(kv_commands()) {
         drop(kv.apply(index, &command, &mut effects()));
     }

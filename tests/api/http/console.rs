@@ -48,7 +48,8 @@ fn alert_rules() -> Vec<Value> {
 #[tokio::test]
 async fn warnings_are_the_alert_rules() {
     let served = serve(None).await;
-    let (found, expected) = (get(&served, "/v1/monitor/rules").await.json(), alert_rules());
+    let found = get(&served, "/v1/monitor/rules").await.json();
+    let expected = alert_rules();
     for (at, rule) in expected.iter().enumerate() {
         assert_eq!(found["rules"][at], *rule, "update http/monitor/rules.rs and conditions.rs");
     }
@@ -152,7 +153,8 @@ async fn tree_lists_one_level_in_pages_and_skips_over_large_folders() {
         written.unwrap();
     }
     for limit in [1, 2, 100] {
-        let (mut next, mut rows) = (json!(format!("/v1/tree?limit={limit}")), Vec::new());
+        let mut next = json!(format!("/v1/tree?limit={limit}"));
+        let mut rows = Vec::new();
         while let Some(path) = next.as_str() {
             let page = get(&served, path).await.json();
             let row = |it: &Value| json!([it["key"], it["bytes"], it["keys"], it["has_more"]]);

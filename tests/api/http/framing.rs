@@ -61,8 +61,8 @@ async fn ticks_carry_raw_bytes_to_every_kind_of_recipient() {
     };
     served.nodes[1].on("raw").tick_raw(handler).unwrap();
     for to in ["to=adder", "any=", "all=role=math"] {
-        let (path, raw) =
-            (format!("/v1/ticks/raw?{to}"), ("Content-Type", "application/octet-stream"));
+        let path = format!("/v1/ticks/raw?{to}");
+        let raw = ("Content-Type", "application/octet-stream");
         assert_eq!(request(&served, "POST", &path, &[raw], b"\xff[").await.status, 202);
         assert_eq!(
             tokio::time::timeout(DEADLINE, ticks.recv()).await.unwrap().unwrap(),
@@ -87,7 +87,8 @@ async fn lease_0_is_named_as_the_mistake() {
 #[tokio::test]
 async fn only_an_event_source_gets_a_temporary_error_as_an_event() {
     let served = serve(None).await;
-    let (path, accept) = ("/v1/topics/t/records", ("Accept", "text/event-stream"));
+    let path = "/v1/topics/t/records";
+    let accept = ("Accept", "text/event-stream");
     let mut streams = Vec::new();
     for _ in 0..64 {
         streams.push(open(served.address, &head("GET", path, &[accept], 0), b""));

@@ -44,7 +44,8 @@ async fn ttl_needs_no_lease_and_can_be_changed() {
 #[cfg(feature = "tcp")]
 async fn exchange(address: SocketAddr, request: &'static str, end: &'static str) -> String {
     let exchange = tokio::task::spawn_blocking(move || {
-        let (mut stream, mut all) = (open(address, request, b""), Vec::new());
+        let mut stream = open(address, request, b"");
+        let mut all = Vec::new();
         while !all.ends_with(end.as_bytes()) {
             let mut byte = [0];
             stream.read_exact(&mut byte).unwrap();
@@ -61,7 +62,8 @@ async fn collection_is_one_typed_key() {
     use zmesh::tcp::Server;
 
     let served = serve(None).await;
-    let (node, host) = (&served.nodes[0], Some(&served.host));
+    let node = &served.nodes[0];
+    let host = Some(&served.host);
     let anywhere = "tcp://127.0.0.1:0".parse().unwrap();
     let redis = Server::redis(node, host, &anywhere, None).unwrap();
     let simple = Server::kv(node, host, &anywhere, Default::default()).unwrap();

@@ -19,8 +19,8 @@ async fn readers_of_one_value_share_it_in_every_form() {
         (b"\xff".repeat(3 * MIB / 2), "application/json", Some("/".repeat(2 * MIB))),
     ] {
         assert_eq!(request(&served, "PUT", "/v1/keys/big", &[], &value).await.status, 200);
-        let (address, head) =
-            (served.address, head("GET", "/v1/keys/big", &[("Accept", accept)], 0));
+        let address = served.address;
+        let head = head("GET", "/v1/keys/big", &[("Accept", accept)], 0);
         let last = response(move || {
             let mut readers: Vec<_> = (0..40).map(|_| open(address, &head, b"")).collect();
             for reader in &readers {
@@ -69,7 +69,8 @@ async fn body_of_a_client_without_a_token_is_not_read() {
     for (method, path, status) in
         [("POST", "/livez", 405), ("GET", "/", 200), ("PUT", "/v1/keys/a", 401)]
     {
-        let (address, head) = (served.address, head(method, path, &[], MIB));
+        let address = served.address;
+        let head = head(method, path, &[], MIB);
         assert_eq!(response(move || open(address, &head, b"x")).await.status, status, "{path}");
     }
 }

@@ -8,7 +8,8 @@ use super::{get, request, serve};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standby_is_listed_and_promoted() {
-    let (served, source) = (serve(None).await, TestCluster::builder(1).start().await.unwrap());
+    let served = serve(None).await;
+    let source = TestCluster::builder(1).start().await.unwrap();
     let promote = async || request(&served, "POST", "/v1/mirrors/promotion", &[], b"").await;
     assert_eq!(promote().await.status, 404);
     source.kv().set("price", "7").await.unwrap();

@@ -15,8 +15,8 @@ use super::{get, request, serve};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_is_described_and_an_expiring_token_is_an_alert() {
     let served = serve(None).await;
-    let (access, name) =
-        (served.nodes[0].access().with_timeout(DEADLINE), || "billing".parse().unwrap());
+    let access = served.nodes[0].access().with_timeout(DEADLINE);
+    let name = || "billing".parse().unwrap();
     let grant = Change::Grant("billing read invoices/".parse().unwrap());
     access.change([Change::AddIdentity(name(), Account::new(Role::Client)), grant]).await.unwrap();
     let tomorrow =
@@ -59,7 +59,8 @@ async fn policy_is_described_and_an_expiring_token_is_an_alert() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idempotency_key_belongs_to_the_identity_and_not_to_its_token() {
     let served = serve(None).await;
-    let (access, mut tokens) = (served.nodes[0].access().with_timeout(DEADLINE), Vec::new());
+    let access = served.nodes[0].access().with_timeout(DEADLINE);
+    let mut tokens = Vec::new();
     for name in ["billing", "billing", "shop"] {
         let add = Change::AddIdentity(name.parse().unwrap(), Account::new(Role::Client));
         access.change([add]).await.unwrap();

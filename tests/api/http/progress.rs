@@ -23,12 +23,14 @@ struct FreezableMember {
 
 impl FreezableMember {
     async fn cluster(dir: &Path) -> Vec<Self> {
-        let (ids, mut members) = (["a", "b", "c"], Vec::<Self>::new());
+        let ids = ["a", "b", "c"];
+        let mut members = Vec::<Self>::new();
         for id in ids {
             let builder = Node::builder(id).bind("tcp://127.0.0.1:0");
             let node =
                 members.iter().fold(builder, |it, to| it.connect(to.node.address().unwrap()));
-            let (node, disk) = (node.start().unwrap(), FrozenDisk::default());
+            let node = node.start().unwrap();
+            let disk = FrozenDisk::default();
             let voters = ids.map(|id| id.parse().unwrap()).into();
             let mut settings = ReplicaSettings::new(dir.join(id), voters);
             settings.wal.reserve_bytes = 0;

@@ -8,7 +8,8 @@ use super::{get, request, serve};
 async fn records_are_scheduled_listed_and_cancelled() {
     let served = serve(None).await;
     let append = async |query: &str| {
-        let (path, key) = (format!("/v1/topics/t/records?{query}"), [("idempotency-key", "once")]);
+        let path = format!("/v1/topics/t/records?{query}");
+        let key = [("idempotency-key", "once")];
         request(&served, "POST", &path, &key, b"hello").await
     };
     for invalid in ["deliver_at=4102444800", "deliver_at=soon", "deliver_after=1h&at=0"] {
@@ -16,7 +17,8 @@ async fn records_are_scheduled_listed_and_cancelled() {
     }
     let at = "deliver_at=2100-01-01T01:00:00+01:00";
     let scheduled = append(at).await;
-    let (id, due) = (scheduled.json()["id"].clone(), 4_102_444_800_000_u64);
+    let id = scheduled.json()["id"].clone();
+    let due = 4_102_444_800_000_u64;
     assert_eq!((scheduled.status, &scheduled.json()["due"]), (202, &json!(due)));
     assert_eq!(append(at).await.json(), scheduled.json());
     let listed = get(&served, "/v1/topics/t/scheduled").await.json();

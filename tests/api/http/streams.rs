@@ -39,7 +39,8 @@ impl Stream {
 async fn every_watcher_gets_each_change_once_and_in_order() {
     let served = serve(None).await;
     let kv = Kv::new(&served.nodes[1]).with_timeout(DEADLINE);
-    let (mut streams, mut changes) = (Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut changes = Vec::new();
     for round in 0..40 {
         if let Some(prefix) =
             ["w/a/1", "w/a/", "w/b", "", "w/a/"].get(round / 4).filter(|_| round % 4 == 0)
@@ -96,7 +97,8 @@ async fn subscribers_of_a_topic_resume_after_a_disconnect() {
         assert_eq!(request(&served, "POST", &path, &[], value.as_bytes()).await.status, 200);
     }
     for (from, values) in [("first", &[1, 3, 4][..]), ("latest", &[3, 4])] {
-        let (path, mut last) = (format!("/v1/publications/a.*?topic=kept&from={from}"), None);
+        let path = format!("/v1/publications/a.*?topic=kept&from={from}");
+        let mut last = None;
         for value in values {
             let (id, message) = events(&served, &path, last.as_deref(), 1).await.remove(0);
             assert_eq!(message["value"], *value);

@@ -16,7 +16,8 @@ async fn lease(served: &Served) -> String {
 async fn lock_has_one_holder_among_http_and_native_clients() {
     let served = serve(None).await;
     let kv = Kv::new(&served.nodes[1]);
-    let (ada, bob) = (lease(&served).await, lease(&served).await);
+    let ada = lease(&served).await;
+    let bob = lease(&served).await;
     let lock =
         async |query: &str| call(&served, "PUT", &format!("/v1/locks/a/b?lease={query}")).await;
     let first = lock(&ada).await.json();
@@ -57,7 +58,8 @@ async fn workers_share_a_topic() {
         assert_eq!(append(&vec![b'v'; 600 << 10]).await.status, 201);
     }
     append(b"small").await;
-    let (large, small) = (fetch("ada&limit=9").await, fetch("bob&limit=9").await);
+    let large = fetch("ada&limit=9").await;
+    let small = fetch("bob&limit=9").await;
     assert_eq!((large.len(), small.len(), &small[0]["tries"]), (2, 1, &json!(1)));
     assert!(fetch("ada&wait=50ms").await.is_empty(), "a second fetch redelivers nothing");
     assert_eq!([settle(&large[0], "extend").await, settle(&large[0], "ack").await], [204, 204]);
@@ -99,7 +101,8 @@ async fn dead_letters_are_read_requeued_and_discarded() {
         call(&served, "POST", &path).await;
     }
     let dead = async |method, rest| call(&served, method, &format!("{GROUP}/dead{rest}")).await;
-    let (page, one) = (dead("GET", "?from=1&limit=2").await.json(), dead("GET", "/2").await.json());
+    let page = dead("GET", "?from=1&limit=2").await.json();
+    let one = dead("GET", "/2").await.json();
     assert_eq!((&page["next"], &page["records"][1]), (&json!(3), &one));
     assert_eq!((&one["key"], &one["value"], &one["tries"]), (&json!("k"), &json!("c"), &json!(1)));
 

@@ -146,7 +146,8 @@ async fn burst_for_a_quick_handler_drops_no_ticks_however_small_the_queues() {
 async fn requests_of_concurrent_tasks_share_frames() {
     let (client, server) = pair().await;
     server.serve("echo", echo).unwrap();
-    let (tasks, rounds) = (64_u32, 20_u32);
+    let tasks = 64_u32;
+    let rounds = 20_u32;
     let ask = |_| {
         let client = client.clone();
         tokio::spawn(async move {

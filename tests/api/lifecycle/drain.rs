@@ -56,7 +56,8 @@ async fn drain_that_times_out_counts_the_delivery_and_the_lock() {
 #[tokio::test]
 async fn drain_releases_and_counts_a_held_lock_and_leaves_the_queues_of_others() {
     let cluster = cluster().await;
-    let (node, other) = (joined(client_of("worker", cluster.node(0))).await, kv(cluster.client()));
+    let node = joined(client_of("worker", cluster.node(0))).await;
+    let other = kv(cluster.client());
     let taken = other.lock("taken", LONG).await.unwrap();
     let guard = kv(&node).elect("leader", "worker", LONG).await.unwrap();
     let waiter = kv(&node);
@@ -79,9 +80,11 @@ async fn drain_keeps_a_lock_until_the_handlers_have_finished() {
     let cluster = cluster().await;
     let node = joined(client_of("worker", cluster.node(0))).await;
     let guard = kv(&node).lock("stock", LONG).await.unwrap();
-    let (fence, (begin, mut begun)) = (guard.fence().clone(), mpsc::unbounded_channel());
+    let fence = guard.fence().clone();
+    let (begin, mut begun) = mpsc::unbounded_channel();
     let sell = move |from: Peer, (): ()| {
-        let ((resume, resumed), fence) = (oneshot::channel::<()>(), fence.clone());
+        let (resume, resumed) = oneshot::channel::<()>();
+        let fence = fence.clone();
         begin.send(resume).unwrap();
         async move {
             resumed.await.unwrap();
@@ -106,7 +109,8 @@ async fn drain_keeps_a_lock_until_the_handlers_have_finished() {
 async fn drain_completes_pending_writes_and_refuses_later_ones() {
     let cluster = cluster().await;
     let node = joined(client_of("worker", cluster.node(0))).await;
-    let (topic, store) = (log(&node).topic("events"), kv(&node));
+    let topic = log(&node).topic("events");
+    let store = kv(&node);
     topic.append(Record::new("first")).await.unwrap();
     store.set("count", "0").await.unwrap();
     let appends = tokio::spawn(async move {

@@ -69,15 +69,17 @@ async fn store_and_log_accept_no_limit() {
         ..replica::Options::default()
     };
     let cluster = TestCluster::builder(1).log_groups(1).options(options).start().await.unwrap();
-    let (node, replica) = (cluster.client(), cluster.replica(0));
+    let node = cluster.client();
+    let replica = cluster.replica(0);
     let local = Kv::local(cluster.node(0), replica).with_timeout(MAX);
-    let (store, topic) =
-        (cluster.kv().with_timeout(MAX), cluster.log().with_timeout(MAX).topic("t"));
+    let store = cluster.kv().with_timeout(MAX);
+    let topic = cluster.log().with_timeout(MAX).topic("t");
     let compaction = Some(Compaction { after: MAX, tombstones_for: MAX, ..Compaction::default() });
     let kept = TopicOptions { age: Some(MAX), compaction, ..TopicOptions::default() };
     let timeouts =
         GroupOptions { ack_timeout: MAX, session_timeout: MAX, ..GroupOptions::default() };
-    let (group, compacted) = (topic.group("g"), cluster.log().topic("compacted"));
+    let group = topic.group("g");
+    let compacted = cluster.log().topic("compacted");
     let document = Documents::new(node).with_timeout(MAX).open("plan").await.unwrap();
     let mut watch = store.watch(KeyRange::key("a")).await.unwrap();
     let lag = OnLag::DropOldest(Lag { records: None, age: Some(MAX) });

@@ -69,8 +69,9 @@ async fn worker(name: &str, member: &Node, front: &Node) -> (Node, [JoinHandle<(
 
 /// Submits jobs in every way until `is_over`, and returns them.
 async fn submit(front: Node, is_over: Arc<AtomicBool>) -> Vec<String> {
-    let (topic, workers, mut jobs) =
-        (log(&front).topic("jobs"), Filter::label("role", "worker"), Vec::new());
+    let topic = log(&front).topic("jobs");
+    let workers = Filter::label("role", "worker");
+    let mut jobs = Vec::new();
     while !is_over.load(Ordering::SeqCst) {
         let [request, message, record] = WAYS.map(|way| format!("{way} {}", jobs.len()));
         assert_eq!(front.publish("job", &message).await.unwrap(), 1);
@@ -86,7 +87,8 @@ async fn rolling_restart_of_a_pool_loses_and_repeats_nothing() {
     let cluster = cluster().await;
     let front = client_of("front", cluster.node(0)).bind("tcp://127.0.0.1:0").gossip(false);
     let front = joined(front).await;
-    let (store, done) = (kv(&front), log(&front).topic("done"));
+    let store = kv(&front);
+    let done = log(&front).topic("done");
     store.set("count", "0").await.unwrap();
     log(&front).topic("jobs").create(Default::default()).await.unwrap();
     let published = front.subscribe("done").on_slow(OnSlow::Block(DEADLINE));
@@ -99,7 +101,8 @@ async fn rolling_restart_of_a_pool_loses_and_repeats_nothing() {
     let is_over = Arc::new(AtomicBool::new(false));
     let submitted = tokio::spawn(submit(front.clone(), Arc::clone(&is_over)));
 
-    let (mut seen, mut restarted) = (Vec::<String>::new(), Vec::new());
+    let mut seen = Vec::<String>::new();
+    let mut restarted = Vec::new();
     let mut next = async || bounded(published.next()).await.unwrap().unwrap().decode().unwrap();
     for (number, (node, tasks)) in pool.into_iter().enumerate() {
         while seen.len() < 9 * (number + 1) {

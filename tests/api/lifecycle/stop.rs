@@ -26,7 +26,8 @@ async fn stop_waits_for_the_release_of_a_dropped_lock() {
 #[tokio::test]
 async fn handles_outlive_the_runtime_of_their_caller() {
     let cluster = cluster().await;
-    let (node, topic) = (cluster.client().clone(), log(cluster.client()).topic("audit"));
+    let node = cluster.client().clone();
+    let topic = log(cluster.client()).topic("audit");
     topic.append(Record::new("first")).await.unwrap();
     let shared = topic.clone();
     let (document, guard, mut tail, mut member) = on_temporary_runtime(async move {
@@ -65,7 +66,8 @@ async fn handles_fail_finally_when_their_node_or_its_runtime_ends() {
         let mut member = topic.group("readers").member("ada").join().await.unwrap();
         let delivery = bounded(member.next()).await.unwrap();
         let document = Documents::new(&node).open(name).await.unwrap();
-        let (store, mut changes) = (kv(&node), document.changes());
+        let store = kv(&node);
+        let mut changes = document.changes();
         let guard = store.lock(name, LONG).await.unwrap();
         let end = async {
             if name == "stop" {

@@ -174,7 +174,8 @@ async fn measure(bytes: u64) -> Member {
     memory.max = Some(Size(bytes));
     let settings = Written::from(settings).with_memory(memory);
     let server = Server::builder(settings).start().await.unwrap();
-    let (node, kv) = (server.node(), server.kv().with_timeout(DEADLINE));
+    let node = server.node();
+    let kv = server.kv().with_timeout(DEADLINE);
 
     let fitted = async || kv.usage().await.ok().filter(|it| it.ceiling.is_some());
     let usage = until("the store's limits follow the memory", fitted).await;
@@ -185,7 +186,8 @@ async fn measure(bytes: u64) -> Member {
         status.resources.filter(|it| it.memory["keys"] >= 10_000)
     })
     .await;
-    let (budget, config) = (node.budget().clone(), server.config().clone());
+    let budget = node.budget().clone();
+    let config = server.config().clone();
     let member = Member { usage, resources, budget, queue_total: node.queue_total(), config };
     server.stop().await;
     member

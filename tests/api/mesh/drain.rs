@@ -21,7 +21,8 @@ async fn draining_node_answers_pending_requests_and_refuses_new_ones() {
         .concurrent(2)
         .backlog(10)
         .request(move |_: Peer, number: u64| {
-            let (held, own) = (Arc::clone(&held), own.clone());
+            let held = Arc::clone(&held);
+            let own = own.clone();
             async move {
                 held.acquire().await.unwrap().forget();
                 // The handler can still use its node while it drains.
@@ -86,7 +87,8 @@ fn load(front: &Node) -> JoinSet<(usize, Vec<RequestError>)> {
         let front = front.clone();
         callers.spawn(async move {
             let workers = Filter::label("role", "worker");
-            let (mut answered, mut errors) = (0, Vec::new());
+            let mut answered = 0;
+            let mut errors = Vec::new();
             loop {
                 match front.request_any::<_, usize>(&workers, "job", &answered).await {
                     Ok(answer) => assert_eq!(answer, answered),
@@ -165,7 +167,8 @@ async fn rolling_restart_of_a_full_mesh_fails_no_request() {
 async fn rolling_restart_over_slow_links_fails_no_request() {
     for seed in 0..8 {
         let network = Network::new(seed);
-        let (delay_min, delay_max) = (Duration::from_millis(1), Duration::from_millis(30));
+        let delay_min = Duration::from_millis(1);
+        let delay_max = Duration::from_millis(30);
         network.set_faults(Faults { delay_min, delay_max, loss: 0.0 });
         // Nodes with one seed would share their incarnation, and so their routing ids.
         let seeds = std::cell::RefCell::new(fastrand::Rng::with_seed(seed));
@@ -214,7 +217,8 @@ async fn pool_under_load_survives_a_crash_a_restart_and_a_slow_worker() {
     let dies = Process::start(describe("dies"));
     dies.node.serve("job", work).unwrap();
     wait_until_selectable(&front, "dies".to_owned()).await;
-    let (mut dies, callers) = (Some(dies), load(&front));
+    let mut dies = Some(dies);
+    let callers = load(&front);
     for (number, worker) in pool.iter_mut().enumerate() {
         assert_eq!(worker.drain(DEADLINE).await, 0);
         let name = worker.id().to_string();

@@ -279,7 +279,8 @@ async fn dropping_the_last_handle_stops_the_node() {
 async fn stopped_node_drops_its_handlers() {
     let node = start("node");
     let held = Arc::new(());
-    let (inner, weak) = (node.clone(), Arc::downgrade(&held));
+    let inner = node.clone();
+    let weak = Arc::downgrade(&held);
     node.on_tick("x", move |_: Peer, (): ()| {
         let _uses = (&inner, &held);
         async {}

@@ -49,7 +49,8 @@ async fn served_requests_run_concurrently() {
 #[tokio::test]
 async fn requests_beyond_the_limit_wait_and_senders_take_turns() {
     let server = start("server");
-    let (flood, other) = (dial("flood", &server).await, dial("other", &server).await);
+    let flood = dial("flood", &server).await;
+    let other = dial("other", &server).await;
     let gate = Arc::new(Semaphore::new(0));
     server.on("job").concurrent(1).backlog(5).request(gated(&gate)).unwrap();
     let all: Vec<_> = (0..6).map(|number| send_request(&flood, "server", "job", number)).collect();
@@ -96,10 +97,12 @@ async fn ordered_handler_blocks_only_its_own_messages() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let running = Arc::new(AtomicUsize::new(0));
-    let (work, inside) = (gated(&gate), Arc::clone(&running));
+    let work = gated(&gate);
+    let inside = Arc::clone(&running);
     let counted = move |from: Peer, number: u64| {
         let before = inside.fetch_add(1, Ordering::SeqCst);
-        let (inside, work) = (Arc::clone(&inside), work(from, number));
+        let inside = Arc::clone(&inside);
+        let work = work(from, number);
         async move {
             let result = work.await;
             inside.fetch_sub(1, Ordering::SeqCst);
@@ -201,13 +204,15 @@ async fn request_any_fails_over_to_a_capable_peer() {
 #[tokio::test]
 async fn slow_peer_is_skipped() {
     let hub = start("hub");
-    let (slow, quick) = (dial("slow", &hub).await, dial("quick", &hub).await);
+    let slow = dial("slow", &hub).await;
+    let quick = dial("quick", &hub).await;
     let gate = Arc::new(Semaphore::new(0));
     slow.serve("job", gated(&gate)).unwrap();
     quick.serve("job", echo).unwrap();
     let any = Filter::any();
     let send_request = || hub.request_any::<_, u64>(&any, "job", &7_u64).into_future();
-    let (first, second) = (send_request(), send_request());
+    let first = send_request();
+    let second = send_request();
     for _ in 0..20 {
         assert_eq!(bounded(send_request()).await, Ok(7));
     }
@@ -227,7 +232,8 @@ async fn node_reaches_itself() {
         let id = node.id().to_string();
         let who = move |_: Peer, (): ()| std::future::ready(Ok::<_, HandlerError>(id.clone()));
         node.serve("who", who).unwrap();
-        let (id, took) = (node.id().to_string(), took.clone());
+        let id = node.id().to_string();
+        let took = took.clone();
         node.on_tick("note", move |from: Peer, (): ()| {
             took.send((from.id().to_string(), id.clone())).unwrap();
             async {}
@@ -276,7 +282,8 @@ async fn handler_is_notified_of_cancellation() {
     let (began, mut begun) = mpsc::unbounded_channel();
     server
         .serve("long", move |from: Peer, number: u64| {
-            let (notify, began) = (notify.clone(), began.clone());
+            let notify = notify.clone();
+            let began = began.clone();
             async move {
                 began.send(()).unwrap();
                 from.cancelled().await;

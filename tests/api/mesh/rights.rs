@@ -45,7 +45,8 @@ impl Mesh {
 
 fn definition(rules: &[&str]) -> Definition {
     let mut definition = Definition::default();
-    (definition.revision, definition.enforced) = (1, true);
+    definition.revision = 1;
+    definition.enforced = true;
     definition.rules = rules.iter().map(|rule| rule.parse().unwrap()).collect();
     definition
 }

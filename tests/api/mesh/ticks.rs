@@ -7,7 +7,8 @@ fn collect(on: zmesh::On<'_>, gate: &Arc<Semaphore>) -> mpsc::UnboundedReceiver<
     let (took, taken) = mpsc::unbounded_channel();
     let gate = Arc::clone(gate);
     on.tick(move |from: Peer, number: u64| {
-        let (took, gate) = (took.clone(), Arc::clone(&gate));
+        let took = took.clone();
+        let gate = Arc::clone(&gate);
         async move {
             gate.acquire().await.unwrap().forget();
             took.send((from.subject().to_owned(), number)).unwrap();
@@ -73,7 +74,8 @@ async fn both_ends_are_notified_of_dropped_ticks() {
     let (client, server) = pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let mut taken = collect(server.on("n").backlog(2), &gate);
-    let (mut here, mut there) = (server.events(), client.events());
+    let mut here = server.events();
+    let mut there = client.events();
     for number in 0..10_u64 {
         client.tick("server", "n", &number).unwrap();
     }

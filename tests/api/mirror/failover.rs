@@ -196,7 +196,8 @@ async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     let jobs: usize = zmesh_base::tier::scale(1_200, 5_000);
     let (east, west) = tokio::join!(Site::start(), Site::start());
     east.kv.require_level().await.unwrap();
-    let (clerks, policy) = (east.orders().group("clerks"), GroupPolicy::default());
+    let clerks = east.orders().group("clerks");
+    let policy = GroupPolicy::default();
     let options = GroupOptions { ack_timeout: DEADLINE, ..GroupOptions::default() };
     clerks.create_with(Start::First, options, policy.ordered_by_key(true)).await.unwrap();
     let job_keys = (0..jobs).flat_map(|number| ["blocked".to_owned(), number.to_string()]);
@@ -380,7 +381,8 @@ async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
         let address = west.cluster.node(0).address().unwrap();
         zmesh::Node::builder(name).wall(wall).connect(address).start().unwrap()
     };
-    let (slow, fast) = (node("slow", 1), node("fast", 90_000));
+    let slow = node("slow", 1);
+    let fast = node("fast", 90_000);
     let _running = run(Mirror::new(east.cluster.client(), &slow, orders()));
     until("a report of contact", async || {
         let report = mirror::reports(&fast).await.ok()?.pop()?;
@@ -480,7 +482,8 @@ async fn blocked_key_makes_a_promoted_mirror_repeat_no_record() {
     let (east, west) = tokio::join!(Site::start(), Site::start());
     let records = ["a", "a", "b", "c", "d"].map(|key| Record::with_key(key, "v"));
     east.orders().append_batch(records.into()).await.unwrap();
-    let (group, policy) = (east.orders().group("g"), GroupPolicy::default().ordered_by_key(true));
+    let group = east.orders().group("g");
+    let policy = GroupPolicy::default().ordered_by_key(true);
     group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
     let mut clerk = group.member("ada").join().await.unwrap();
     clerk.next().await.unwrap().bury().await.unwrap();

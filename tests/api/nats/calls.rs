@@ -81,8 +81,8 @@ async fn a_call_reaches_a_member_of_a_queue_group_and_gets_its_errors() {
 async fn a_monitor_swallows_no_call() {
     let port = Port::start();
     let other = port.neighbor("other").await;
-    let (_monitor, mut plain) =
-        (port.client("SUB math.a 1|").await, other.client("SUB > 1|").await);
+    let _monitor = port.client("SUB math.a 1|").await;
+    let mut plain = other.client("SUB > 1|").await;
     let reply = call(&port.node, "math.a");
     plain.answer("7").await;
     assert_eq!(reply.await.unwrap().unwrap(), 7);
@@ -139,7 +139,8 @@ async fn a_request_is_delivered_and_then_cancelled_if_its_client_leaves_and_nobo
 async fn a_stopping_port_waits_for_requests_in_flight_and_then_reports_their_effect() {
     let port = Port::start();
     let mut reports = serve_hang(&port.node);
-    let (mut idle, mut worker) = (port.client("").await, port.client("SUB job g 1|").await);
+    let mut idle = port.client("").await;
+    let mut worker = port.client("SUB job g 1|").await;
     let mut served = port.client("SUB _INBOX.a 1|PUB job _INBOX.a 0||").await;
     let mut cut_off = port.client("SUB _INBOX.b 1|PUB hang _INBOX.b 1|1|").await;
     worker.receive().await;

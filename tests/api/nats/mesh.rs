@@ -56,7 +56,8 @@ async fn a_queue_group_spans_nodes_and_protocols() {
 #[tokio::test]
 async fn message_for_a_member_that_has_left_goes_to_one_at_another_node() {
     let port = Port::start();
-    let (other, third) = (port.neighbor("other").await, port.neighbor("third").await);
+    let other = port.neighbor("other").await;
+    let third = port.neighbor("third").await;
     other.reaches(&third).await;
     let mut once = other.client("SUB job g 1|UNSUB 1 1|").await;
     let mut steady = third.client("SUB job g 1|").await;
@@ -76,7 +77,8 @@ async fn message_for_a_member_that_has_left_goes_to_one_at_another_node() {
 #[tokio::test]
 async fn replies_go_only_to_the_callers_node_and_inboxes_are_not_announced() {
     let port = Port::start();
-    let (other, third) = (port.neighbor("other").await, port.neighbor("third").await);
+    let other = port.neighbor("other").await;
+    let third = port.neighbor("third").await;
     other.reaches(&third).await;
     let mut responders = [other.client("SUB ask 1|").await, other.client("SUB ask 1|").await];
     let _monitor = third.client("SUB > 1|").await;
@@ -98,7 +100,8 @@ async fn a_reply_does_not_overtake_the_subscription_to_a_custom_inbox_in_another
     let hub = Port::start();
     let port = hub.neighbor("near").await;
     let far = port.joined_by(Node::builder("far").uplink(hub.node.address().unwrap())).await;
-    let (mut responder, mut caller) = (far.client("SUB ask g 1|").await, port.client("").await);
+    let mut responder = far.client("SUB ask g 1|").await;
+    let mut caller = port.client("").await;
     for inbox in ["mine.1", "mine.2", "_INBOX.3"] {
         caller.send(&format!("SUB {inbox} 1|UNSUB 1 1|PUB ask {inbox} 0||")).await;
         responder.answer("").await;
@@ -112,7 +115,8 @@ async fn a_member_that_drains_loses_no_message() {
     let port = Port::start();
     let other = port.neighbor("other").await;
     let mut leaving = other.client("SUB job g 1|").await;
-    let (mut staying, mut publisher) = (port.client("SUB job g 1|").await, port.client("").await);
+    let mut staying = port.client("SUB job g 1|").await;
+    let mut publisher = port.client("").await;
     publisher.send(&"PUB job 0||".repeat(JOBS)).await;
     leaving.receive().await;
     let drained = 1 + leaving.run("UNSUB 1|").await.len();
@@ -143,7 +147,8 @@ async fn a_stopping_port_warns_its_clients_passes_on_their_replies_and_is_unlist
 #[tokio::test]
 async fn a_client_that_reconnects_elsewhere_gets_the_reply_from_before() {
     let port = Port::start();
-    let (lost, third) = (port.neighbor("lost").await, port.neighbor("third").await);
+    let lost = port.neighbor("lost").await;
+    let third = port.neighbor("third").await;
     let mut worker = port.client("SUB job g 1|").await;
     lost.client("SUB _INBOX.a 1|PUB job _INBOX.a 0||").await;
     worker.receive().await;
@@ -157,7 +162,8 @@ async fn a_client_that_reconnects_elsewhere_gets_the_reply_from_before() {
 #[tokio::test]
 async fn an_inbox_follows_its_client_while_the_former_node_is_up() {
     let port = Port::start();
-    let (first, second) = (port.neighbor("first").await, port.neighbor("second").await);
+    let first = port.neighbor("first").await;
+    let second = port.neighbor("second").await;
     first.reaches(&second).await;
     let mut service = port.client("SUB feed 1|").await;
     let mut client = first.client("SUB _INBOX.a 1|PUB feed _INBOX.a 0||").await;
@@ -184,8 +190,10 @@ async fn a_stopping_port_keeps_only_the_last_members_of_a_queue_group() {
 #[tokio::test]
 async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() {
     let publisher = Node::builder("publisher").bind("tcp://127.0.0.1:0").start().unwrap();
-    let (port, address) = (Port::start(), publisher.address().unwrap());
-    let (mut affected, mut other) = (port.client("SUB a 1|").await, port.client("SUB b 1|").await);
+    let port = Port::start();
+    let address = publisher.address().unwrap();
+    let mut affected = port.client("SUB a 1|").await;
+    let mut other = port.client("SUB b 1|").await;
     let mut worker = port.client("SUB a workers 1|").await;
     let is_linked = async |is_linked| {
         let known = publisher.subscribers();

@@ -19,7 +19,8 @@ async fn messages_reach_each_matching_subscription_until_its_count() {
 #[tokio::test]
 async fn options_select_echo_headers_and_acknowledgements() {
     let port = Port::start();
-    let (mut plain, mut modern) = (port.after_info().await, port.client("SUB a 1|").await);
+    let mut plain = port.after_info().await;
+    let mut modern = port.client("SUB a 1|").await;
     assert_eq!(plain.run(r#"CONNECT {"echo":false,"name":null}|SUB a 9|"#).await, ["+OK"; 2]);
     assert_eq!(plain.run("PUB a 0||").await, ["+OK"]);
     let received = modern.run("HPUB a 18 19|NATS/1.0|A: b||x|").await;
@@ -59,7 +60,8 @@ async fn an_invalid_subject_is_refused_and_a_protocol_violation_closes_the_conne
 #[tokio::test]
 async fn a_port_with_tokens_accepts_one_as_token_or_password() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, mut options) = (dir.path().join("tokens"), NatsOptions::default());
+    let file = dir.path().join("tokens");
+    let mut options = NatsOptions::default();
     fs::write(&file, "0123456789abcdef\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     options.token_file = Some(file);

@@ -32,7 +32,8 @@ async fn until_evicted(mut slow: Client) -> usize {
 #[ignore = "full tier: sends 100 MiB"]
 async fn a_client_that_stops_reading_is_disconnected_at_its_limit() {
     let port = Port::start();
-    let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
+    let slow = port.client("SUB a 1|").await;
+    let mut fast = port.client("SUB a 1|").await;
     flood(&mut port.client("").await, &mut fast, 100, 1 << 20).await;
     assert!(until_evicted(slow).await < 36);
 }
@@ -43,7 +44,8 @@ async fn a_client_that_stops_reading_is_disconnected_at_its_limit() {
 async fn a_hung_node_does_not_stall_the_subscribers_of_others() {
     let heartbeat = Heartbeat { ghost_timeout: 10 * DEADLINE, ..Heartbeat::balanced() };
     let port = Port::with(Node::builder("port").heartbeat(heartbeat), NatsOptions::default());
-    let (healthy, seed) = (port.neighbor("healthy").await, port.node.address().unwrap().clone());
+    let healthy = port.neighbor("healthy").await;
+    let seed = port.node.address().unwrap().clone();
     let hung = tokio::task::spawn_blocking(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let subscribed = runtime.block_on(async {
@@ -66,11 +68,13 @@ async fn a_hung_node_does_not_stall_the_subscribers_of_others() {
 async fn the_slowest_client_is_disconnected_when_memory_runs_out() {
     let port = Port::with(Node::builder("port").memory_max(128 << 20), NatsOptions::default());
     let other = port.neighbor("other").await;
-    let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
+    let slow = port.client("SUB a 1|").await;
+    let mut fast = port.client("SUB a 1|").await;
     let usage = || port.node.budget().usage(Priority::Subscription);
     let count = (usage().limit + (12 << 20)) / 60_000;
     // The port keeps its error for an evicted client only briefly, so stop when the memory is freed.
-    let (mut publisher, mut peak) = (other.client("").await, 0);
+    let mut publisher = other.client("").await;
+    let mut peak = 0;
     for _ in 0..count {
         flood(&mut publisher, &mut fast, 1, 60_000).await;
         peak = peak.max(usage().used);

@@ -17,7 +17,9 @@ impl Site {
     /// that were delivered, and those that were applied.
     async fn work(&self) -> (Vec<u64>, Vec<u64>) {
         let group = self.log.topic("jobs").group("workers");
-        let (mut member, mut delivered, mut applied) = (join(&group, "bob").await, vec![], vec![]);
+        let mut member = join(&group, "bob").await;
+        let mut delivered = vec![];
+        let mut applied = vec![];
         while group.status().await.unwrap().lag > 0 {
             let job = member.next().await.unwrap();
             delivered.push(job.offset);
@@ -41,7 +43,8 @@ impl Site {
 
 #[tokio::test(start_paused = true)]
 async fn restore_applies_each_job_once_although_it_renumbers_them() {
-    let (source, target) = (Site::start().await, Site::start().await);
+    let source = Site::start().await;
+    let target = Site::start().await;
     let group = source.jobs(&["a"; 5]).await;
     let mut member = join(&group, "ada").await;
     source.process(&member.next().await.unwrap()).await.unwrap();
@@ -59,8 +62,10 @@ async fn restore_applies_each_job_once_although_it_renumbers_them() {
 
 #[tokio::test(start_paused = true)]
 async fn blocked_key_makes_a_restore_repeat_no_record() {
-    let (source, target) = (Site::start().await, Site::start().await);
-    let (topic, policy) = (source.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
+    let source = Site::start().await;
+    let target = Site::start().await;
+    let topic = source.log.topic("jobs");
+    let policy = GroupPolicy::default().ordered_by_key(true);
     let group = topic.group("workers");
     group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
     let records = ["a", "b", "a", "b", "a", "b"].map(|key| Record::with_key(key, key));
@@ -79,7 +84,8 @@ async fn blocked_key_makes_a_restore_repeat_no_record() {
 
 #[tokio::test(start_paused = true)]
 async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records() {
-    let (source, target) = (Site::start().await, Site::start().await);
+    let source = Site::start().await;
+    let target = Site::start().await;
     let group = source.jobs(&["a"; 3]).await;
     source.process(&join(&group, "ada").await.next().await.unwrap()).await.unwrap();
     source.drained().await;

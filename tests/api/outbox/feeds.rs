@@ -29,7 +29,8 @@ impl Site {
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_change_yields_one_record() {
     let site = Site::start().await;
-    let (kv, topic) = (&site.kv, site.log.topic("changes"));
+    let kv = &site.kv;
+    let topic = site.log.topic("changes");
     topic.create(TopicOptions { record_bytes_max: 200, ..compacted() }).await.unwrap();
     kv.set("a/before", "v").await.unwrap();
     site.feed().await;
@@ -99,7 +100,8 @@ async fn collections_are_described() {
 async fn feed_starts_with_the_current_keys_and_follows_a_purge() {
     const KEYS: usize = 4_200;
     let site = Site::start().await;
-    let (kv, topic) = (&site.kv, site.log.topic("changes"));
+    let kv = &site.kv;
+    let topic = site.log.topic("changes");
     kv.limits(Limits { history_changes_max: 100, ..Limits::default() }).await.unwrap();
     for first in (0..KEYS).step_by(100) {
         let set =
@@ -121,7 +123,8 @@ async fn feed_starts_with_the_current_keys_and_follows_a_purge() {
 #[tokio::test(start_paused = true)]
 async fn full_store_refuses_fed_writes_but_deletes_and_drains() {
     let site = Site::start().await;
-    let (kv, topic) = (&site.kv, site.log.topic("changes"));
+    let kv = &site.kv;
+    let topic = site.log.topic("changes");
     site.feed().await;
     topic.delete().await.unwrap();
     kv.limits(Limits { bytes_max: 5_000, ..Limits::default() }).await.unwrap();

@@ -46,7 +46,8 @@ async fn jobs_take_effect_once_and_in_order_while_leaders_are_killed() {
 async fn leader_of_the_store_relays_although_the_log_has_not_added_it() {
     let mut cluster = TestCluster::builder(1).memory_disks().log_groups(1).start().await.unwrap();
     let new = cluster.join().await.unwrap();
-    let (store, id) = (Admin::new(cluster.client(), "kv"), cluster.id(new));
+    let store = Admin::new(cluster.client(), "kv");
+    let id = cluster.id(new);
     until("a learner", async || store.add_learner(id, DEADLINE).await.ok()).await;
     until("a voter", async || store.promote(id, DEADLINE).await.ok()).await;
     until("a transfer", async || store.transfer(id, DEADLINE).await.ok()).await;
@@ -64,7 +65,8 @@ async fn leader_of_the_store_relays_although_the_log_has_not_added_it() {
 async fn leader_of_the_store_relays_although_the_log_has_removed_it() {
     let cluster = TestCluster::builder(3).memory_disks().log_groups(1).start().await.unwrap();
     let leader = cluster.leader().await.unwrap();
-    let (log, id) = (Admin::new(cluster.client(), "log0"), cluster.id(leader));
+    let log = Admin::new(cluster.client(), "log0");
+    let id = cluster.id(leader);
     until("a removal", async || log.remove(id, DEADLINE).await.ok()).await;
 
     let site = Site::of(cluster.client());
@@ -113,8 +115,10 @@ async fn log_appends_each_entry_once() {
 
 #[tokio::test(start_paused = true)]
 async fn dump_has_each_record_once_and_restores_feeds_last() {
-    let (source, target) = (Site::start().await, Site::start().await);
-    let (late, changes) = (source.log.topic("late").existing(), source.log.topic("changes"));
+    let source = Site::start().await;
+    let target = Site::start().await;
+    let late = source.log.topic("late").existing();
+    let changes = source.log.topic("changes");
     source.kv.create_feed("feed", "", &changes).await.unwrap();
     source.kv.set("key", "value").await.unwrap();
     for value in ["one", "two"] {
@@ -136,7 +140,8 @@ async fn dump_has_each_record_once_and_restores_feeds_last() {
 }
 
 pub(super) async fn dump(site: &Site) -> (Vec<u8>, Counts) {
-    let (mut text, export) = (Vec::new(), Export::new(&site.node, "zmesh"));
+    let mut text = Vec::new();
+    let export = Export::new(&site.node, "zmesh");
     let counts = export.write(&mut text, &mut |_, _, _| {}).await.unwrap();
     (text, counts)
 }
@@ -169,7 +174,8 @@ async fn dump_under_load_has_each_transaction_whole_or_not_at_all() {
         let target = Site::start().await;
         merge(&target, dump).await;
         target.drained().await;
-        let (changes, events) = (target.values("changes").await, target.values("events").await);
+        let changes = target.values("changes").await;
+        let events = target.values("events").await;
         let expected = Vec::from_iter((1..=target.count().await).map(|it| it.to_string()));
         assert_eq!((events.len(), changes), (expected.len(), expected));
     }

@@ -19,7 +19,8 @@ use super::{Site, join};
 impl Site {
     /// Creates the queue `jobs`, with a consumer group that is ordered by key.
     async fn queue(&self, options: TopicOptions) -> (Topic, Group) {
-        let (topic, policy) = (self.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
+        let topic = self.log.topic("jobs");
+        let policy = GroupPolicy::default().ordered_by_key(true);
         topic.create(options).await.unwrap();
         topic.configure_queue(QueueOptions::JOBS).await.unwrap();
         let group = topic.group("workers");
@@ -46,7 +47,8 @@ async fn record_stays_until_every_consumer_group_and_cursor_has_finished_it() {
     sleep(Duration::from_secs(60)).await;
     assert_eq!((topic.view().await.unwrap().first, holder(&topic).await), (0, None));
 
-    let (fast, slow) = (topic.group("fast"), topic.group("slow"));
+    let fast = topic.group("fast");
+    let slow = topic.group("slow");
     topic.cursor("audit").store(2).await.unwrap();
     slow.create(Start::First, GroupOptions::default()).await.unwrap();
     let mut member = join(&fast, "ada").await;
@@ -133,7 +135,8 @@ async fn full_queue_rejects_appends_while_the_outbox_and_scheduled_records_wait(
     assert!(topic.queue_status().await.unwrap().is_full);
     assert_eq!((topic.view().await.unwrap().next, topic.scheduled_count().await.unwrap()), (2, 1));
 
-    let (mut member, mut values) = (join(&group, "ada").await, Vec::new());
+    let mut member = join(&group, "ada").await;
+    let mut values = Vec::new();
     for _ in 0..4 {
         let job = member.next().await.unwrap();
         values.push(job.record.value.clone());
@@ -145,7 +148,8 @@ async fn full_queue_rejects_appends_while_the_outbox_and_scheduled_records_wait(
 
 #[tokio::test(start_paused = true)]
 async fn queue_over_its_limit_loses_no_job_to_a_restore_or_to_plain_retention() {
-    let (source, target) = (Site::start().await, Site::start().await);
+    let source = Site::start().await;
+    let target = Site::start().await;
     let options = TopicOptions { records: Some(2), ..TopicOptions::default() };
     let (topic, _) = source.queue(options).await;
     topic.append_batch(vec![Record::new("job"); 5]).await.unwrap();
@@ -174,10 +178,13 @@ async fn late_worker_cannot_undo_a_later_job_of_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn transaction_schedules_a_record_once_and_never_early() {
-    let (site, delay) = (Site::start().await, Duration::from_secs(20));
-    let (group, reminders) = (site.jobs(&["a"]).await, site.log.topic("reminders"));
+    let site = Site::start().await;
+    let delay = Duration::from_secs(20);
+    let group = site.jobs(&["a"]).await;
+    let reminders = site.log.topic("reminders");
     let mut member = join(&group, "ada").await;
-    let (job, start) = (member.next().await.unwrap(), Instant::now());
+    let job = member.next().await.unwrap();
+    let start = Instant::now();
     for _ in 0..2 {
         site.process(&job).then_schedule(&reminders, Record::new("pay"), delay).await.unwrap();
     }
@@ -207,7 +214,8 @@ fn mirror_all(mirror: ClusterMirror) -> JoinHandle<mirror::MirrorError> {
 #[tokio::test(start_paused = true)]
 async fn promotion_has_the_records_of_its_keys_or_says_so() {
     for steps in 0..12 {
-        let (source, target) = (Site::start().await, Site::start().await);
+        let source = Site::start().await;
+        let target = Site::start().await;
         let emit = source.kv.txn().then(Operation::add("count", 1));
         emit.then_append(&source.log.topic("events"), Record::new("added")).await.unwrap();
         source.drained().await;
@@ -231,7 +239,8 @@ async fn promotion_has_the_records_of_its_keys_or_says_so() {
 
 #[tokio::test(start_paused = true)]
 async fn failback_keeps_what_the_other_cluster_has_deleted_and_revoked() {
-    let (east, west) = (Site::start().await, Site::start().await);
+    let east = Site::start().await;
+    let west = Site::start().await;
     let fired = NodeId::new("fired").unwrap();
     east.jobs(&["a"]).await;
     east.node
@@ -260,7 +269,8 @@ async fn failback_keeps_what_the_other_cluster_has_deleted_and_revoked() {
 
 #[tokio::test(start_paused = true)]
 async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records() {
-    let (source, target) = (Site::start().await, Site::start().await);
+    let source = Site::start().await;
+    let target = Site::start().await;
     let (topic, group) = source.queue(TopicOptions::default()).await;
     source.kv.create_feed("feed", "count", &source.log.topic("changes")).await.unwrap();
     topic.append_batch(vec![Record::new("job"); 2]).await.unwrap();
@@ -296,7 +306,8 @@ async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records
 
 #[tokio::test(start_paused = true)]
 async fn hold_of_a_mirror_that_has_stopped_can_be_released() {
-    let (site, standby) = (Site::start().await, Site::start().await);
+    let site = Site::start().await;
+    let standby = Site::start().await;
     let (topic, group) = site.queue(TopicOptions::default()).await;
     let mirror =
         mirror::Mirror::new(&site.node, &standby.node, mirror::What::Topic("jobs".to_owned()));

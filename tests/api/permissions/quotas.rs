@@ -42,7 +42,8 @@ async fn a_quota_of_bytes_is_exact_across_a_failover() {
 async fn a_quota_of_bytes_counts_collections_and_all_databases() {
     let site = Site::start(RULES).await;
     site.change([limit_prefix(3_000)]).await;
-    let (kv, large) = (site.kv("app"), "x".repeat(2_000));
+    let kv = site.kv("app");
+    let large = "x".repeat(2_000);
     let is_full = async |text: &str| redis(&kv, text).await.contains("-OOM");
     assert!(!is_full(&format!("rpush app/l {large}; rpush free/l {large}")).await);
     assert!(is_full(&format!("rpush app/l {large}")).await);
@@ -95,7 +96,8 @@ async fn the_rate_of_a_prefix_counts_an_operation_once_wherever_its_keys_stand()
 async fn records_that_wait_in_the_outbox_count_against_a_quota_of_bytes() {
     let site = Site::start(&format!("{RULES}; app append out")).await;
     site.change([limit_prefix(200_000)]).await;
-    let (kv, out) = (site.kv("app"), site.log.topic("out"));
+    let kv = site.kv("app");
+    let out = site.log.topic("out");
     kv.create_feed("feed", "app/", &out).await.unwrap();
     out.delete().await.unwrap();
     let mut written = 0;

@@ -43,7 +43,8 @@ async fn each_key_of_a_command_needs_its_verb_in_every_database() {
 #[tokio::test]
 async fn a_chosen_seed_does_not_reach_the_elements_of_another_key() {
     let site = Site::start("app read app/; app write app/; other write secret").await;
-    let (kv, seeded) = (site.kv("app"), |text| RedisBatch { seed: 1, ..batch(text) });
+    let kv = site.kv("app");
+    let seeded = |text| RedisBatch { seed: 1, ..batch(text) };
     run(&site.kv, &seeded("sadd secret1 hidden")).await;
     run(&site.kv("other"), &seeded("sadd secret2 hidden")).await;
     let (_, read) = kv.client().query(seeded("smembers app/s").encode()).await.unwrap();
@@ -67,7 +68,8 @@ async fn listings_have_only_readable_keys() {
     let first = redis(&kv, "scan 0 count 300").await;
     redis(&site.kv, &set("secret/")).await;
     assert_eq!(redis(&kv, "scan 0 count 300").await, first);
-    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+    let mut cursor = "0".to_owned();
+    let mut found = BTreeSet::new();
     while cursor != "0" || found.is_empty() {
         let reply = redis(&kv, &format!("scan {cursor} count 300")).await;
         let mut words = reply.split(' ').map(str::to_owned);

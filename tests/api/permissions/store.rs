@@ -116,7 +116,8 @@ async fn the_leader_checks_a_forwarded_operation_again() {
 
 #[tokio::test]
 async fn a_key_has_the_rights_of_its_identity_and_cannot_name_a_better_one() {
-    let (dir, keys) = (tempfile::tempdir().unwrap(), |n| KeyPair::from_secret(&[n; 32]).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let keys = |n| KeyPair::from_secret(&[n; 32]).unwrap();
     let member = Node::builder("n1").bind("tcp://127.0.0.1:0").keys(keys(1));
     let member = member.allow(AllowList::default()).start().unwrap();
     let settings = ReplicaSettings::new(dir.path(), vec![member.id().clone()]);
@@ -163,7 +164,8 @@ async fn conditions_and_returned_values_are_reads() {
 #[tokio::test]
 async fn no_rule_reaches_the_rows_and_settings_of_the_store() {
     let site = Site::start("all read *; all write *; marker write _mirror/").await;
-    let (kv, row) = (site.kv("all"), &b"\xffredis/oq"[..]);
+    let kv = site.kv("all");
+    let row = &b"\xffredis/oq"[..];
     kv.set("a", "1").await.unwrap();
     let set = Command::Set { key: row.into(), value: "1".into() };
     denied(kv.client().command(set.encode().unwrap()).await);
@@ -218,7 +220,8 @@ async fn a_lease_belongs_to_its_identity_even_after_a_restart() {
     site.cluster.wait_healthy(DEADLINE).await.unwrap();
     site.change([Change::Enforce(true)]).await;
 
-    let (app, other) = (site.kv("app"), site.kv("other"));
+    let app = site.kv("app");
+    let other = site.kv("other");
     for (kv, lease) in [(&other, lease), (&app, of_admin)] {
         let attached = kv.set("app/b", "1").lease(lease).await.map(drop);
         for result in
@@ -267,7 +270,8 @@ async fn an_idempotency_key_is_separate_for_each_identity() {
 #[tokio::test]
 async fn a_session_does_not_exist_for_another_identity() {
     let site = Site::start("* write k").await;
-    let (own, other) = (site.kv("a"), site.kv("b"));
+    let own = site.kv("a");
+    let other = site.kv("b");
     for _ in 0..8 {
         own.set("k", "").await.unwrap();
     }
@@ -294,9 +298,11 @@ fn owners_of_sessions_and_names_are_in_the_snapshot() {
         Outcome::decode(&machine.apply(index, &owned, &mut Effects::at_level(FEATURE_LEVEL)))
             .unwrap()
     };
-    let (mut first, mut second) = (Sessions::new(Echo), Sessions::new(Echo));
+    let mut first = Sessions::new(Echo);
+    let mut second = Sessions::new(Echo);
     apply(&mut first, 1, 5, Submission::Open { idle: TTL });
-    let (kept, named) = (apply(&mut first, 2, 5, numbered(1, 1)), numbered(1 << 63, 1 << 63));
+    let kept = apply(&mut first, 2, 5, numbered(1, 1));
+    let named = numbered(1 << 63, 1 << 63);
     let of_name = apply(&mut first, 3, 5, named.clone());
     second.restore(&mut &image_bytes(first.snapshot())[..]).unwrap();
     assert_eq!(first, second);
@@ -354,7 +360,8 @@ async fn an_own_state_machine_needs_the_right_to_call_its_service() {
     let echo = Client::new(site.cluster.client(), "echo").with_timeout(DEADLINE);
     echo.query("x".into()).await.unwrap();
     until("the level", async || (echo.agreed_level() == FEATURE_LEVEL).then_some(())).await;
-    let (app, other) = (echo.on_behalf_of(client("app")), echo.on_behalf_of(client("other")));
+    let app = echo.on_behalf_of(client("app"));
+    let other = echo.on_behalf_of(client("other"));
     assert_eq!(app.command("x".into()).await.unwrap().1.response, "x");
     app.query("x".into()).await.unwrap();
     denied(other.command("x".into()).await);

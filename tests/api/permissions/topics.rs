@@ -15,12 +15,14 @@ const RULES: &str = "append append jobs; consume consume jobs; manage manage job
 #[tokio::test]
 async fn each_operation_on_a_topic_needs_its_own_verb() {
     let site = Site::start(RULES).await;
-    let (options, later) = (TopicOptions::default(), Duration::from_secs(600));
+    let options = TopicOptions::default();
+    let later = Duration::from_secs(600);
     site.log.topic("jobs").append(Record::new("first")).deliver_after(later).await.unwrap();
     for name in ["append", "consume", "manage", "nobody"] {
         let topic = site.log(name).topic("jobs");
         let group = topic.group("workers");
-        let (cursor, mark) = (topic.cursor("c"), topic.cursor("_mirror"));
+        let cursor = topic.cursor("c");
+        let mark = topic.cursor("_mirror");
         let expect = |verb: &str, result: Result<(), String>| {
             if verb == name { result.unwrap() } else { denied(result) }
         };
@@ -88,7 +90,9 @@ async fn a_tail_and_a_consumer_end_with_the_right() {
 #[tokio::test]
 async fn the_outbox_and_feeds_need_the_rights_to_their_topics_and_keys() {
     let site = Site::start("app write app/; app read app/; app append out; other append x").await;
-    let (kv, out, secret) = (site.kv("app"), site.log.topic("out"), site.log.topic("secret"));
+    let kv = site.kv("app");
+    let out = site.log.topic("out");
+    let secret = site.log.topic("secret");
     let append =
         |topic| kv.txn().then(Operation::set("app/a", "")).then_append(topic, Record::new(""));
     append(&out).await.unwrap();
@@ -112,7 +116,8 @@ async fn the_outbox_and_feeds_need_the_rights_to_their_topics_and_keys() {
 #[tokio::test]
 async fn a_refused_feed_creates_no_topic() {
     let site = Site::start("app read app/; app append *; app manage *").await;
-    let (kv, log) = (site.kv("app"), site.log("app"));
+    let kv = site.kv("app");
+    let log = site.log("app");
     kv.create_feed("taken", "app/", &log.topic("first")).await.unwrap();
     kv.create_feed("taken", "app/", &log.topic("second")).await.unwrap_err();
     for (prefix, shown) in [("red", "\"red*\""), ("", "\"*\"")] {

@@ -80,7 +80,8 @@ fn is_called(world: &World, name: &str, mut answer: impl FnMut()) -> Result<(), 
     if !world.edge.is_served(name, None) {
         return Err(SILENT.to_owned());
     }
-    let (node, name) = (world.edge.clone(), name.to_owned());
+    let node = world.edge.clone();
+    let name = name.to_owned();
     let call = world.runtime.spawn(async move { node.call::<_, u64>(&name, &1).await });
     world.until("the call has ended", || {
         answer();
@@ -108,7 +109,8 @@ pub(super) fn zeromq(world: &World, verb: Verb, name: &str) -> Attempt {
 }
 
 fn serve_by_zeromq(world: &World, name: &str) -> Result<(), String> {
-    let (denials, socket) = (world.denials(), world.zeromq(zmq::REP));
+    let denials = world.denials();
+    let socket = world.zeromq(zmq::REP);
     let answer = |flags| {
         let Ok(request) = socket.recv_multipart(flags) else { return };
         socket.send(if request[0] == b"zmesh.subjects" { name } else { "1" }, 0).unwrap();
@@ -182,7 +184,8 @@ pub(super) fn rust(world: &World, verb: Verb, name: &str) -> Attempt {
     }
     let node = world.app();
     Some(world.run(async {
-        let (kv, topic) = (Kv::new(&node), Log::new(&node).topic(name));
+        let kv = Kv::new(&node);
+        let topic = Log::new(&node).topic(name);
         match verb {
             Verb::Call => outcome!(node.call::<_, u64>(name, &1).await),
             Verb::Serve => {

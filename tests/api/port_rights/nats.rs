@@ -9,7 +9,8 @@ fn assert_violation(received: &str) {
 
 #[test]
 fn token_is_valid_alone_or_as_the_password_of_its_identity() {
-    let (world, app) = (World::start(&[]), token("app"));
+    let world = World::start(&[]);
+    let app = token("app");
     for (credentials, expected) in [
         (format!(r#""auth_token":"{app}""#), "app may not"),
         (r#""name":"none""#.to_owned(), "anonymous-nats may not"),
@@ -27,7 +28,8 @@ fn token_is_valid_alone_or_as_the_password_of_its_identity() {
 fn reply_needs_no_rule_and_reaches_only_the_requester() {
     let rules = ["app call a", "app publish a", "other subscribe a", "other serve a"];
     let world = World::start(&[&rules[..], &["other subscribe b"]].concat());
-    let (mut app, mut server) = (world.nats("app"), world.nats("other"));
+    let mut app = world.nats("app");
+    let mut server = world.nats("other");
     assert_violation(&server.flush("SUB _INBOX.> 9|"));
     assert_eq!(server.flush("SUB a 1|SUB _INBOX.x.* 2|"), "");
     assert_eq!(app.flush("SUB _INBOX.x.* 1|PUB a _INBOX.x.1 0||"), "");
@@ -51,7 +53,8 @@ fn reply_needs_no_rule_and_reaches_only_the_requester() {
 #[test]
 fn request_without_the_right_to_publish_reaches_only_a_server() {
     let world = World::start(&["app call a", "* subscribe a", "other serve a"]);
-    let (mut app, mut server) = (world.nats("app"), world.nats("other"));
+    let mut app = world.nats("app");
+    let mut server = world.nats("other");
     assert_eq!([server.flush("SUB a 1|"), app.flush("SUB a 2|")], ["", ""]);
     app.send("SUB _INBOX.x.* 1|PUB a _INBOX.x.1 0||");
     let request = server.line();
@@ -62,7 +65,8 @@ fn request_without_the_right_to_publish_reaches_only_a_server() {
 #[test]
 fn subscription_ends_with_its_right_and_the_connection_with_its_token() {
     let world = World::start(&["app subscribe a", "app subscribe b", "other publish >"]);
-    let (mut app, mut other) = (world.nats("app"), world.nats("other"));
+    let mut app = world.nats("app");
+    let mut other = world.nats("other");
     assert_eq!(app.flush("SUB a 1|SUB b 2|"), "");
     world.withdraw("app subscribe a");
     assert_violation(&app.line());

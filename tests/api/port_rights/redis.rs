@@ -13,7 +13,8 @@ fn assert_denied(reply: &str) {
 #[test]
 fn user_is_the_identity_of_its_token() {
     let world = World::start(&["token-file-redis write file:"]);
-    let (mut wire, app) = (world.dial("redis"), token("app"));
+    let mut wire = world.dial("redis");
+    let app = token("app");
     assert!(wire.command(&format!("AUTH other {app}")).starts_with("-WRONGPASS"));
     assert!(wire.command(&format!("AUTH app {FILE_TOKEN}")).starts_with("-WRONGPASS"));
     assert!(wire.command("ACL WHOAMI").starts_with("-NOAUTH"));
@@ -66,7 +67,8 @@ fn client_sees_and_disturbs_no_other_identity() {
 #[test]
 fn shard_channels_and_scripts_need_the_rights_of_the_plain_channel() {
     let world = World::start(&["app subscribe a.>", "app publish a.own"]);
-    let (mut app, mut subscriber) = (world.redis("app"), world.redis("app"));
+    let mut app = world.redis("app");
+    let mut subscriber = world.redis("app");
     assert_denied(&subscriber.command("SSUBSCRIBE b"));
     assert_eq!(subscriber.command("SSUBSCRIBE a.own"), "ssubscribe a.own :1");
     subscriber.command("PSUBSCRIBE a.*");
@@ -97,7 +99,8 @@ fn notifications_need_only_the_right_to_read_their_key() {
     let mut account = Account::new(Role::Admin);
     account.tokens.insert(TokenHash::of(token("root").as_bytes()), Token::new(None));
     world.change([Change::AddIdentity("root".parse().unwrap(), account)]);
-    let (mut root, mut app) = (world.redis("root"), world.redis("app"));
+    let mut root = world.redis("root");
+    let mut app = world.redis("app");
     assert_denied(&app.command("CONFIG SET notify-keyspace-events KA"));
     assert_eq!(root.command("CONFIG SET notify-keyspace-events KA"), "+OK");
     assert_denied(&world.redis("other").command("PSUBSCRIBE __keyspace@0__:*"));

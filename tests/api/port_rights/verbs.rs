@@ -87,7 +87,8 @@ fn state(world: &World, verb: Verb, name: &str) -> Option<String> {
         match verb {
             Verb::Write => Some(format!("{:?}", Kv::new(&world.member).get(name.to_owned()).await)),
             Verb::Append | Verb::Manage => {
-                let (view, groups) = (topic.view().await.unwrap(), topic.groups().await.unwrap());
+                let view = topic.view().await.unwrap();
+                let groups = topic.groups().await.unwrap();
                 Some(format!("{} {} {}", view.first, view.next, groups.len()))
             }
             Verb::Call
@@ -109,7 +110,8 @@ fn fault(world: &World, client: Client, verb: Verb, is_allowed: bool) -> Option<
     };
     prepare(world, verb, &name);
     let before = state(world, verb, &name);
-    let (result, (who, form)) = (client.attempt(world, verb, &name)?, client.declared());
+    let result = client.attempt(world, verb, &name)?;
+    let (who, form) = client.declared();
     let is_as_expected = match &result {
         Ok(()) => is_allowed,
         Err(error) if error == SILENT => !is_allowed,
@@ -125,7 +127,8 @@ fn fault(world: &World, client: Client, verb: Verb, is_allowed: bool) -> Option<
 }
 
 fn try_everything(world: &World) {
-    let (mut faults, mut current) = (Vec::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut current = Vec::new();
     for (verb, is_allowed) in Verb::ALL.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let former = std::mem::replace(&mut current, rules(verb, is_allowed));
         let granted = current.iter().cloned().map(Change::Grant);

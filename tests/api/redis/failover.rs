@@ -56,7 +56,8 @@ async fn surviving_sentinels_announce_one_new_primary_under_the_name_that_was_as
 async fn options_give_a_host_name_a_master_name_and_one_primary() {
     let mut options = RedisOptions::default();
     options.advertise = Some(zmesh::Address::tcp("redis.example", 0));
-    (options.master_names, options.has_one_primary) = (vec!["orders".to_owned()], true);
+    options.master_names = vec!["orders".to_owned()];
+    options.has_one_primary = true;
     let mesh = Mesh::with_options(&options).await;
     let primary = until("one port is the primary", async || {
         let mut masters = Vec::new();
@@ -67,7 +68,8 @@ async fn options_give_a_host_name_a_master_name_and_one_primary() {
         masters.first().copied().filter(|_| masters.len() == 1)
     })
     .await;
-    let (mut other, port) = (mesh.client(primary + 1).await, mesh.ports[primary].address().port());
+    let mut other = mesh.client(primary + 1).await;
+    let port = mesh.ports[primary].address().port();
     let masters = other.call("SENTINEL MASTERS").await;
     assert!(
         masters.starts_with(&format!("name orders ip redis.example port {port} ")),
@@ -158,7 +160,8 @@ async fn messages_of_scripts_and_transactions_arrive_once_and_in_commit_order() 
 #[tokio::test]
 async fn message_of_a_transaction_keeps_its_place_among_those_of_its_connection() {
     let mesh = Mesh::start().await;
-    let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(1).await);
+    let mut subscriber = mesh.client(0).await;
+    let mut publisher = mesh.client(1).await;
     subscriber.call("SUBSCRIBE news").await;
     until("the subscription is known", async || {
         (publisher.call("PUBSUB NUMSUB news").await == "news 1").then_some(())
@@ -176,7 +179,8 @@ async fn message_of_a_transaction_keeps_its_place_among_those_of_its_connection(
 #[tokio::test]
 async fn message_of_a_transaction_arrives_before_a_later_unsubscription() {
     let mesh = Mesh::start().await;
-    let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(0).await);
+    let mut subscriber = mesh.client(0).await;
+    let mut publisher = mesh.client(0).await;
     for _ in 0..10 {
         subscriber.call("SUBSCRIBE news").await;
         publisher.call("MULTI; INCR n; PUBLISH news last; EXEC").await;

@@ -21,7 +21,8 @@ impl Client {
 #[tokio::test]
 async fn client_commands_reach_all_ports() {
     let mesh = Mesh::start().await;
-    let (mut operator, mut worker) = (mesh.client(0).await, mesh.client(1).await);
+    let mut operator = mesh.client(0).await;
+    let mut worker = mesh.client(1).await;
     let id = worker.call("CLIENT SETNAME worker; CLIENT ID").await;
     worker.send("BLPOP jobs 0").await;
     until("the other port lists it as blocked", async || {
@@ -74,8 +75,10 @@ async fn member_without_a_leader_fails_health_checks_and_releases_sentinel_clien
 
 #[tokio::test]
 async fn command_reply_and_script_may_be_larger_than_a_message() {
-    let (mesh, job) = (Mesh::start().await, "j".repeat(3 << 20));
-    let (mut producer, mut worker) = (mesh.client(1).await, mesh.client(2).await);
+    let mesh = Mesh::start().await;
+    let job = "j".repeat(3 << 20);
+    let mut producer = mesh.client(1).await;
+    let mut worker = mesh.client(2).await;
     assert_eq!(producer.call_words(&["RPUSH", "due", &job, &job, &job]).await, "3");
     assert!(worker.call("LRANGE due 0 -1").await == [&job[..]; 3].join(" "));
     let script = "local all = redis.call('lpop', 'due', 3) redis.call('rpush', 'ready', unpack(all)) return all";
@@ -89,7 +92,8 @@ async fn command_reply_and_script_may_be_larger_than_a_message() {
 #[tokio::test]
 async fn later_subscriber_gets_no_earlier_notification() {
     let mesh = Mesh::start().await;
-    let (mut writer, mut first) = (mesh.client(0).await, mesh.client(1).await);
+    let mut writer = mesh.client(0).await;
+    let mut first = mesh.client(1).await;
     writer.call("CONFIG SET notify-keyspace-events KA").await;
     first.call("SUBSCRIBE __keyspace@0__:other").await;
     for _ in 0..20 {

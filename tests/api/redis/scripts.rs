@@ -64,7 +64,8 @@ async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() 
     let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let leader = mesh.cluster.leader().await.unwrap();
     let name = mesh.client(leader).await.call(&format!("SCRIPT LOAD \"{COUNT}\"")).await;
-    let (mut client, call) = (mesh.client(leader + 1).await, format!("EVALSHA {name} 1 n"));
+    let mut client = mesh.client(leader + 1).await;
+    let call = format!("EVALSHA {name} 1 n");
     for count in 1..=10 {
         client.send(&call).await;
         if count == 5 {
@@ -88,7 +89,8 @@ async fn endless_script_can_be_killed_at_level_4() {
 }
 
 async fn kill_endless_script(mesh: Mesh) {
-    let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    let mut runner = mesh.client(0).await;
+    let mut other = mesh.client(1).await;
     assert!(other.call("SCRIPT KILL").await.starts_with("NOTBUSY"));
     let endless =
         "redis.call('set', 'k', 1) while true do pcall(function() while true do end end) end";
@@ -106,7 +108,8 @@ async fn kill_endless_script(mesh: Mesh) {
 async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
     let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let first = mesh.cluster.leader().await.unwrap();
-    let (mut runner, mut other) = (mesh.client(first).await, mesh.client(first).await);
+    let mut runner = mesh.client(first).await;
+    let mut other = mesh.client(first).await;
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
     runner.send("EVAL 'while true do end' 0").await;
     for next in [(first + 1) % 3, first] {
@@ -126,7 +129,8 @@ async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
 async fn killed_script_does_not_run_again_at_the_next_leader() {
     let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let leader = mesh.cluster.leader().await.unwrap();
-    let (mut runner, mut other) = (mesh.client(leader + 1).await, mesh.client(leader).await);
+    let mut runner = mesh.client(leader + 1).await;
+    let mut other = mesh.client(leader).await;
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
     runner.send("EVAL 'while true do end' 0").await;
     until("it is killed", async || (other.call("SCRIPT KILL").await == "OK").then_some(())).await;
@@ -138,7 +142,8 @@ async fn killed_script_does_not_run_again_at_the_next_leader() {
 #[tokio::test]
 async fn script_is_killed_although_its_failure_is_not_committed() {
     let mesh = Mesh::at_level(FEATURE_LEVEL).await;
-    let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    let mut runner = mesh.client(0).await;
+    let mut other = mesh.client(1).await;
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
     let endless = "EVAL 'while true do end' 0";
     let mut kill = async || {
@@ -211,7 +216,8 @@ async fn below_level_4_info_omits_expiries_and_copy_refuses_other_databases() {
 #[ignore = "full tier: the script runs for seconds"]
 async fn slow_script_on_a_contended_key_applies_once() {
     let mesh = Mesh::at_level(FEATURE_LEVEL).await;
-    let (mut client, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    let mut client = mesh.client(0).await;
+    let mut other = mesh.client(1).await;
     let slow = format!("redis.call('get', 'noise') while os.clock() < 1.1 do end {COUNT}");
     let noise = async {
         loop {
@@ -228,7 +234,8 @@ async fn slow_script_on_a_contended_key_applies_once() {
 #[tokio::test]
 async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_commit() {
     let mesh = Mesh::at_level(FEATURE_LEVEL).await;
-    let (mut client, mut subscriber) = (mesh.client(0).await, mesh.client(1).await);
+    let mut client = mesh.client(0).await;
+    let mut subscriber = mesh.client(1).await;
     let mut worker = mesh.blocked(2, "BLPOP jobs 0").await;
     subscriber.call("SUBSCRIBE news").await;
     // The memory of a script follows the store's limit.

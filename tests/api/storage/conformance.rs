@@ -10,11 +10,13 @@ use super::*;
 #[test]
 fn disks_agree_about_files_and_names() {
     for wal_dir in WalDir::both() {
-        let (disk, dir) = (&wal_dir.disk, &wal_dir.dir);
+        let disk = &wal_dir.disk;
+        let dir = &wal_dir.dir;
         assert_eq!(disk.list(dir).unwrap_err().kind(), ErrorKind::NotFound);
         disk.create_dir(dir).unwrap();
         disk.create_dir(dir).unwrap();
-        let (a, b) = (wal_dir.path("a"), wal_dir.path("b"));
+        let a = wal_dir.path("a");
+        let b = wal_dir.path("b");
         let missing = disk.open(&a, OpenMode::Existing).unwrap_err();
         assert_eq!(missing.kind(), ErrorKind::NotFound);
         let file = disk.open(&b, OpenMode::CreateNew).unwrap();
@@ -101,7 +103,8 @@ fn crash_keeps_exactly_what_was_synced() {
     let disk = MemoryDisk::new();
     let dir = Path::new("/d");
     disk.create_dir(dir).unwrap();
-    let (a, b) = (dir.join("a"), dir.join("b"));
+    let a = dir.join("a");
+    let b = dir.join("b");
     let file = disk.open(&a, OpenMode::CreateNew).unwrap();
     file.write_at(b"synced", 0).unwrap();
     file.sync_data().unwrap();

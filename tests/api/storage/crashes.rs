@@ -229,7 +229,8 @@ impl History {
 
     fn store(&mut self, below: u64) -> Result<(), WalError> {
         let commit = self.written().last().index.saturating_sub(below);
-        let (synced, stored) = (self.wal().synced_index(), self.hard_state.commit);
+        let synced = self.wal().synced_index();
+        let stored = self.hard_state.commit;
         let requested = HardState { term: self.term, vote: 7, commit };
         let stored = HardState { commit: commit.min(synced).max(stored), ..requested };
         self.also_hard_states.push(stored);
@@ -416,7 +417,8 @@ proptest! {
 #[test]
 fn synced_entries_survive_histories_with_checkpoints() {
     for seed in 0..scale(4, 60) {
-        let (mut history, mut rng) = (History::start(), fastrand::Rng::with_seed(seed));
+        let mut history = History::start();
+        let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..120 {
             let step = match rng.u8(..12) {
                 0 => Step::Crash { keep: Keep::Torn, seed },
@@ -449,7 +451,8 @@ fn run_steps(history: &mut History, steps: &[Step], crash: Option<(Keep, u64)>) 
 #[test]
 fn torn_tail_stays_truncated_after_a_failed_sync() {
     let append = |count| Step::Append { back: 0, count };
-    let (seeds, mut cuts) = (scale(40, 400), 0);
+    let seeds = scale(40, 400);
+    let mut cuts = 0;
     for seed in 0..seeds {
         for syncs in 0..2 {
             let mut history = History::start();

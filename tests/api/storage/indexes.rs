@@ -46,7 +46,8 @@ fn checkpoint_with_any_damaged_byte_is_rebuilt() {
     let wal_dir = WalDir::memory();
     let all = wal_dir.filled(330);
     let checkpoint = wal_dir.path("checkpoint");
-    let (cost, intact) = (cost_of_start(&wal_dir), wal_dir.read(&checkpoint));
+    let cost = cost_of_start(&wal_dir);
+    let intact = wal_dir.read(&checkpoint);
     for at in 0..intact.len() {
         let mut damaged = intact.clone();
         damaged[at] ^= 1;
@@ -101,7 +102,8 @@ fn damage_that_was_compacted_is_forgotten() {
 fn start_writes_missing_indexes() {
     for wal_dir in WalDir::both() {
         let all = wal_dir.filled(330);
-        let (image, indexes) = (wal_dir.image(), wal_dir.indexes());
+        let image = wal_dir.image();
+        let indexes = wal_dir.indexes();
         assert_eq!(indexes.len(), wal_dir.segments().len() - 1);
         indexes.iter().for_each(|index| wal_dir.disk.remove(index).unwrap());
         assert_eq!(contents(&wal_dir.open().unwrap().0), all);
@@ -143,7 +145,8 @@ fn index_of_another_segment_is_rejected() {
 /// segment may then even end with the same index and term as before.
 #[test]
 fn index_is_rejected_once_its_segment_has_grown() {
-    let (rotated, grown) = (WalDir::memory(), WalDir::memory());
+    let rotated = WalDir::memory();
+    let grown = WalDir::memory();
     let other = Entry { data: Bytes::from_static(b"other"), ..entry(5, 1) };
     for (wal_dir, more) in [(&rotated, &[][..]), (&grown, std::slice::from_ref(&other))] {
         let (mut wal, _) = wal_dir.open().unwrap();
@@ -175,7 +178,8 @@ fn replaced_entries_of_indexed_segments_stay_replaced() {
 fn indexes_are_deleted_with_their_segments_or_by_the_next_start() {
     let wal_dir = WalDir::memory();
     wal_dir.filled(50);
-    let (image, indexes) = (wal_dir.image(), wal_dir.indexes());
+    let image = wal_dir.image();
+    let indexes = wal_dir.indexes();
     wal_dir.open().unwrap().0.compact(25).unwrap();
     assert_eq!(wal_dir.indexes(), indexes[1..]);
     wal_dir.write(&indexes[0], &image[&indexes[0]]);
@@ -227,7 +231,8 @@ fn reads_return_exactly_the_entries_that_fit() {
     drop(wal);
     let (wal, _) = open().unwrap();
     for (place, first) in all.iter().enumerate() {
-        let (bytes_max, mut bytes) = (rng.usize(..60_000), 0);
+        let bytes_max = rng.usize(..60_000);
+        let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += (32 + entry.data.len()).next_multiple_of(8);
             bytes <= bytes_max

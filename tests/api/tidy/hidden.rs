@@ -118,7 +118,8 @@ fn imported(tree: &UseTree) -> Vec<String> {
 #[test]
 fn hidden_items_are_those_of_the_releases() {
     let frozen: BTreeSet<&str> = FROZEN.lines().filter(|line| !line.starts_with('#')).collect();
-    let (mut gone, mut added) = (frozen.clone(), Vec::new());
+    let mut gone = frozen.clone();
+    let mut added = Vec::new();
     let files = source_folders().flat_map(|folder| sources(&folder));
     for (file, text) in files.filter(|(_, text)| text.contains("doc(hidden)")) {
         for item in Reader::read(&text) {

@@ -32,7 +32,8 @@ async fn dump_of_rows(store: &Store) -> Vec<u8> {
 
 #[tokio::test]
 async fn prefix_dump_restores_every_type_with_its_expiry() {
-    let (from, to) = (Store::start().await, Store::start().await);
+    let from = Store::start().await;
+    let to = Store::start().await;
     from.redis(EVERY_TYPE).await;
     from.redis("HSET other f v").await;
     from.fill("RPUSH app:long", 12_000, |number| number.to_string()).await;
@@ -52,7 +53,8 @@ async fn prefix_dump_restores_every_type_with_its_expiry() {
 /// Otherwise the backup of a full store would not fit into an identical cluster.
 #[tokio::test]
 async fn restored_keys_take_no_more_memory_than_before() {
-    let (from, to) = (Store::start().await, Store::start().await);
+    let from = Store::start().await;
+    let to = Store::start().await;
     from.redis(EVERY_TYPE).await;
     from.redis("XGROUP CREATE empty g $ MKSTREAM").await;
     merge(&to, &dumped(from.export()).await).await.unwrap();
@@ -65,8 +67,8 @@ async fn restored_keys_take_no_more_memory_than_before() {
 async fn merge_replaces_whole_keys_from_a_dump_of_any_version() {
     let store = Store::start().await;
     store.redis(EVERY_TYPE).await;
-    let (before, revision) =
-        (store.redis(READ_EVERY_TYPE).await, store.kv.state().await.unwrap().revision);
+    let before = store.redis(READ_EVERY_TYPE).await;
+    let revision = store.kv.state().await.unwrap().revision;
     let mut dump = dump_of_rows(&store).await;
     for _version in [1, 2] {
         let changes = "DEL app:plain; HSET app:plain f v; PERSIST app:token; HSET app:user city \
@@ -109,7 +111,8 @@ async fn dump_outlasts_the_history() {
 
 #[tokio::test]
 async fn restore_that_cannot_finish_writes_nothing() {
-    let (from, to) = (Store::start().await, Store::start().await);
+    let from = Store::start().await;
+    let to = Store::start().await;
     from.redis(EVERY_TYPE).await;
     from.kv.set("larger than the reserve", vec![b'v'; 2 << 20]).await.unwrap();
     from.cluster.log().topic("orders").append(Record::new("tea")).await.unwrap();
@@ -167,7 +170,8 @@ async fn dump_reports_what_it_omits() {
 async fn dump_during(store: &Store, change: impl Future<Output = ()> + Send) -> (Report, String) {
     let topic = store.cluster.log().topic("orders");
     topic.append_batch(vec![Record::new("old"); 5]).await.unwrap();
-    let (runtime, mut change) = (tokio::runtime::Handle::current(), Some(change));
+    let runtime = tokio::runtime::Handle::current();
+    let mut change = Some(change);
     let mut interfere = |step: &str, _, _| {
         if let Some(change) = change.take_if(|_| step.starts_with("records")) {
             tokio::task::block_in_place(|| runtime.block_on(change));
@@ -199,7 +203,8 @@ async fn dump_has_the_records_that_are_removed_meanwhile() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dump_of_a_mirror_omits_the_keys_that_are_leased_in_its_source() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     let lease = source.kv.grant(Duration::from_secs(600)).await.unwrap().id;
     for key in ["app:leased".to_owned(), format!("app:{}", "k".repeat(KEY_BYTES_MAX - 4))] {
         source.kv.set(key, "v").lease(lease).await.unwrap();
@@ -218,7 +223,8 @@ async fn dump_of_a_mirror_omits_the_keys_that_are_leased_in_its_source() {
 
 #[tokio::test]
 async fn dump_below_level_4_has_version_1_and_every_key() {
-    let (from, to) = (Store::at_level(3).await, Store::start().await);
+    let from = Store::at_level(3).await;
+    let to = Store::start().await;
     from.redis(EVERY_TYPE).await;
     let dump = dumped(from.export()).await;
     assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#));
@@ -233,14 +239,15 @@ async fn dump_below_level_4_has_version_1_and_every_key() {
 
 #[tokio::test]
 async fn abandoned_restore_frees_its_unfinished_collection() {
-    let (from, to) = (Store::start().await, Store::start().await);
+    let from = Store::start().await;
+    let to = Store::start().await;
     from.fill("RPUSH app:long", 20_000, |number| number.to_string()).await;
     let dump = dumped(from.export()).await;
     let open = || Reader::new(&dump[..]).unwrap();
     let counts = open().check(&mut |_| {}).unwrap();
     let bytes = async || to.kv.state().await.unwrap().bytes;
-    let (mut import, mut progress) =
-        (Import::new(to.cluster.client()), |_: &str, _: u64, _: u64| {});
+    let mut import = Import::new(to.cluster.client());
+    let mut progress = |_: &str, _: u64, _: u64| {};
     tokio::select! {
         biased;
         () = async { while bytes().await == 0 {} } => {}

@@ -35,7 +35,8 @@ async fn assert_copied(source: &Store, target: &Store, step: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_follows_every_type() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     source.redis(EVERY_TYPE).await;
     let running = run(mirror(&source, &target));
     assert_copied(&source, &target, "the first copy").await;
@@ -66,7 +67,8 @@ async fn mirror_follows_every_type() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_collections_are_copied_and_trimmed() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     let running = run(mirror(&source, &target));
     catch_up(&source, &target).await;
     source.fill("ZADD out", 6_000, |number| format!("{number} m{number}")).await;
@@ -87,7 +89,8 @@ async fn large_collections_are_copied_and_trimmed() {
 /// The target expires keys by itself, and may do so before it learns of a renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_that_only_the_target_has_lost_is_copied_again() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     source.redis(EVERY_TYPE).await;
     let revision = source.kv.state().await.unwrap().revision;
     let position = Revision { cluster: source.kv.client().cluster(), number: revision };
@@ -104,7 +107,8 @@ async fn key_that_only_the_target_has_lost_is_copied_again() {
 /// Earlier releases copied only the strings of a prefix, without their expiry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_by_an_earlier_release_is_completed() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     source.redis(EVERY_TYPE).await;
     let revision = source.kv.state().await.unwrap().revision;
     let position = Revision { cluster: source.kv.client().cluster(), number: revision };
@@ -118,7 +122,8 @@ async fn copy_by_an_earlier_release_is_completed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leased_keys_expire_once_the_mirror_has_ended() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     let ttl = Duration::from_secs(600);
     let lease = source.kv.grant(ttl).await.unwrap().id;
     let longest = format!("app:{}", "k".repeat(KEY_BYTES_MAX - 4));
@@ -142,7 +147,8 @@ async fn leased_keys_expire_once_the_mirror_has_ended() {
 /// A wrong source with a single key passes every check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaced_keys_are_kept_and_can_be_brought_back() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     source.redis("SET app:plain v; SET app:user wrong; SADD app:added m").await;
     target.redis(EVERY_TYPE).await;
     let before = target.content().await;
@@ -168,7 +174,8 @@ async fn replaced_keys_are_kept_and_can_be_brought_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promotion_reports_the_change_that_a_full_target_refused() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     let running = run(mirror(&source, &target));
     catch_up(&source, &target).await;
     let bytes_max = target.kv.state().await.unwrap().bytes + 5_000;
@@ -198,7 +205,8 @@ async fn leased_keys_expire_at_the_end_of_a_chain_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_of_all_keys_copies_and_protects_numbered_databases() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     source.redis(&format!("SELECT 1; {EVERY_TYPE}")).await;
     let all = What::Keys(String::new());
     let running = run(Mirror::new(source.cluster.client(), target.cluster.client(), all));
@@ -213,7 +221,8 @@ async fn mirror_of_all_keys_copies_and_protects_numbered_databases() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_transaction_is_one_revision_of_the_target() {
-    let (source, target) = (Store::start().await, Store::start().await);
+    let source = Store::start().await;
+    let target = Store::start().await;
     let running = run(mirror(&source, &target));
     catch_up(&source, &target).await;
     let pairs = Vec::from_iter((0..3_000).map(|number| format!("app:k{number} v")));

@@ -12,8 +12,12 @@ use super::{hex, table};
 /// Checks each row of the consumer group table: commands, queries and responses.
 #[test]
 fn table_of_consumer_groups_has_the_bytes_of_the_code() {
-    let (options, offsets) = (GroupOptions::default(), vec![3]);
-    let (g, member, from, max) = (|| "g".to_owned(), 7, 3, 16);
+    let options = GroupOptions::default();
+    let offsets = vec![3];
+    let g = || "g".to_owned();
+    let member = 7;
+    let from = 3;
+    let max = 16;
     let settle = |verdict| {
         let deliveries = vec![Settlement { offset: 3, delivery: 9 }];
         GroupCommand::Settle { group: g(), member, verdict, deliveries }.encode()

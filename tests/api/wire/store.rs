@@ -51,7 +51,8 @@ fn check_examples(title: &str, expected: &[Bytes]) {
 }
 
 fn kv_commands() -> Vec<Bytes> {
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"v");
     let of = |conditions: Vec<Condition>, then: Vec<Operation>| {
         Command::Transaction(Transaction { conditions, then, otherwise: Vec::new() })
     };
@@ -119,7 +120,8 @@ fn kv_queries() -> Vec<Bytes> {
 }
 
 fn kv_answers() -> Vec<Bytes> {
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"v");
     let entry = Entry {
         key: key.clone(),
         value: value.clone(),
@@ -199,7 +201,8 @@ fn kv_edits() -> Vec<Bytes> {
 fn kv_logical() -> Vec<Bytes> {
     let [key, value] = ["k", "v"].map(Bytes::from);
     let query = Query::Entry { key: key.clone(), revision: 0 }.encode().unwrap();
-    let (range, from) = (KeyRange::all(), Position { revision: 7, ordinal: 1 });
+    let range = KeyRange::all();
+    let from = Position { revision: 7, ordinal: 1 };
     let events = EventQuery { range, from, limit: 10, bytes_max: 256, wants_previous: true };
     let entries = GetEntries { as_of: 1_000, at_least: 6, revision: 7, keys: vec![key.clone()] };
     let time = LogTime { now: 1_000, ahead: 0 };
@@ -207,8 +210,12 @@ fn kv_logical() -> Vec<Bytes> {
     let annotation = Annotation { position: 0, kind: Kind::String, expiry: Some(3_000), length: 0 };
     let response = Lookup::Found { revision: 7, entry };
     let mut usage = Usage::default();
-    (usage.expiring, usage.leases, usage.evicted, usage.reserve_bytes) = (1, 2, 3, 4);
-    (usage.time, usage.is_full) = (time, true);
+    usage.expiring = 1;
+    usage.leases = 2;
+    usage.evicted = 3;
+    usage.reserve_bytes = 4;
+    usage.time = time;
+    usage.is_full = true;
     usage.state.limits = Limits { bytes_max: 7, history_changes_max: 8, history_bytes_max: 9 };
     vec![
         Logical { as_of: 0, query }.request().unwrap(),

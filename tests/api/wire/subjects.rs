@@ -29,16 +29,23 @@ fn count(rows: &[(&[u8], &str, Feature)]) -> usize {
 
 #[test]
 fn table_of_subject_commands_has_the_bytes_of_the_code() {
-    let (mut terms, mut options) = (AppendTerms::default(), SubjectOptions::default());
-    (terms.subject_end, terms.rollup) = (Some(7), Some(Rollup::Subject));
-    (options.retention, options.records) = (SubjectRetention::WorkQueue, Some(9));
-    (options.allows_rollups, options.id_window) = (true, Duration::from_secs(1));
+    let mut terms = AppendTerms::default();
+    let mut options = SubjectOptions::default();
+    terms.subject_end = Some(7);
+    terms.rollup = Some(Rollup::Subject);
+    options.retention = SubjectRetention::WorkQueue;
+    options.records = Some(9);
+    options.allows_rollups = true;
+    options.id_window = Duration::from_secs(1);
     let group_terms = GroupTerms { filter: filter(), acks: AckMode::None, ..GroupTerms::default() };
     let definition = GroupDefinition { terms: group_terms, ..GroupDefinition::default() }.into();
     let append = Append::with_headers("t", 1_000, &[Record::with_key("k", "v").into()]).unwrap();
     let demand = Some(RecordDemand { records: 9, bytes: 256, record_overhead: 0, takes_one: true });
-    let (verdicts, start) = (vec![(7, OffsetVerdict::Ack)], GroupStart::End);
-    let (t, g, options) = (|| name("t"), || name("g"), options.into());
+    let verdicts = vec![(7, OffsetVerdict::Ack)];
+    let start = GroupStart::End;
+    let t = || name("t");
+    let g = || name("g");
+    let options = options.into();
     let commands = [
         rows::AppendEach { id: 2, terms: vec![terms], append }.request(),
         rows::DefineSubjects {
@@ -65,7 +72,8 @@ fn table_of_subject_commands_has_the_bytes_of_the_code() {
 
 #[test]
 fn table_of_subject_queries_has_the_bytes_of_the_code() {
-    let (t, empty) = (|| name("t"), || Wire::from_bytes(Bytes::from_static(&[0])).unwrap());
+    let t = || name("t");
+    let empty = || Wire::from_bytes(Bytes::from_static(&[0])).unwrap();
     let find = rows::FindRecords {
         topic: t(),
         filter: filter(),

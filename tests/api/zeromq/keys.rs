@@ -34,7 +34,8 @@ fn handshake(port: &Port, key: Option<u8>) -> zmq::SocketEvent {
         Event::HANDSHAKE_FAILED_PROTOCOL,
         Event::HANDSHAKE_SUCCEEDED,
     ];
-    let (address, monitor) = (format!("inproc://{key:?}"), port.context.socket(zmq::PAIR).unwrap());
+    let address = format!("inproc://{key:?}");
+    let monitor = port.context.socket(zmq::PAIR).unwrap();
     let socket = port.socket_with(zmq::PUSH, |socket| {
         socket.monitor(&address, results.iter().map(|it| i32::from(it.to_raw())).sum())?;
         monitor.connect(&address)?;

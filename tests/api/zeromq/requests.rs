@@ -104,7 +104,8 @@ async fn store_and_log_are_served_by_a_node_without_a_replica() {
     let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
     cluster.kv().require_level().await.unwrap();
     let port = Port::with(Node::builder("port").connect(cluster.node(0).address().unwrap()));
-    let (client, reader) = (port.socket(zmq::REQ), port.socket(zmq::REQ));
+    let client = port.socket(zmq::REQ);
+    let reader = port.socket(zmq::REQ);
     for write in ["set|a/1|", "create|a/2|x|1h", "swap|a/2|x|y", "set|b|z", "delete|b"] {
         let reply = client.ask(&format!("zmesh.kv.{write}"));
         assert!(reply.strip_prefix("OK|").is_some_and(|it| it.parse::<u64>().is_ok()), "{reply}");

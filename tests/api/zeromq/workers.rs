@@ -67,7 +67,8 @@ async fn worker_that_is_busy_elsewhere_leaves_calls_to_a_free_one() {
     let port = Port::start();
     // It does not read its socket, as during a call from another node.
     let _busy = Worker::join(&port, zmq::REP, "a").await;
-    let (free, client) = (Worker::join(&port, zmq::REP, "a").await, port.socket(zmq::REQ));
+    let free = Worker::join(&port, zmq::REP, "a").await;
+    let client = port.socket(zmq::REQ);
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     for _ in 0..4 {
         client.send("a|1");
@@ -91,7 +92,8 @@ async fn rust_calls_a_rep_worker_with_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_and_errors_of_a_worker_reach_the_caller() {
     let port = Port::start();
-    let (worker, client) = (Worker::join(&port, zmq::REP, "a").await, port.socket(zmq::REQ));
+    let worker = Worker::join(&port, zmq::REP, "a").await;
+    let client = port.socket(zmq::REQ);
     let answered_with = async |reply: &str| {
         client.send("a|1");
         worker.reply(worker.next().await.0, reply);
@@ -129,8 +131,8 @@ async fn worker_that_hangs_and_dies_costs_only_the_call_that_it_received() {
     for is_remote in [false, true] {
         let port = Port::start();
         let other = port.neighbor().await;
-        let (first, client) =
-            (Worker::join(&port, zmq::REP, "a first").await, port.socket(zmq::DEALER));
+        let first = Worker::join(&port, zmq::REP, "a first").await;
+        let client = port.socket(zmq::DEALER);
         let second = if is_remote { &other } else { &port };
         let second = Worker::join_via(second, &port, zmq::REP, "a").await;
         client.send("0||first|0");

@@ -194,7 +194,8 @@ async fn administrator_replaces_its_own_token() {
 /// Its revocation would cut the mirror off, and so never reach the standby.
 #[tokio::test]
 async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source() {
-    let (source, mut standby) = (one_member().await, Machines::new());
+    let source = one_member().await;
+    let mut standby = Machines::new();
     standby.init();
     let rotated = source.ok("access rotate operator --timeout 3s");
     source.write("a/admin.token", &rotated);
@@ -221,7 +222,8 @@ async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source(
 
 #[tokio::test]
 async fn standby_drops_the_key_with_which_a_later_mirror_reads_the_source() {
-    let (source, mut standby) = (one_member().await, Machines::new());
+    let source = one_member().await;
+    let mut standby = Machines::new();
     standby.init();
     let file = source.dir.path().join("a/admin.token");
     let key = zmesh::env::read_join_token(&file).unwrap().guest().unwrap().public().to_string();
@@ -319,7 +321,8 @@ async fn denied_commands_say_so_and_have_no_effect() {
     machines.ok("access grant shop* publish,subscribe shop.>");
     machines.ok("access grant shop* append events");
     machines.ok("access enforce on");
-    let (node, key) = (machines.ok("key show a/node.key"), machines.ok("key new shop.key"));
+    let node = machines.ok("key show a/node.key");
+    let key = machines.ok("key new shop.key");
     machines.ok(&format!("key allow shop2 {key} --allow-list a/node.allow"));
     let of_file = format!("--connect {}#{node} --key-file shop.key", machines.address("a"));
     for flags in [of_file, format!("--join-token {token}")] {
@@ -338,10 +341,8 @@ async fn tokens_outlive_all_members_and_a_restore() {
     let mut machines = Machines::new();
     machines.start(&["b", "c"]).await;
     let token = machines.ok("token create --name orders --ttl 90d");
-    let (with_key_file, old_admin) = (
-        format!("{token} --key-file orders.key"),
-        fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap(),
-    );
+    let with_key_file = format!("{token} --key-file orders.key");
+    let old_admin = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
     machines.write("old.token", &old_admin);
     let admin = "--join-token-file old.token";
     for (name, times) in [("c", 2), ("b", 2), ("a", 1)] {
@@ -446,17 +447,17 @@ async fn member_repeats_a_revocation_that_a_recovery_has_lost() {
 #[ignore = "full tier: restarts many members"]
 async fn random_commands_keep_the_quorum_and_every_promise() {
     let seed = std::env::var("ZMESH_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let (mut machines, mut rng) = (Machines::new(), fastrand::Rng::with_seed(seed));
+    let mut machines = Machines::new();
+    let mut rng = fastrand::Rng::with_seed(seed);
     machines.start(&["b", "c"]).await;
     machines.kill("c");
     machines.write("saved.json", &machines.ok("access show"));
     machines.ok("dump all.dump");
-    let (mut valid, mut revoked) = (Vec::<(&str, String)>::new(), Vec::new());
+    let mut valid = Vec::<(&str, String)>::new();
+    let mut revoked = Vec::new();
     for _ in 0..40 {
-        let (name, service) = (
-            rng.choice(["a", "b", "operator", "orders", "reports"]).unwrap(),
-            rng.choice(["orders", "reports"]).unwrap(),
-        );
+        let name = rng.choice(["a", "b", "operator", "orders", "reports"]).unwrap();
+        let service = rng.choice(["orders", "reports"]).unwrap();
         let (line, owner) = match rng.u8(..12) {
             0..3 => (format!("token create --name {service}"), service),
             3 => (format!("access rotate {service}"), service),

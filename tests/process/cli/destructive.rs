@@ -106,7 +106,8 @@ fn directory_that_only_contains_a_data_directory_is_refused() {
 
 #[test]
 fn recovery_checks_all_directories_before_it_writes() {
-    let (dir, other) = (written(), written());
+    let dir = written();
+    let other = written();
     fs::rename(other.path().join("data"), dir.path().join("other")).unwrap();
     fs::create_dir(dir.path().join("used")).unwrap();
     fs::write(dir.path().join("used/log-groups"), "4\n").unwrap();

@@ -322,7 +322,8 @@ fn dump_is_restored_completely_or_not_at_all() {
     // Rerun, as after an interruption.
     let merged = other.run(&["restore", "all.dump", "--merge"]);
     assert_eq!(merged.exit, 0, "{merged:?}");
-    let (first, second) = (text.lines().skip(1), other.run(&["dump"]).stdout);
+    let first = text.lines().skip(1);
+    let second = other.run(&["dump"]).stdout;
     // The first and last lines are dump metadata.
     let keys = |line: &&str| !line.starts_with("{\"zmesh\"") && !line.starts_with("{\"end\"");
     let second: Vec<&str> = second.lines().filter(keys).collect();

@@ -125,7 +125,8 @@ fn small_member(flags: &'static [&'static str]) -> Member {
 #[ignore = "full tier: fills the memory"]
 async fn each_kind_of_write_is_refused_before_memory_runs_out_and_can_be_undone() {
     let member = small_member(&["--memory-max", "128MiB"]);
-    let (kv, log) = (member.kv(), member.log());
+    let kv = member.kv();
+    let log = member.log();
     until("the ceiling", async || kv.usage().await.ok()?.ceiling).await;
     let set =
         async |n| kv.set(format!("k/{n}"), vec![0; 1_000]).await.map(drop).map_err(|it| it.code());
@@ -149,7 +150,8 @@ async fn each_kind_of_write_is_refused_before_memory_runs_out_and_can_be_undone(
     assert!(until_refused(grant).await > 1_000);
 
     let member = member.restart();
-    let (kv, log) = (member.kv(), member.log());
+    let kv = member.kv();
+    let log = member.log();
     assert!(kv.get("k/0").await.unwrap().is_some());
     assert!(log.topic("reminders").scheduled_count().await.unwrap() > 50_000);
     log.topic("reminders").delete().await.unwrap();
@@ -311,7 +313,8 @@ async fn one_of_many_topics_makes_room_on_a_disk_that_another_program_has_filled
 async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
     let (disk, member) = member_on_small_disk();
     let keys = |batch: u32| (0..100).map(move |number| format!("{batch}/{number:03900}"));
-    let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
+    let kv = member.kv();
+    let filler = member.kv().with_timeout(REFUSAL_TIMEOUT);
     let mut batches = 0;
     while keys(batches)
         .fold(filler.txn(), |txn, key| txn.then(Operation::set(key, "x")))
@@ -332,8 +335,10 @@ async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
 #[ignore = "needs root, to mount a small disk"]
 async fn keys_expire_on_a_full_disk_and_give_their_space_back() {
     let (_disk, member) = member_on_small_disk();
-    let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
-    let (lease, mut count) = (kv.grant(Duration::from_secs(20)).await.unwrap(), 0);
+    let kv = member.kv();
+    let filler = member.kv().with_timeout(REFUSAL_TIMEOUT);
+    let lease = kv.grant(Duration::from_secs(20)).await.unwrap();
+    let mut count = 0;
     while filler.set(format!("k/{count}"), vec![7; 500_000]).lease(lease.id).await.is_ok() {
         count += 1;
     }
@@ -345,7 +350,8 @@ async fn keys_expire_on_a_full_disk_and_give_their_space_back() {
 #[ignore = "needs root, to mount a small disk"]
 async fn deleted_keys_give_their_space_to_topics() {
     let (_disk, member) = member_on_small_disk();
-    let (kv, log) = (member.kv(), member.log());
+    let kv = member.kv();
+    let log = member.log();
     kv.limits(Limits { history_bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
     let filler = member.kv().with_timeout(REFUSAL_TIMEOUT);
     let mut count = 0;
@@ -438,7 +444,8 @@ async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed(
         topic.trim(36).await.unwrap();
     }
     // If the member has got some of the records that stay, relocating those needs a quorum.
-    let (record, all) = ([Record::new("x")], Acks::All { min_insync: 3 });
+    let record = [Record::new("x")];
+    let all = Acks::All { min_insync: 3 };
     for topic in &topics {
         until("the member is in sync", async || topic.append_with(&record, all).await.ok()).await;
     }

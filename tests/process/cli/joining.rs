@@ -20,7 +20,8 @@ pub(super) struct Machines {
 
 impl Machines {
     pub(super) fn new() -> Self {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Processes::describe(4, &[]));
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Processes::describe(4, &[]);
         Self { dir, ports, running: BTreeMap::new() }
     }
 
@@ -51,7 +52,8 @@ impl Machines {
         command.args(["serve", "--exit-with-parent", "--data-dir", name]);
         command.args(flags.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::options().create(true).append(true).open(&log).unwrap());
-        let (mut child, mut ready) = (command.spawn().unwrap(), String::new());
+        let mut child = command.spawn().unwrap();
+        let mut ready = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         self.running.insert(name, child);
         assert!(ready.starts_with("ready"), "{}", self.log(name));
@@ -267,7 +269,8 @@ async fn new_cluster_stays_usable_after_the_restore_of_an_old_one() {
 /// Starts `a` with the restricted identity `red`, and returns the flags of its commands.
 fn with_tenant(machines: &mut Machines) -> String {
     machines.init();
-    let (node, key) = (machines.ok("key show a/node.key"), machines.ok("key new red.key"));
+    let node = machines.ok("key show a/node.key");
+    let key = machines.ok("key new red.key");
     machines.ok(&format!("access add red --key {key}"));
     machines.ok("access grant red read,write red/");
     machines.ok("access grant red subscribe red.>");

@@ -107,7 +107,8 @@ fn key_is_revoked_despite_list_encoding_and_errors() {
     let dir = tempfile::tempdir().unwrap();
     let list = dir.path().join("node.allow");
     let shown = list.display().to_string();
-    let (key, other) = ("0f".repeat(32), "1f".repeat(32));
+    let key = "0f".repeat(32);
+    let other = "1f".repeat(32);
     let text = format!("# people\r\napp client {key}\r\nops admin {other}\r\n");
     let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [

@@ -490,7 +490,8 @@ fn consumer_group_runs_a_command_for_each_record() {
     let dead = lines(&served, &["log", "groups", "dead", "jobs", "workers"]);
     assert_eq!(dead, [json!({ "offset": 1, "tries": 2, "failure": dead[0]["failure"] })]);
     let inspect = |which| served.run(&["log", "groups", "inspect", "jobs", "workers", which]);
-    let (letter, end) = (inspect("1"), "exit status: 1\nkey     k\nheader  a: b\nvalue   burn\n\n");
+    let letter = inspect("1");
+    let end = "exit status: 1\nkey     k\nheader  a: b\nvalue   burn\n\n";
     assert!(letter.stdout.starts_with("offset  1\ntries   2\nfailed  2"), "{letter:?}");
     assert!(letter.stdout.ends_with(end), "{letter:?}");
     assert_eq!(inspect("--all"), letter);

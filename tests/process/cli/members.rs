@@ -12,7 +12,8 @@ struct Joined(Child);
 
 impl Joined {
     fn start(first: &Served, id: &str, args: &[&str]) -> Self {
-        let (bind, data) = (format!("ipc://socket-{id}"), format!("data-{id}"));
+        let bind = format!("ipc://socket-{id}");
+        let data = format!("data-{id}");
         let fixed = ["--data-dir", &data, "--log-groups", "1"];
         let fixed = [&fixed[..], &["--peer", "ipc://socket", "--join"]].concat();
         let (child, _stdout, ready) = serve(first.dir(), id, &bind, &[&fixed, args].concat());
@@ -24,7 +25,8 @@ impl Joined {
 impl Joined {
     /// Starts an initial member of the cluster `a,b,c`.
     fn member(first: &Served, id: &str) -> Self {
-        let (bind, data) = (format!("ipc://socket-{id}"), format!("data-{id}"));
+        let bind = format!("ipc://socket-{id}");
+        let data = format!("data-{id}");
         let args = ["--data-dir", &data, "--peer", "ipc://socket", "--members", "a,b,c"];
         let args = [&args[..], &["--log-groups", "1"]].concat();
         Self(serve(first.dir(), id, &bind, &args).0)
@@ -114,7 +116,8 @@ fn member_is_replaced_by_one_command_that_may_be_repeated() {
 fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
     let member = |id| Joined::member(&served, id);
-    let (second, third) = (member("b"), member("c"));
+    let second = member("b");
+    let third = member("c");
     for number in 0..5 {
         let set = served.run(&["kv", "set", &format!("key-{number}"), "value"]);
         assert_eq!(set.exit, 0, "{}", set.stderr);
@@ -158,7 +161,8 @@ fn corrupt_member_of_three_rejoins_and_counts_for_the_quorum() {
 #[test]
 fn online_check_calls_only_a_stopped_member_silent_and_waits_for_its_return() {
     let served = Served::start(&["--data-dir", "data", "--members", "a,b,c", "--log-groups", "1"]);
-    let (_second, third) = (Joined::member(&served, "b"), Joined::member(&served, "c"));
+    let _second = Joined::member(&served, "b");
+    let third = Joined::member(&served, "c");
     for write in [&["kv", "set", "colour", "green"][..], &["log", "append", "orders", "tea"]] {
         assert_eq!(served.run(write).exit, 0);
     }

@@ -71,7 +71,8 @@ fn insecure_node_warns_in_its_log_output_and_status() {
     let dir = tempfile::tempdir().unwrap();
     // The port was just free, and no other test binds a specific ephemeral port.
     let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
-    let (bind, address) = (format!("tcp://0.0.0.0:{port}"), format!("tcp://127.0.0.1:{port}"));
+    let bind = format!("tcp://0.0.0.0:{port}");
+    let address = format!("tcp://127.0.0.1:{port}");
     let log = dir.path().join("log");
     let mut serve = zmesh(dir.path());
     serve.args(["serve", "--id", "a", "--exit-with-parent", "--log-level", "warn", "--insecure"]);

@@ -202,7 +202,8 @@ fn command_runs_under_a_lock_and_its_writes_are_fenced() {
     assert_eq!(late, failed(1, fenced));
     // The fencing token comes with its cluster id and is invalid in any other cluster.
     let printed = finish(&mut lock(&served, &[], "echo $ZMESH_FENCE_CLUSTER"));
-    let (is, was) = (printed.stdout.trim_end(), "00000000-0000-0000-0000-000000000007");
+    let is = printed.stdout.trim_end();
+    let was = "00000000-0000-0000-0000-000000000007";
     let under = |cluster| ["kv", "set", "k", "late", "--fence", fence, "--fence-cluster", cluster];
     assert_eq!(served.run(&under(is)), failed(1, fenced));
     let elsewhere = served.run(&under(was));

@@ -6,7 +6,8 @@ use super::nodes::{Served, done};
 fn records_are_found_and_removed_by_subject() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     let words = |line: &'static str| Vec::from_iter(["log"].into_iter().chain(line.split(' ')));
-    let (log, json) = (|line| served.run(&words(line)), |line| served.json(&words(line)));
+    let log = |line| served.run(&words(line));
+    let json = |line| served.json(&words(line));
     let says = |line, exit, text| {
         let run = log(line);
         assert!(run.exit == exit && run.stderr.contains(text), "{run:?}");

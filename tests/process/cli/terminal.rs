@@ -28,8 +28,8 @@ impl Terminal {
         let mut script = without_settings("script", dir);
         script.args(["-qfc", &shell, "/dev/null"]).env("BINARY", env!("CARGO_BIN_EXE_zmesh"));
         let mut process = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (keyboard, mut stdout) =
-            (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        let keyboard = process.stdin.take().unwrap();
+        let mut stdout = process.stdout.take().unwrap();
         let (show, output) = mpsc::channel();
         std::thread::spawn(move || {
             let mut buffer = [0; 1_024];

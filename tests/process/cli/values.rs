@@ -40,7 +40,8 @@ impl Sample {
     fn new(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut doubles = vec![0.0, -0.0, 1.0, 1e20, 5e-324, f64::MIN_POSITIVE, f64::MIN, f64::MAX];
-        let (mut signed, mut unsigned) = (vec![i64::MIN, -1], vec![0, 1, (1 << 53) + 1, u64::MAX]);
+        let mut signed = vec![i64::MIN, -1];
+        let mut unsigned = vec![0, 1, (1 << 53) + 1, u64::MAX];
         for _ in 0..400 {
             doubles.extend([f64::from_bits(rng.u64(..)), rng.f64() * 180.0 - 90.0]);
             signed.push(rng.i64(..) >> rng.u32(..64));
@@ -169,7 +170,8 @@ impl Ports {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn numbers_survive_every_port() {
     let mut ports = Ports::start().await;
-    let (mut events, mut redis) = (None, ports.redis());
+    let mut events = None;
+    let mut redis = ports.redis();
     let mut subscription = ports.rust.subscribe("p").echo().await.unwrap();
     for seed in 0..scale(1, 20) {
         let sample = Sample::new(seed);
@@ -266,7 +268,8 @@ async fn input_that_would_change_is_refused_by_every_port() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn value_without_a_json_form_is_reported_and_streams_continue() {
     let mut ports = Ports::start().await;
-    let (reason, base64) = ("JSON cannot express the number NaN at /0", "kct/+AAAAAAAAA==");
+    let reason = "JSON cannot express the number NaN at /0";
+    let base64 = "kct/+AAAAAAAAA==";
     let report = json!({ "base64": base64, "error": reason });
     let parsed = |text: &str| serde_json::from_str::<Value>(text).unwrap();
 

@@ -78,10 +78,12 @@ pub(super) fn connect(client: Client, entry: &Entry, runtime: &Handle) -> Box<dy
 
 /// Follows a stream in which each signal is a line that contains `key`.
 pub(super) fn lines_with(key: &str, stream: impl Read + Send + 'static) -> Follower {
-    let (key, mut lines) = (key.to_owned(), BufReader::new(stream).lines());
+    let key = key.to_owned();
+    let mut lines = BufReader::new(stream).lines();
     Box::new(move || {
         // Heartbeats keep the stream's own timeout from expiring.
-        let (mut others, deadline) = (String::new(), Instant::now() + DEADLINE);
+        let mut others = String::new();
+        let deadline = Instant::now() + DEADLINE;
         loop {
             match lines.next().filter(|_| Instant::now() < deadline) {
                 Some(Ok(line)) if line.contains(&key) => return Ok(()),

@@ -130,7 +130,8 @@ impl Python {
     }
 
     fn call(&mut self, words: &[&str]) -> Said<String> {
-        let (request, mut reply) = (format!("{}\n", json!(words)), String::new());
+        let request = format!("{}\n", json!(words));
+        let mut reply = String::new();
         self.process.get_mut().socket.write_all(request.as_bytes()).unwrap();
         self.process.read_line(&mut reply).map_err(|error| error.to_string())?;
         let reply: Value = serde_json::from_str(&reply).map_err(|_| "the process ended")?;

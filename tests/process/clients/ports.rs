@@ -36,7 +36,8 @@ fn said<T>(result: io::Result<T>) -> Said<T> {
 impl Http {
     /// Uses HTTP/1.0, whose responses are not chunked.
     fn open(&self, method_and_path: &str, accept: &str, body: &str) -> TcpStream {
-        let (mut stream, length) = (dial(&self.0), body.len());
+        let mut stream = dial(&self.0);
+        let length = body.len();
         let headers = format!("Host: localhost\r\nAccept: {accept}\r\nContent-Length: {length}");
         let request = format!("{method_and_path} HTTP/1.0\r\n{headers}\r\n\r\n{body}");
         send(&mut stream, request.as_bytes());
@@ -120,7 +121,8 @@ impl Connection for Redis {
     }
 
     fn follow(&mut self, key: &str) -> Said<Option<Follower>> {
-        let (mut worker, key) = (Self::connect(&self.address), key.to_owned());
+        let mut worker = Self::connect(&self.address);
+        let key = key.to_owned();
         worker.send(&["BLPOP", &key, "0"]);
         Ok(Some(Box::new(move || worker.reply().map(|_| worker.send(&["BLPOP", &key, "0"])))))
     }
@@ -142,7 +144,8 @@ impl Plain {
             request.extend(text.as_bytes());
         }
         send(&mut self.0, &request);
-        let (mut head, mut text) = ([0; 6], String::new());
+        let mut head = [0; 6];
+        let mut text = String::new();
         said(self.0.read_exact(&mut head))?;
         let [_, status, length @ ..] = head;
         said((&self.0).take(u32::from_be_bytes(length).into()).read_to_string(&mut text))?;

@@ -171,7 +171,8 @@ fn publish_once(runtime: &Runtime, cells: Vec<Cell>, mut subscription: Subscript
 
 fn drain(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let mut world = runtime.block_on(World::start());
-    let (cells, has_stopped) = (following(runtime, clients, &world.edge), AtomicBool::new(false));
+    let cells = following(runtime, clients, &world.edge);
+    let has_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             runtime.block_on(world.members.stop(world.leader));
@@ -188,7 +189,8 @@ fn largest_value(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let (_members, entry) = runtime.block_on(single_member());
     one_by_one(connected(runtime, clients, &entry), |cell| {
         cell.works(&"v".repeat(VALUE_BYTES_MAX))?;
-        let (causes, value) = (["8 mib", "8388608", "8,388,608"], "v".repeat(VALUE_BYTES_MAX + 1));
+        let causes = ["8 mib", "8388608", "8,388,608"];
+        let value = "v".repeat(VALUE_BYTES_MAX + 1);
         names_cause(&causes, cell.connection.set(&cell.key, &value))
     })
 }
@@ -196,7 +198,8 @@ fn largest_value(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
 fn stops_reading(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let (_members, entry) = runtime.block_on(single_member());
     one_by_one(following(runtime, clients, &entry), |cell| {
-        let (key, value) = (cell.signal_key(), "v".repeat(VALUE_BYTES_MAX / 2));
+        let key = cell.signal_key();
+        let value = "v".repeat(VALUE_BYTES_MAX / 2);
         let mut follower = cell.follower.take().ok_or("no follower")?;
         (0..3).try_for_each(|_| cell.connection.signal(&key, &value))?;
         cell.works("meanwhile")?;

@@ -54,14 +54,16 @@ impl Connection for ZeroMq {
     }
 
     fn follow(&mut self, key: &str) -> Said<Option<Follower>> {
-        let (reader, topic) = (self.context.socket(zmq::REQ).unwrap(), key.to_owned());
+        let reader = self.context.socket(zmq::REQ).unwrap();
+        let topic = key.to_owned();
         dial(&reader, &self.entry);
         let ask = move |reader: &zmq::Socket, offset: usize| {
             reader
                 .send_multipart(["zmesh.log.read", &topic, &offset.to_string(), "5m"], 0)
                 .unwrap();
         };
-        let (mut next, mut unread) = (0, 0);
+        let mut next = 0;
+        let mut unread = 0;
         ask(&reader, next);
         Ok(Some(Box::new(move || {
             if unread == 0 {

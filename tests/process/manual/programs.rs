@@ -23,7 +23,9 @@ fn programs() -> Vec<(&'static str, usize, String)> {
 #[test]
 fn programs_of_the_guide_run_twice_against_one_cluster() {
     // Linking takes longer than compiling, so they share a binary. Its argument selects one.
-    let (programs, mut source, mut arms) = (programs(), String::new(), String::new());
+    let programs = programs();
+    let mut source = String::new();
+    let mut arms = String::new();
     assert!(!programs.is_empty());
     for (index, (_, _, code)) in programs.iter().enumerate() {
         writeln!(source, "mod p{index} {{\n{code}pub fn run() {{ main().unwrap() }} }}").unwrap();

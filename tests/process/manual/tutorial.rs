@@ -60,7 +60,8 @@ impl Terminal {
 
     /// Waits until the command has ended, and compares its output.
     fn finishes(&mut self, shown: &str) -> Result<(), String> {
-        let (code, is_error) = (self.exit_code()?, shown.starts_with("error:"));
+        let code = self.exit_code()?;
+        let is_error = shown.starts_with("error:");
         let actual = self.printed(if is_error { "err" } else { "out" });
         if (code != "0") != is_error || !(shown.is_empty() || is_shown(shown, &actual)) {
             return Err(format!("the page shows:\n{shown}\nexit code {code}, after:\n{actual}"));

@@ -400,7 +400,8 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
 /// Creates a topic that keeps one record of each subject.
 async fn create_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
     let mut options = SubjectOptions::default();
-    (options.subject_records, options.default_subject) = (Some(1), "other".into());
+    options.subject_records = Some(1);
+    options.default_subject = "other".into();
     topic.configure_subjects(options).await?;
     Ok(())
 }
@@ -412,12 +413,14 @@ async fn write_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
     topic.append_batch(records.into()).await?;
     topic.purge(SubjectFilter::default(), PurgeRange::At(4)).await?;
     topic.purge(SubjectFilter::default(), PurgeRange::Erase(5)).await?;
-    let (filter, (options, policy)) = (SubjectFilter::new(["b"]), Default::default());
+    let filter = SubjectFilter::new(["b"]);
+    let (options, policy) = Default::default();
     Ok(topic.group(READER).create_filtered(filter, Start::First, options, policy).await?)
 }
 
 async fn read_indexed(topic: &Topic) -> Option<Reading> {
-    let (index, group) = (topic.subject_status().await.ok()?, topic.groups().await.ok()?.pop()?);
+    let index = topic.subject_status().await.ok()?;
+    let group = topic.groups().await.ok()?.pop()?;
     let mut reading = read_topic(topic).await;
     reading.content += &format!(" {:?}", (index.options, index.next, index.bytes, group.lag));
     Some(reading)

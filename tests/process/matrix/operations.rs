@@ -114,7 +114,8 @@ async fn restore(is_merge: bool) -> Evidence {
     assert_eq!(read_all(&target.clients, OLD).await, rivals);
     target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
     // A feed finds no change in a repeated merge. It has no topic, so its records would wait.
-    let (kv, changes) = (&target.clients.kv, target.clients.log.topic("changes"));
+    let kv = &target.clients.kv;
+    let changes = target.clients.log.topic("changes");
     kv.create_feed("all", "", &changes).await.unwrap();
     changes.delete().await.unwrap();
     target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
@@ -126,7 +127,8 @@ async fn failover() -> Evidence {
     let (mut source, target) = tokio::join!(Site::start(), Site::start());
     let evidence = Evidence::begin(&mut source).await;
     let topics = source.clients.log.topics("", "", 100).await.unwrap();
-    let (node, mut running) = (target.cluster.client(), tokio::task::JoinSet::new());
+    let node = target.cluster.client();
+    let mut running = tokio::task::JoinSet::new();
     let mirror = ClusterMirror::new(source.cluster.client(), node);
     running.spawn(async move { mirror.run().await });
     until("the copies", async || {
@@ -166,7 +168,8 @@ async fn catch_up() -> Evidence {
 
     site.cluster.restart(ABSENT).await.unwrap();
     site.cluster.wait_healthy(DEADLINE).await.unwrap();
-    let (cluster, id) = (&site.cluster, site.cluster.id(ABSENT));
+    let cluster = &site.cluster;
+    let id = site.cluster.id(ABSENT);
     for (service, replica) in cluster.host(ABSENT).replicas() {
         assert!(status(replica).await.unwrap().snapshots.installed > 0, "{service}");
         let admin = Admin::new(cluster.client(), service);
@@ -183,7 +186,8 @@ async fn truncate_logs(site: &Site, members: usize) {
     for (_, replica) in replicas {
         goals.push((replica, status(replica).await.unwrap().last_index));
     }
-    let (topic, filler) = (site.clients.log.topic("filler"), vec![0; 32 << 10]);
+    let topic = site.clients.log.topic("filler");
+    let filler = vec![0; 32 << 10];
     for (replica, goal) in goals {
         until("truncation of the log", async || {
             if status(replica).await?.first_index > goal {

@@ -68,7 +68,8 @@ impl Clients {
     pub(super) fn of(node: &Node, host: Option<&Host>) -> Self {
         let (kv, log) = Host::clients(host, node);
         let port = Server::redis(node, host, &"tcp://127.0.0.1:0".parse().unwrap(), None).unwrap();
-        let (kv, log) = (kv.with_timeout(DEADLINE), log.with_timeout(DEADLINE));
+        let kv = kv.with_timeout(DEADLINE);
+        let log = log.with_timeout(DEADLINE);
         Self { kv, log, guards: Vec::new(), port }
     }
 

@@ -65,8 +65,8 @@ async fn from_level(level: u32) -> Evidence {
 }
 
 async fn from_binary(binary: PathBuf) -> Evidence {
-    let (mut cluster, level) =
-        (Processes::describe(3, &["--log-groups", "1"]), last_released_level());
+    let mut cluster = Processes::describe(3, &["--log-groups", "1"]);
+    let level = last_released_level();
     for member in 0..cluster.count() {
         cluster.set_build(member, Some(binary.clone()));
         cluster.spawn(member).await;

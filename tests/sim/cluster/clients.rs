@@ -48,7 +48,8 @@ impl Clients {
             let nodes: Vec<Node> = nodes.collect();
             (walls, nodes)
         });
-        let (stop, values) = (Arc::<AtomicBool>::default(), Arc::new(AtomicU64::new(1)));
+        let stop = Arc::<AtomicBool>::default();
+        let values = Arc::new(AtomicU64::new(1));
         let mut clients = Self {
             virtual_runtime,
             nodes,

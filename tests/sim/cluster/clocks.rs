@@ -12,12 +12,14 @@ use crate::cluster::server::VirtualRuntime;
 
 #[test]
 fn timeouts_do_not_depend_on_where_a_client_was_created() {
-    let (own, ahead) = (VirtualRuntime::new(Time::ZERO, 1.0), VirtualRuntime::new(Time::ZERO, 1.0));
+    let own = VirtualRuntime::new(Time::ZERO, 1.0);
+    let ahead = VirtualRuntime::new(Time::ZERO, 1.0);
     ahead.run(Time::from_start(ms(60_000)));
     let transport = Network::new(1).transport(Options::default());
     let node = own.enter(|| Node::builder("alone").transport(transport).start().unwrap());
     let (kv, admin) = ahead.enter(|| (Kv::new(&node), Admin::new(&node, kv::SERVICE)));
-    let (id, timeout) = (node.id().clone(), ms(1_000));
+    let id = node.id().clone();
+    let timeout = ms(1_000);
 
     let read = own.spawn(async move { kv.with_timeout(timeout).get("key").await.unwrap_err() });
     let removal = own.spawn(async move { admin.remove(&id, timeout).await.unwrap_err() });

@@ -46,7 +46,8 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
                 return;
             }
             for service in SERVICES {
-                let (from, to) = (dir.join(service), computer.data_dir.join(service));
+                let from = dir.join(service);
+                let to = computer.data_dir.join(service);
                 prepare_rejoin(&disk, (&from, &to)).expect("the in-memory disk has free space");
             }
             computer.disk = copy;

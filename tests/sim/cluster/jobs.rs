@@ -63,7 +63,8 @@ impl World {
             [DUE_HEADER, MISSED_HEADER]
                 .map(|name| it.get(name).map_or(0, |it| it.parse::<u64>().unwrap()))
         };
-        let (runs, status) = (Vec::from_iter(headers.iter().map(numbers)), self.status().await);
+        let runs = Vec::from_iter(headers.iter().map(numbers));
+        let status = self.status().await;
         assert!(
             runs.windows(2).all(|it| it[1][0] == it[0][0] + 1_000 * (1 + it[1][1])),
             "{runs:?}"
@@ -104,8 +105,8 @@ async fn each_due_time_runs_once_or_is_missed_while_leaders_are_killed() {
 #[tokio::test(start_paused = true)]
 async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dump() {
     let source = World::start(0).await;
-    let (standby, restored) =
-        (World::at(&source.site.wall, 1).await, World::at(&source.site.wall, 2).await);
+    let standby = World::at(&source.site.wall, 1).await;
+    let restored = World::at(&source.site.wall, 2).await;
     source.jobs.periodic("tick", Timing::every(SECOND), &()).await.unwrap();
     let mut consumer = source.group(1).await.consumer("ada").join().await.unwrap();
     consumer.next().await.unwrap().fail("no paper").await.unwrap();
@@ -188,7 +189,8 @@ async fn act(job: Job, action: String) -> Result<u32, JobError> {
 #[tokio::test(start_paused = true)]
 async fn producer_gets_the_result_or_the_last_error() {
     let world = World::start(0).await;
-    let (group, jobs) = (world.group(2).await, &world.jobs);
+    let group = world.group(2).await;
+    let jobs = &world.jobs;
     let _worker = group.worker("ada").time_limit(SECOND * 2).serve(act).await.unwrap();
     let outcome = async |action: &str| {
         let id = jobs.enqueue(action).await.unwrap().id();
@@ -266,9 +268,11 @@ async fn job_takes_what_json_cannot_hold() {
 #[tokio::test(start_paused = true)]
 async fn postponed_job_keeps_its_attempts_and_shows_its_age() {
     let world = World::start(0).await;
-    let (group, topic) = (world.group(1).await, world.jobs.topic());
+    let group = world.group(1).await;
+    let topic = world.jobs.topic();
     let mut consumer = group.consumer("ada").join().await.unwrap();
-    let (job, began) = (world.jobs.enqueue(&()).await.unwrap(), tokio::time::Instant::now());
+    let job = world.jobs.enqueue(&()).await.unwrap();
+    let began = tokio::time::Instant::now();
     for _ in 0..3 {
         consumer.next().await.unwrap().postpone(SECOND * 2).await.unwrap();
     }
@@ -286,7 +290,8 @@ async fn postponed_job_keeps_its_attempts_and_shows_its_age() {
 #[tokio::test(start_paused = true)]
 async fn late_worker_commits_nothing_after_a_move() {
     let world = World::start(0).await;
-    let (group, kv) = (world.group(5).await, Kv::new(&world.node));
+    let group = world.group(5).await;
+    let kv = Kv::new(&world.node);
     group.topic().append_batch(vec![Record::new("job"); 3]).await.unwrap();
     let mut consumer = group.consumer("ada").join().await.unwrap();
     let commit =

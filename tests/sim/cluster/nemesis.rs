@@ -121,8 +121,8 @@ impl Nemesis {
 
     /// Partitions the network in one of several patterns.
     fn cut(&mut self, world: &mut World, one: usize) {
-        let (servers, all) =
-            (world.site.plan.computers, world.computers.len() + world.clients.nodes.len());
+        let servers = world.site.plan.computers;
+        let all = world.computers.len() + world.clients.nodes.len();
         let other = (one + world.rng.usize(1..servers)) % servers;
         let half = |number: usize| number.is_multiple_of(2);
         let all_pairs = (0..all).flat_map(|from| (0..all).map(move |to| (from, to)));
@@ -220,7 +220,8 @@ fn fail(world: &mut World, one: usize, fault: Fault) {
 }
 
 fn files(world: &World, one: usize) -> Vec<std::path::PathBuf> {
-    let (disk, dir) = (&world.computers[one].disk, &world.computers[one].data_dir);
+    let disk = &world.computers[one].disk;
+    let dir = &world.computers[one].data_dir;
     let folders = SERVICES.map(|service| dir.join(service));
     folders.iter().flat_map(|folder| disk.list(folder).unwrap_or_default()).collect()
 }
@@ -277,11 +278,13 @@ fn change_members(world: &mut World, id: &NodeId) {
     if world.computers[joiner].process.is_none() && world.computers[joiner].restart_at.is_none() {
         world.start(joiner);
     }
-    let (id, joiner) = (id.clone(), world.computers[joiner].id.clone());
+    let id = id.clone();
+    let joiner = world.computers[joiner].id.clone();
     let service = SERVICES[world.rng.usize(..SERVICES.len())];
     let node = world.clients.nodes[0].clone();
     let trace = world.site.trace.clone();
-    let (what, within) = (world.rng.u8(..4), ms(1_000));
+    let what = world.rng.u8(..4);
+    let within = ms(1_000);
     drop(world.clients.spawn(async move {
         let admin = Admin::new(&node, service);
         let changed = match what {

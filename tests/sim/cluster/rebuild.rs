@@ -63,7 +63,8 @@ fn start_fresh(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
     for number in 0..world.site.plan.computers {
         let computer = &mut world.computers[number];
         computer.disk = MemoryDisk::new();
-        (computer.joins, computer.needs_repair) = (false, false);
+        computer.joins = false;
+        computer.needs_repair = false;
         computer.restart_at = Some(world.now + ms(world.rng.u64(10..1_500)));
     }
     let Some(dump) = dump else { return Ok(()) };
@@ -125,7 +126,8 @@ fn recover_service(world: &World, number: usize, service: &str, raft_id: u64) ->
     let disk: Arc<dyn Disk> = Arc::new(world.computers[number].disk.clone());
     let from = world.computers[number].data_dir.join(service);
     let to = Path::new(RECOVERED_DIR).join(service);
-    let (dirs, wal) = ((from.as_path(), to.as_path()), world.site.plan.wal);
+    let dirs = (from.as_path(), to.as_path());
+    let wal = world.site.plan.wal;
     let recovered = match service {
         kv::SERVICE => recover(&disk, dirs, wal, raft_id, Sessions::new(KvMachine::new())),
         _ => recover(&disk, dirs, wal, raft_id, Sessions::new(LogMachine::new())),
@@ -138,7 +140,8 @@ fn continue_with(world: &mut World, number: usize) -> Result<(), String> {
     for other in 0..world.site.plan.computers {
         let is_other = other != number;
         let computer = &mut world.computers[other];
-        (computer.needs_repair, computer.is_superseded) = (is_other, is_other);
+        computer.needs_repair = is_other;
+        computer.is_superseded = is_other;
     }
     // The files of the only remaining member must not be damaged.
     world.site.plan.victim = (number + 1) % world.site.plan.computers;

@@ -94,7 +94,8 @@ fn read_does_not_overtake_a_stalled_write_whose_ttl_runs() {
 /// passes at the newest feature level.
 fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {
     let run = |seed, level| {
-        let (faults, activities) = (faults.to_vec(), activities.to_vec());
+        let faults = faults.to_vec();
+        let activities = activities.to_vec();
         let change = |drawn| Scenario { level, faults, activities, timeout: ms(2_000), ..drawn };
         World::run(seed, change, Trace::default())
     };

@@ -24,7 +24,8 @@ impl<R: Debug + Send> Simulation<R> {
             Some(seed) => seed..seed + 1,
             None => 0..number("ZMESH_SEEDS").unwrap_or(default),
         };
-        let (seeds, failures) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+        let seeds = Mutex::new(seeds);
+        let failures = Mutex::new(Vec::new());
         let reports = Mutex::new(Vec::new());
         let next = || seeds.lock().next().filter(|_| failures.lock().len() < FAILURES_MAX);
         let work = || {
@@ -50,7 +51,8 @@ impl<R: Debug + Send> Simulation<R> {
 
     /// Runs one seed. Writes the trace to a file if the run failed or `ZMESH_SEED` selected it.
     pub(crate) fn attempt(&self, seed: u64) -> Result<R, String> {
-        let (module, trace) = (self.module, Trace::default());
+        let module = self.module;
+        let trace = Trace::default();
         let _logs = std::env::var("ZMESH_LOG").ok().map(|filter| {
             let writer = trace.clone();
             let logs = tracing_subscriber::fmt().without_time().with_ansi(false);

@@ -143,8 +143,10 @@ pub(crate) struct Site {
 
 /// Registers the request and tick handlers. The oracle checks for duplicates and reordering.
 fn register_handlers(node: &Node, oracle: &Oracle) {
-    let (of_requests, of_ticks) = (oracle.clone(), oracle.clone());
-    let (request_receiver, tick_receiver) = (node.id().clone(), node.id().clone());
+    let of_requests = oracle.clone();
+    let of_ticks = oracle.clone();
+    let request_receiver = node.id().clone();
+    let tick_receiver = node.id().clone();
     let echo = move |from: Peer, number: u64| {
         of_requests.received(ECHO, from.id(), &request_receiver, number);
         async move { Ok::<_, zmesh::HandlerError>(number) }
@@ -208,7 +210,8 @@ impl Computer {
             (node, host)
         });
         if let Ok(host) = &host {
-            let (host, flag) = (host.clone(), Arc::clone(&stopped));
+            let host = host.clone();
+            let flag = Arc::clone(&stopped);
             virtual_runtime.spawn(async move { *flag.lock() = Some(host.stopped().await) });
         }
         site.trace.line(format_args!("{} starts with level {}", self.id, self.level));
@@ -246,7 +249,8 @@ impl Computer {
             ..ReplicaSettings::new(&self.data_dir, site.members.clone())
         };
         let slowness = Arc::clone(&self.slowness);
-        let (inner, mutant) = (self.disk.clone(), site.plan.mutant);
+        let inner = self.disk.clone();
+        let mutant = site.plan.mutant;
         let disk: Arc<dyn Disk> = Arc::new(SlowDisk { inner, slowness, mutant });
         Host::start_on(disk, node, &settings, site.log_groups)
     }
@@ -292,7 +296,8 @@ impl Computer {
     /// Requests a graceful shutdown.
     pub(crate) fn stop(&mut self) {
         if let Some(process) = self.process.as_mut().filter(|process| process.stopping.is_none()) {
-            let (host, node) = (process.host.clone(), process.node.clone());
+            let host = process.host.clone();
+            let node = process.node.clone();
             process.stopping = Some(process.virtual_runtime.spawn(async move {
                 drop(tokio::time::timeout(CLOSING_MAX, host.close()).await);
                 node.stop().await;

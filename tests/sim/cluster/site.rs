@@ -25,7 +25,8 @@ fn address(member: usize) -> Address {
 
 impl Site {
     pub(super) fn start(wall: &Wall, rng: &mut fastrand::Rng) -> Self {
-        let (network, groups) = (Network::new(rng.u64(..)), rng.u16(1..4));
+        let network = Network::new(rng.u64(..));
+        let groups = rng.u16(1..4);
         let disks = (0..MEMBERS).map(|_| MemoryDisk::new()).collect();
         let mut site = Self { network, wall: wall.clone(), groups, disks, members: Vec::new() };
         site.members = (0..MEMBERS).map(|member| site.member(member, rng)).collect();
@@ -43,7 +44,8 @@ impl Site {
         let node = others.fold(node, |node, other| node.connect(address(other))).start().unwrap();
         let all = (0..MEMBERS).map(|it| NodeId::new(&format!("n{it}")).unwrap()).collect();
         let mut settings = ReplicaSettings::new("/data", all);
-        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
+        settings.wal.segment_bytes = 1 << 20;
+        settings.wal.reserve_bytes = 0;
         // Restarts and catch-ups then load snapshots of a standby.
         settings.options.snapshot_entries = 200;
         let disk = Arc::new(self.disks[member].clone());

@@ -58,7 +58,8 @@ impl Disk for SlowDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let (inner, slowness) = (self.inner.open(path, mode)?, Arc::clone(&self.slowness));
+        let inner = self.inner.open(path, mode)?;
+        let slowness = Arc::clone(&self.slowness);
         Ok(Box::new(SlowFile { inner, slowness, mutant: self.mutant }))
     }
 

@@ -115,8 +115,10 @@ impl Story {
 
     /// Submits random commands to the source until the task is aborted.
     fn traffic(&mut self, node: &Node, omitted: &'static [&'static str]) -> JoinHandle<()> {
-        let (mut rng, trace) = (self.rng.fork(), self.trace.clone());
-        let (node, groups) = (node.clone(), self.sites[0].groups);
+        let mut rng = self.rng.fork();
+        let trace = self.trace.clone();
+        let node = node.clone();
+        let groups = self.sites[0].groups;
         tokio::spawn(async move {
             let store = Client::new(&node, kv::SERVICE);
             let logs = Vec::from_iter((0..groups).map(|it| Client::new(&node, log::service(it))));
@@ -140,10 +142,12 @@ impl Story {
     }
 
     async fn disturb(&mut self, mirror: MirrorProcess) -> Result<MirrorProcess, Failure> {
-        let (site, member, kind) =
-            (self.rng.usize(..2), self.rng.usize(..MEMBERS), self.rng.u8(..4));
+        let site = self.rng.usize(..2);
+        let member = self.rng.usize(..MEMBERS);
+        let kind = self.rng.u8(..4);
         self.trace.line(format_args!("disturbance {kind} of member {member} of site {site}"));
-        let (site, pause) = (&mut self.sites[site], ms(self.rng.u64(..2_000)));
+        let site = &mut self.sites[site];
+        let pause = ms(self.rng.u64(..2_000));
         match kind {
             0 | 1 => {
                 site.kill(member).await;
@@ -194,8 +198,8 @@ impl Story {
     /// Follows the source, loses that, and promotes the standby, which is then the source.
     async fn take_turn(&mut self, turn: u64) -> Result<(), Failure> {
         let node = self.sites[0].client(&mut self.rng);
-        let (kv, log) =
-            (Kv::new(&node).with_timeout(TIMEOUT), Log::new(&node).with_timeout(TIMEOUT));
+        let kv = Kv::new(&node).with_timeout(TIMEOUT);
+        let log = Log::new(&node).with_timeout(TIMEOUT);
         kv.require_level().await?;
         // A failback refuses a source without keys.
         let mut mirror = if turn > 0 { Some(self.mirror(true)) } else { None };
@@ -244,7 +248,8 @@ impl Story {
         if !promotion.is_consistent() {
             return Err(format!("the promotion is not consistent: {}", promotion.to_json()).into());
         }
-        let (kv, log) = (Kv::new(&node), Log::new(&node));
+        let kv = Kv::new(&node);
+        let log = Log::new(&node);
         let keys = kv.list(KeyRange::prefix(format!("sequence-{turn}/"))).await?.entries;
         let values = BTreeSet::from_iter(keys.iter().map(|it| it.value.clone()));
         if !(keys.is_empty() || (keys.len(), values.len()) == (SEQUENCE_KEYS, 1)) {
@@ -389,7 +394,8 @@ async fn dump_outlasts_any_member() {
     write_some(&node, "first").await;
     sleep(Duration::from_secs(2)).await;
     for member in 0..MEMBERS {
-        let (export, mut dump) = (Export::new(&node, "zmesh"), Vec::new());
+        let export = Export::new(&node, "zmesh");
+        let mut dump = Vec::new();
         let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
         let mut progress = |_: &str, _, _| _ = begun.send(());
         let mut writing = Box::pin(export.write(&mut dump, &mut progress));
@@ -442,7 +448,8 @@ async fn replacement_that_would_end_a_credential_for_good_is_refused() {
 async fn undo_brings_back_more_than_the_keys() {
     let mut story = Story::new(0, Trace::default());
     let [wrong, own] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
-    let (kv, topic) = (Kv::new(&own).with_timeout(TIMEOUT), Log::new(&own).topic("orders"));
+    let kv = Kv::new(&own).with_timeout(TIMEOUT);
+    let topic = Log::new(&own).topic("orders");
     for (node, name) in [(&wrong, "theirs"), (&own, "ours")] {
         write_some(node, name).await;
         let rule = format!("{name} read {name}").parse().unwrap();
@@ -455,7 +462,8 @@ async fn undo_brings_back_more_than_the_keys() {
     kv.txn().then_schedule(&topic, Record::new("due"), Duration::from_secs(20)).await.unwrap();
     let pay = || kv.once(IdempotencyKey::new(1, 2));
     pay().add("balance", 100).await.unwrap();
-    let (feeds, rules) = (kv.feeds().await.unwrap(), own.access().read().await.unwrap().rules);
+    let feeds = kv.feeds().await.unwrap();
+    let rules = own.access().read().await.unwrap().rules;
 
     let mut mirror = story.mirror(true);
     story.compare(&mut mirror).await.unwrap();
@@ -483,7 +491,8 @@ async fn records_that_fall_due_while_a_replacement_begins_survive_its_undo() {
     let [wrong, own] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
     write_some(&wrong, "theirs").await;
     write_some(&own, "ours").await;
-    let (kv, topic) = (Kv::new(&own).with_timeout(TIMEOUT), Log::new(&own).topic("orders"));
+    let kv = Kv::new(&own).with_timeout(TIMEOUT);
+    let topic = Log::new(&own).topic("orders");
     for first in (0..RECORDS).step_by(30) {
         let schedule =
             |txn: kv::OutboxTxn, it| txn.then_schedule(&topic, Record::new("due"), ms(10 * it));

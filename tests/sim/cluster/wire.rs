@@ -77,7 +77,8 @@ impl Transport for Wire {
     }
 
     fn hang_up(&mut self, link: LinkId) {
-        (self.held, self.ready) = (None, VecDeque::new());
+        self.held = None;
+        self.ready = VecDeque::new();
         self.inner.hang_up(link);
     }
 

@@ -116,7 +116,9 @@ impl World {
             trace,
         };
         let clients = Clients::new(Time::ZERO, &site, bank.as_ref(), &mut rng);
-        let (cuts, leaders, report) = (BTreeSet::new(), BTreeMap::new(), Report::default());
+        let cuts = BTreeSet::new();
+        let leaders = BTreeMap::new();
+        let report = Report::default();
         Self { rng, now: Time::ZERO, site, computers, clients, cuts, leaders, report, bank }
     }
 
@@ -260,13 +262,16 @@ impl World {
                     self.site.oracle.leader_syncs(&computer.id);
                 }
                 let known = self.leaders.entry((service, now.term)).or_insert_with(|| {
-                    let (id, term) = (&computer.id, now.term);
+                    let id = &computer.id;
+                    let term = now.term;
                     self.site.trace.line(format_args!("{id} leads {service} in term {term}"));
                     computer.id.clone()
                 });
                 self.report.terms = self.report.terms.max(now.term);
                 if *known != computer.id {
-                    let (one, other, term) = (&known, &computer.id, now.term);
+                    let one = &known;
+                    let other = &computer.id;
+                    let term = now.term;
                     return Err(format!("{one} and {other} both lead {service} in term {term}"));
                 }
             }
@@ -475,10 +480,12 @@ impl World {
             let id = computer.id.clone();
             let computer = &mut self.computers[number];
             computer.disk = MemoryDisk::new();
-            (computer.joins, computer.needs_repair) = (true, false);
+            computer.joins = true;
+            computer.needs_repair = false;
             let timeout = ms(5_000);
             for service in SERVICES {
-                let (node, id) = (node.clone(), id.clone());
+                let node = node.clone();
+                let id = id.clone();
                 let what = format!("{id} is removed from {service}");
                 self.until(&what, async move {
                     let admin = Admin::new(&node, service);
@@ -491,7 +498,8 @@ impl World {
             }
             self.start(number);
             for service in SERVICES {
-                let (node, id) = (node.clone(), id.clone());
+                let node = node.clone();
+                let id = id.clone();
                 let what = format!("{id} votes again in {service}");
                 self.until(&what, async move {
                     let admin = Admin::new(&node, service);

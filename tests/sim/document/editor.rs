@@ -84,7 +84,8 @@ impl Editor {
 /// Applies every patch to a local copy, until the copy has the latest version.
 pub(crate) async fn mirror(document: Document, stop: Arc<AtomicBool>) -> Result<Value, String> {
     let mut changes = document.changes().from_start().with_own();
-    let (mut copy, mut version) = (Value::Null, 0);
+    let mut copy = Value::Null;
+    let mut version = 0;
     loop {
         if stop.load(Ordering::Relaxed) {
             match document.refresh().await {

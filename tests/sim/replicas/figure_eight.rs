@@ -95,7 +95,8 @@ impl Five {
 
     fn run(&mut self) {
         for raft_id in 1..=5 {
-            let (now, mut frames) = (self.now, Vec::new());
+            let now = self.now;
+            let mut frames = Vec::new();
             let Replica { core, store, unwritten } = self.get(raft_id);
             core.turn(now);
             drop(settle(core, store, unwritten, |to, frame| frames.push((to, frame))));

@@ -101,7 +101,8 @@ impl Machine for Ledger {
     }
 
     fn snapshot(&self) -> Image {
-        let (counts, kv) = (self.counts.clone(), image_bytes(self.kv.snapshot()));
+        let counts = self.counts.clone();
+        let kv = image_bytes(self.kv.snapshot());
         let journal = self.journal.clone();
         Box::new(move |out| {
             out.write_all(&(counts.len() as u64).to_le_bytes())?;

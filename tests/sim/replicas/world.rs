@@ -244,7 +244,8 @@ impl World {
     pub(crate) fn run(seed: u64, plan: Plan) -> Result<Report, String> {
         let mut world = Self::new(seed, plan);
         let result = world.phases();
-        let (step, now) = (world.step, world.now);
+        let step = world.step;
+        let now = world.now;
         result.map_err(|error| format!("seed {seed}, step {step}, {now}: {error}"))?;
         Ok(Report {
             trace: world.trace,
@@ -621,7 +622,8 @@ impl World {
         }
         running.counted = counted;
         if applied > running.checked {
-            let (low, high) = (running.checked + 1, applied + 1);
+            let low = running.checked + 1;
+            let high = applied + 1;
             let entries = running.store.log().entries(low, high, u64::MAX);
             let entries = entries.map_err(|error| error.to_string())?;
             check(entries.len() as u64 == applied - running.checked, || {
@@ -735,7 +737,8 @@ impl World {
             None => {
                 node.written = HardState::default();
                 let name = member(at, node.raft_id, true).node;
-                let (dir, bootstrap) = (Path::new(DIR), &self.bootstrap);
+                let dir = Path::new(DIR);
+                let bootstrap = &self.bootstrap;
                 let store = Store::create(disk, dir, options, name, node.raft_id, bootstrap);
                 store.map_err(|error| error.to_string())?
             }

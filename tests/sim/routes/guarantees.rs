@@ -30,7 +30,8 @@ pub(super) struct Observed {
 
 /// Runs the steady scripts while `faults` does, and then those that disturb an end.
 pub(super) async fn observe(world: &World, faults: impl Future<Output = ()>) -> Observed {
-    let (caller, server) = (&world.node("caller"), &world.node("server"));
+    let caller = &world.node("caller");
+    let server = &world.node("server");
     let (calls, ticks, publications, long, ()) = tokio::join!(
         calls(caller, server),
         ticks(caller, server),
@@ -51,7 +52,8 @@ fn outcome<T: std::fmt::Debug>(result: Result<T, RequestError>) -> String {
 /// Serves a subject that records its number, and sleeps for that many of `unit`.
 fn recorder(server: &Node, subject: &str, unit: Duration) -> Record {
     let record = Record::default();
-    let (of_calls, of_ticks) = (Arc::clone(&record), Arc::clone(&record));
+    let of_calls = Arc::clone(&record);
+    let of_ticks = Arc::clone(&record);
     let serve = move |_: Peer, number: u32| {
         of_calls.lock().push(number);
         async move {
@@ -89,7 +91,8 @@ async fn calls(caller: &Node, server: &Node) -> (String, String) {
 }
 
 async fn ticks(caller: &Node, server: &Node) -> (String, String) {
-    let (handled, mut accepted) = (recorder(server, "tick", Duration::ZERO), Vec::new());
+    let handled = recorder(server, "tick", Duration::ZERO);
+    let mut accepted = Vec::new();
     for number in 0..STEPS {
         sleep(STEP).await;
         accepted.extend(caller.tick("server", "tick", &(number, "")).ok().map(|()| number));
@@ -101,7 +104,9 @@ async fn ticks(caller: &Node, server: &Node) -> (String, String) {
 
 async fn publications(publisher: &Node, subscriber: &Node) -> (String, String) {
     let mut events = subscriber.subscribe("event").await.unwrap();
-    let (sent, mut got, mut losses) = (Vec::from_iter(0..STEPS), Vec::new(), 0);
+    let sent = Vec::from_iter(0..STEPS);
+    let mut got = Vec::new();
+    let mut losses = 0;
     for number in 0..STEPS {
         sleep(STEP).await;
         publisher.publish("event", &number).await.unwrap();
@@ -131,8 +136,8 @@ async fn long_call_and_stream(caller: &Node, server: &Node) -> String {
     server.serve_stream("rows", rows).unwrap();
     sleep(STEP).await;
     let stream = async {
-        let (mut rows, mut got) =
-            (caller.call::<_, u32>("rows", &()).timeout(LONG).stream().await?, Vec::new());
+        let mut rows = caller.call::<_, u32>("rows", &()).timeout(LONG).stream().await?;
+        let mut got = Vec::new();
         while let Some(row) = rows.next().await? {
             got.push(row);
         }
@@ -180,8 +185,10 @@ async fn large_replies(caller: &Node, server: &Node) -> String {
 
 /// The server reads nothing for 3 s.
 async fn pause(world: &World) -> String {
-    let (caller, server) = (world.node("caller"), world.node("server"));
-    let (handled, mut accepted) = (recorder(&server, "flood", Duration::ZERO), Vec::new());
+    let caller = world.node("caller");
+    let server = world.node("server");
+    let handled = recorder(&server, "flood", Duration::ZERO);
+    let mut accepted = Vec::new();
     world.machine("server").hang(Duration::from_secs(3));
     let late = caller.request::<_, u32>("server", "flood", &999).timeout(STEP).await;
     let padding = "x".repeat(QUEUE_BYTES / 8);
@@ -199,7 +206,8 @@ async fn pause(world: &World) -> String {
 
 /// The server drains, finishes one request, and is killed during another.
 async fn drain_and_crash(world: &World) -> String {
-    let (caller, server) = (world.node("caller"), world.node("server"));
+    let caller = world.node("caller");
+    let server = world.node("server");
     let request = async |steps: u32| {
         outcome(caller.request::<_, u32>("server", "long", &steps).timeout(LONG).await)
     };

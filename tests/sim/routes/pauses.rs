@@ -50,7 +50,8 @@ async fn paused_subscriber(setup: Setup, pause: Duration) -> (World, Subscriptio
 
 /// The messages, and the count of each loss.
 async fn read(mut events: Subscription) -> (Vec<u32>, Vec<u64>) {
-    let (mut numbers, mut losses) = (Vec::new(), Vec::new());
+    let mut numbers = Vec::new();
+    let mut losses = Vec::new();
     while let Ok(next) = timeout(SECOND * 40, events.next()).await {
         match next {
             Ok(message) => numbers.push(message.unwrap().decode().unwrap()),
@@ -192,8 +193,8 @@ fn idle_publisher_replays_after_a_timeout_that_the_subscriber_has_not_noticed() 
 async fn flush_names_a_subscriber_whose_loss_has_ended_the_subscription() {
     for is_kept in [false, true] {
         let (world, _events) = paused_subscriber(Setup::Dials, Duration::ZERO).await;
-        let (node, subscriber) =
-            (start(&world, "publisher", 11, Setup::Dials).await, world.node("subscriber"));
+        let node = start(&world, "publisher", 11, Setup::Dials).await;
+        let subscriber = world.node("subscriber");
         let small = subscriber.subscribe("event").queue(2, 1 << 20).on_slow(OnSlow::Fail).await;
         publish(&node, 5).await;
         let _small = is_kept.then_some(small.unwrap());

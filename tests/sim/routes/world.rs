@@ -50,7 +50,8 @@ pub(super) struct World {
 impl World {
     pub(super) fn empty(seed: u64, kind: RouteKind) -> Self {
         let network = Network::new(seed);
-        let (delay_min, delay_max) = (Duration::from_millis(1), Duration::from_millis(3));
+        let delay_min = Duration::from_millis(1);
+        let delay_max = Duration::from_millis(3);
         network.set_faults(Faults { delay_min, delay_max, loss: 0.0 });
         Self { network, kind, rng: fastrand::Rng::with_seed(seed).into(), nodes: Mutex::default() }
     }

@@ -38,7 +38,8 @@ impl Counted {
 #[test]
 fn level_rises_only_when_every_member_announces_it() {
     let (mut cluster, leader) = elected(3);
-    let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let one = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     assert_eq!(cluster.announce(leader, &[(one, 2)]), [1, 1, 1], "one member is disconnected");
     assert_eq!(cluster.announce(leader, &[(one, 2), (other, 1)]), [1, 1, 1]);
     assert_eq!(cluster.announce(one, &[(leader, 2), (other, 2)]), [1, 1, 1], "it does not lead");
@@ -87,7 +88,8 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
     let (mut cluster, leader) = elected(1);
     cluster.submit(leader, &Submission::Once { command: set("old") }, 1);
     let NodeOf { core, store, disk, .. } = cluster.nodes.remove(0);
-    let (revision, mut former) = (core.machine().inner().revision(), Vec::new());
+    let revision = core.machine().inner().revision();
+    let mut former = Vec::new();
     drop((core, store));
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let mut from = "/data".to_owned();
@@ -141,7 +143,8 @@ fn newer_submission_is_unknown_until_the_level_has_risen() {
 #[test]
 fn command_that_overtakes_the_level_is_stamped() {
     let (mut cluster, leader) = elected(3);
-    let (now, followers) = (cluster.now, [leader % 3 + 1, (leader + 1) % 3 + 1]);
+    let now = cluster.now;
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
     cluster.nodes.iter_mut().for_each(|node| node.core.set_wall(now, 1_800_000_000_000));
     cluster.at(leader).write_time = Duration::from_millis(100);
     cluster.at(leader).core.announced(&followers.map(|it| (it, FEATURE_LEVEL)).into());

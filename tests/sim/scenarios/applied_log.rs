@@ -38,13 +38,16 @@ fn applied_log_is_read_in_batches_that_make_progress() {
         cluster.talk();
     }
     let core = &cluster.at(leader).core;
-    let (mut next, mut seen, mut batches) = (Bootstrap::INDEX + 1, Vec::new(), 0);
+    let mut next = Bootstrap::INDEX + 1;
+    let mut seen = Vec::new();
+    let mut batches = 0;
     while next <= core.applied() {
         let past = core.past().commands(next, 500).unwrap();
         assert!(past.next > next, "no progress");
         assert!(past.commands.len() <= 5, "{} commands in one batch", past.commands.len());
         seen.extend(indexes(&past));
-        (next, batches) = (past.next, batches + 1);
+        next = past.next;
+        batches = batches + 1;
     }
     assert_eq!(seen, (core.applied() - 19..=core.applied()).collect::<Vec<_>>());
     assert!(batches >= 4);

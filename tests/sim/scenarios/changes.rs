@@ -23,8 +23,10 @@ impl<M: Machine> ClusterOf<M> {
     pub(super) fn join(&mut self, voters: u64) -> u64 {
         let raft_id = self.nodes.len() as u64 + 1;
         let disk = MemoryDisk::new();
-        let (shared, dir) = (Arc::new(disk.clone()), Path::new("/data"));
-        let (node, members) = (name(raft_id), bootstrap(voters));
+        let shared = Arc::new(disk.clone());
+        let dir = Path::new("/data");
+        let node = name(raft_id);
+        let members = bootstrap(voters);
         let store = Store::create(shared, dir, wal_options(), node, raft_id, &members).unwrap();
         let mut node = open_with((self.machine)(), store, disk, options(), self.now);
         (1..raft_id).for_each(|other| node.core.admit(other));
@@ -139,7 +141,8 @@ fn leader_transfers_leadership_before_its_removal_and_commands_wait() {
 #[test]
 fn member_that_is_needed_is_not_removed() {
     let (mut cluster, leader) = elected(3);
-    let (silent, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let silent = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     cluster.cut_off = Some(silent);
     cluster.pass(SECOND);
     let refused = cluster.change(leader, MemberChange::Remove(name(other)), 1);
@@ -178,7 +181,8 @@ fn start_with_a_damaged_snapshot_comes_to_the_same_state() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 60, 100);
     let Node { core, mut store, disk, .. } = cluster.nodes.pop().unwrap();
-    let (commit, before) = (core.consensus().commit(), core.machine().clone());
+    let commit = core.consensus().commit();
+    let before = core.machine().clone();
     let newest = core.status().snapshots.index.unwrap();
     store.store_commit(commit).unwrap();
     drop((core, store));
@@ -220,7 +224,9 @@ fn recovered_directory_is_another_cluster_with_the_same_state() {
     cluster.pass(SECOND);
     let at = usize::try_from(leader).unwrap() - 1;
     let Node { core, store, disk, .. } = cluster.nodes.remove(at);
-    let (before, old, last) = (core.machine().clone(), store.identity().cluster, core.applied());
+    let before = core.machine().clone();
+    let old = store.identity().cluster;
+    let last = core.applied();
     drop((core, store));
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let recover = |to: &str| {
@@ -265,7 +271,8 @@ fn start_after_a_half_done_installation_completes_it() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 5, 100);
     let Node { core, store, disk, .. } = cluster.nodes.pop().unwrap();
-    let (point, members) = (Point { index: 500, term: 9 }, Membership::new(&bootstrap(1)));
+    let point = Point { index: 500, term: 9 };
+    let members = Membership::new(&bootstrap(1));
     let image = core.machine().snapshot();
     store.files().write(point, members, image).unwrap();
     drop((core, store));

@@ -65,7 +65,10 @@ fn leadership_stays_when_a_majority_is_full() {
 /// immediately, and how often the leader changed.
 fn write_for(cluster: &mut Cluster, duration: Duration) -> (usize, usize, usize) {
     let end = cluster.now + duration;
-    let (mut leader, mut ticket, mut immediate, mut moved) = (cluster.leader(), 0, 0, 0);
+    let mut leader = cluster.leader();
+    let mut ticket = 0;
+    let mut immediate = 0;
+    let mut moved = 0;
     while cluster.now < end {
         cluster.propose(leader, "value", ticket);
         cluster.talk();

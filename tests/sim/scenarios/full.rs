@@ -28,13 +28,15 @@ fn compaction_frees_space_automatically() {
     let deadline = cluster.now + 5 * SECOND;
     cluster.at(1).core.propose(limits, deadline, 0);
     cluster.pass(SECOND);
-    let (mut refused, mut in_a_row) = (0, 0);
+    let mut refused = 0;
+    let mut in_a_row = 0;
     for ticket in 1..=300 {
         match write(&mut cluster, ticket) {
             Ok(_) => in_a_row = 0,
             Err(error) => {
                 assert_eq!(error, ReplicaError::NoSpace);
-                (refused, in_a_row) = (refused + 1, in_a_row + 1);
+                refused = refused + 1;
+                in_a_row = in_a_row + 1;
                 assert!(in_a_row < 10, "write {ticket} is refused, like {in_a_row} before it");
             }
         }

@@ -15,8 +15,10 @@ struct Single {
 impl Single {
     fn elected() -> Self {
         let member = Member { raft_id: 1, node: "a".parse().unwrap(), voter: true };
-        let (name, bootstrap) = (member.node.clone(), Bootstrap::new(vec![member]).unwrap());
-        let (disk, dir) = (Arc::new(MemoryDisk::new()), Path::new("/data"));
+        let name = member.node.clone();
+        let bootstrap = Bootstrap::new(vec![member]).unwrap();
+        let disk = Arc::new(MemoryDisk::new());
+        let dir = Path::new("/data");
         let options =
             wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() };
         let store = Store::create(disk, dir, options, name, 1, &bootstrap).unwrap();

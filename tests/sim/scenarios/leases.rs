@@ -77,7 +77,8 @@ fn membership_change_ends_the_lease() {
 #[test]
 fn restarted_voters_keep_their_earlier_promises() {
     let (mut cluster, leader) = leased(3);
-    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let first = leader % 3 + 1;
+    let second = (leader + 1) % 3 + 1;
     let term = cluster.at(leader).core.status().term;
     cluster.cut_off = Some(leader);
     let now = cluster.now;
@@ -97,8 +98,11 @@ fn restarted_voters_keep_their_earlier_promises() {
         cluster.now = now + Duration::from_millis(millis);
         let mut vote = raft::prelude::Message::default();
         vote.set_msg_type(raft::prelude::MessageType::MsgRequestPreVote);
-        (vote.from, vote.to, vote.term) = (first, second, term + 1);
-        (vote.index, vote.log_term) = (1_000, term);
+        vote.from = first;
+        vote.to = second;
+        vote.term = term + 1;
+        vote.index = 1_000;
+        vote.log_term = term;
         let of_cluster = cluster.at(second).core.consensus().cluster();
         let envelope = consensus::wire::Envelope { cluster: of_cluster, from: first, to: second };
         let frame = consensus::wire::encode(envelope, &[vote]).remove(0);

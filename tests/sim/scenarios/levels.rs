@@ -226,7 +226,8 @@ fn without_a_quorum_nothing_is_claimed_that_needs_one() {
 #[test]
 fn committed_write_for_all_is_not_on_all_when_the_leader_changes() {
     let (mut cluster, old) = elected(3);
-    let (slow, next) = (old % 3 + 1, (old + 1) % 3 + 1);
+    let slow = old % 3 + 1;
+    let next = (old + 1) % 3 + 1;
     cluster.cut_off = Some(slow);
     cluster.propose_for(old, ALL, 1);
     cluster.pass(Duration::from_millis(100));

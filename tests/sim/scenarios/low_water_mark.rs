@@ -57,7 +57,8 @@ impl Journals {
 fn log_is_kept_only_from_the_low_water_mark() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 300, 100);
-    let (first, floor) = (cluster.first_index(leader), cluster.floor(leader));
+    let first = cluster.first_index(leader);
+    let floor = cluster.floor(leader);
     assert!(first <= floor, "the log begins with {first}, and {floor} is retained");
     assert!(floor - first < 30, "{first} is not needed when {floor} is the oldest");
     assert_eq!(cluster.readable(leader), Ok(RETAINED));
@@ -65,7 +66,8 @@ fn log_is_kept_only_from_the_low_water_mark() {
     let deadline = cluster.now + 5 * SECOND;
     cluster.at(leader).core.propose(Bytes::from_static(CLEAR), deadline, 1);
     cluster.pass(SECOND);
-    let (first, last) = (cluster.first_index(leader), cluster.at(leader).core.applied());
+    let first = cluster.first_index(leader);
+    let last = cluster.at(leader).core.applied();
     assert!(last - first < 30, "with nothing retained, space comes back without another snapshot");
     assert!(before > 2 && cluster.snapshots(leader).len() == 2, "{before} before");
 }
@@ -185,7 +187,8 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     cluster.pass(SECOND);
     let at = usize::try_from(leader).unwrap() - 1;
     let node = cluster.nodes.remove(at);
-    let (disk, before) = (node.disk.clone(), node.core.machine().clone());
+    let disk = node.disk.clone();
+    let before = node.core.machine().clone();
     drop(node);
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let dirs = (Path::new("/data"), Path::new("/new"));
@@ -221,7 +224,8 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
 fn snapshot_that_is_about_to_be_reported_is_not_deleted_with_the_old_ones() {
     let (mut cluster, leader) = elected(1);
     cluster.write(leader, 100, 100);
-    let (now, deadline) = (cluster.now, cluster.now + 5 * SECOND);
+    let now = cluster.now;
+    let deadline = cluster.now + 5 * SECOND;
     let node = cluster.at(leader);
     let turn = |node: &mut NodeOf<Journal>, command: &'static [u8], ticket| {
         node.core.propose(Bytes::from_static(command), deadline, ticket);

@@ -10,7 +10,8 @@ fn read_immediately(
     followers: &[u64],
     ticket: u32,
 ) -> Option<Reply> {
-    let (now, query) = (cluster.now, Query::Get { key: "key".into() }.encode().unwrap());
+    let now = cluster.now;
+    let query = Query::Get { key: "key".into() }.encode().unwrap();
     cluster.at(leader).core.read_in_parallel(followers, query, now + SECOND, ticket);
     cluster.at(leader).turn(now);
     cluster.answer(leader, ticket)

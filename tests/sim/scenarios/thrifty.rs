@@ -88,7 +88,8 @@ fn leader_with_a_slow_disk_sends_to_both_followers_immediately() {
 #[test]
 fn writes_for_all_large_writes_and_transfers_do_not_wait() {
     let (mut cluster, leader, ..) = busy(3);
-    let (all, deadline) = (Acks::All { min_insync: 3 }, cluster.now + SECOND);
+    let all = Acks::All { min_insync: 3 };
+    let deadline = cluster.now + SECOND;
     cluster.at(leader).core.propose_with(set("all"), all, deadline, 1);
     cluster.talk();
     assert!(is_done(&mut cluster, leader, 1));

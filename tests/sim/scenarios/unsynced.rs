@@ -38,8 +38,10 @@ impl Cluster {
     fn start_with_new_directory(&mut self, former: u64) -> u64 {
         let raft_id = self.nodes.len() as u64 + 1;
         let disk = MemoryDisk::new();
-        let (shared, dir) = (Arc::new(disk.clone()), Path::new(DIR));
-        let (node, members) = (name(former), bootstrap(3));
+        let shared = Arc::new(disk.clone());
+        let dir = Path::new(DIR);
+        let node = name(former);
+        let members = bootstrap(3);
         let store = Store::create(shared, dir, wal_options(), node, raft_id, &members).unwrap();
         let mut node = open(store, disk, Options::default(), self.now);
         (1..raft_id).for_each(|other| node.core.admit(other));
@@ -71,7 +73,8 @@ fn stop_syncing(node: &mut Node) {
 /// partitioned. That follower and the third replica, which never had the write, form a quorum.
 fn committed_and_lost_on_one() -> (Cluster, u64, u64, Store) {
     let (mut cluster, leader) = Cluster::unsynced();
-    let (loses, never_had) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let loses = leader % 3 + 1;
+    let never_had = (leader + 1) % 3 + 1;
     cluster.cut_off = Some(never_had);
     cluster.propose(leader, "committed", 1);
     cluster.talk();
@@ -188,7 +191,8 @@ fn interval_syncs_in_time_and_a_clean_shutdown_loses_nothing() {
     cluster.at(leader).store.begin(SyncMode::Interval(interval)).unwrap();
     cluster.propose(leader, "one", 1);
     cluster.talk();
-    let (index, now) = (cluster.at(leader).core.applied(), cluster.now);
+    let index = cluster.at(leader).core.applied();
+    let now = cluster.now;
     let store = &mut cluster.at(leader).store;
     assert_eq!(store.poll_timeout(), None, "no sync is scheduled yet");
     sync_if_due(store, now);
@@ -207,8 +211,8 @@ fn interval_syncs_in_time_and_a_clean_shutdown_loses_nothing() {
     cluster.pass(2 * SECOND);
     cluster.propose(leader, "two", 2);
     cluster.talk();
-    let (index, commit) =
-        (cluster.at(leader).core.applied(), cluster.at(leader).core.consensus().commit());
+    let index = cluster.at(leader).core.applied();
+    let commit = cluster.at(leader).core.consensus().commit();
     cluster.at(leader).store.close(commit).unwrap();
     let left = cluster.cut_power(leader);
     assert_eq!((left.log().last_index(), left.confidence()), (index, Confidence::Whole));

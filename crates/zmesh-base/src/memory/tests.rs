@@ -83,7 +83,8 @@ fn failed_growth_changes_nothing() {
 fn equal_buffers_are_kept_and_charged_once_until_the_last_slice_is_dropped() {
     let budget = budget();
     let share = |bytes: Bytes| budget.share(bytes, Reply).unwrap();
-    let (first, second) = (share(vec![7; MIB].into()), share(vec![7; MIB].into()));
+    let first = share(vec![7; MIB].into());
+    let second = share(vec![7; MIB].into());
     assert_eq!(first.as_ptr(), second.as_ptr());
     let slice = share(second.slice(10..));
     drop((first, second));
@@ -95,7 +96,8 @@ fn equal_buffers_are_kept_and_charged_once_until_the_last_slice_is_dropped() {
 /// A published message reaches each subscriber as a clone that is not charged.
 #[test]
 fn buffer_stays_charged_for_a_later_user_of_the_original() {
-    let (budget, original) = (budget(), Bytes::from(vec![7; MIB]));
+    let budget = budget();
+    let original = Bytes::from(vec![7; MIB]);
     let first = budget.share(original.clone(), Reply).unwrap();
     let second = budget.share(original.slice(1..), Reply).unwrap();
     drop(first);
@@ -105,7 +107,8 @@ fn buffer_stays_charged_for_a_later_user_of_the_original() {
 /// The buffers differ in a byte that no fingerprint reads.
 #[test]
 fn similar_buffers_are_not_confused() {
-    let (budget, mut other) = (budget(), vec![7; MIB]);
+    let budget = budget();
+    let mut other = vec![7; MIB];
     other[1_000] = 8;
     let _first = budget.share(vec![7; MIB].into(), Reply).unwrap();
     let second = budget.share(other.into(), Reply).unwrap();

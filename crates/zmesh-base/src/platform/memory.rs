@@ -53,8 +53,10 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
     let of_mount = |line: &str| {
         // `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`
         let (place, kind) = line.split_once(" - ")?;
-        let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
-        let (root, point) = (place.next()?, Path::new(place.next()?));
+        let mut place = place.split(' ').skip(3);
+        let mut kind = kind.split(' ');
+        let root = place.next()?;
+        let point = Path::new(place.next()?);
         let (is_unified, files) = match kind.next()? {
             "cgroup2" => (true, &["memory.max", "memory.high"][..]),
             "cgroup" if has_memory(kind.nth(1)?) => {

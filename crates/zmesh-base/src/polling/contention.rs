@@ -53,12 +53,15 @@ mod tests {
 
     #[test]
     fn busy_machine_costs_less_than_a_hundredth_of_the_time() {
-        let (mut contention, start) = (Contention::default(), instant());
-        let (mut now, mut lost) = (start, Duration::ZERO);
+        let mut contention = Contention::default();
+        let start = instant();
+        let mut now = start;
+        let mut lost = Duration::ZERO;
         while now < start + Duration::from_secs(10) {
             if contention.allows_polling(now) {
                 contention.yielded(now, now + SLICE);
-                (now, lost) = (now + SLICE, lost + SLICE);
+                now = now + SLICE;
+                lost = lost + SLICE;
             }
             now += Duration::from_micros(100);
         }
@@ -68,7 +71,8 @@ mod tests {
 
     #[test]
     fn rare_delays_stop_polling_for_no_longer_than_they_took() {
-        let (mut contention, mut now) = (Contention::default(), instant());
+        let mut contention = Contention::default();
+        let mut now = instant();
         for _ in 0..10 {
             contention.yielded(now, now + LONG_YIELD / 2);
             assert!(contention.allows_polling(now + LONG_YIELD / 2));

@@ -42,9 +42,11 @@ mod tests {
     /// Alternates idle time and work, in microseconds. Returns in how many of 100 rounds the work
     /// ended as back to back.
     fn saturated_rounds(idle: u64, work: u64) -> usize {
+        let mut saturation = Saturation::default();
         #[expect(clippy::disallowed_methods, reason = "any instant will do")]
-        let (mut saturation, mut now) = (Saturation::default(), Instant::now());
-        let (idle, work) = (Duration::from_micros(idle), Duration::from_micros(work));
+        let mut now = Instant::now();
+        let idle = Duration::from_micros(idle);
+        let work = Duration::from_micros(work);
         let round = |_: &u8| {
             now += idle;
             saturation.idled(idle, now);

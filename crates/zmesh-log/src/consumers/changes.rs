@@ -17,7 +17,8 @@ impl GroupState {
         if policy.ordered_by_key != self.policy.ordered_by_key {
             return Err(Refusal::Differs);
         }
-        (self.options, self.policy) = (options, policy);
+        self.options = options;
+        self.policy = policy;
         // Every record that waits keeps one attempt, so that a change buries none.
         let cap = |tried: &mut DeliveryHistory, max: u32| tried.tries = tried.tries.min(max);
         let delayed = self.delayed.values_mut().map(|it| &mut it.tried);
@@ -38,7 +39,8 @@ impl GroupState {
         moved.ahead = self.ahead;
         let placed = || KeyOrder::placed(moved.dead.keys().copied(), Vec::new(), &[]);
         moved.order = self.policy.ordered_by_key.then(placed);
-        (moved.deliveries, moved.counts) = (self.deliveries, self.counts);
+        moved.deliveries = self.deliveries;
+        moved.counts = self.counts;
         let [before, after] = [self, &moved].map(|it| it.status("", bounds).lag);
         moved.add_skipped(before.saturating_sub(after));
         moved.selection = self.selection.as_ref().map(|it| it.moved(next));
@@ -57,7 +59,8 @@ mod tests {
 
     #[test]
     fn snapshot_keeps_lowered_limits_a_pause_and_deleted_names() {
-        let (group, mut groups) = (|| "g".to_owned(), Groups::new());
+        let group = || "g".to_owned();
+        let mut groups = Groups::new();
         let options =
             GroupOptions { pending_max: 1, member_pending_max: 1, ..GroupOptions::default() };
         let policy = GroupPolicy::default();

@@ -18,7 +18,8 @@ impl GroupState {
         are_counted: bool,
         step: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let (before, result) = (self.counts.skipped, step(self));
+        let before = self.counts.skipped;
+        let result = step(self);
         if !are_counted {
             self.counts.skipped = before;
         }

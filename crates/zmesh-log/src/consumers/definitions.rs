@@ -29,7 +29,8 @@ impl Groups {
         command: &DefineGroup,
         index: &SubjectIndex,
     ) -> Option<GroupVerdict> {
-        let (name, options) = (String::from_utf8_lossy(&command.group), &index.head.options);
+        let name = String::from_utf8_lossy(&command.group);
+        let options = &index.head.options;
         let current = self.describe(&name).map(|it| Box::new(it.definition));
         if current != command.replaces && current.as_ref() != Some(&command.definition) {
             return Some(GroupVerdict::Changed);
@@ -65,7 +66,8 @@ impl Groups {
         {
             return Err(Refusal::Options);
         }
-        let (name, rows) = (String::from_utf8_lossy(&command.group).into_owned(), &index.rows);
+        let name = String::from_utf8_lossy(&command.group).into_owned();
+        let rows = &index.rows;
         let mut has_other_timeout = false;
         if let Some(mut group) = self.groups.get_mut(&name) {
             has_other_timeout = group.options.ack_timeout != options.ack_timeout
@@ -100,7 +102,9 @@ impl Groups {
         let has_other_filter = it.is_counted && it.terms.filter != terms.filter;
         it.is_counted &= !has_other_filter;
         it.is_paused = terms.paused_until > now.time - now.ahead;
-        (it.terms, it.active_at, it.revision) = (terms, now.time, it.revision.wrapping_add(1));
+        it.terms = terms;
+        it.active_at = now.time;
+        it.revision = it.revision.wrapping_add(1);
         // The new filter may match what the old one has passed since the last delivery.
         let resumed = (has_other_filter && it.backlog.is_empty()).then_some(it.delivered_end);
         if group.order.as_ref().is_none_or(|order| order.undelivered() == 0) {
@@ -116,7 +120,8 @@ impl Groups {
 
     pub(crate) fn describe(&self, name: &str) -> Option<FilteredGroup> {
         let group = self.groups.get(name)?;
-        let (it, GroupState { options, policy, .. }) = (group.selection.as_ref()?, &**group);
+        let it = group.selection.as_ref()?;
+        let GroupState { options, policy, .. } = &**group;
         Some(FilteredGroup {
             name: name.to_owned(),
             id: group.id,

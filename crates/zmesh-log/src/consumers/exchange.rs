@@ -66,7 +66,8 @@ impl GroupState {
         now: Logged,
         is_paused: bool,
     ) -> TakenRecords {
-        let (wall, mut taken) = (now.time - now.ahead, TakenRecords::default());
+        let wall = now.time - now.ahead;
+        let mut taken = TakenRecords::default();
         self.set_time(now.time);
         self.ahead = Some(now.ahead);
         self.expire_replaced(wall);
@@ -74,9 +75,11 @@ impl GroupState {
         if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
             self.hand_out(demand, index, bounds, &mut taken);
         }
-        (taken.has_more, taken.deliveries) = (!is_paused && self.has_any(bounds), self.deliveries);
+        taken.has_more = !is_paused && self.has_any(bounds);
+        taken.deliveries = self.deliveries;
         let it = self.selection_mut();
-        (it.active_at, it.is_bound) = (now.time, command.demand.is_some());
+        it.active_at = now.time;
+        it.is_bound = command.demand.is_some();
         for (time, is_now) in [
             (&mut it.asked_at, command.demand.is_some()),
             (&mut it.acked_at, !command.verdicts.is_empty()),
@@ -118,7 +121,8 @@ impl GroupState {
             if taken.is_cut {
                 break;
             }
-            (demand.bytes, demand.takes_one) = (demand.bytes.saturating_sub(bytes), false);
+            demand.bytes = demand.bytes.saturating_sub(bytes);
+            demand.takes_one = false;
             if replaced.is_some() {
                 self.take_replaced(row.offset);
             } else if again.is_none() {

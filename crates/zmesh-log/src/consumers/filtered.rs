@@ -28,7 +28,8 @@ impl Groups {
         self.groups.change_near(subject, awaits, |group| {
             group.next = group.unread(offset);
             let it = group.selection_mut();
-            (it.waiting, it.matched_end) = (it.waiting.saturating_add(1), offset.saturating_add(1));
+            it.waiting = it.waiting.saturating_add(1);
+            it.matched_end = offset.saturating_add(1);
             is_needed = true;
         });
         is_needed
@@ -72,13 +73,15 @@ impl Groups {
             group.selection.as_ref().is_some_and(|it| filter.overlaps(&it.terms.filter))
         };
         self.groups.change_where(overlaps, |_, group| {
-            let (is_idle, deliveries) = (group.pending() == 0, group.deliveries);
+            let is_idle = group.pending() == 0;
+            let deliveries = group.deliveries;
             let it = group.selection_mut();
             let passed = if filter.covers(&it.terms.filter) { start } else { first };
             it.delivered_end = it.delivered_end.max(passed);
             it.finished_end = it.finished_end.max(passed);
             if is_idle {
-                (it.finished_deliveries, it.finished_end) = (deliveries, it.delivered_end);
+                it.finished_deliveries = deliveries;
+                it.finished_end = it.delivered_end;
             }
         });
     }
@@ -186,7 +189,8 @@ impl GroupState {
         ];
         let oldest = firsts.into_iter().flatten().min().copied();
         let oldest = oldest.and_then(|offset| Some((offset, self.last_delivery(offset)?)));
-        let (deliveries, it) = (self.deliveries, self.selection_mut());
+        let deliveries = self.deliveries;
+        let it = self.selection_mut();
         it.first_deliveries.remove(&offset);
         let finished = oldest.map_or((deliveries, it.delivered_end), |(offset, last)| {
             (it.first_deliveries.get(&offset).unwrap_or(&last).saturating_sub(1), offset)
@@ -233,9 +237,11 @@ impl GroupState {
         let queued = read.filter(|(offset, id)| self.awaits(*offset, rows.name(*id))).count();
         let unread = rows.count_matching(&filter, self.next..u64::MAX);
         let it = self.selection_mut();
-        (it.matched_end, it.has_strays) = (end, true);
+        it.matched_end = end;
+        it.has_strays = true;
         it.backlog
             .retain(|at| rows.get(*at).is_some_and(|row| filter.matches(rows.name(row.subject))));
-        (it.waiting, it.is_counted) = (unread + (queued + it.backlog.len()) as u64, true);
+        it.waiting = unread + (queued + it.backlog.len()) as u64;
+        it.is_counted = true;
     }
 }

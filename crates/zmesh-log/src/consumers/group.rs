@@ -204,7 +204,8 @@ impl GroupState {
         self.keep_alive(member)?;
         rows.into_iter().for_each(|rows| self.read_keys(rows, bounds.next));
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
-        let (mut delivered, mut from) = (Vec::new(), 0);
+        let mut delivered = Vec::new();
+        let mut from = 0;
         while delivered.len() < limit.min(BATCH_MAX) {
             let again = self.next_available(member, from);
             from = again.unwrap_or(u64::MAX);

@@ -55,7 +55,9 @@ impl Groups {
             finished_end,
             unfinished,
         } = history;
-        (it.created, it.delivered_at, it.acked_at) = (created, delivered_at, acked_at);
+        it.created = created;
+        it.delivered_at = delivered_at;
+        it.acked_at = acked_at;
         let dead_end = group.dead.keys().next_back().map_or(0, |last| last + 1);
         it.delivered_end = delivered_end.min(group.next).max(dead_end);
         it.finished_deliveries = finished_deliveries.min(deliveries);

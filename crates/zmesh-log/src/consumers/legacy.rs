@@ -52,7 +52,8 @@ impl GroupState {
             let rounds = delayed.time.saturating_sub(self.delivery_wheel.round);
             delayed.time = due(now, step.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX)));
         }
-        (self.delivery_wheel, self.member_wheel) = (Wheel::default(), Wheel::default());
+        self.delivery_wheel = Wheel::default();
+        self.member_wheel = Wheel::default();
     }
 
     /// Ends a round of a wheel. The command is ignored unless `round` is the current round.

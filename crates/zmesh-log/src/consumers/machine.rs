@@ -387,7 +387,8 @@ impl Groups {
         context: GroupContext<'_>,
         command: &ConsumerCommand,
     ) -> Result<Bytes, Refusal> {
-        let (GroupContext { bounds, now, .. }, name) = (context, command.group());
+        let GroupContext { bounds, now, .. } = context;
+        let name = command.group();
         let policy = GroupPolicy::default();
         match command {
             ConsumerCommand::ConfigureGroup(it) => {

@@ -188,7 +188,8 @@ impl KeyOrder {
                 let last = subqueue.overflow.map_or(back, |overflow| overflow.last);
                 subqueue.overflow = Some(Overflow { from, last, count: subqueue.behind() });
             }
-            (subqueue.head, subqueue.queue) = (None, VecDeque::new());
+            subqueue.head = None;
+            subqueue.queue = VecDeque::new();
         });
     }
 
@@ -333,7 +334,8 @@ impl KeyOrder {
                 offsets.push(*offset);
             }
         }
-        let (capacity, mut removed) = (self.queue_capacity(), 0);
+        let capacity = self.queue_capacity();
+        let mut removed = 0;
         for (key, (_, offsets)) in found {
             self.change(key, |subqueue| {
                 let fitting = capacity.saturating_sub(subqueue.queue.len()).min(offsets.len());
@@ -383,7 +385,9 @@ impl KeyOrder {
             Entry::Vacant(entry) => entry.insert_entry(Subqueue::default()),
         };
         let subqueue = entry.get_mut();
-        let (head, hunger, behind) = (subqueue.head, subqueue.hunger(), subqueue.behind());
+        let head = subqueue.head;
+        let hunger = subqueue.hunger();
+        let behind = subqueue.behind();
         change(subqueue);
         if subqueue.head.is_none() {
             subqueue.head = subqueue.queue.pop_front();
@@ -437,7 +441,8 @@ impl KeyOrder {
     pub(super) fn read(input: &mut Bytes, next: u64, delivered: &[u64]) -> Result<Self, Malformed> {
         let require = |holds: bool| holds.then_some(()).ok_or(Malformed);
         let is_delivered = |offset: &u64| delivered.binary_search(offset).is_ok();
-        let (ready, unknown) = (read_offsets(input, next)?, read_offsets(input, next)?);
+        let ready = read_offsets(input, next)?;
+        let unknown = read_offsets(input, next)?;
         require(!ready.iter().any(is_delivered) && unknown.iter().all(is_delivered))?;
         let mut order = Self::placed(unknown.into_iter(), ready, &[]);
         let mut last = NO_KEY;
@@ -447,7 +452,9 @@ impl KeyOrder {
             let mut queue = VecDeque::from(read_offsets(input, next)?);
             let mut overflow = None;
             if input.flag()? {
-                let (from, last, count) = (input.u64()?, input.u64()?, input.u64()?);
+                let from = input.u64()?;
+                let last = input.u64()?;
+                let count = input.u64()?;
                 require(queue.back() < Some(&from) && from <= last && last < next)?;
                 require(count <= next && order.behind < u64::MAX / 4)?;
                 overflow = Some(Overflow { from, last, count });

@@ -29,7 +29,8 @@ impl Groups {
         open.extend(backlog.by_ref().take(room));
         let mut next = backlog.next().unwrap_or_else(|| group.unread(end));
         open.sort_unstable();
-        let (name, mut dead) = (name.clone(), group.dead_letters(0, usize::MAX));
+        let name = name.clone();
+        let mut dead = group.dead_letters(0, usize::MAX);
         // The same goes for more unfinished records than a position has room for.
         let most = 2 * PENDING_MAX as usize;
         if group.order.is_none() && open.len() + dead.len() > most {

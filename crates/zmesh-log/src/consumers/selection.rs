@@ -87,7 +87,8 @@ impl GroupSelection {
     /// The selection of the same consumer group at another position.
     pub(super) fn moved(&self, next: u64) -> Box<Self> {
         let Self { created, active_at, revision, exchanges, is_paused, .. } = *self;
-        let (terms, delivered_end) = (self.terms.clone(), next);
+        let terms = self.terms.clone();
+        let delivered_end = next;
         Box::new(Self {
             terms,
             created,

@@ -114,7 +114,8 @@ fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot
         Ok((GroupText::read(it)?, it.u64()?, it.list(Reader::u64)?, read_map::<JobFailure>(it)?))
     });
     let noted = noted.ok().filter(|it| !it.is_empty() && it.is_sorted_by(|a, b| a.0 < b.0));
-    let (noted, (mut groups, marked)) = (noted.ok_or_else(invalid)?, decode_all(&input)?);
+    let noted = noted.ok_or_else(invalid)?;
+    let (mut groups, marked) = decode_all(&input)?;
     for (name, ahead, starts, failures) in noted {
         let group = groups.get_mut(&name).map(Arc::make_mut).ok_or_else(invalid)?;
         if starts.len() != group.in_flight.len()
@@ -156,9 +157,11 @@ fn decode_all(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> 
     let invalid = || InvalidSnapshot::new("the paused or deleted consumer groups are invalid");
     let mut input = Bytes::copy_from_slice(rest);
     let mut names = || input.list(GroupText::read).map_err(|Malformed| invalid());
-    let (paused, deleted): (Vec<String>, Vec<String>) = (names()?, names()?);
+    let paused: Vec<String> = names()?;
+    let deleted: Vec<String> = names()?;
     let revoked = input.list(|it| Ok((GroupText::read(it)?, it.u64()?, it.list(Reader::u64)?)));
-    let (revoked, mut groups) = (revoked.map_err(|Malformed| invalid())?, decode(&input)?);
+    let revoked = revoked.map_err(|Malformed| invalid())?;
+    let mut groups = decode(&input)?;
     let is_marked = paused.len() + deleted.len() + revoked.len() > 0;
     for (name, acked, contested) in revoked {
         let group = groups.get_mut(&name).filter(|_| acked < u64::MAX / 8).ok_or_else(invalid)?;
@@ -286,7 +289,9 @@ fn put_map(out: &mut BytesMut, map: &BTreeMap<u64, impl Wire>) {
 
 fn read_group(input: &mut Bytes, version: u8) -> Result<(String, GroupState), Malformed> {
     let name = GroupText::read(input)?;
-    let (id, options, next) = (input.u64()?, Wire::read(input)?, input.u64()?);
+    let id = input.u64()?;
+    let options = Wire::read(input)?;
+    let next = input.u64()?;
     let mut group = GroupState::new(id, options, GroupPolicy::default(), next);
     group.deliveries = input.u64()?;
     [group.delivery_wheel, group.member_wheel] = <[Wheel; 2]>::read(input)?;

@@ -119,7 +119,8 @@ impl RankedNames {
 
 impl GroupFacts {
     pub(super) fn of(group: &GroupState) -> Self {
-        let (id, timer) = (group.id, group.next_timer());
+        let id = group.id;
+        let timer = group.next_timer();
         let Some(it) = &group.selection else {
             return Self { id, timer, unfollowed: Some(0), ..Self::default() };
         };
@@ -129,7 +130,8 @@ impl GroupFacts {
         } else {
             Some(0)
         };
-        let (idle, ready_token) = (group.idle_at(), ready_token(group, false));
+        let idle = group.idle_at();
+        let ready_token = ready_token(group, false);
         Self { id, timer, idle, resumption, unfollowed, ready_token, has_strays: it.has_strays }
     }
 }

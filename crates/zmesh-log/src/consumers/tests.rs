@@ -38,17 +38,15 @@ impl Topic {
     fn apply(&mut self, command: GroupCommand) -> GroupResponse {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
-        let (context, command) = (
-            GroupContext {
-                index,
-                bounds,
-                now,
-                counts_revocations: true,
-                counts_gaps: true,
-                rows: None,
-            },
-            command::row_of(command),
-        );
+        let context = GroupContext {
+            index,
+            bounds,
+            now,
+            counts_revocations: true,
+            counts_gaps: true,
+            rows: None,
+        };
+        let command = command::row_of(command);
         let response = self.groups.apply_in(context, &command, &mut self.changes);
         response.map(|response| GroupResponse::decode(&response).unwrap()).into()
     }
@@ -110,7 +108,8 @@ fn tries(records: &[Delivered]) -> Vec<(u64, u32)> {
 #[test]
 fn each_record_is_assigned_to_one_consumer() {
     let mut topic = Topic::new(5, options());
-    let (a, b) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    let b = topic.join("b");
     let first = topic.fetch(a, 3);
     assert_eq!(tries(&first), [(0, 1), (1, 1), (2, 1)]);
     assert_eq!(tries(&topic.fetch(b, 9)), [(3, 1), (4, 1)]);
@@ -126,7 +125,8 @@ fn each_record_is_assigned_to_one_consumer() {
 fn departed_consumers_records_are_redelivered_first_and_in_order() {
     // A last attempt would be delivered on its own.
     let mut topic = Topic::new(6, GroupOptions { tries_max: 3, ..options() });
-    let (a, b) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    let b = topic.join("b");
     let held = topic.fetch(a, 3);
     topic.settle(a, Verdict::Ack, held[1]);
     topic.apply(GroupCommand::Leave { group: g(), member: a });
@@ -157,7 +157,8 @@ fn rejoin_replaces_previous_incarnation() {
 #[test]
 fn late_acknowledgement_counts_until_redelivery() {
     let mut topic = Topic::new(2, options());
-    let (a, b) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    let b = topic.join("b");
     let held = topic.fetch(a, 2);
     topic.apply(GroupCommand::Leave { group: g(), member: a });
     assert_eq!(topic.settle(a, Verdict::Ack, held[0]), Outcome::Done);
@@ -211,7 +212,8 @@ fn poison_record_takes_no_prefetched_record_with_it() {
             }
         }
         assert_eq!(topic.dead(), [DeadLetter { offset: 0, tries: 3 }]);
-        let (a, b) = (topic.join("a"), topic.join("b"));
+        let a = topic.join("a");
+        let b = topic.join("b");
         topic.bounds.next += 2;
         let held = topic.fetch(a, 99);
         assert_eq!(tries(&held), [(1, 3), (12, 1), (13, 1)], "other records flow as usual");
@@ -225,8 +227,10 @@ fn poison_record_takes_no_prefetched_record_with_it() {
 #[test]
 fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
     let mut topic = Topic::new(1_000, options());
-    let (a, b) = (topic.join("a"), topic.join("b"));
-    let (Delivered { offset, delivery, .. }, other) = (topic.fetch(a, 1)[0], topic.fetch(b, 1)[0]);
+    let a = topic.join("a");
+    let b = topic.join("b");
+    let Delivered { offset, delivery, .. } = topic.fetch(a, 1)[0];
+    let other = topic.fetch(b, 1)[0];
     let deliveries = vec![Settlement { offset, delivery }];
     let skip = table::SkipRecords { group: g(), member: a, deliveries, gap: 0..999 };
     let command = table::ConsumerCommand::parse(&skip.request().unwrap(), |_| true).unwrap();
@@ -272,7 +276,8 @@ fn excess_dead_letters_stall_delivery_and_are_kept() {
 fn pending_limits_are_enforced() {
     let tight = GroupOptions { pending_max: 3, member_pending_max: 2, ..options() };
     let mut topic = Topic::new(10, tight);
-    let (a, b) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    let b = topic.join("b");
     let held = topic.fetch(a, 9);
     assert_eq!(held.len(), 2);
     assert_eq!(topic.fetch(b, 9).len(), 1);
@@ -302,7 +307,8 @@ fn deliveries_expire_unless_extended() {
 #[test]
 fn inactive_consumer_is_removed_and_its_records_redelivered() {
     let mut topic = Topic::without_clock(2, options());
-    let (a, b) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    let b = topic.join("b");
     topic.fetch(a, 1);
     for _ in 0..3 {
         topic.tick();
@@ -370,7 +376,8 @@ fn trimmed_records_are_skipped_and_counted() {
 fn groups_and_members_are_bounded() {
     let mut topic = Topic::new(0, options());
     for number in 1..GROUPS_MAX {
-        let (group, start) = (format!("g{number}"), Start::End);
+        let group = format!("g{number}");
+        let start = Start::End;
         let create = GroupCommand::Create { group, start, options: options() };
         assert_eq!(topic.apply(create.clone()), GroupResponse::Done);
         assert_eq!(topic.apply(create), GroupResponse::Done, "create is idempotent");

@@ -74,7 +74,8 @@ impl Corpus {
         if self.has_level_5 && self.below(4) == 0 {
             return self.since_level_5(topic, known).into();
         }
-        let (id, near) = (known.id, known.next.saturating_sub(self.below(4)));
+        let id = known.id;
+        let near = known.next.saturating_sub(self.below(4));
         let cursor = self.pick(&["c", "c", "c", "d", "d", "_mirror", "_restoring"]);
         let mut command = match self.below(60) {
             0..=7 => fields![1_u8, topic, self.pick(&[0_u8, 0, 2]), 0_u64, self.records()],
@@ -102,7 +103,8 @@ impl Corpus {
 
     fn since_level_4(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
         let SeenTopic { id, next, scheduled, .. } = known;
-        let (flag, now) = (self.pick(&[0_u8, 1]), START + self.elapsed);
+        let flag = self.pick(&[0_u8, 1]);
+        let now = START + self.elapsed;
         match self.below(20) {
             0..=3 => fields![16_u8, topic, flag, 1_u8, self.below(9_000), 1_u32, self.record()],
             4 => {
@@ -112,7 +114,8 @@ impl Corpus {
             7 | 8 => fields![18_u8, topic, id, flag, next, self.batch(scheduled + 1)],
             9..=13 => {
                 self.revision += self.below(2);
-                let (revision, sequence) = (self.revision, u128::from(self.revision) << 64);
+                let revision = self.revision;
+                let sequence = u128::from(self.revision) << 64;
                 let append = fields![1_u8, topic, flag * 2, 0_u64, self.records()];
                 fields![20_u8, 9_u64, sequence, sequence + 1, 1_u32, revision, 0_u64, append]
             }
@@ -155,10 +158,12 @@ impl Corpus {
 
     fn group_command(&mut self, known: SeenTopic) -> Vec<u8> {
         let SeenTopic { member, offset, delivery, .. } = known;
-        let (group, settled) = (self.pick(&["g", "g", "g", "h"]), fields![1_u32, offset, delivery]);
+        let group = self.pick(&["g", "g", "g", "h"]);
+        let settled = fields![1_u32, offset, delivery];
         let start = self.pick(&[vec![0], vec![1], fields![2_u8, offset]]);
         let verdict = self.pick(&[vec![0], fields![1_u8, 900_u64], vec![2], vec![3], vec![4]]);
-        let (count, many) = (1_025_u32, |bytes: usize| vec![0_u8; 1_025 * bytes]);
+        let count = 1_025_u32;
+        let many = |bytes: usize| vec![0_u8; 1_025 * bytes];
         match self.below(33) {
             0 => fields![0_u8, group, start, group_options()],
             1 => fields![1_u8, group],
@@ -202,8 +207,10 @@ impl Corpus {
         if self.has_level_5 && self.below(4) == 0 {
             return self.query_since_level_5(topic, known).into();
         }
-        let (id, from) = (known.id * self.below(2), known.next.saturating_sub(self.below(4)));
-        let (after, flag) = (self.pick(&["", "", "a"]), self.pick(&[0_u8, 1]));
+        let id = known.id * self.below(2);
+        let from = known.next.saturating_sub(self.below(4));
+        let after = self.pick(&["", "", "a"]);
+        let flag = self.pick(&[0_u8, 1]);
         let revision = self.revision.saturating_sub(self.below(9)) + 1;
         let read = fields![1_u8, topic, id, from, 200_u32, 3_u32];
         let topics = fields![4_u8, self.pick(&["", "o"]), after, 3_u16];
@@ -290,7 +297,8 @@ impl Corpus {
                     known.group = if known.group < known.id { index } else { known.group };
                 }
                 Ok(GroupResponse::Fetched(records)) if !records.is_empty() => {
-                    (known.offset, known.delivery) = (records[0].offset, records[0].delivery);
+                    known.offset = records[0].offset;
+                    known.delivery = records[0].delivery;
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -303,7 +311,8 @@ impl Corpus {
     }
 
     fn options(&mut self) -> Vec<u8> {
-        let (age, records) = (self.pick(&[0_u64, 0, 9]), self.pick(&[0_u64, 0, 40]));
+        let age = self.pick(&[0_u64, 0, 9]);
+        let records = self.pick(&[0_u64, 0, 40]);
         let limits = fields![age, 0_u64, records, self.pick(&[7_u32, 1 << 20, 1 << 20])];
         let compaction = self.pick(&[vec![], vec![0; 17], fields![1_u8, 0_u64, 5_u64]]);
         fields![limits, compaction]

@@ -54,7 +54,8 @@ mod tests {
         fn shortest_is_known_after_every_change(
             steps in prop::collection::vec((0_u8..6, prop::option::of(1_u32..5)), 1..60),
         ) {
-            let (mut ages, mut model) = (Ages::default(), BTreeMap::new());
+            let mut ages = Ages::default();
+            let mut model = BTreeMap::new();
             for (topic, age) in steps {
                 ages.set(&Bytes::from(vec![topic]), age);
                 match age {

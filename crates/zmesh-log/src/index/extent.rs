@@ -49,7 +49,8 @@ impl LogExtent {
     pub(crate) fn thin(&mut self) {
         let Some(&(_, first)) = self.marks.front() else { return };
         if self.marks.len() > 2 * MARKS_KEPT {
-            let (distance, mut next) = ((self.position - first) / MARKS_KEPT as u64, first);
+            let distance = (self.position - first) / MARKS_KEPT as u64;
+            let mut next = first;
             self.marks.retain(|(_, position)| {
                 let is_kept = *position >= next;
                 if is_kept {

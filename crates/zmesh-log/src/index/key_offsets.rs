@@ -105,13 +105,15 @@ impl Survivors<'_> {
         } else {
             self.end(out);
         }
-        (self.at, self.offset) = (self.at + bytes, self.offset + 1);
+        self.at = self.at + bytes;
+        self.offset = self.offset + 1;
     }
 
     fn end(&mut self, out: &mut BytesMut) {
         let Some((begin, base)) = self.from.take() else { return };
         let count = u32::try_from(self.offset - base).expect("batch size is bounded");
-        let (timestamp, records) = (self.of.timestamp, self.of.records.slice(begin..self.at));
+        let timestamp = self.of.timestamp;
+        let records = self.of.records.slice(begin..self.at);
         Batch { base, timestamp, count, records }.put(out);
     }
 }
@@ -159,7 +161,9 @@ mod tests {
             batches in prop::collection::vec(prop::collection::vec(some_record(), 1..9), 1..6),
             tombstones in 0_u64..40,
         ) {
-            let (mut base, mut all, mut latest) = (0, Vec::new(), latest(100));
+            let mut base = 0;
+            let mut all = Vec::new();
+            let mut latest = latest(100);
             for records in &batches {
                 let batch = batch(base, records);
                 prop_assert!(latest.record_keys(&batch).unwrap());

@@ -197,7 +197,8 @@ impl Points {
 
     /// The number of leading points for which `is_before` holds.
     pub(crate) fn partition(&self, is_before: impl Fn(&IndexPoint) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.at(middle) {
@@ -239,7 +240,8 @@ mod tests {
             /// clones.
             #[test]
             fn points_are_a_queue(steps in prop::collection::vec((0_usize..700, 0_usize..700), 1..6)) {
-                let (mut points, mut model) = (Points::default(), VecDeque::new());
+                let mut points = Points::default();
+                let mut model = VecDeque::new();
                 let mut next = 0;
                 for (pushed, popped) in steps {
                     for _ in 0..pushed {
@@ -247,7 +249,8 @@ mod tests {
                         model.push_back(point(next));
                         next += 1;
                     }
-                    let (copy, before) = (points.clone(), model.clone());
+                    let copy = points.clone();
+                    let before = model.clone();
                     for _ in 0..popped {
                         prop_assert_eq!(points.pop_front(), model.pop_front());
                     }

@@ -94,14 +94,16 @@ impl LogMachine {
 
     pub(super) fn claim_subjects(&mut self, command: ClaimSubjects) -> Option<u64> {
         let ClaimSubjects { topic, token, patterns } = command;
-        let (now, claims) = (self.time.time, &mut self.catalog.claims);
+        let now = self.time.time;
+        let claims = &mut self.catalog.claims;
         claims.retain(|it| it.until > now && (it.token, &it.topic) != (token, &*topic));
         let is_taken =
             |it: &SubjectClaim| it.topic != *topic && any_overlap(&it.patterns, &patterns);
         if patterns.is_empty() || claims.len() >= CLAIMS_MAX || claims.iter().any(is_taken) {
             return None;
         }
-        let (topic, until) = ((*topic).clone(), now + CLAIM_MS + SKEW_MS);
+        let topic = (*topic).clone();
+        let until = now + CLAIM_MS + SKEW_MS;
         claims.push(detached(&SubjectClaim { topic, token, until, patterns }));
         Some(self.wall() + CLAIM_MS)
     }

@@ -127,7 +127,8 @@ impl LogMachine {
     }
 
     fn drop_aged(&mut self, name: &Bytes, effects: &mut Effects) {
-        let (clock, mut alarms) = (self.clock, Vec::new());
+        let clock = self.clock;
+        let mut alarms = Vec::new();
         let expired = self.with(name, |topic| {
             topic.trim_to_age(clock);
             topic.groups.trim(topic.first, &mut alarms);

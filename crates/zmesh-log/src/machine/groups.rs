@@ -44,7 +44,8 @@ impl LogMachine {
         {
             fetch.max = 0;
         }
-        let (now, begins) = (self.has_clock().then_some(self.time.time), may_create(&command));
+        let now = self.has_clock().then_some(self.time.time);
+        let begins = may_create(&command);
         let is_new = begins && !self.topics.contains_key(name);
         if begins && !self.has_group(name, &command) {
             self.check_new_group(name)?;
@@ -61,7 +62,8 @@ impl LogMachine {
         {
             return Ok(response);
         }
-        let (mut alarms, before) = (Vec::new(), topic.groups.len());
+        let mut alarms = Vec::new();
+        let before = topic.groups.len();
         let context = GroupContext {
             rows: topic.subjects.as_ref().map(|index| &index.rows),
             index: number,
@@ -92,7 +94,8 @@ impl LogMachine {
 
     pub(super) fn query_groups(&self, name: &Bytes, query: &Bytes) -> Result<Bytes, Refusal> {
         let topic = self.existing(name)?;
-        let (groups, bounds) = (&topic.groups, topic.bounds());
+        let groups = &topic.groups;
+        let bounds = topic.bounds();
         Ok(encode(ConsumerQuery::parse(query).and_then(|query| match query {
             ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
             ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
@@ -188,7 +191,8 @@ impl LogMachine {
             return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
         }
         let Ok((topic, index)) = self.indexed(name, 0) else { return Ok(()) };
-        let (options, count) = (&index.head.options, topic.groups.len());
+        let options = &index.head.options;
+        let count = topic.groups.len();
         if let Some(limit) = options.groups.filter(|limit| count >= *limit as usize) {
             return Err(Refusal::GroupsFull { limit: limit.into() });
         }

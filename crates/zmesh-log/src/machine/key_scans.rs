@@ -39,7 +39,8 @@ impl KeyScan {
 
     /// The query for the scan after this one. Consumer groups take turns.
     pub(crate) fn next_query(&self) -> Bytes {
-        let (topic, group) = (self.topic.clone(), self.group);
+        let topic = self.topic.clone();
+        let group = self.group;
         NextKeyScan { topic, group, ignored: Bytes::new() }.request().expect("the row has no check")
     }
 
@@ -74,7 +75,8 @@ impl LogMachine {
     pub(super) fn learn_keys(&mut self, command: LearnKeys) -> Result<(), Refusal> {
         let scan = KeyScan::from_bytes(command.scan).map_err(|_| Refusal::Invalid)?;
         self.with(&scan.topic, |topic| {
-            let (bounds, counts_gaps) = (topic.bounds(), topic.counts_gaps());
+            let bounds = topic.bounds();
+            let counts_gaps = topic.counts_gaps();
             scan.ranges
                 .iter()
                 .for_each(|keys| topic.groups.learn(scan.group, bounds, keys, counts_gaps));

@@ -75,7 +75,10 @@ mod tests {
         /// Arbitrary client input is decoded or rejected without panicking.
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
-            let (offset, index, timestamp, stamp) = (0, 2, 0, 0);
+            let offset = 0;
+            let index = 2;
+            let timestamp = 0;
+            let stamp = 0;
             let point =
                 IndexPoint { offset, index, timestamp, stamp, bytes: 6, span: 0, checksum: 0 };
             for part in RelocationPart::all(Bytes::from(bytes)) {

@@ -42,7 +42,8 @@ impl LogMachine {
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
         let HoldRecords { topic: ref name, name: ref holder, offset, duration_ms } = *hold;
-        let (now, holder) = (self.time.time, Bytes::copy_from_slice(holder));
+        let now = self.time.time;
+        let holder = Bytes::copy_from_slice(holder);
         self.with(name, |topic| {
             let holds = &mut topic.queue.holds;
             holds.retain(|other, hold| hold.until > now && *other != holder);

@@ -111,13 +111,15 @@ impl LogMachine {
 
     /// The intake as of before the first append that has an entry after `revision`.
     pub(super) fn intake_at(&self, name: &Bytes, source: u64, revision: u64) -> Option<Intake> {
-        let (mut intake, last) = (self.intake(name, source), sequence(revision, u64::MAX));
+        let mut intake = self.intake(name, source);
+        let last = sequence(revision, u64::MAX);
         if let Some(view) = intake.view.as_mut().filter(|_| intake.through > last) {
             let is_first_later = |it: &&Arc<Placed>| {
                 (it.topic_id, it.source) == (view.id, source) && it.before <= last
             };
             let placed = self.relayed.recent.iter().rev().find(is_first_later)?;
-            (view.first, view.next) = (view.first.min(placed.first), placed.first);
+            view.first = view.first.min(placed.first);
+            view.next = placed.first;
             intake.through = placed.before;
         }
         Some(intake)
@@ -129,7 +131,8 @@ impl LogMachine {
         let Some(topic) = self.topics.get(&**name) else {
             return Placements { through, ..Placements::default() };
         };
-        let (mut appends, mut last) = (Vec::new(), through);
+        let mut appends = Vec::new();
+        let mut last = through;
         let mut recent = self.relayed.recent.iter().rev();
         while last > after
             && let Some(placed) = recent.find(|it| (it.topic_id, it.source) == (topic.id, source))
@@ -296,7 +299,8 @@ impl RelayState {
 
     /// Reads the output of [`write`](Self::write), and nothing else.
     pub(super) fn read(section: &Bytes) -> Result<Self, Malformed> {
-        let (input, mut relayed) = (&mut section.clone(), Self::default());
+        let input = &mut section.clone();
+        let mut relayed = Self::default();
         for _ in 0..input.u32()? {
             let topic = Bytes::copy_from_slice(&name(input)?);
             for _ in 0..input.u8()? {
@@ -304,8 +308,11 @@ impl RelayState {
             }
         }
         for _ in 0..input.u32()? {
-            let (topic, topic_id) = (Bytes::copy_from_slice(&name(input)?), input.u64()?);
-            let (source, before, first) = (input.u64()?, input.try_get_u128_le()?, input.u64()?);
+            let topic = Bytes::copy_from_slice(&name(input)?);
+            let topic_id = input.u64()?;
+            let source = input.u64()?;
+            let before = input.try_get_u128_le()?;
+            let first = input.u64()?;
             let offsets = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
             relayed.place(Placed { topic, topic_id, source, before, first, offsets });
         }

@@ -45,7 +45,8 @@ pub(crate) struct Relocation<'a> {
 
 impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
-        let (scan, payloads) = (LogScan::new(past), ScheduledPayloads::new(past, 0));
+        let scan = LogScan::new(past);
+        let payloads = ScheduledPayloads::new(past, 0);
         Self {
             out: BytesMut::new(),
             parts: 0,
@@ -126,7 +127,9 @@ impl<'a> Relocation<'a> {
             if self.is_full {
                 break;
             }
-            let (id, index, batches) = (topic.id, point.index, batches.freeze());
+            let id = topic.id;
+            let index = point.index;
+            let batches = batches.freeze();
             RelocationPart { topic: name.clone(), id, index, batches }.write(&mut self.out);
             self.parts += 1;
         }

@@ -51,7 +51,8 @@ impl LogMachine {
         past: &dyn AppliedLog,
     ) -> Result<Bytes, Refusal> {
         let topic = self.topics.get(name).filter(|topic| topic.id == id);
-        let (topic, mut carry) = (topic.ok_or(Refusal::TopicUnknown)?, Relocation::new(past));
+        let topic = topic.ok_or(Refusal::TopicUnknown)?;
+        let mut carry = Relocation::new(past);
         carry.spares_last_points = self.has_staged();
         match until {
             0 if topic.points.swept() == 0 => {}

@@ -64,7 +64,9 @@ pub(crate) fn read(
     read: &Read,
     past: &dyn AppliedLog,
 ) -> Result<Page, Refusal> {
-    let (id, first, next) = (topic.id, topic.start(), topic.read_end());
+    let id = topic.id;
+    let first = topic.start();
+    let next = topic.read_end();
     if read.from < first {
         return Err(Refusal::OffsetTooOld { first });
     }
@@ -80,7 +82,8 @@ pub(crate) fn read(
     }
     let bytes_max = read.bytes_max.min(PAGE_BYTES_MAX) as usize;
     let end = read.from.saturating_add(u64::from(read.records_max));
-    let (mut bytes, mut is_full) = (0, false);
+    let mut bytes = 0;
+    let mut is_full = false;
     let mut scan = LogScan::new(past);
     // The last point that begins at or before the offset.
     let begin = topic.points.partition(|point| point.offset <= read.from).saturating_sub(1);
@@ -129,7 +132,8 @@ pub(crate) fn pick(
         left,
         is_full: false,
     };
-    let (mut scan, mut page) = (LogScan::new(past), None);
+    let mut scan = LogScan::new(past);
+    let mut page = None;
     picker.pass(topic.points.front().map_or(u64::MAX, |point| point.offset));
     while let Some(&offset) =
         picker.offsets.peek().filter(|it| !picker.is_full && **it < topic.next)
@@ -194,7 +198,8 @@ impl<I: Iterator<Item = u64>> RecordPicker<I> {
             if let Some((start, last)) = run.zip(self.batches.last_mut())
                 && last.timestamp == timestamp
             {
-                (last.count, last.records) = (last.count + 1, batch.records.slice(start..span.end));
+                last.count = last.count + 1;
+                last.records = batch.records.slice(start..span.end);
             } else {
                 run = Some(span.start);
                 self.batches.push(Batch {
@@ -250,7 +255,8 @@ pub(crate) fn find(
     let later = points.partition_point(|point| point.timestamp < timestamp);
     let point = &points[later.saturating_sub(1)];
     let end = points.get(later).map_or_else(|| topic.end_of(position), |next| next.offset);
-    let (mut latest, mut found) = (point.timestamp, None);
+    let mut latest = point.timestamp;
+    let mut found = None;
     let ended = LogScan::new(past).point(topic, point, end, |batch| {
         latest = latest.max(batch.timestamp);
         if found.is_none() && latest >= timestamp {
@@ -344,8 +350,10 @@ impl<'a> LogScan<'a> {
         mut visit: impl FnMut(Batch),
     ) -> Result<(), ScanEnd> {
         let damaged = ScanEnd::Refused(Refusal::Damaged);
-        let (last, mut base) = (place.last(), place.offset);
-        let (mut name, mut bytes) = (None, 0);
+        let last = place.last();
+        let mut base = place.offset;
+        let mut name = None;
+        let mut bytes = 0;
         let mut moved = self.moved.take().filter(|(at, _)| *at == place.index);
         if let Some((_, moved)) = &mut moved {
             base = visit_moved(topic, place, end, moved, &mut visit);

@@ -155,7 +155,8 @@ impl LogMachine {
         };
         let due = self.log_time_of(due)?;
         let first = next_id.max(self.schedules.next_id).max(self.time.time * IDS_PER_MS);
-        let (mut decoded, mut from_end) = (Vec::new(), records.len());
+        let mut decoded = Vec::new();
+        let mut from_end = records.len();
         let level = Feature::ScheduledRecords.level();
         options.admit(records, count, level)?;
         record::walk(records, count, level, |record| decoded.push(record))?;
@@ -239,7 +240,8 @@ impl LogMachine {
         for item in new {
             left -= item.encoded_bytes();
             let record = item.decode_with_headers()?.pop().ok_or(Refusal::Records)?;
-            let (due, from_end) = (item.timestamp + self.time.ahead, left + item.records.len());
+            let due = item.timestamp + self.time.ahead;
+            let from_end = left + item.records.len();
             added.push((item.base, pending(record, item.base, due, index, from_end)?));
         }
         self.push_scheduled(name, added)?;
@@ -278,7 +280,8 @@ impl LogMachine {
     ) -> Result<Listing, Refusal> {
         let ListScheduled { topic: ref name, after, limit, with_records } = *query;
         let topic = self.existing(name)?;
-        let (schedule, ahead) = (&topic.schedule, self.time.ahead);
+        let schedule = &topic.schedule;
+        let ahead = self.time.ahead;
         let records = schedule.after(after).copied().take(limit.min(IDS_MAX) as usize);
         let items: Vec<Batch> = match with_records.then_some(past) {
             Some(past) => ScheduledPayloads::new(past, ahead).read(records, LISTING_BYTES)?,
@@ -306,6 +309,7 @@ fn pending(
 ) -> Result<ScheduleEntry, Refusal> {
     let delivered = payloads::delivered(record, id)?;
     let size = |bytes: usize| u32::try_from(bytes).map_err(|_| Refusal::Records);
-    let (from_end, bytes) = (size(from_end)?, size(delivered.len())?);
+    let from_end = size(from_end)?;
+    let bytes = size(delivered.len())?;
     Ok(ScheduleEntry { due, index, from_end, bytes, checksum: crc32c::crc32c(&delivered) })
 }

@@ -160,7 +160,8 @@ pub(crate) fn read(
 }
 
 fn read_extent(input: &mut SnapshotInput<'_>) -> Result<LogExtent, InvalidSnapshot> {
-    let (position, count) = (input.u64()?, input.u32()?);
+    let position = input.u64()?;
+    let count = input.u32()?;
     let mut extent = LogExtent::new(position);
     for _ in 0..count {
         let is_next = extent.push_mark(input.u64()?, input.u64()?);
@@ -178,9 +179,12 @@ fn read_topic(
     let options = TopicOptions::take(&mut Bytes::copy_from_slice(&input.array::<OPTIONS_BYTES>()?));
     let options = options.map_err(|error| InvalidSnapshot::new(error.to_string()))?;
     let mut topic = TopicState::new(id, options);
-    (topic.first, topic.next) = (input.u64()?, input.u64()?);
-    (topic.timestamp, topic.stamp) = (input.u64()?, input.u32()?);
-    let (is_open, began) = (input.u8()?, input.u64()?);
+    topic.first = input.u64()?;
+    topic.next = input.u64()?;
+    topic.timestamp = input.u64()?;
+    topic.stamp = input.u32()?;
+    let is_open = input.u8()?;
+    let began = input.u64()?;
     require(is_open <= 1 && (is_open == 1 || began == 0), "invalid open-point state")?;
     require(began <= position, "an open point starts beyond the end of the log")?;
     topic.open = (is_open == 1).then_some(began);
@@ -192,7 +196,8 @@ fn read_topic(
     }
     topic.cleaned = input.u64()?;
     topic.round = read_round(input)?;
-    let (swept, points) = (input.u64()?, input.u64()?);
+    let swept = input.u64()?;
+    let points = input.u64()?;
     require(swept < points || (swept, points) == (0, 0), "the swept count is out of range")?;
     let mut last = None;
     for position in 0..points {
@@ -240,7 +245,8 @@ fn read_cursors(
 }
 
 fn read_round(input: &mut SnapshotInput<'_>) -> Result<Option<CompactionRound>, InvalidSnapshot> {
-    let (id, until) = (input.u64()?, input.u64()?);
+    let id = input.u64()?;
+    let until = input.u64()?;
     require(id > 0 || until == 0, "a compaction round has an end but no id")?;
     Ok((id > 0).then_some(CompactionRound { id, until }))
 }

@@ -56,17 +56,21 @@ impl LogMachine {
         if !index.head.options.allows_rollups && terms.iter().any(|it| it.rollup.is_some()) {
             return Err(Refusal::Options);
         }
-        let (mut decoded, limit) = (Vec::new(), u64::from(topic.options.record_bytes_max));
+        let mut decoded = Vec::new();
+        let limit = u64::from(topic.options.record_bytes_max);
         record::walk(&records, count, level, |record| decoded.push(record))?;
         if decoded.iter().any(|record| record.bytes() as u64 > limit) {
             return Err(Refusal::TooLarge { limit });
         }
-        let (place, base, none) = (self.place(entry), topic.end(), AppendTerms::default());
+        let place = self.place(entry);
+        let base = topic.end();
+        let none = AppendTerms::default();
         base.checked_add(count.into()).ok_or(Refusal::Records)?;
         self.with(&name, |topic| {
             let mut edit = topic.edit(place.wall).ok_or(Refusal::NoSubjects)?;
             edit.expire();
-            let (mut next, mut outcomes) = (base, Vec::with_capacity(decoded.len()));
+            let mut next = base;
+            let mut outcomes = Vec::with_capacity(decoded.len());
             for (at, record) in decoded.iter().enumerate() {
                 let new = edit.row_of(record, next, place.wall);
                 let outcome = edit.offer(&new, terms.get(at).unwrap_or(&none));
@@ -94,7 +98,8 @@ impl LogMachine {
     ) -> Result<SubjectStatus, Refusal> {
         let DefineSubjects { topic: ref name, first, deadline, ref options, ref replaces, .. } =
             *command;
-        let (mut options, wall) = (detached(&**options), self.wall());
+        let mut options = detached(&**options);
+        let wall = self.wall();
         if options.default_subject.is_empty() {
             options.default_subject = Bytes::copy_from_slice(name);
         }
@@ -135,12 +140,14 @@ impl LogMachine {
         name: &Bytes,
         new: TopicOptions,
     ) -> Result<TopicView, Refusal> {
-        let ((topic, index), wall) = (self.indexed(name, 0)?, self.wall());
+        let (topic, index) = self.indexed(name, 0)?;
+        let wall = self.wall();
         let mut options = index.head.options.clone();
         if new.compaction.is_some() || options.is_sealed {
             return Err(if options.is_sealed { Refusal::Sealed } else { Refusal::Options });
         }
-        (options.bytes, options.records) = (new.bytes, new.records);
+        options.bytes = new.bytes;
+        options.records = new.records;
         // The shown age is rounded.
         if new.age != topic.shown_options().age {
             options.age = new.age;
@@ -170,7 +177,8 @@ impl LogMachine {
             return Err(Refusal::Restoring);
         }
         check_patterns(filter.patterns())?;
-        let (end, wall) = (topic.end(), self.wall());
+        let end = topic.end();
+        let wall = self.wall();
         let counted =
             |offsets: Range<u64>| (rows.count_matching(&filter, offsets.clone()), offsets);
         let (count, offsets) = match range {
@@ -204,9 +212,12 @@ impl LogMachine {
         id: u64,
         command: &DefineGroup,
     ) -> Result<GroupVerdict, Refusal> {
-        let (name, group) = (&*command.topic, String::from_utf8_lossy(&command.group));
-        let ((topic, index), now) = (self.indexed(name, 0)?, self.time);
-        let (is_new, end) = (!topic.groups.contains(&group), topic.end());
+        let name = &*command.topic;
+        let group = String::from_utf8_lossy(&command.group);
+        let (topic, index) = self.indexed(name, 0)?;
+        let now = self.time;
+        let is_new = !topic.groups.contains(&group);
+        let end = topic.end();
         let objection = topic.groups.objection(command, index);
         // A restore places a consumer group before it defines its terms.
         if (is_new || objection.is_some()) && topic.is_restoring() {
@@ -243,11 +254,14 @@ impl LogMachine {
         &mut self,
         mut command: ExchangeRecords,
     ) -> Result<Option<TakenRecords>, Refusal> {
-        let (name, now, wall) = (&*command.topic, self.time, self.wall());
+        let name = &*command.topic;
+        let now = self.time;
+        let wall = self.wall();
         let is_held = self.is_held(name);
         command.demand.take_if(|_| is_held);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
-        let (bounds, index) = (topic.bounds(), topic.subjects.as_ref().ok_or(Refusal::NoSubjects)?);
+        let bounds = topic.bounds();
+        let index = topic.subjects.as_ref().ok_or(Refusal::NoSubjects)?;
         let Some((taken, finished)) = topic.groups.exchange(&command, index, bounds, now) else {
             return Ok(None);
         };
@@ -284,7 +298,8 @@ impl LogMachine {
     }
 
     pub(super) fn run_index_timers(&mut self, name: &Bytes) {
-        let (now, wall) = (self.time.time, self.wall());
+        let now = self.time.time;
+        let wall = self.wall();
         let idle = self.with(name, |topic| {
             topic.edit(wall).iter_mut().for_each(|edit| edit.continue_purges());
             let idle = topic.groups.forget_idle(now);
@@ -326,7 +341,8 @@ impl LogMachine {
         self.with(name, |topic| {
             topic.skip_to(first);
             topic.groups.trim(topic.first, &mut Vec::new());
-            (topic.subjects, topic.queue) = (Some(index), Default::default());
+            topic.subjects = Some(index);
+            topic.queue = Default::default();
         })
     }
 }

@@ -31,7 +31,8 @@ impl AppliedLog for Log {
         if from < self.first {
             return Err(AppliedLogError::Forgotten { first: self.first });
         }
-        let (mut past, mut bytes) = (AppliedCommands { commands: Vec::new(), next: from }, 0);
+        let mut past = AppliedCommands { commands: Vec::new(), next: from };
+        let mut bytes = 0;
         for (index, command) in self.entries.range(from..) {
             bytes += command.len() as u64;
             let is_full = past.commands.len() >= self.entries_per_read || bytes > bytes_max;
@@ -401,7 +402,8 @@ fn cursors_are_set_compared_listed_and_cleared() {
     let list = |after: &str, limit| {
         world.ask(&Query::Cursors { topic: name("a"), after: name(after), limit })
     };
-    let (b, c) = ((name("b"), 9), (name("c"), 2));
+    let b = (name("b"), 9);
+    let c = (name("c"), 2);
     assert_eq!(list("", 9), Answer::Cursors { cursors: vec![b.clone(), c.clone()], more: false });
     assert_eq!(list("", 1), Answer::Cursors { cursors: vec![b], more: true });
     assert_eq!(list("b", 1), Answer::Cursors { cursors: vec![c], more: false });
@@ -464,7 +466,8 @@ fn topics_are_listed_in_pages() {
 fn replica_without_the_entries_reports_behind() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x"])));
-    (world.log.entries, world.log.first) = (BTreeMap::new(), 7);
+    world.log.entries = BTreeMap::new();
+    world.log.first = 7;
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 9, records_max: 9 };
     let behind = Answer::Refused(Refusal::Behind { first: 7 });
     assert_eq!(world.ask(&Query::Read(read.clone())), behind);

@@ -61,8 +61,8 @@ pub async fn note_deleted(topic: &Topic, group: String) -> Result<(), Error> {
 
 /// Keeps the records of a queue from `offset` on for the copy `name`, even if they are consumed.
 pub async fn hold(topic: &Topic, name: &str, offset: u64, duration: Duration) -> Result<(), Error> {
-    let (name, duration_ms) =
-        (Bytes::from(name.to_owned()).try_into()?, duration.as_secs() * 1_000);
+    let name = Bytes::from(name.to_owned()).try_into()?;
+    let duration_ms = duration.as_secs() * 1_000;
     let hold = HoldRecords { topic: topic.name_bytes().try_into()?, name, offset, duration_ms };
     request::command(&*topic.client().await?, hold).await
 }

@@ -41,7 +41,8 @@ impl<'a> ScheduledPayloads<'a> {
         records: impl Iterator<Item = (u64, ScheduleEntry)>,
         bytes_max: usize,
     ) -> Result<Vec<Batch>, Refusal> {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for (id, pending) in records {
             bytes += pending.bytes as usize;
             let may_read = self.read_bytes < READ_BYTES_MAX;

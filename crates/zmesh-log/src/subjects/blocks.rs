@@ -102,7 +102,8 @@ impl RowBlocks {
         let block = self.get(number)?;
         self.slots.insert(number, BlockSlot::Paged(Arc::new(pager.write(&block)?)));
         self.resident.remove(&number);
-        (self.resident_bytes, self.next_out) = (self.resident_bytes - block.memory(), number + 1);
+        self.resident_bytes = self.resident_bytes - block.memory();
+        self.next_out = number + 1;
         Some(())
     }
 }

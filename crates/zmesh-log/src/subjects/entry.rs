@@ -49,7 +49,8 @@ impl SubjectEntry {
             self.listed = PackedColumn::of(&blocks);
         }
         let start = if self.count == 0 { offset } else { self.span.start.min(offset) };
-        (self.count, self.span) = (self.count + 1, start..self.span.end.max(offset + 1));
+        self.count = self.count + 1;
+        self.span = start..self.span.end.max(offset + 1);
     }
 
     pub(super) fn remove_row(&mut self, offset: u64) {
@@ -63,7 +64,8 @@ impl SubjectEntry {
 
     /// The parts of a range that can have its rows, in order.
     pub(super) fn places(&self, within: Range<u64>) -> impl DoubleEndedIterator<Item = Range<u64>> {
-        let (start, end) = (self.span.start.max(within.start), self.span.end.min(within.end));
+        let start = self.span.start.max(within.start);
+        let end = self.span.end.min(within.end);
         let is_first = |at: &u32| *at == 0 || self.listed.get(at - 1) != self.listed.get(*at);
         let listed =
             (0..self.listed.len()).filter(is_first).map(|at| offsets_of(self.listed.get(at)));

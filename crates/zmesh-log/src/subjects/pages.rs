@@ -70,8 +70,10 @@ impl IndexPager {
     pub(super) fn write(&self, block: &RowBlock) -> Option<RowPage> {
         let file = self.0.as_ref()?;
         let content = block.packed(0).to_bytes();
-        let (bytes, checksum) = (u32::try_from(content.len()).ok()?, crc32c::crc32c(&content));
-        let (position, summary) = (file.table.lock().allocate(bytes), block.summary());
+        let bytes = u32::try_from(content.len()).ok()?;
+        let checksum = crc32c::crc32c(&content);
+        let position = file.table.lock().allocate(bytes);
+        let summary = block.summary();
         let page = RowPage { file: Arc::clone(file), position, bytes, checksum, summary };
         let written = file.open().and_then(|it| it.write_at(&content, position));
         let was_failing = std::mem::replace(&mut file.table.lock().is_failing, written.is_err());
@@ -182,7 +184,8 @@ mod tests {
         disk.create_dir("/log".as_ref()).unwrap();
         let pager = IndexPager::new(disk, "/log".into());
         let write = || pager.write(&RowBlock::default()).unwrap();
-        let (kept, file) = (write(), pager.0.as_ref().unwrap().open().unwrap());
+        let kept = write();
+        let file = pager.0.as_ref().unwrap().open().unwrap();
         assert_eq!(BTreeSet::from_iter((0..100).map(|_| write().position)).len(), 1);
         assert!(kept.read().is_ok());
         file.write_at(&[1], kept.position).unwrap();

@@ -102,7 +102,8 @@ impl SubjectIndex {
                 rows.forget_unused();
                 rows.next_subject = rows.next_subject.max(next_subject.min(SUBJECT_ID_MAX));
                 ids.forget(|id| id.offset < ids_from);
-                (*head, *expired) = (detached(&*new), Default::default());
+                *head = detached(&*new);
+                *expired = Default::default();
             }
             IndexPiece::Expired(all) => {
                 all.iter().for_each(|name| expired.insert(StoredSubject(name[..].into())));

@@ -124,7 +124,9 @@ impl IndexRows {
         self.unlink(&row);
         self.find_first();
         let entry = self.subjects.get(&row.subject)?;
-        let (name, count, span) = (entry.name.clone(), entry.count, entry.span.clone());
+        let name = entry.name.clone();
+        let count = entry.count;
+        let span = entry.span.clone();
         if count == 0 {
             self.forget_if_unused(row.subject);
         } else if count == 1 || span.end == offset + 1 {
@@ -203,7 +205,8 @@ impl IndexRows {
 
     fn link(&mut self, row: &IndexRow) {
         let offset = row.offset;
-        (self.count, self.bytes) = (self.count + 1, self.bytes + row.bytes);
+        self.count = self.count + 1;
+        self.bytes = self.bytes + row.bytes;
         self.first = Some(self.first.map_or(offset, |first| first.min(offset)));
         row.expiry().into_iter().for_each(|expiry| self.expiries.insert((expiry, offset)));
         if row.due > 0 {
@@ -213,7 +216,8 @@ impl IndexRows {
     }
 
     fn unlink(&mut self, row: &IndexRow) {
-        (self.count, self.bytes) = (self.count - 1, self.bytes - row.bytes);
+        self.count = self.count - 1;
+        self.bytes = self.bytes - row.bytes;
         row.expiry().into_iter().for_each(|expiry| self.expiries.remove(&(expiry, row.offset)));
         if row.due > 0 {
             self.dues.remove(&(row.due, row.offset));

@@ -26,11 +26,13 @@ impl IndexRows {
         let is_all = filter.patterns().is_empty();
         let cost = filter.patterns().iter().map(|it| self.candidate_count(it)).sum();
         let mut near = self.keys(offsets.clone());
-        let (mut left, mut far) = (if is_all { usize::MAX } else { cost }, None);
+        let mut left = if is_all { usize::MAX } else { cost };
+        let mut far = None;
         std::iter::from_fn(move || {
             while left > 0 {
                 let (offset, id) = near.next()?;
-                (left, offsets.start) = (left - 1, offset + 1);
+                left = left - 1;
+                offsets.start = offset + 1;
                 if is_all || filter.matches(self.name(id)) {
                     return Some((offset, id));
                 }
@@ -91,7 +93,8 @@ impl IndexRows {
     /// The offset of the first row from a time on, or `end`.
     pub(crate) fn offset_at(&self, time: u64, end: u64) -> u64 {
         let next = |from| self.keys(from..end).next().and_then(|(offset, _)| self.get(offset));
-        let (mut low, mut high) = (0, end);
+        let mut low = 0;
+        let mut high = end;
         while low < high {
             let middle = low.midpoint(high);
             match next(middle).filter(|row| row.time < time) {

@@ -15,7 +15,8 @@ fn pager() -> (Arc<MemoryDisk>, IndexPager) {
 }
 
 fn push(index: &mut SubjectIndex, subject: &str, offset: u64) -> IndexRow {
-    let (bytes, lifetime) = (offset * 7 % 1_000, RowLifetime::default());
+    let bytes = offset * 7 % 1_000;
+    let lifetime = RowLifetime::default();
     let row = IndexRow { offset, subject: 0, bytes, time: offset / 3, lifetime, due: 0 };
     IndexRow { subject: index.rows.push(subject.as_bytes(), row), ..row }
 }
@@ -46,11 +47,14 @@ fn assert_same(rows: &IndexRows, model: &RowMap, from: u64) {
 #[test]
 fn paged_rows_equal_a_map() {
     for seed in 0..6 {
-        let ((disk, pager), mut random) = (pager(), fastrand::Rng::with_seed(seed));
+        let (disk, pager) = pager();
+        let mut random = fastrand::Rng::with_seed(seed);
         let [mut index, mut copy]: [SubjectIndex; 2] = Default::default();
-        let (mut model, mut end) = (RowMap::new(), 0);
+        let mut model = RowMap::new();
+        let mut end = 0;
         for round in 0..8 {
-            let (before, model_before) = (index.clone(), model.clone());
+            let before = index.clone();
+            let model_before = model.clone();
             disk.heal();
             if round == seed {
                 disk.fail_all(Operation::Write, Fault::Full);
@@ -92,7 +96,8 @@ fn old_rows_leave_memory_and_a_rare_subject_reads_only_its_pages() {
             "b"
         }
     };
-    let (paged, whole) = (filled(&pager, subject), filled(&IndexPager::default(), subject));
+    let paged = filled(&pager, subject);
+    let whole = filled(&IndexPager::default(), subject);
     assert!(paged.memory() * 8 < whole.memory(), "{} of {}", paged.memory(), whole.memory());
     assert_eq!(paged.rows.matching(&SubjectFilter::new(["rare"]), 0..u64::MAX).count(), 10);
     assert_eq!(disk.count(Operation::Read), 10);
@@ -103,8 +108,10 @@ fn old_rows_leave_memory_and_a_rare_subject_reads_only_its_pages() {
 /// subjects stop listing their rows.
 #[test]
 fn subject_with_a_hundred_rows_never_takes_560_bytes() {
-    let (subjects, pager) = (zmesh_base::tier::scale(1_000, 100_000), pager().1);
-    let (mut index, mut peak) = (SubjectIndex::default(), 0);
+    let subjects = zmesh_base::tier::scale(1_000, 100_000);
+    let pager = pager().1;
+    let mut index = SubjectIndex::default();
+    let mut peak = 0;
     for offset in 0..100 * subjects {
         push(&mut index, &format!("s.{}", offset % subjects), offset);
         index.rows.page_out(&pager);

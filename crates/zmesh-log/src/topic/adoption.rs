@@ -53,7 +53,8 @@ impl TopicState {
         if count != self.next - self.first {
             return Err(Refusal::OffsetMismatch { current: self.next });
         }
-        let (mut index, mut groups) = (SubjectIndex::default(), Groups::new());
+        let mut index = SubjectIndex::default();
+        let mut groups = Groups::new();
         index.head.options = options.clone();
         // The records wait for the first consumer group.
         index.head.options.retention = SubjectRetention::Limits;

@@ -58,7 +58,8 @@ impl<'a> IndexEdit<'a> {
 
     /// Describes a record that gets this offset, and this time unless that is out of order.
     pub(crate) fn row_of<'r>(&self, found: &'r WithHeaders, offset: u64, time: u64) -> NewRow<'r> {
-        let (WithHeaders { record, headers }, head) = (found, &self.index.head);
+        let WithHeaders { record, headers } = found;
+        let head = &self.index.head;
         let number = |name| headers.get(name).and_then(|it| it.parse::<u64>().ok());
         let subject = record.key.as_ref().unwrap_or(&head.options.default_subject).clone();
         let lifetime = match number(TTL_HEADER) {
@@ -113,7 +114,8 @@ impl<'a> IndexEdit<'a> {
 
     /// Adds a record, and removes those that it displaces.
     pub(crate) fn add(&mut self, new: &NewRow<'_>) {
-        let (NewRow { subject, id, row }, index) = (new, &mut *self.index);
+        let NewRow { subject, id, row } = new;
+        let index = &mut *self.index;
         let subject_id = index.rows.push(subject, *row);
         index.head.last_time = row.time;
         index.head.last_id =
@@ -206,8 +208,10 @@ impl<'a> IndexEdit<'a> {
             }
         }
         self.keep_limits();
-        let (now, SubjectIndex { head, rows, ids, .. }) = (self.now, &mut *self.index);
-        let (window, mut steps) = (millis(head.options.id_window), 0..STEP_ROWS);
+        let now = self.now;
+        let SubjectIndex { head, rows, ids, .. } = &mut *self.index;
+        let window = millis(head.options.id_window);
+        let mut steps = 0..STEP_ROWS;
         ids.forget(|id| id.time.saturating_add(window) <= now && steps.next().is_some());
         if !rows.dues.is_empty() {
             head.due_until = now;
@@ -233,7 +237,8 @@ impl<'a> IndexEdit<'a> {
     }
 
     fn cancelled(&self, terms: &AppendTerms) -> Option<IndexRow> {
-        let (rows, subject) = (&self.index.rows, terms.cancels.as_ref()?);
+        let rows = &self.index.rows;
+        let subject = terms.cancels.as_ref()?;
         rows.get(rows.last_matching(&SubjectFilter::new([subject]))?)
     }
 
@@ -242,7 +247,8 @@ impl<'a> IndexEdit<'a> {
         if head.options.marks_expiry && !row.lifetime.is_marker() && rows.count_of(row.subject) == 0
         {
             if expired.is_empty() || head.unmarked_since.saturating_add(UNMARKED_MS) < self.now {
-                (*expired, head.unmarked_since) = (Default::default(), self.now);
+                *expired = Default::default();
+                head.unmarked_since = self.now;
             }
             expired.insert(subject);
         }
@@ -303,7 +309,8 @@ impl<'a> IndexEdit<'a> {
 
     /// The limit that refuses a record. One that replaces another of its subject needs less room.
     fn excess(&mut self, new: &NewRow<'_>, terms: &AppendTerms) -> Option<AppendOutcome> {
-        let (options, rows) = (&self.index.head.options, &mut self.index.rows);
+        let options = &self.index.head.options;
+        let rows = &mut self.index.rows;
         if options.bytes.is_some_and(|limit| new.row.bytes > limit) {
             return Some(AppendOutcome::TooManyBytes);
         }
@@ -332,7 +339,8 @@ impl<'a> IndexEdit<'a> {
 impl SubjectIndex {
     /// What a record counts against the limit on bytes.
     pub(crate) fn counted_bytes(&self, found: &WithHeaders) -> u64 {
-        let (WithHeaders { record, headers }, options) = (found, &self.head.options);
+        let WithHeaders { record, headers } = found;
+        let options = &self.head.options;
         let subject = record.key.as_ref().unwrap_or(&options.default_subject);
         let claimed = headers.get(HEADER_BYTES_HEADER).and_then(|it| it.parse::<u64>().ok());
         // A false size must not displace the other records.

@@ -57,7 +57,8 @@ impl TopicState {
     pub(crate) fn set_subject_options(&mut self, options: SubjectOptions, wall: u64) {
         let Some(mut edit) = self.edit(wall) else { return };
         let head = &mut edit.index.head;
-        let (old, new) = (std::mem::replace(&mut head.options, options), &head.options);
+        let old = std::mem::replace(&mut head.options, options);
+        let new = &head.options;
         head.revision = head.revision.wrapping_add(1);
         let has_other_retention = new.retention != old.retention;
         // Scheduled records can have exceeded a limit that only refuses.
@@ -87,7 +88,8 @@ impl TopicState {
 
     /// Draws the consequences of any command. A standby gets them from its source.
     pub(crate) fn settle_index(&mut self, now: Logged) {
-        let (end, wall) = (self.end(), now.time - now.ahead);
+        let end = self.end();
+        let wall = now.time - now.ahead;
         let is_own = self.origin.is_none();
         let Some(mut edit) = self.edit(wall).filter(|_| is_own) else { return };
         let finished = edit.groups.follow(&edit.index.rows, end, now);
@@ -116,12 +118,20 @@ impl TopicState {
     }
 
     pub(crate) fn subject_status(&self, index: &SubjectIndex) -> SubjectStatus {
-        let (SubjectIndex { head, rows, .. }, mut it) = (index, SubjectStatus::default());
-        (it.id, it.options, it.created) = (self.id, head.options.clone(), head.created);
-        (it.first, it.next, it.last_time) = (self.start(), self.end(), head.last_time);
+        let SubjectIndex { head, rows, .. } = index;
+        let mut it = SubjectStatus::default();
+        it.id = self.id;
+        it.options = head.options.clone();
+        it.created = head.created;
+        it.first = self.start();
+        it.next = self.end();
+        it.last_time = head.last_time;
         it.first_time = rows.get(it.first).map_or(0, |row| row.time);
-        (it.records, it.bytes, it.subjects) = (rows.count, rows.bytes, rows.subject_count());
-        (it.groups, it.is_purging) = (self.groups.len() as u64, index.is_purging());
+        it.records = rows.count;
+        it.bytes = rows.bytes;
+        it.subjects = rows.subject_count();
+        it.groups = self.groups.len() as u64;
+        it.is_purging = index.is_purging();
         it.is_restoring = self.is_restoring();
         it
     }
@@ -155,7 +165,8 @@ impl TopicState {
         let Some(index) = self.subjects.as_deref() else {
             return if self.is_full() { Err(Refusal::TopicFull) } else { Ok(()) };
         };
-        let (options, (free_records, free_bytes)) = (&index.head.options, self.room());
+        let options = &index.head.options;
+        let (free_records, free_bytes) = self.room();
         let overhead = u64::from(options.record_overhead) + options.default_subject.len() as u64;
         // Headers may count twice.
         let most = overhead.saturating_mul(count.into()).saturating_add(2 * records.len() as u64);
@@ -175,7 +186,9 @@ impl TopicState {
         self.options.admit(records, count, LEVEL_MAX)?;
         let needs_groups = options.retention == SubjectRetention::Interest;
         let mut groups = if needs_groups { self.groups.clone() } else { Groups::new() };
-        let (mut copy, mut next, time) = (index.clone(), self.end(), index.head.last_time);
+        let mut copy = index.clone();
+        let mut next = self.end();
+        let time = index.head.last_time;
         let mut trial = IndexEdit::new(&mut copy, &mut groups, time);
         record::walk(records, count, LEVEL_MAX, |record| {
             next += u64::from(trial.add_if_room(&trial.row_of(&record, next, time)));
@@ -202,7 +215,8 @@ impl TopicState {
         if refused.peek().is_none() {
             return (count, records);
         }
-        let (mut kept, mut out) = (0, Vec::with_capacity(records.len()));
+        let mut kept = 0;
+        let mut out = Vec::with_capacity(records.len());
         for (place, span) in (0..count).zip(record_spans(&records)) {
             if refused.next_if(|it| it.1 == place).is_none() {
                 kept += 1;
@@ -215,7 +229,8 @@ impl TopicState {
     fn reclaim(&mut self, now: u64) {
         let due = self.subjects.as_mut().and_then(|it| it.reclaim.take_if(|it| it.due <= now));
         due.into_iter().for_each(|it| self.trim(it.before));
-        let (before, floor) = (self.start(), self.points.floor().unwrap_or(u64::MAX));
+        let before = self.start();
+        let floor = self.points.floor().unwrap_or(u64::MAX);
         let Some(SubjectIndex { reclaim, refused, .. }) = self.subjects.as_deref_mut() else {
             return;
         };

@@ -141,7 +141,8 @@ impl TopicState {
     /// Describes a topic with a subject index. Its records differ in size, so progress and survivors are
     /// bytes here, and the unfinished offsets are the survivors' share of the bytes.
     fn pinned_by_rows(&self, name: &Bytes, index: &SubjectIndex) -> Option<PinnedQueue> {
-        let (first, survivors) = (self.start(), index.rows.bytes + GARBAGE_BYTES_MIN);
+        let first = self.start();
+        let survivors = index.rows.bytes + GARBAGE_BYTES_MIN;
         let end = self.compactable_end().min(self.groups.first_replaced().unwrap_or(u64::MAX));
         let until = self.round_down(end.min(self.points.last()?.offset))?;
         let garbage = self.bytes.saturating_sub(index.rows.bytes).min(index.head.gap_bytes);

@@ -214,7 +214,8 @@ impl<S: BuildHasher> Cleaner<S> {
 
     /// Returns the index and checksum of each point, and their surviving records.
     fn survivors_of(&self, parts: &Bytes) -> Result<(Vec<(u64, u32)>, Bytes), RoundError> {
-        let (mut sources, mut left) = (Vec::new(), BytesMut::new());
+        let mut sources = Vec::new();
+        let mut left = BytesMut::new();
         for part in RelocationPart::all(parts.clone()) {
             let batches = Batch::take_all(&mut part.batches.clone());
             let batches = batches.map_err(|_| RoundError::UnexpectedAnswer)?;
@@ -245,7 +246,8 @@ impl<S: BuildHasher> Cleaner<S> {
     }
 
     fn compact(&self, round: u64, until: u64, sources: Vec<(u64, u32)>, batches: Bytes) -> Command {
-        let (topic, id) = (self.dirty.topic.clone(), self.dirty.id);
+        let topic = self.dirty.topic.clone();
+        let id = self.dirty.id;
         Command::Compact(Compact { topic, id, round, until, sources, batches }.to_bytes())
     }
 }

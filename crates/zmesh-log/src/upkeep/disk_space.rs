@@ -50,7 +50,8 @@ impl LeaderTask for Reclaimer {
         if !relocate_below(leader, end).await? {
             let (_, DiskReport { retained, log, .. }) = report(leader).await?;
             let overhead = log.saturating_sub(retained + GAIN_BYTES_MIN / 2);
-            (self.pass, self.overhead_per_mib) = (None, overhead / (retained >> 20).max(1));
+            self.pass = None;
+            self.overhead_per_mib = overhead / (retained >> 20).max(1);
         }
         Ok(())
     }

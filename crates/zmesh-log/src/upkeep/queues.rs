@@ -33,7 +33,8 @@ struct SeenQueue {
 
 impl QueueRounds {
     pub(super) async fn due(&mut self, leader: &Leader) -> Result<Vec<PinnedQueue>, TaskError> {
-        let (mut pinned, before) = (Vec::<PinnedQueue>::new(), std::mem::take(&mut self.0));
+        let mut pinned = Vec::<PinnedQueue>::new();
+        let before = std::mem::take(&mut self.0);
         loop {
             let after = pinned.last().map(|last| last.topic.clone()).unwrap_or_default();
             let query = NextPinnedQueue { after: after.try_into()? }.request()?;

@@ -130,7 +130,8 @@ async fn report(node: Node, follower: Arc<PolicyFollower>) {
 
 async fn deliver(node: &Node, follower: &PolicyFollower, denials: Denials) -> Option<()> {
     let Some(member) = follower.member() else {
-        let (to, json) = (follower.upstream(node)?, serde_json::to_vec(&denials).ok()?);
+        let to = follower.upstream(node)?;
+        let json = serde_json::to_vec(&denials).ok()?;
         return node.system_request(to, SUBJECT, json.into()).await.ok().map(drop);
     };
     let Denials { distinct, suppressed: count } = denials;

@@ -29,12 +29,14 @@ impl RemoteClock {
     /// Records a question, and returns how many before it were not answered.
     pub(super) fn ask(&mut self, now: Time) -> u32 {
         let earlier = self.unanswered;
-        (self.asked_at, self.unanswered) = (Some(now), earlier.saturating_add(1));
+        self.asked_at = Some(now);
+        self.unanswered = earlier.saturating_add(1);
         earlier
     }
 
     pub(super) fn answered(&mut self, now: Time, time: SystemTime) {
-        (self.answer, self.unanswered) = (Some((now, time)), 0);
+        self.answer = Some((now, time));
+        self.unanswered = 0;
     }
 
     /// The cluster's time, if any source has answered.

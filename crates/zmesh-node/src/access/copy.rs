@@ -103,8 +103,8 @@ impl PolicyCopy {
         let version = PolicyVersion::parse(head).ok_or_else(invalid)?;
         let definition = match held.filter(|_| json.starts_with('[')) {
             Some(held) => {
-                let (patches, mut patched): (Vec<SessionPatch>, _) =
-                    (serde_json::from_str(json)?, Definition::clone(&held.definition));
+                let patches: Vec<SessionPatch> = serde_json::from_str(json)?;
+                let mut patched = Definition::clone(&held.definition);
                 patches.iter().for_each(|patch| patch.apply(&mut patched));
                 Some(patched)
                     .filter(|it| crc32c::crc32c(&it.encode()) == version.checksum)
@@ -140,8 +140,8 @@ pub(super) async fn save(
             let _is_edited = tokio::time::timeout(SESSIONS_DELAY, edited).await.is_ok();
         }
         saved = revision(&copies.borrow());
-        let (bytes, to) =
-            (copies.borrow_and_update().as_ref().map(PolicyCopy::encode), path.clone());
+        let bytes = copies.borrow_and_update().as_ref().map(PolicyCopy::encode);
+        let to = path.clone();
         let written = tokio::task::spawn_blocking(move || match bytes {
             Some(bytes) => replace(&to, writer, &bytes),
             None => fs::remove_file(&to),

@@ -201,7 +201,8 @@ impl PolicyFollower {
     }
 
     async fn follow(self: Arc<Self>, node: Node, mut events: Events) {
-        let (mut failures, mut may_confirm_at) = (0_u32, node.clock().now());
+        let mut failures = 0_u32;
+        let mut may_confirm_at = node.clock().now();
         // A link may have come up before `events` was created, so the first survey does not wait.
         let mut retry = Some(Duration::ZERO);
         loop {
@@ -299,7 +300,8 @@ impl PolicyFollower {
 
     /// This node's copy, for a node that has the version in `request`, if any.
     fn encode_for(&self, request: &[u8]) -> Option<Bytes> {
-        let (patches, copy) = (self.patches.lock(), self.copy.borrow().clone()?);
+        let patches = self.patches.lock();
+        let copy = self.copy.borrow().clone()?;
         let held = std::str::from_utf8(request).ok().and_then(PolicyVersion::parse);
         let patches = held.and_then(|held| patches.since(held));
         Some(patches.map_or_else(|| copy.encode(), |patches| copy.encode_patches(&patches)))
@@ -359,7 +361,8 @@ impl PolicyFollower {
     }
 
     fn hold(&self, node: &Node, selector: &mut PolicySelector, copy: PolicyCopy) {
-        let (revision, enforced) = (copy.definition.revision, copy.definition.enforced);
+        let revision = copy.definition.revision;
+        let enforced = copy.definition.enforced;
         let before = self.copy.borrow().clone();
         if before.as_ref().is_none_or(|it| {
             it.definition.revision != revision || it.version.cluster != copy.version.cluster
@@ -411,7 +414,8 @@ impl PolicyFollower {
     }
 
     fn survey(&self, node: &Node) -> PolicySurvey {
-        let (mut survey, allowed) = (PolicySurvey::default(), node.allow_list());
+        let mut survey = PolicySurvey::default();
+        let allowed = node.allow_list();
         let dialing = self.copy.borrow().clone().filter(|_| node.address().is_none());
         if let Some(member) = &*self.member.lock() {
             let version = member.applied.as_ref().map(|copy| copy.version);

@@ -45,7 +45,8 @@ impl Membership {
         (store, log): (&Replica, &[Replica]),
         tables: watch::Receiver<Arc<PolicyTable>>,
     ) -> Self {
-        let (follower, weak) = (PolicyFollower::of(node), node.weak());
+        let follower = PolicyFollower::of(node);
+        let weak = node.weak();
         let kv = Kv::local(&weak, store);
         if node.keys().is_some() {
             store.set_gate(gate::PolicyGate::new(node, store, log));
@@ -68,7 +69,8 @@ impl Membership {
         follower.update_member(|own| *own = Some(member));
         let audit = log.map(|log| ChangeAudit { kv, log, tables: tables.clone() });
         tasks.extend(audit.map(|audit| spawn_leader_task(store, move || audit.clone())));
-        let (store, shared) = (store.clone(), Arc::clone(&follower));
+        let store = store.clone();
+        let shared = Arc::clone(&follower);
         let offering = node.spawn_task(async move {
             tokio::select! {
                 biased;

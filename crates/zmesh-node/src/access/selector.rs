@@ -235,8 +235,8 @@ mod tests {
 
     #[test]
     fn a_site_follows_its_hub_only_if_it_has_no_store() {
-        let (hub, gateway) =
-            (source("hub", SourceKind::Hub, 2, 1), source("g", SourceKind::Gateway, 1, 7));
+        let hub = source("hub", SourceKind::Hub, 2, 1);
+        let gateway = source("g", SourceKind::Gateway, 1, 7);
         let mut selector = holding(5, false);
         assert_eq!(selector.step(std::slice::from_ref(&gateway)), fetch(&["g"]));
         assert_eq!(selector.step(&[gateway, hub.clone()]), fetch(&["hub"]));

@@ -61,7 +61,9 @@ impl BackupState {
             _ => BackupPhase::Idle,
         };
         let mut number = || words.next()?.parse::<u64>().ok();
-        let (interval_ms, found, newest) = (number()?, number()?, number()?);
+        let interval_ms = number()?;
+        let found = number()?;
+        let newest = number()?;
         let [found_ms, newest_ms] = [found, newest].map(|ms| Some(ms).filter(|ms| *ms > 0));
         let error = words.next().filter(|error| !error.is_empty()).map(str::to_owned);
         Some(Self { phase, interval_ms, found_ms, newest_ms, error })

@@ -72,7 +72,8 @@ impl LocalReplica for GroupAtCut {
         }
         Box::pin(async move {
             let response = self.source.query(self.group, bytes, timeout).await?;
-            let (index, level) = (self.index, AckLevel::Quorum);
+            let index = self.index;
+            let level = AckLevel::Quorum;
             Ok(OperationResponse::Applied(Applied { index, term: 0, level, response }))
         })
     }

@@ -24,7 +24,8 @@
 //! # let cluster = zmesh::testing::TestCluster::start(1).await?;
 //! # let node = cluster.client();
 //! let documents = Documents::new(node);
-//! let (ada, bob) = (documents.open("plan").await?, documents.open("plan").await?);
+//! let ada = documents.open("plan").await?;
+//! let bob = documents.open("plan").await?;
 //! let mut seen_by_bob = bob.changes();
 //!
 //! ada.set(&json!({ "title": "Plan A", "tasks": [] })).await?;

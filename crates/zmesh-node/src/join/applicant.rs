@@ -211,7 +211,9 @@ fn dial(
     let id = LinkId(links.last_key_value().map_or(1, |(last, _)| last.0 + 1));
     let dialed = transport.dial_eagerly(id, &address, RoutingId::new(from, id.0));
     let problem = dialed.map_or_else(|it| it.to_string(), |()| "no response".to_owned());
-    let (is_ready, is_refused, was_ready) = (false, false, false);
+    let is_ready = false;
+    let is_refused = false;
+    let was_ready = false;
     links.insert(id, MemberLink { address, is_ready, is_refused, was_ready, asked: 0, problem });
 }
 
@@ -220,7 +222,9 @@ fn handle(links: &mut MemberLinks, event: Event) -> Option<Result<Admission, App
     match event {
         Event::Closed { link, reason } => {
             let link = links.get_mut(&link)?;
-            (link.is_ready, link.is_refused, link.problem) = (false, true, reason);
+            link.is_ready = false;
+            link.is_refused = true;
+            link.problem = reason;
         }
         Event::Message { route: Route::Upstream(link), message, .. } => {
             let limits = Limits { payload_bytes_max: REPLY_BYTES_MAX };
@@ -237,7 +241,8 @@ fn handle(links: &mut MemberLinks, event: Event) -> Option<Result<Admission, App
         Event::NotReady { link } => links.get_mut(&link)?.is_ready = false,
         Event::Ready { link } => {
             let link = links.get_mut(&link)?;
-            (link.is_ready, link.was_ready) = (true, true);
+            link.is_ready = true;
+            link.was_ready = true;
             "it has not decided, perhaps for lack of a quorum".clone_into(&mut link.problem);
         }
         Event::Message { .. } | Event::Writable { .. } => {}

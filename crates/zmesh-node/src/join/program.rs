@@ -36,7 +36,8 @@ async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
     let Some(keys) = node.keys() else { return };
     let applicant = Applicant { token, keys, peer: None, is_temporary };
     let has_member = || !linked_members(node).is_empty();
-    let (mut retries, mut may_be_admitted) = (0_u32, !is_temporary);
+    let mut retries = 0_u32;
+    let mut may_be_admitted = !is_temporary;
     loop {
         let seeds: Vec<_> = node.unlinked().into_iter().map(|it| it.address).collect();
         let applied = applicant.apply(&seeds, APPLY_TIMEOUT).await;

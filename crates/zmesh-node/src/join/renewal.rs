@@ -49,7 +49,8 @@ pub enum KeyOrigin {
 impl HeldToken {
     /// Keeps `node` admitted and its seeds current, until it stops.
     pub fn maintain(mut self, node: &Node) {
-        let (weak, mut events) = (node.weak(), node.events());
+        let weak = node.weak();
+        let mut events = node.events();
         node.spawn_task(async move {
             loop {
                 let (token, keys) = tokio::select! {

@@ -39,10 +39,12 @@ pub fn follow_replacements(node: &Node, token: &Token, seeds: Vec<Address>) {
 }
 
 pub(super) async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: Events) {
-    let (mut lookups, mut pending) = (JoinSet::new(), vec![false; seeds.len()]);
+    let mut lookups = JoinSet::new();
+    let mut pending = vec![false; seeds.len()];
     // An address that was given without a key is looked up immediately.
     for (at, seed) in seeds.iter().enumerate().filter(|(_, it)| it.key() == token.cluster_key()) {
-        let (token, seed) = (token.clone(), seed.clone());
+        let token = token.clone();
+        let seed = seed.clone();
         lookups.spawn(async move { (at, replacement(&token, &seed).await) });
         pending[at] = true;
     }
@@ -65,7 +67,8 @@ pub(super) async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mu
         };
         for (at, seed) in seeds.iter().enumerate().filter(|(_, seed)| is_suspect(seed)) {
             if !std::mem::replace(&mut pending[at], true) {
-                let (token, seed) = (token.clone(), seed.clone());
+                let token = token.clone();
+                let seed = seed.clone();
                 let reason = refused.clone().map(|(_, reason)| reason).unwrap_or_default();
                 lookups.spawn(async move { (at, member_to_dial(&token, &seed, &reason).await) });
             }

@@ -57,7 +57,8 @@ pub async fn rotate(
     name: &NodeId,
     rotation: &Rotation,
 ) -> Result<Rotated, access::Error> {
-    let (stored, now) = (access.read_stored().await?, access.read_clock().await);
+    let stored = access.read_stored().await?;
+    let now = access.read_clock().await;
     let (account, old_tokens) = credentials_of(&stored.definition, name)?;
     if let Some(key) = rotation.keys.iter().find(|key| account.keys.contains(key)) {
         return Err(
@@ -80,11 +81,12 @@ pub async fn rotate(
     // The response must still reach a caller that replaces its own credentials.
     let overlap = if is_own { rotation.overlap.max(access.timeout()) } else { rotation.overlap };
     let overlap = u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX);
-    let (mut steps, mut changes) =
-        (vec![LedgerStep::Retire { name: name.clone(), overlap, joins }], Vec::new());
+    let mut steps = vec![LedgerStep::Retire { name: name.clone(), overlap, joins }];
+    let mut changes = Vec::new();
     let mut join_token = None;
     if joins {
-        let (name, discoverable) = (Some(name.clone()), account.discoverable);
+        let name = Some(name.clone());
+        let discoverable = account.discoverable;
         let terms = Terms { name, discoverable, ..Terms::new(account.role, ttl) };
         let draft = TokenDraft::new(access, &terms, Some(&stored), now)?;
         steps.extend(draft.steps);
@@ -100,8 +102,8 @@ pub async fn rotate(
     }
     if !rotation.keys.is_empty() {
         let mut renewed = account;
-        (renewed.keys, renewed.tokens) =
-            (rotation.keys.iter().copied().collect(), Default::default());
+        renewed.keys = rotation.keys.iter().copied().collect();
+        renewed.tokens = Default::default();
         changes.insert(0, Change::Expect(stored.definition.revision));
         changes.push(Change::AddIdentity(name.clone(), renewed));
     }

@@ -41,14 +41,18 @@ async fn admit(call: Call, log_groups: u16) -> Result<Bytes, HandlerError> {
     if !node.keys().is_some_and(|own| application.proof.is_from(&application.key, own, &token)) {
         return Err(HandlerError::refused("the newcomer has not proved that it owns its key"));
     }
-    let (list, access) = (node.allow_list(), node.access());
+    let list = node.allow_list();
+    let access = node.access();
     let redemption = decide(&access.policy(), &list, token, &application);
     let redemption = redemption.map_err(|error| HandlerError::refused(error.to_string()))?;
-    let (name, role, key) = (redemption.name.clone(), redemption.role, redemption.key);
+    let name = redemption.name.clone();
+    let role = redemption.role;
+    let key = redemption.key;
     // A key that is already admitted needs no quorum.
     if list.role(&key) == Role::Revoked {
         let timeout = call.peer.time_left().unwrap_or(Duration::ZERO);
-        let (access, mut policies) = (access.with_timeout(timeout), node.guard().changes());
+        let access = access.with_timeout(timeout);
+        let mut policies = node.guard().changes();
         access.change([Change::Redeem(redemption)]).await.map_err(failed)?;
         tracing::info!(identity = %name, %role, %key, "a join token has admitted a key");
         // The newcomer dials as soon as it has the reply.

@@ -73,7 +73,8 @@ impl<K: Ord> Index<K> {
         if !after.next().is_some_and(|(pattern, _)| pattern.starts_with(&**start)) {
             return;
         }
-        let (length, (word, rest)) = (start.len(), words.split_once('.').unwrap_or((words, "")));
+        let length = start.len();
+        let (word, rest) = words.split_once('.').unwrap_or((words, ""));
         for next in [">", "*", word] {
             start.push_str(next);
             if next == ">" || rest.is_empty() {
@@ -97,7 +98,8 @@ mod tests {
             patterns in proptest::collection::vec(r"((a|a!|b|\*)\.){0,3}(a|ab|\*|>)", 0..40),
             subject in r"((a|a!|b)\.){0,3}(a|ab)",
         ) {
-            let (mut index, mut expected) = (Index::default(), Vec::new());
+            let mut index = Index::default();
+            let mut expected = Vec::new();
             for (key, pattern) in patterns.iter().map(|it| Pattern::new(it).unwrap()).enumerate() {
                 expected.extend(pattern.matches(&subject).then_some(key));
                 index.insert(pattern, key);

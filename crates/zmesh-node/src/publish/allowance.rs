@@ -32,7 +32,8 @@ impl Allowance {
     /// Adjusts the reservation to a backlog of `bytes`, and returns whether it covers them.
     pub(super) fn cover(&mut self, bytes: usize) -> bool {
         let Some(Reserved { budget, own, borrowed }) = &mut self.0 else { return true };
-        let (needed, held) = (bytes / STEP_BYTES * STEP_BYTES, own.bytes() + borrowed.bytes());
+        let needed = bytes / STEP_BYTES * STEP_BYTES;
+        let held = own.bytes() + borrowed.bytes();
         if needed <= held {
             own.shrink_to(needed);
             borrowed.shrink_to(needed - own.bytes());

@@ -176,7 +176,8 @@ impl Inbox {
         }
         let is_next = counts == SentCounts { sent: source.counts.sent + 1, ..source.counts };
         if is_next && source.announced == source.counts {
-            (source.counts, source.announced) = (counts, counts);
+            source.counts = counts;
+            source.announced = counts;
             return self.push(feed, message);
         }
         source.announce(counts);
@@ -208,7 +209,8 @@ impl Inbox {
         }
         source.announce(counts);
         if counts.sent.checked_sub(1) == Some(source.counts.sent) {
-            (source.counts.sent, source.incomplete) = (counts.sent, None);
+            source.counts.sent = counts.sent;
+            source.incomplete = None;
             source.lost += 1;
             self.lossy.insert(feed.publisher, node.clone());
             self.changed.insert(feed, node.clone());
@@ -311,8 +313,8 @@ impl Inbox {
 
     /// Whether a publisher has ever had a message for this subscription.
     pub(super) fn has_heard(&self, publisher: Incarnation) -> bool {
-        let (first, last) =
-            (PublisherFeed { publisher, id: 0 }, PublisherFeed { publisher, id: u64::MAX });
+        let first = PublisherFeed { publisher, id: 0 };
+        let last = PublisherFeed { publisher, id: u64::MAX };
         self.sources.range(first..=last).next().is_some()
     }
 
@@ -520,7 +522,9 @@ impl Inbox {
     }
 
     fn is_over(&self) -> bool {
-        let (mut publishers, mut items_max, mut bytes_max) = (1, self.messages_max, self.bytes_max);
+        let mut publishers = 1;
+        let mut items_max = self.messages_max;
+        let mut bytes_max = self.bytes_max;
         if let OnSlow::Block(_) = self.on_slow {
             // Each publisher enforces the limits independently, and counts only payloads.
             publishers = self.sources.len().max(1);

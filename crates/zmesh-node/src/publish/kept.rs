@@ -150,8 +150,9 @@ impl Reader {
         if !self.has_ended
             && let Poll::Ready(denied) = self.poll_denial(cx)
         {
-            (self.has_ended, self.first, self.waiting) =
-                (true, VecDeque::new(), Pending::default());
+            self.has_ended = true;
+            self.first = VecDeque::new();
+            self.waiting = Pending::default();
             return Poll::Ready(Some(Err(Loss::Denied(denied))));
         }
         loop {
@@ -170,7 +171,8 @@ impl Reader {
                     (tail, next)
                 }
             }));
-            let (position, headers) = (tail.position(), tail.headers().clone());
+            let position = tail.position();
+            let headers = tail.headers().clone();
             self.tail = Some(tail);
             match next {
                 Ok(stored) => {
@@ -193,7 +195,8 @@ impl Reader {
 
     fn poll_denial(&mut self, cx: &mut Context<'_>) -> Poll<Denied> {
         self.denial.poll(cx, || {
-            let (node, pattern) = (self.node.clone(), self.pattern.clone());
+            let node = self.node.clone();
+            let pattern = self.pattern.clone();
             async move {
                 let rights = || node.own_rights().of(node.acts_for());
                 node.until_denied(|| rights().check(Verb::Subscribe, pattern.as_str())).await
@@ -209,7 +212,8 @@ impl Reader {
         }
         let Kept { origin, from, content } = Kept::decode(stored.value().clone()).ok()?;
         let Publication { format, subject, payload, .. } = content;
-        let (offset, pattern) = (Some(stored.offset), PatternId::FIRST);
+        let offset = Some(stored.offset);
+        let pattern = PatternId::FIRST;
         let message =
             Message { from, format, payload, headers, replaced: 0, offset, pattern, subject };
         (self.excluded != Some(origin)).then_some(message)

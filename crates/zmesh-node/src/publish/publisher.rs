@@ -478,7 +478,8 @@ impl Publisher {
             };
             let batches = by_node.entry(node.clone()).or_default();
             if batches.last().is_none_or(|batch| batch.targets.len() >= TARGETS_MAX) {
-                let (targets, open) = (Vec::new(), Vec::new());
+                let targets = Vec::new();
+                let open = Vec::new();
                 let is_held = self.peers.get(&node).is_some_and(SubscribedNode::is_holding);
                 batches.push(NodeBatch { node, targets, is_held, open });
             }
@@ -553,7 +554,8 @@ impl Publisher {
     /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
-        let (began, full) = (offer.began, std::mem::take(&mut offer.full));
+        let began = offer.began;
+        let full = std::mem::take(&mut offer.full);
         offer.open.retain(|OpenRecipient(candidates)| {
             let block_timeout = candidates.iter().filter_map(|key| self.block_timeout(key)).max();
             let end =

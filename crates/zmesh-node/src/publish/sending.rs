@@ -196,7 +196,8 @@ async fn relay(node: &Node, via: &str, content: &Publication) -> Result<usize, P
         None if is_linked => return Err(PublishError::TakesNoPart { peer: via.to_owned() }),
         None => return Err(no_peer()),
     };
-    let (bytes, headers) = (content.encode(), content.headers.clone());
+    let bytes = content.encode();
+    let headers = content.headers.clone();
     let request = node.system_request_with(via, RELAY, bytes, headers).provided(Some(announced));
     let mut reply = request.await.map_err(PublishError::Via)?;
     let sent = reply.try_get_u64_le().unwrap_or(0);

@@ -143,7 +143,8 @@ impl Service {
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
         publishing.check_ready(node, now)?;
-        let (subject, bytes) = (content.subject.as_str(), content.payload.len());
+        let subject = content.subject.as_str();
+        let bytes = content.payload.len();
         Ok(publishing.table.offer_except(now, from, subject, bytes, hold_for, is_skipped))
     }
 
@@ -253,7 +254,8 @@ impl Service {
         node: &Node,
         content: &Publication,
     ) -> Option<(usize, usize)> {
-        let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
+        let in_burst = content.bytes_in_burst()?;
+        let bytes = content.payload.len();
         let Publishing { table, links, audience, .. } = &mut *self.publishing.lock();
         let audience = audience.as_mut()?;
         // A change of the policy ends the burst, so these rights are current.
@@ -344,7 +346,8 @@ impl Service {
 
     /// Whether a direct message need not wait for routes, subscriptions or the policy.
     pub(super) fn is_ready(&self, node: &Node) -> bool {
-        let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
+        let mut publishing = self.publishing.lock();
+        let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
         publishing.check_ready(node, now).is_ok()
     }
@@ -355,7 +358,8 @@ impl Service {
             return Some(peer);
         }
         self.wait(|| {
-            let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
+            let mut publishing = self.publishing.lock();
+            let now = self.clock.now();
             self.refresh(node, now, &mut publishing);
             publishing.check_ready(node, now)?;
             if matches!(path, PublishPath::Direct) || publishing.table.has_published() {
@@ -394,7 +398,8 @@ impl Service {
             return;
         }
         let (mut found, restricted) = LinkedNodes::of(node, now);
-        let (incarnation, distance) = (self.incarnation, Distance::default());
+        let incarnation = self.incarnation;
+        let distance = Distance::default();
         found.nodes.insert(self.own.clone(), LinkedNode { incarnation, subscribes: 0, distance });
         table.replay_bytes_max = Self::blocking_window(node, replay_bytes(node.queue_total()));
         table.linked(now, &found.nodes);
@@ -481,7 +486,8 @@ impl LinkedNodes {
     /// Reads the links, and the nodes that the policy limits.
     fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Principal>) {
         let mut restricted = BTreeMap::new();
-        let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
+        let mut nodes = BTreeMap::new();
+        let mut announced = BTreeMap::new();
         let mut current = Vec::new();
         let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));

@@ -39,11 +39,13 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     })?;
     // A node sends its subscriptions to all that can reach it, so they are no secret.
     node.on_system(LOOKUP, Role::Client).request_raw(|mut call| async move {
-        let (node, of) = (call.peer.node(), Incarnation(call.payload.u64().map_err(malformed)?));
+        let node = call.peer.node();
+        let of = Incarnation(call.payload.u64().map_err(malformed)?);
         let found = Service::of(&node).inspect(&node, |table| table.interest_of(of));
         Ok(found.as_ref().map(Interest::encode).unwrap_or_default())
     })?;
-    let (receiver, guard) = (Arc::clone(service), Arc::clone(node.guard()));
+    let receiver = Arc::clone(service);
+    let guard = Arc::clone(node.guard());
     let receive = move |from: &Peer, envelope: Result<PublishEnvelope, Malformed>| {
         let taken = envelope.map(|mut envelope| {
             let screening = Screening::of(&mut envelope, from.rights(), &guard);
@@ -66,8 +68,8 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {
-        let (node, content) =
-            (call.peer.node(), Publication::decode(call.payload).map_err(malformed)?);
+        let node = call.peer.node();
+        let content = Publication::decode(call.payload).map_err(malformed)?;
         let content = Publication { headers: call.peer.headers().clone(), ..content };
         let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
         // Subscribers see only this node, so it needs the right, and checks the publisher's.

@@ -68,7 +68,8 @@ impl Subscribe {
     /// smaller limits, bursts cause loss or blocking sooner. One message is always allowed.
     pub fn queue(self, messages_max: usize, bytes_max: usize) -> Self {
         self.with(|options| {
-            (options.messages_max, options.bytes_max) = (messages_max.max(1), bytes_max);
+            options.messages_max = messages_max.max(1);
+            options.bytes_max = bytes_max;
         })
     }
 
@@ -114,7 +115,8 @@ impl Subscribe {
     }
 
     async fn start(self) -> Result<Subscription, SubscribeError> {
-        let (node, options) = (self.node, self.options?);
+        let node = self.node;
+        let options = self.options?;
         if node.is_stopped() {
             return Err(SubscribeError::Stopped);
         }

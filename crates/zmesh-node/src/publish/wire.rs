@@ -327,7 +327,8 @@ impl PublishEnvelope {
     pub(super) fn decode_burst(input: Bytes) -> Result<Self, Malformed> {
         Self::decode_with(input, |input| {
             let capacity = (input.len() / BURST_MESSAGE_BYTES).min(BURST_MESSAGES_MAX);
-            let (mut input, mut contents) = (&input[..], Vec::with_capacity(capacity));
+            let mut input = &input[..];
+            let mut contents = Vec::with_capacity(capacity);
             while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
                 contents.push(
                     Publication::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?,
@@ -504,7 +505,8 @@ mod tests {
             from: Some("ada".parse().unwrap()),
             contents: vec![content.clone()],
         };
-        let (origin, from) = (envelope.origin, envelope.from.as_ref());
+        let origin = envelope.origin;
+        let from = envelope.from.as_ref();
         let sent = PublishEnvelope::encode(origin, &envelope.targets, from, &content);
         let mut burst = BytesMut::from(PublishEnvelope::head(origin, &envelope.targets, from));
         (0..2).for_each(|_| content.put_in_burst(&mut burst));

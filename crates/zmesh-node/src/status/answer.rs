@@ -25,7 +25,8 @@ pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), Register
     node.attach(std::sync::Arc::new(super::certificates::PortCertificates::default()));
     let on = node.on_system(PATTERN, keys::Role::Client).concurrent(ANSWERS_MAX);
     on.request_raw(move |call| {
-        let (node, subject) = (call.peer.node(), call.peer.subject());
+        let node = call.peer.node();
+        let subject = call.peer.subject();
         let answer = if subject == SUBJECT {
             let status = node.status();
             let build = Build::of(&status, transport);
@@ -211,8 +212,8 @@ mod tests {
         let old: Overview = serde_json::from_value(serde_json::json!(overview.status)).unwrap();
         assert_eq!((old.store, old.clock_skew_ms), (None, None));
 
-        (overview.store, overview.clock_skew_ms) =
-            (Some(crate::kv::Usage::default().into()), Some(-7));
+        overview.store = Some(crate::kv::Usage::default().into());
+        overview.clock_skew_ms = Some(-7);
         let answer = encode(&overview).unwrap();
         assert_eq!(serde_json::from_slice::<Status>(&answer).unwrap().node, overview.status.node);
         let new: Overview = serde_json::from_slice(&answer).unwrap();

@@ -40,8 +40,11 @@ pub fn serve(
     let log: Arc<[_]> = log.iter().map(replica::Replica::downgrade).collect();
     node.on_system(SUBJECT, keys::Role::Client).concurrent(ANSWERS_MAX).request_raw(
         move |call| {
-            let (node, replica, build) = (call.peer.node(), replica.clone(), build.clone());
-            let (log, rights) = (Arc::clone(&log), call.peer.rights().clone());
+            let node = call.peer.node();
+            let replica = replica.clone();
+            let build = build.clone();
+            let log = Arc::clone(&log);
+            let rights = call.peer.rights().clone();
             async move {
                 let replica = replica.and_then(|replica| replica.upgrade());
                 let log: Vec<_> = log.iter().filter_map(|replica| replica.upgrade()).collect();
@@ -64,8 +67,8 @@ impl Overview {
     ) -> Self {
         let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
         for replica in replica.into_iter().chain(log) {
-            let ([commits, syncs, _], (service, failures)) =
-                (replica.durations(), replica.task_failures());
+            let [commits, syncs, _] = replica.durations();
+            let (service, failures) = replica.task_failures();
             overview.failing_tasks.extend(failures.iter().map(|failure| FailingTask {
                 service: service.to_owned(),
                 task: failure.task.to_owned(),

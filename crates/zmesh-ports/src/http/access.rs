@@ -34,7 +34,8 @@ pub(super) fn check_site(
     is_open: bool,
 ) -> Result<(), HttpProblem> {
     let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-    let (host, public) = (header(HOST.as_str()), site.public.as_ref());
+    let host = header(HOST.as_str());
+    let public = site.public.as_ref();
     // A proxy may drop the port.
     let is_public = |host: &str| {
         public.is_some_and(|it| host_name(it.authority()).eq_ignore_ascii_case(host_name(host)))

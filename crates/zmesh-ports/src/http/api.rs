@@ -78,7 +78,8 @@ pub(super) async fn handle(
         HttpRoute::Lock { name } => leases::lock(mesh, request, name).await,
         HttpRoute::Livez => Ok(probe(request, &health::live(&mesh.status().await))),
         HttpRoute::Readyz => {
-            let (usage, overview) = (mesh.local_usage().await, mesh.overview().await);
+            let usage = mesh.local_usage().await;
+            let overview = mesh.overview().await;
             Ok(probe(request, &health::ready(&overview, usage.as_ref())))
         }
         HttpRoute::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),

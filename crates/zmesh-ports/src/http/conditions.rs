@@ -58,8 +58,8 @@ pub(super) fn etag(revision: Revision) -> HeaderValue {
 impl Preconditions {
     /// Parses the preconditions of a request to `cluster`.
     pub(super) fn of(request: &Request, cluster: Option<Uuid>) -> Result<Self, HttpProblem> {
-        let (required, excluded) =
-            (Tags::of(request, "If-Match")?, Tags::of(request, "If-None-Match")?);
+        let required = Tags::of(request, "If-Match")?;
+        let excluded = Tags::of(request, "If-None-Match")?;
         // A damaged tag, or `"*"` in quotes, matches nothing and would let every write through.
         let is_unknown = |tag: &Tag| tag.revision.is_none();
         if !request.is_read() && excluded.iter().flat_map(Tags::listed).any(is_unknown) {
@@ -126,7 +126,8 @@ impl Preconditions {
             None => {}
             Some(Revisions::Existing) => all.push(Condition::absent(key.clone())),
             Some(Revisions::Listed(numbers)) => all.extend(numbers.iter().map(|&number| {
-                let (field, comparison) = (Field::Revision, Comparison::NotEqual);
+                let field = Field::Revision;
+                let comparison = Comparison::NotEqual;
                 Condition::Number { key: key.clone(), field, comparison, number }
             })),
         }

@@ -201,7 +201,8 @@ impl Consumers {
     }
 
     async fn add_cursors(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
-        let (after, limit) = (Bytes::new(), PAGE_ROWS_MAX);
+        let after = Bytes::new();
+        let limit = PAGE_ROWS_MAX;
         let query = Query::Cursors { topic: topic.clone(), after, limit };
         let Some(Answer::Cursors { cursors, more }) = ask(source, &query).await else { return };
         let room = ROWS_MAX - self.cursors.len();
@@ -237,7 +238,9 @@ mod tests {
 
     #[test]
     fn idle_consumer_group_reports_what_retention_has_dropped() {
-        let (name, options, counts) = ("g".to_owned(), GroupOptions::default(), Counts::default());
+        let name = "g".to_owned();
+        let options = GroupOptions::default();
+        let counts = Counts::default();
         let group = GroupStatus {
             name,
             options,

@@ -216,7 +216,8 @@ impl Contract {
                 && !self.guards.contains(&name.as_str())
         };
         let Some(name) = request.headers.keys().find(is_dropped) else { return Ok(()) };
-        let (method, path) = (&request.method, route.pattern());
+        let method = &request.method;
+        let path = route.pattern();
         let next = match (name.as_str(), route) {
             ("content-range", _) => "send the whole body, without this header".to_owned(),
             ("if-match" | "if-none-match", HttpRoute::Transactions) => {

@@ -83,8 +83,9 @@ impl WatchFeed {
                 now
             }
         };
-        let (kv, mut from, mut events) =
-            (self.kv.of_revision(after), Position::after(after.number), Vec::new());
+        let kv = self.kv.of_revision(after);
+        let mut from = Position::after(after.number);
+        let mut events = Vec::new();
         loop {
             let found = kv.next_changes(page(range.clone(), from, PAGE_BYTES_MAX)).await?;
             from = found.next;

@@ -76,7 +76,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClosable<'_, S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (state, space) = (self.state, buffer.remaining());
+        let state = self.state;
+        let space = buffer.remaining();
         if !state.has_happened() {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
             let has_ended = space > 0 && buffer.remaining() == space;

@@ -76,7 +76,8 @@ pub(super) fn ready(overview: &Overview, usage: Option<&Usage>) -> Health {
 
 /// Reports a full store. The check passes, because the deletes that free space must reach the node.
 fn full(usage: &Usage) -> HealthCheck {
-    let (bytes, limit) = (usage.state.bytes, usage.state.limits.bytes_max);
+    let bytes = usage.state.bytes;
+    let limit = usage.state.limits.bytes_max;
     let reason = format!(
         "full ({bytes} of {limit} bytes): writes that need space are rejected; reads, deletes, \
          locks and leases continue"

@@ -197,8 +197,11 @@ reader! {
     RecordVisitor<'_>, WithHeaders, "an object with a value",
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<WithHeaders, A::Error> {
-        let (mut key, mut value, mut headers) = (None, None, None);
-        let (mut key_coding, mut coding) = (Coding::Utf8, Coding::Utf8);
+        let mut key = None;
+        let mut value = None;
+        let mut headers = None;
+        let mut key_coding = Coding::Utf8;
+        let mut coding = Coding::Utf8;
         while let Some(name) = from.next_key::<String>()? {
             match self.known.iter().find(|known| **known == name).copied() {
                 Some("encoding") => coding = coding_named(&from.next_value::<String>()?)?,

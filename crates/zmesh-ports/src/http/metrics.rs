@@ -49,7 +49,9 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
         mesh.overview().await;
     // A stalled replica answers no query.
     let queried = mesh.host.as_ref().filter(|_| stalled_replicas.is_empty());
-    let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
+    let mut clock_skew_ms = None;
+    let mut mirrors = Vec::new();
+    let mut log_leaders = Vec::new();
     let services = queried.into_iter().flat_map(Host::services);
     for ((service, replica), (_, status)) in services.zip(status.replicas()) {
         match service {

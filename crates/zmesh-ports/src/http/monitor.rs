@@ -105,7 +105,8 @@ impl Monitor {
         }
         let survey = async { tokio::join!(self.surveyor.nodes(), self.surveyor.mirrors()) };
         let Ok((sightings, mirrors)) = timeout(SURVEY_TIMEOUT, survey).await else { return };
-        let (now, mut state) = (self.clock.now(), self.state());
+        let now = self.clock.now();
+        let mut state = self.state();
         *fresh = now + freshness(sightings.len());
         state.roster.update(now, sightings);
         state.mirrors = mirrors;
@@ -119,7 +120,8 @@ impl Monitor {
             return;
         }
         let found = timeout(SURVEY_TIMEOUT, self.surveyor.topics()).await;
-        let (now, mut state) = (self.clock.now(), self.state());
+        let now = self.clock.now();
+        let mut state = self.state();
         let Ok(consumers) = found else {
             *fresh = now + SURVEY_TIMEOUT;
             return;

@@ -79,7 +79,9 @@ impl ReplyBudget {
         free: usize,
         write: impl FnOnce(&mut Writer<'_>),
     ) -> Result<Output, ReplyDropped> {
-        let (text, values, memory) = (Vec::new(), Vec::new(), self.reserve(0)?);
+        let text = Vec::new();
+        let values = Vec::new();
+        let memory = self.reserve(0)?;
         let mut writer = Writer { replies: self, text, values, free, memory, failure: None };
         write(&mut writer);
         writer.finish()
@@ -144,7 +146,8 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     /// Writes text as it is.
     pub(super) fn text(&mut self, text: impl AsRef<[u8]>) {
-        let (text, capacity) = (text.as_ref(), self.text.capacity());
+        let text = text.as_ref();
+        let capacity = self.text.capacity();
         let needed = self.text.len() + text.len();
         if needed > capacity {
             let grown = needed.max(capacity + capacity.clamp(256, 1 << 20));
@@ -246,7 +249,8 @@ impl Writer<'_> {
         &mut self,
         write: impl FnOnce(&mut Self) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (text, values) = (self.text.len(), self.values.len());
+        let text = self.text.len();
+        let values = self.values.len();
         write(self).inspect_err(|_| {
             self.text.truncate(text);
             self.values.truncate(values);

@@ -129,7 +129,8 @@ where
         let problem = problem::Problem::from(error);
         let advice = problem.is_denial().then_some("use the token of an identity that may");
         let problem::Problem { code, effect, message } = problem;
-        let (status, next) = (status(code, effect), advice.or_else(|| next(code, effect)));
+        let status = status(code, effect);
+        let next = advice.or_else(|| next(code, effect));
         Self { status, code, message, effect, next: next.map(str::to_owned), allow: None }
     }
 }

@@ -150,7 +150,8 @@ impl Request {
         let mut given = BTreeMap::new();
         for pair in self.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, value) = (decode_text(name)?, decode_bytes(&value.replace('+', " ")));
+            let name = decode_text(name)?;
+            let value = decode_bytes(&value.replace('+', " "));
             if given.contains_key(&name) {
                 return Err(HttpProblem::invalid(format!("duplicate parameter {name:?}")));
             }

@@ -92,7 +92,8 @@ impl HttpServer {
         mut stop: watch::Receiver<()>,
     ) {
         let half_close = &HalfClose::new(caller.clock());
-        let (stopping, is_streaming) = (&stop.clone(), &AtomicBool::new(false));
+        let stopping = &stop.clone();
+        let is_streaming = &AtomicBool::new(false);
         let service = service_fn(|request| {
             half_close.expect();
             is_streaming.store(false, Ordering::Relaxed);

@@ -34,7 +34,8 @@ impl PublicSite {
     ) -> Result<Self, String> {
         let url = public_url.map(str::parse::<PublicUrl>).transpose()?;
         let prefix = url.as_ref().map(|url| url.path.as_str()).filter(|it| !it.is_empty());
-        let (prefix, allows_any) = (prefix.map(Arc::from), origins.iter().any(|it| it == "*"));
+        let prefix = prefix.map(Arc::from);
+        let allows_any = origins.iter().any(|it| it == "*");
         if allows_any && !needs_token {
             return Err("any origin (*) can only be allowed if clients need a token".to_owned());
         }

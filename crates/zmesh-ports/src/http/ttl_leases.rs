@@ -46,7 +46,8 @@ impl TtlLeases {
     pub(super) async fn replace(&self, kv: &Kv, key: &[u8], lease: u64) {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
-        let (key, cluster) = (hasher.finish(), kv.client().cluster());
+        let key = hasher.finish();
+        let cluster = kv.client().cluster();
         let lease = Revision { cluster, number: lease };
         let mut earlier = self.take(key);
         earlier.retain(|it| *it != lease && it.cluster == cluster);

@@ -112,7 +112,8 @@ impl Watchers {
         }
         self.index.retain(|_, same_length| !same_length.is_empty());
         if self.all.is_empty() {
-            (self.prefix, self.seen) = (None, None);
+            self.prefix = None;
+            self.seen = None;
         }
     }
 
@@ -161,7 +162,8 @@ impl Watchers {
 
     /// Takes a watcher's backlog, with the revision up to which it is complete.
     pub(super) fn take(&mut self, id: u64) -> Option<(ChangeBacklog, Revision)> {
-        let (watcher, seen) = (self.all.get_mut(&id)?, self.seen?);
+        let watcher = self.all.get_mut(&id)?;
+        let seen = self.seen?;
         watcher.has_update = false;
         Some((std::mem::replace(&mut watcher.backlog, ChangeBacklog::after(seen.number)), seen))
     }

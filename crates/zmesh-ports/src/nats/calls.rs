@@ -98,7 +98,9 @@ pub(super) fn request(
         let headers = headers::of_call(headers).map_err(|it| Problem::invalid(it.to_string()))?;
         Ok((held, headers, Bytes::copy_from_slice(payload)))
     });
-    let (router, subject, reply) = (Arc::clone(router), subject.to_vec(), reply.to_vec());
+    let router = Arc::clone(router);
+    let subject = subject.to_vec();
+    let reply = reply.to_vec();
     let node = node.clone();
     // The port's own runtime starts its tasks in order, and ends them with the port.
     tokio::spawn(async move {
@@ -172,7 +174,8 @@ impl Request<'_> {
 
     /// Returns the error for the client. A server that has gone or declined is no responder.
     async fn fail(&self, error: RequestError) -> Result<(), Problem> {
-        let (code, effect) = (error.code(), error.effect());
+        let code = error.code();
+        let effect = error.effect();
         if code == ErrorCode::NoHandler || matches!(error, RequestError::NotServed { .. }) {
             if self.terms.wants_status {
                 self.respond(&headers::no_responders(self.subject), b"").await?;
@@ -215,7 +218,8 @@ pub(super) fn offer(
 async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answer, HandlerError> {
     let gone = || HandlerError::declined("the NATS client has unsubscribed");
     let failed = |problem: Problem| HandlerError::new(problem.code, problem.message);
-    let (router, Call { peer, format, payload, .. }) = (router.upgrade().ok_or_else(gone)?, call);
+    let router = router.upgrade().ok_or_else(gone)?;
+    let Call { peer, format, payload, .. } = call;
     router.handed_over(id).await;
     let subject = decoded(peer.subject());
     let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());

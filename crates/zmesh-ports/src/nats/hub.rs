@@ -55,7 +55,8 @@ impl SessionHub {
     /// Creates a hub. `id` distinguishes its inboxes from those of all other ports.
     pub(super) fn new(caller: Caller, id: u64) -> Self {
         let (table, origins, by_pattern, found) = Default::default();
-        let (outboxes, awaited) = (Outboxes::new(caller), Awaited::new(id));
+        let outboxes = Outboxes::new(caller);
+        let awaited = Awaited::new(id);
         Self { table, outboxes, origins, awaited, by_pattern, found }
     }
 
@@ -69,13 +70,15 @@ impl SessionHub {
         let Self { table, outboxes, awaited, found, .. } = self;
         let mut delivered = HubOutcome::default();
         if awaited.owns(message.subject) {
-            (delivered.count, delivered.is_owned) = (awaited.complete(message).into(), true);
+            delivered.count = awaited.complete(message).into();
+            delivered.is_owned = true;
         }
         table.choose(message.subject, audience, found);
         delivered.pause = outboxes.with_message(message, awaited.owns(message.reply), |send| {
             for &id in found.iter() {
                 let Some(interest) = table.interest(id) else { continue };
-                let (is_owner, before) = (inboxes::is_owner(&interest.pattern), delivered.count);
+                let is_owner = inboxes::is_owner(&interest.pattern);
+                let before = delivered.count;
                 if chooser == QueueChooser::Mesh && interest.group.is_some() {
                     delivered.has_members = true;
                 } else {
@@ -140,8 +143,8 @@ impl SessionHub {
             self.outboxes.totals.dropped += 1;
             return None;
         };
-        let (reply, headers) =
-            (headers::reply(&received.headers), headers::block(&received.headers));
+        let reply = headers::reply(&received.headers);
+        let headers = headers::block(&received.headers);
         self.origins.remember(&reply, &received.from);
         let decoded = decoded(received.subject());
         let subject = decoded.as_deref().unwrap_or_else(|| received.subject().as_bytes());

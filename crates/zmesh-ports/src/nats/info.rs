@@ -109,7 +109,9 @@ pub(super) struct Connect {
 impl Default for Connect {
     fn default() -> Self {
         let (headers, no_responders, protocol, auth_token, user, pass) = Default::default();
-        let (verbose, pedantic, echo) = (true, true, true);
+        let verbose = true;
+        let pedantic = true;
+        let echo = true;
         Self { verbose, pedantic, echo, headers, no_responders, protocol, auth_token, user, pass }
     }
 }

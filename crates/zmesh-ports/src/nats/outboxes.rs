@@ -157,7 +157,8 @@ impl Outboxes {
         deliver: impl FnOnce(&mut dyn FnMut(ClientId, &[u8]) -> bool),
     ) -> Option<Pause> {
         self.congested = None;
-        let (mut frames, clock) = (std::mem::take(&mut self.frames), self.caller.clock());
+        let mut frames = std::mem::take(&mut self.frames);
+        let clock = self.caller.clock();
         deliver(&mut |client, sid| {
             let Some(outbox) = self.get(client).filter(|it| !it.is_dismissed) else { return false };
             if !accepts(outbox) {
@@ -187,8 +188,10 @@ impl Outboxes {
     pub(super) fn exchange(&mut self, client: ClientId, empty: &mut Output) -> bool {
         let Some(outbox) = self.get(client) else { return true };
         std::mem::swap(&mut outbox.output, empty);
-        (outbox.writing, outbox.is_stalled) = (empty.len(), false);
-        let (messages, is_evicted) = (std::mem::take(&mut outbox.messages), outbox.is_evicted);
+        outbox.writing = empty.len();
+        outbox.is_stalled = false;
+        let messages = std::mem::take(&mut outbox.messages);
+        let is_evicted = outbox.is_evicted;
         self.totals.sent += messages;
         self.caller.traffic().set_messages(self.totals);
         is_evicted
@@ -252,7 +255,8 @@ impl Outboxes {
         let Some(outbox) = self.slots[client.slot].as_mut() else { return };
         let pending = outbox.output.len() + outbox.writing;
         tracing::warn!(client = client.serial, pending, "NATS: disconnecting a slow consumer");
-        (outbox.output, outbox.is_evicted) = (Output::default(), true);
+        outbox.output = Output::default();
+        outbox.is_evicted = true;
         let error = frame::error("Slow Consumer");
         let _needs_no_memory = outbox.output.put(&self.caller, |out| out.copy(&error));
         outbox.wake();

@@ -69,7 +69,8 @@ impl Nats {
     async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
         let client_ip = Some(stream.address().ip());
         let urls = &self.shared.urls();
-        let (client_id, asks_for_token) = (caller.id(), caller.accepts_tokens());
+        let client_id = caller.id();
+        let asks_for_token = caller.accepts_tokens();
         let notice = &Notice { client_id, client_ip, urls, is_stopping: false, asks_for_token };
         stream.write_all(&self.shared.info_line(notice)).await?;
         stream.flush().await?;

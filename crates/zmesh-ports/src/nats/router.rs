@@ -428,7 +428,8 @@ impl Router {
         pattern: &[u8],
         group: Option<&[u8]>,
     ) -> Result<(), Problem> {
-        let (pattern, group) = (escape_pattern(pattern), group.map(String::from_utf8_lossy));
+        let pattern = escape_pattern(pattern);
+        let group = group.map(String::from_utf8_lossy);
         // Messages for the pattern must not arrive before the hub knows it.
         let state = &mut *self.state.lock();
         if state.hub.table.interest(id).is_none() {
@@ -464,7 +465,8 @@ impl Router {
             Audience::Except(client) if delivered.has_members => self.patterns_of(client),
             Audience::All | Audience::Except(_) | Audience::Only(_) => Vec::new(),
         };
-        let (subject, payload) = (escape(message.subject), Bytes::copy_from_slice(message.payload));
+        let subject = escape(message.subject);
+        let payload = Bytes::copy_from_slice(message.payload);
         let may_be_refused =
             delivered.count == 0 && wants_status && !self.node.is_served(&subject, None);
         delivered.count += if may_be_refused {

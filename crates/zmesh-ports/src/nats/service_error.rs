@@ -33,7 +33,8 @@ pub(super) fn block(Problem { code, effect, message }: &Problem) -> Vec<u8> {
 /// Returns the error that the header block of a reply reports, if any. It may have taken effect.
 pub(super) fn check(block: &[u8]) -> Result<(), HandlerError> {
     let get = |wanted| headers::pairs(block).find(|it| it.0.eq_ignore_ascii_case(wanted));
-    let (message, code) = (get(MESSAGE).map(|it| it.1), get(CODE).map(|it| it.1));
+    let message = get(MESSAGE).map(|it| it.1);
+    let code = get(CODE).map(|it| it.1);
     if message.is_none() && code.is_none() {
         return headers::status(block).map_or(Ok(()), |status| Err(of_status(status)));
     }

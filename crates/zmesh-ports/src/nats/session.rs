@@ -197,7 +197,8 @@ impl<'a> Session<'a> {
             self.send(&frame::error(error));
         }
         let is_open = (error.is_some() || self.is_stopping()) && self.flush().await.is_ok();
-        let (is_stopping, held) = (self.is_stopping(), self.held.clone());
+        let is_stopping = self.is_stopping();
+        let held = self.held.clone();
         let reading = async {
             if is_open && error.is_none() {
                 let _gone_or_late = timeout(LINGER, self.read_on()).await;
@@ -226,8 +227,11 @@ impl<'a> Session<'a> {
     }
 
     async fn serve(&mut self, mut stop: watch::Receiver<()>) -> Result<Infallible, CloseReason> {
-        let (port, client, clock) = (self.port, self.client, self.caller.clock());
-        let (mut stopped, mut timer) = (pin!(stop.changed()), pin!(sleep(CONNECT_TIMEOUT)));
+        let port = self.port;
+        let client = self.client;
+        let clock = self.caller.clock();
+        let mut stopped = pin!(stop.changed());
+        let mut timer = pin!(sleep(CONNECT_TIMEOUT));
         loop {
             let wants = self.run_received().await?;
             self.continue_stop()?;
@@ -245,7 +249,8 @@ impl<'a> Session<'a> {
 
     /// Runs the complete operations and writes the outbox. Returns the least size of the next one.
     async fn run_received(&mut self) -> Result<usize, CloseReason> {
-        let (router, mut turn_bytes) = (&self.port.router, 0);
+        let router = &self.port.router;
+        let mut turn_bytes = 0;
         loop {
             if self.changes.take() {
                 self.refresh_rights()?;
@@ -287,7 +292,8 @@ impl<'a> Session<'a> {
                 Wait::Mesh => {
                     self.subscribe_early();
                     self.flush_during(router.settle()).await?;
-                    (self.has_changes, self.has_queued) = (false, false);
+                    self.has_changes = false;
+                    self.has_queued = false;
                 }
                 Wait::Streams => {
                     self.flush_during(self.workload.relieved(self.caller.budget())).await?;
@@ -300,7 +306,8 @@ impl<'a> Session<'a> {
 
     /// Runs operations and removes them from `input`, until one has to wait.
     async fn run_operations(&mut self, input: &mut &[u8]) -> Result<Wait, CloseReason> {
-        (self.last.1, self.knows_streams) = (None, false);
+        self.last.1 = None;
+        self.knows_streams = false;
         loop {
             let decoded =
                 decoder::decode(input, self.port.info.payload_max).map_err(CloseReason::with)?;
@@ -376,7 +383,8 @@ impl<'a> Session<'a> {
     /// It stops at one that could get an earlier message of this client.
     fn subscribe_early(&mut self) {
         let input = std::mem::take(self.socket.input());
-        let (mut rest, mut published) = (&input[..], BTreeSet::new());
+        let mut rest = &input[..];
+        let mut published = BTreeSet::new();
         while let Ok(NatsInput::Complete(operation, size)) =
             decoder::decode(rest, self.port.info.payload_max)
         {
@@ -466,7 +474,8 @@ impl<'a> Session<'a> {
         self.flush().await?;
         let _buffers_input = timeout(DRAIN_WAIT, self.socket.closed()).await;
         self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
-        let (port, mut rest) = (self.port, &self.socket.input()[..]);
+        let port = self.port;
+        let mut rest = &self.socket.input()[..];
         while let Ok(NatsInput::Complete(operation, size)) =
             decoder::decode(rest, port.info.payload_max)
         {
@@ -549,8 +558,10 @@ impl<'a> Session<'a> {
     }
 
     fn inform(&self) {
-        let (urls, is_stopping) = (&self.port.urls(), self.is_stopping());
-        let (client_id, asks_for_token) = (self.client.serial, self.caller.accepts_tokens());
+        let urls = &self.port.urls();
+        let is_stopping = self.is_stopping();
+        let client_id = self.client.serial;
+        let asks_for_token = self.caller.accepts_tokens();
         let notice = Notice { client_id, client_ip: self.ip, urls, is_stopping, asks_for_token };
         self.send(&self.port.info_line(&notice));
     }

@@ -112,7 +112,8 @@ impl SubjectTable {
         let interest = self.interests.entry(id).or_insert_with(|| {
             self.trie.insert(pattern, id);
             self.plain.extend(group.is_none().then(|| (pattern.into(), id)));
-            let (pattern, group) = (pattern.into(), group.map(Into::into));
+            let pattern = pattern.into();
+            let group = group.map(Into::into);
             SubjectInterest { pattern, group, is_retired: false, subscribers: Vec::new(), turn: 0 }
         });
         let subscriber =
@@ -179,7 +180,8 @@ impl SubjectTable {
         let Some(interest) = self.interests.get_mut(&id) else { return 0 };
         self.last_turn += 1;
         interest.turn = self.last_turn;
-        let (mut count, mut completed) = (0, Vec::new());
+        let mut count = 0;
+        let mut completed = Vec::new();
         for it in &mut interest.subscribers {
             if it.delivered < it.delivered_max
                 && audience.has(it.client)
@@ -225,7 +227,8 @@ impl SubjectTable {
         // The chosen ones are moved to the front.
         let mut chosen = 0;
         for at in 0..found.len() {
-            let (id, interest) = (found[at], &self.interests[&found[at]]);
+            let id = found[at];
+            let interest = &self.interests[&found[at]];
             if let Some(member) = interest.member() {
                 if !is_eligible(member) {
                     continue;
@@ -278,7 +281,8 @@ mod tests {
 
     /// Delivers a message, and returns the slots of its recipients.
     fn publish(table: &mut SubjectTable, subject: &[u8], audience: Audience) -> Vec<usize> {
-        let (mut found, mut slots) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut slots = Vec::new();
         table.choose(subject, audience, &mut found);
         for id in found {
             table.deliver(id, audience, |client, _| {

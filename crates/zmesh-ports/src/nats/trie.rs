@@ -99,7 +99,9 @@ mod tests {
             patterns in proptest::collection::vec(r"((a|_é|b\*|\*)\.){0,3}(a|_é|\*|>)", 0..40),
             subject in r"((a|_é|b\*|\*|>)\.){0,3}(a|_é|\*|>)",
         ) {
-            let (mut trie, mut expected, mut found) = (Trie::default(), Vec::new(), Vec::new());
+            let mut trie = Trie::default();
+            let mut expected = Vec::new();
+            let mut found = Vec::new();
             for (value, pattern) in patterns.iter().map(String::as_bytes).enumerate() {
                 assert!(is_pattern(pattern));
                 let in_mesh = Pattern::new(&escape_pattern(pattern)).unwrap();

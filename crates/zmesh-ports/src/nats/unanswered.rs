@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_request_is_in_flight_until_its_reply_or_its_expiry() {
-        let (mut unanswered, now) = (Unanswered::default(), Time::default());
+        let mut unanswered = Unanswered::default();
+        let now = Time::default();
         let request = Message { subject: b"a", reply: b"_INBOX.a", ..Message::default() };
         let reply = Message { subject: request.reply, ..Message::default() };
         unanswered.sent(&request, || now);

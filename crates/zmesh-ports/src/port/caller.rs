@@ -226,7 +226,8 @@ impl Gate {
         traffic: Traffic,
     ) -> Arc<Self> {
         let slots = Mutex::new(Slots::new(connections_max));
-        let (count, changes) = (AtomicU64::new(0), watch::Sender::new(()));
+        let count = AtomicU64::new(0);
+        let changes = watch::Sender::new(());
         let half = (budget.largest(Priority::Request) / 2).min(Semaphore::MAX_PERMITS);
         let partial_bytes = Arc::new(Semaphore::new(half));
         Arc::new(Self { issuer, slots, count, changes, budget, partial_bytes, clock, traffic })
@@ -234,7 +235,8 @@ impl Gate {
 
     /// Revokes credentials and reports changes of the policy. It runs on the port's thread.
     pub(super) async fn follow(self: Arc<Self>) {
-        let (mut policy, has_files) = (self.issuer.access().changes(), self.issuer.has_files());
+        let mut policy = self.issuer.access().changes();
+        let has_files = self.issuer.has_files();
         loop {
             let is_new_policy = tokio::select! {
                 Ok(()) = policy.changed() => true,

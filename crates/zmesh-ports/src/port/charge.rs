@@ -39,7 +39,8 @@ impl Charge {
             return Ok(());
         }
         // Rounding spares most small steps a change of the reservation.
-        let (bytes, priority) = (bytes.next_multiple_of(FREE_BYTES), caller.priority(purpose));
+        let bytes = bytes.next_multiple_of(FREE_BYTES);
+        let priority = caller.priority(purpose);
         match &mut self.0 {
             Some((held_at, held)) if *held_at == priority => {
                 held.try_grow(bytes.saturating_sub(held.bytes()))?;

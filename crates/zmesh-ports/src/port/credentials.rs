@@ -123,21 +123,26 @@ pub(super) struct Issuer {
 
 impl Issuer {
     pub(super) fn new(node: &Node, port: &str, tokens: Option<Tokens>, needs_token: bool) -> Self {
-        let (anonymous, of_file) = (anonymous(port), client(&format!("token-file-{port}")));
-        let (node, access, issued) = (node.clone(), node.access(), Mutex::default());
+        let anonymous = anonymous(port);
+        let of_file = client(&format!("token-file-{port}"));
+        let access = node.access();
+        let node = node.clone();
+        let issued = Mutex::default();
         Self { node, access, tokens, needs_token, anonymous, of_file, issued }
     }
 
     /// Returns the credentials for a proof, if it is valid.
     pub(super) fn issue(&self, proof: Credential<'_>) -> Option<Credentials> {
         let (source, identity) = self.identify(proof)?;
-        let (mut issued, key) = (self.issued.lock(), (source, identity));
+        let mut issued = self.issued.lock();
+        let key = (source, identity);
         let grant = issued.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let token = match proof {
                 Credential::Token(token) if source != ListedIn::Nowhere => token.to_vec(),
                 Credential::Key(_) | Credential::Nothing | Credential::Token(_) => Vec::new(),
             };
-            let (token, access) = (Zeroizing::new(token), self.access.clone());
+            let token = Zeroizing::new(token);
+            let access = self.access.clone();
             let grant = Arc::new(Grant { source, token, is_valid: AtomicBool::new(true), access });
             issued.insert(key.clone(), Arc::downgrade(&grant));
             grant
@@ -181,7 +186,8 @@ impl Issuer {
             }
             Credential::Nothing => anonymous(),
             Credential::Token(token) => {
-                let (policy, hash) = (self.access.policy(), TokenHash::of(token));
+                let policy = self.access.policy();
+                let hash = TokenHash::of(token);
                 let is_in_file = || self.tokens.as_ref().is_some_and(|it| it.has(token));
                 match policy.identify_hash(&hash) {
                     Some(identity) => Some((ListedIn::Store(hash), identity)),

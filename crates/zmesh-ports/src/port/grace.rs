@@ -36,7 +36,8 @@ pub(crate) async fn cut_off(stop: &watch::Receiver<()>, grace: Duration) -> Prob
 /// in one task.
 pub(super) async fn changed(channel: &watch::Receiver<()>) {
     let mut own = channel.clone();
-    let (mut changed, mut is_registered) = (pin!(own.changed()), false);
+    let mut changed = pin!(own.changed());
+    let mut is_registered = false;
     // Polling `changed` takes a lock, which a busy connection would do for each request.
     let changed = poll_fn(|cx| {
         let is_unchanged = matches!(channel.has_changed(), Ok(false));

@@ -85,7 +85,8 @@ impl Input {
         let mut size = if self.arrival == Arrival::Slow { size.min(end) } else { size };
         let is_partial = self.has_backpressure && self.arrival == Arrival::Slow && size < wants;
         if is_partial && !self.hold_partial(caller, cost(size)) {
-            (self.arrival, size) = (Arrival::Whole, wants + FREE_BYTES);
+            self.arrival = Arrival::Whole;
+            size = wants + FREE_BYTES;
         }
         if received <= FREE_BYTES {
             // A connection that holds no memory waits in order of arrival.
@@ -103,8 +104,10 @@ impl Input {
 
     /// Notes that a request is complete.
     pub(super) fn end_request(&mut self) {
-        (self.arrival, self.is_parked) = (Arrival::Small, false);
-        (self.partial, self.stall) = (None, None);
+        self.arrival = Arrival::Small;
+        self.is_parked = false;
+        self.partial = None;
+        self.stall = None;
     }
 
     /// Charges the buffer to the share of subscriptions, until the next request.
@@ -134,7 +137,8 @@ impl Input {
             self.arrival = Arrival::Slow;
             return Ok(());
         };
-        (stall.checks, stall.checked_at) = (stall.checks + 1, caller.clock().now());
+        stall.checks = stall.checks + 1;
+        stall.checked_at = caller.clock().now();
         if stall.checks >= STALL_CHECKS && usage(caller).waiting > 0 {
             return Err(Problem::invalid(format!(
                 "the request has stalled for {STALL_MAX:?} while others wait for the memory budget"
@@ -185,7 +189,8 @@ impl Input {
         if size != self.size || !self.bytes.try_reclaim(size - self.bytes.len()) {
             let mut bytes = BytesMut::with_capacity(size);
             bytes.extend_from_slice(&self.bytes);
-            (self.bytes, self.size) = (bytes, size);
+            self.bytes = bytes;
+            self.size = size;
         }
         Ok(())
     }

@@ -94,7 +94,8 @@ impl Listening {
         let address = listener.local_addr().map_err(ListenError::Bind)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
-        let (traffic, budget) = (Traffic::new(P::NAME), node.budget().clone());
+        let traffic = Traffic::new(P::NAME);
+        let budget = node.budget().clone();
         let gate = Gate::new(P::CONNECTIONS_MAX, issuer, budget, node.clock(), traffic.clone());
         let port = Arc::new(port(address, gate.of_port()));
         let background = Arc::clone(&port).background(address);

@@ -87,7 +87,8 @@ from_errors!(kv::Error, log::Error, log::groups::GroupError, PublishError);
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        let (code, effect) = (error.code(), error.effect());
+        let code = error.code();
+        let effect = error.effect();
         if let RequestError::Handler { peer, message, .. } = &error {
             return Self::new(code, effect, format!("{peer}: {message}"));
         }

@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn a_full_port_accepts_connections_but_admits_none_until_one_closes() {
         let mut slots = Slots::new(1);
-        let (first, second) = (slots.open(()).0, slots.open(()).0);
+        let first = slots.open(()).0;
+        let second = slots.open(()).0;
         slots.admit(first).unwrap();
         assert_eq!(slots.admit(second), Err(1));
         slots.close(first, true);

@@ -80,7 +80,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         let clock = self.caller.clock();
         self.input.has_backpressure = true;
         loop {
-            let (began, filled) = (clock.now(), self.fill(wants).await);
+            let began = clock.now();
+            let filled = self.fill(wants).await;
             let is_busy = matches!(&filled, Err(Ended::Refused(it)) if it.code == ErrorCode::Busy);
             // An immediate refusal prevents a deadlock.
             if !is_busy || clock.now() < began + WAIT_MAX / 2 {
@@ -131,7 +132,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// Sends the buffered replies. Keeps reading, because some clients read nothing until their
     /// whole pipeline is sent. Only progress in writing defers the stream's write timeout.
     pub(crate) async fn flush(&mut self) -> Result<(), Ended> {
-        let (mut may_read, mut has_backlog) = (true, false);
+        let mut may_read = true;
+        let mut has_backlog = false;
         let flushed = poll_fn(|cx| {
             let flushed = self.poll_flush(cx);
             while flushed.is_pending() && may_read {

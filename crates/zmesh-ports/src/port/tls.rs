@@ -116,9 +116,11 @@ impl Certificate {
 
     /// Reads the files. Returns an outcome once for each change that has settled.
     fn reload(&self) -> Option<Result<(), String>> {
-        let (read, state) = (self.files.read(), &mut *self.state.lock());
+        let read = self.files.read();
+        let state = &mut *self.state.lock();
         if read != state.last {
-            (state.last, state.is_handled) = (read, false);
+            state.last = read;
+            state.is_handled = false;
             return None;
         }
         if std::mem::replace(&mut state.is_handled, true) {
@@ -134,7 +136,8 @@ impl Certificate {
 
 impl Files {
     fn read(&self) -> Result<TlsContents, String> {
-        let (chain, key) = (read_pem(&self.chain)?, read_pem(&self.key)?);
+        let chain = read_pem(&self.chain)?;
+        let key = read_pem(&self.key)?;
         let client_ca = self.client_ca.as_deref().map(read_pem).transpose()?.unwrap_or_default();
         Ok(TlsContents { chain, key, client_ca })
     }
@@ -191,7 +194,8 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 /// The end of a certificate's validity. rustls reveals it only in the error of a later verification.
 fn expiry(certificate: &CertificateDer<'_>) -> Option<UnixTime> {
     let parsed = ParsedCertificate::try_from(certificate).ok()?;
-    let (roots, never) = (RootCertStore::empty(), UnixTime::since_unix_epoch(Duration::MAX));
+    let roots = RootCertStore::empty();
+    let never = UnixTime::since_unix_epoch(Duration::MAX);
     match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], never, &[]) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
             not_after,

@@ -108,7 +108,8 @@ mod tests {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         };
-        let (one, two) = ("0123456789abcdef", "fedcba9876543210");
+        let one = "0123456789abcdef";
+        let two = "fedcba9876543210";
         write(&format!("# mine\r\n{one}\r\n\n{two}\n"), 0o600);
         let tokens = Tokens::open(&path, Clock::start()).unwrap();
         assert!(tokens.has(one.as_bytes()) && tokens.has(two.as_bytes()) && !tokens.has(b""));

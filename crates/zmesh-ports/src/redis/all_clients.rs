@@ -92,7 +92,8 @@ async fn ask_others(node: &Node, payload: Bytes) -> Vec<u8> {
     let ports = node.subscribers().into_iter().filter(|it| it.linked && it.pattern == MAILBOX);
     let others = BTreeSet::from_iter(ports.map(|it| it.node).filter(|it| it != node.id()));
     let requests = others.into_iter().map(|other| {
-        let (node, payload) = (node.clone(), payload.clone());
+        let node = node.clone();
+        let payload = payload.clone();
         async move { RedisClientsRequest::send(&node, &other, payload, TIMEOUT).await }
     });
     JoinSet::from_iter(requests).join_all().await.into_iter().flatten().flatten().collect()

@@ -155,7 +155,8 @@ impl Channels {
             return Ok(());
         }
         let mut subscribed = Subscribed::new(&caller.credentials(), kind, name)?;
-        let (notified, mut started) = (subscribed.notified(), None);
+        let notified = subscribed.notified();
+        let mut started = None;
         if let Some(is_required) = notified.filter(|_| self.notifications.is_none()) {
             let source =
                 if is_required { FeedSource::Keyspace } else { FeedSource::KeyspaceIfAvailable };
@@ -264,7 +265,8 @@ impl Channels {
                 Ok(Some(message)) => {
                     let revision = self.revision_of(&message);
                     if is_held || revision.is_some() {
-                        let (from, arrived) = (message.from.clone(), caller.clock().now());
+                        let from = message.from.clone();
+                        let arrived = caller.clock().now();
                         let bytes = size_of::<Message>() + message.payload.len();
                         self.order.push(from, HeldMessage { message, revision, arrived, bytes });
                     } else if let Some(push) = self.push(caller, message) {
@@ -388,7 +390,8 @@ impl Subscribed {
         let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
         let required = glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects);
         let is_for_sentinel = kind != Kind::Shard && sentinel::is_for_events(name, glob.as_ref());
-        let (name, gets_events) = (Bytes::copy_from_slice(name), is_for_sentinel);
+        let name = Bytes::copy_from_slice(name);
+        let gets_events = is_for_sentinel;
         let mut it = Self { kind, name, glob, required: None, is_for_sentinel, gets_events };
         let needs_right = !is_for_sentinel && it.notified() != Some(true);
         if needs_right || credentials.rights().allows(Verb::Subscribe, &required) {
@@ -415,7 +418,8 @@ impl Subscribed {
 
     fn push(&self, channel: Bytes, payload: Bytes) -> Reply {
         let label = |text: &'static str| Reply::Bulk(text.into());
-        let (channel, payload) = (channel.into(), payload.into());
+        let channel = channel.into();
+        let payload = payload.into();
         Reply::Push(match self.kind {
             Kind::Channel => vec![label("message"), channel, payload],
             Kind::Pattern => vec![label("pmessage"), (&self.name).into(), channel, payload],
@@ -437,7 +441,8 @@ impl CommittedFeed for Notifications {
 impl Census {
     /// Counts the subscriptions that the caller of `node` may publish or subscribe to.
     pub(super) fn of(node: &Node) -> Self {
-        let (mut census, rights) = (Self::default(), rights_of(node));
+        let mut census = Self::default();
+        let rights = rights_of(node);
         for subscriber in node.subscribers().into_iter().filter(|it| it.linked) {
             let subject = subscriber.pattern;
             match subject.strip_prefix(SHARDS) {
@@ -498,8 +503,8 @@ async fn next_event(events: &mut Option<broadcast::Receiver<SentinelEvent>>) -> 
 /// Runs `PUBLISH` or `SPUBLISH`. Unless `revision` is 0, the store has the message there.
 pub(super) async fn publish(port: &Shared, words: &[Bytes], revision: u64) -> Answer {
     let node = &port.node;
-    let (kind, mut args) =
-        (if is_shard(words) { Kind::Shard } else { Kind::Channel }, Args::new(words));
+    let kind = if is_shard(words) { Kind::Shard } else { Kind::Channel };
+    let mut args = Args::new(words);
     let subject = kind.subject(args.word()?);
     let payload = Bytes::copy_from_slice(args.word()?);
     let mut publish = match subject.strip_prefix(SHARDS) {
@@ -520,8 +525,8 @@ pub(super) async fn publish(port: &Shared, words: &[Bytes], revision: u64) -> An
 /// Runs `PUBSUB`.
 pub(super) fn describe(node: &Node, args: &mut Args<'_>) -> Answer {
     let known = ["CHANNELS", "NUMSUB", "NUMPAT", "SHARDCHANNELS", "SHARDNUMSUB"];
-    let (name, census) =
-        (args.option(&known).ok_or_else(|| args.unknown_subcommand())?, Census::of(node));
+    let name = args.option(&known).ok_or_else(|| args.unknown_subcommand())?;
+    let census = Census::of(node);
     let channels = if name.starts_with("SHARD") { census.shards } else { census.channels };
     Ok(match name.trim_start_matches("SHARD") {
         "CHANNELS" => {

@@ -68,7 +68,8 @@ impl<'a> ClientEntry<'a> {
     ) -> (Self, oneshot::Receiver<()>) {
         let Clients { all, total, prefix, clock } = &mut *clients.lock();
         *total += 1;
-        let (id, (keep_open, killed)) = (*prefix + *total, oneshot::channel());
+        let id = *prefix + *total;
+        let (keep_open, killed) = oneshot::channel();
         let client = Client {
             address: address.to_string(),
             local_address: local_address.to_string(),
@@ -108,7 +109,8 @@ impl Clients {
     /// Runs a subcommand of `CLIENT` that concerns only the client `id`.
     pub(super) fn answer(&mut self, id: u64, args: &mut Args<'_>) -> Answer {
         let known = ["ID", "INFO", "GETNAME", "SETNAME", "SETINFO", "NO-EVICT", "NO-TOUCH"];
-        let (now, own) = (self.clock.now(), self.get(id));
+        let now = self.clock.now();
+        let own = self.get(id);
         match args.option(&known).ok_or_else(|| args.unknown_subcommand())? {
             "ID" => return Ok(id.into()),
             "INFO" => return Ok(own.line(id, now).into()),
@@ -130,10 +132,12 @@ impl Clients {
         only: Option<&Identity>,
         args: &mut Args<'_>,
     ) -> Answer<String> {
-        let (now, mut error) = (self.clock.now(), None);
+        let now = self.clock.now();
+        let mut error = None;
         let subcommand = args.option(&["KILL", "LIST", "UNBLOCK"]).ok_or(Error::SYNTAX)?;
         let filters: Vec<ClientFilter> = if subcommand == "UNBLOCK" {
-            let (id, reason) = (u64::try_from(args.integer()?), args.option(&["TIMEOUT", "ERROR"]));
+            let id = u64::try_from(args.integer()?);
+            let reason = args.option(&["TIMEOUT", "ERROR"]);
             require(args.is_empty(), "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")?;
             error = (reason == Some("ERROR")).then_some(UNBLOCKED);
             vec![Box::new(move |other, _| id == Ok(other))]
@@ -219,7 +223,8 @@ impl Client {
 
     fn line(&self, id: u64, now: Time) -> String {
         let Self { address, local_address, name, library, version, database, .. } = self;
-        let (user, age) = (self.user(), (now - self.since).as_secs());
+        let user = self.user();
+        let age = (now - self.since).as_secs();
         let flags = if self.unblock.is_some() {
             'b'
         } else if self.is_subscribed {

@@ -191,7 +191,9 @@ fn protocol_error(what: &str) -> Error {
 
 /// Splits an inline command into words, which may be quoted.
 fn inline(mut line: &[u8]) -> Option<Vec<Bytes>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<Vec<u8>>, None);
+    let mut words = Vec::new();
+    let mut word = None::<Vec<u8>>;
+    let mut quote = None;
     while let Some(&byte) = line.split_off_first() {
         match (byte, quote) {
             (b' ' | b'\t', None) => words.extend(word.take()),
@@ -223,7 +225,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn decode(bytes: &[u8], piece: usize) -> Answer<Vec<Vec<Bytes>>> {
-        let (mut decoder, mut input, mut all) = (Decoder::default(), BytesMut::new(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut input = BytesMut::new();
+        let mut all = Vec::new();
         for piece in bytes.chunks(piece) {
             input.extend_from_slice(piece);
             while let Scanned::Command { .. } = decoder.scan(&input)? {

@@ -46,7 +46,8 @@ impl PortHealth {
 
     /// Follows the store's progress. A mesh without a store still serves channels, so it is up.
     pub(super) async fn follow(&self, store: &Client, clients: &Mutex<Clients>) {
-        let (mut has_store, mut polls) = (store.is_local(), 0_u32);
+        let mut has_store = store.is_local();
+        let mut polls = 0_u32;
         loop {
             sleep(POLL_INTERVAL).await;
             let is_led = has_leader(store);

@@ -94,7 +94,8 @@ fn server(port: &Shared) -> String {
 }
 
 fn clients(port: &Shared, traffic: &Traffic) -> String {
-    let ([keys, keys_of_groups], clients) = (port.waiters.keys(), port.clients.lock());
+    let [keys, keys_of_groups] = port.waiters.keys();
+    let clients = port.clients.lock();
     lines(&[
         ("connected_clients", &traffic.connections()),
         ("maxclients", &CONNECTIONS_MAX),
@@ -107,7 +108,8 @@ fn clients(port: &Shared, traffic: &Traffic) -> String {
 }
 
 fn memory(usage: &Usage) -> String {
-    let (used, most) = (usage.state.bytes, usage.state.limits.bytes_max);
+    let used = usage.state.bytes;
+    let most = usage.state.limits.bytes_max;
     lines(&[
         ("used_memory", &used),
         ("used_memory_human", &human(used)),
@@ -165,7 +167,8 @@ pub(super) async fn reset(port: &Shared, traffic: &Traffic) -> Answer {
 }
 
 fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
-    let (counters, census) = (counters(port, traffic, usage), Census::of(&port.node));
+    let counters = counters(port, traffic, usage);
+    let census = Census::of(&port.node);
     let statistics = port.statistics.lock();
     let calls = statistics.calls(traffic);
     let run = calls.iter().filter(|(name, _)| **name != INVALID);
@@ -182,7 +185,8 @@ fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
 
 fn commands(port: &Shared, traffic: &Traffic) -> String {
     let line = |(name, CommandTotals { all, failed, rejected, seconds }): (&str, CommandTotals)| {
-        let (micros, mean) = (seconds * 1e6, seconds * 1e6 / all.max(1) as f64);
+        let micros = seconds * 1e6;
+        let mean = seconds * 1e6 / all.max(1) as f64;
         format!(
             "cmdstat_{name}:calls={all},usec={micros:.0},usec_per_call={mean:.2},\
              rejected_calls={rejected},failed_calls={failed}\n"

@@ -106,7 +106,8 @@ async fn settings(
 
 /// Runs `CONFIG SET`. It checks all settings before it changes one.
 async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
-    let (mut of_store, mut of_port) = (Vec::new(), Vec::new());
+    let mut of_store = Vec::new();
+    let mut of_port = Vec::new();
     for [name, value] in pairs {
         let name = shown(name).to_ascii_lowercase();
         let current = settings(port, |other| other == name).await?;

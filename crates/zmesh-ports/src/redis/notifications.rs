@@ -134,17 +134,21 @@ impl NotificationFeeds {
             routes.connections
         };
         let inbox = NotificationInbox { after, queue: Mutex::default(), arrival: Notify::new() };
-        let (inbox, progress) = (Arc::new(inbox), feed.progress.subscribe());
+        let inbox = Arc::new(inbox);
+        let progress = feed.progress.subscribe();
         Ok(Notifications { feed, number, inbox, progress, names: BTreeMap::new() })
     }
 }
 
 impl NotificationFeed {
     fn start(reader: NotificationReader, kv: &Kv) -> Self {
-        let (mut routes, mut task) = (NotificationRoutes::default(), JoinSet::new());
+        let mut routes = NotificationRoutes::default();
+        let mut task = JoinSet::new();
         reader.position().into_iter().for_each(|after| routes.coverage.resume(after));
-        let (routes, progress) = (Arc::new(Mutex::new(routes)), watch::Sender::new(()));
-        let (budget, clock) = (kv.client().node().budget().clone(), kv.client().node().clock());
+        let routes = Arc::new(Mutex::new(routes));
+        let progress = watch::Sender::new(());
+        let budget = kv.client().node().budget().clone();
+        let clock = kv.client().node().clock();
         task.spawn(distribute(reader, Arc::clone(&routes), progress.clone(), budget, clock));
         Self { routes, progress, kv: kv.clone(), _task: task }
     }
@@ -207,7 +211,8 @@ impl NotificationRoutes {
 
 impl NotificationInbox {
     fn push(&self, message: FeedMessage, budget: &Budget) {
-        let (mut queue, bytes) = (self.queue.lock(), message.size());
+        let mut queue = self.queue.lock();
+        let bytes = message.size();
         if queue.error.is_some() {
             return;
         }

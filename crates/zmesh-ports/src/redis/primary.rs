@@ -104,7 +104,8 @@ impl Sentinel {
 
     /// Notes where a Sentinel client has connected. Returns whether the port has learned its address.
     pub(super) fn reached_at(&self, address: SocketAddr) -> bool {
-        let (mut view, address) = (self.view.lock(), PortAddress::from(address));
+        let mut view = self.view.lock();
+        let address = PortAddress::from(address);
         let is_better = |own: &PortAddress| own.is_loopback() && !address.is_loopback();
         let learns = view.is_learned && view.address.as_ref().is_none_or(is_better);
         if learns {
@@ -123,7 +124,8 @@ impl Sentinel {
 
     /// The primary for a client that has connected to `address`.
     pub(super) fn primary(&self, address: SocketAddr) -> NamedPort {
-        let (mut view, reached) = (self.view.lock(), PortAddress::from(address));
+        let mut view = self.view.lock();
+        let reached = PortAddress::from(address);
         let other = view.election.primary().filter(|(node, primary)| {
             *node != self.node.id() && (reached.is_loopback() || !primary.address.is_loopback())
         });
@@ -258,7 +260,8 @@ impl Sentinel {
 
     /// Publishes the events that are due, and returns what the port announces.
     fn decide(&self, health: &PortHealth) -> Option<Candidacy> {
-        let (mut view, now) = (self.view.lock(), self.node.clock().now());
+        let mut view = self.view.lock();
+        let now = self.node.clock().now();
         // The others have replaced a port that was paused, and it must not take over again.
         if view.decided.replace(now).is_some_and(|last| now - last > SILENCE_MAX) {
             view.since_ms = None;

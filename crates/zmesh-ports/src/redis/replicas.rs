@@ -48,7 +48,8 @@ pub(super) async fn wait(store: &Store, name: &str, args: &mut Args<'_>, blocks:
         millis => Duration::from_millis(millis),
     };
     // On a node without a replica, one of the others stands for Redis's primary.
-    let (primaries, mut reached) = (usize::from(!client.is_local()), 0);
+    let primaries = usize::from(!client.is_local());
+    let mut reached = 0;
     let needed = if wanted == 0 { connected(store) } else { wanted }.saturating_add(primaries);
     let _expired = timeout(limit, count(client, current.index, needed, &mut reached)).await;
     let replicas = reached.saturating_sub(primaries);
@@ -58,7 +59,8 @@ pub(super) async fn wait(store: &Store, name: &str, args: &mut Args<'_>, blocks:
 /// Counts the remote replicas that have applied `index`, until there are enough. It includes those
 /// that connect meanwhile.
 async fn count(client: &Client, index: u64, needed: usize, reached: &mut usize) {
-    let (mut asked, mut polls) = (Vec::new(), JoinSet::new());
+    let mut asked = Vec::new();
+    let mut polls = JoinSet::new();
     while *reached < needed {
         for replica in client.replicas() {
             if !asked.contains(&replica) {
@@ -75,7 +77,8 @@ async fn count(client: &Client, index: u64, needed: usize, reached: &mut usize) 
 
 /// Waits until a replica has applied `index`.
 async fn catch_up(client: Client, replica: NodeId, index: u64) {
-    let (query, mut retries) = (RedisBatch::default().encode(), 0_u32);
+    let query = RedisBatch::default().encode();
+    let mut retries = 0_u32;
     while !client.query_stale(&replica, query.clone()).await.is_ok_and(|it| it.1.index >= index) {
         sleep(BACKOFF.without_jitter(retries)).await;
         retries = retries.saturating_add(1);

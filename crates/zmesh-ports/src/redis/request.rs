@@ -100,7 +100,8 @@ impl Request {
             match name {
                 "scan" => {
                     if let Some(key) = store.cursors.key_of(&words[1], store.is_extended()) {
-                        (words[0], words[1]) = ("_scan".into(), key);
+                        words[0] = "_scan".into();
+                        words[1] = key;
                     }
                 }
                 // Only `SCRIPT KILL` is the port's, so that it does not wait behind the script.

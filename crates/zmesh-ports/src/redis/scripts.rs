@@ -176,10 +176,12 @@ fn manage(sources: &Sources, args: &mut Args<'_>) -> Option<Reply> {
 
 async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Option<Reply>> {
     let Shared { node, sources, store, .. } = port;
-    let (mut words, name) = (words.to_vec(), words[0].to_ascii_lowercase());
+    let name = words[0].to_ascii_lowercase();
+    let mut words = words.to_vec();
     if let Some(suffix) = name.strip_prefix(b"evalsha") {
         let Some(source) = sources.get(&words[1]) else { return Ok(Some(NO_SCRIPT.into())) };
-        (words[0], words[1]) = ([b"eval", suffix].concat().into(), source);
+        words[0] = [b"eval", suffix].concat().into();
+        words[1] = source;
     } else {
         sources.insert(&words[1]);
     }
@@ -189,7 +191,8 @@ async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Opti
     for _ in 0..ATTEMPTS_MAX {
         let Some((watched, mut commands)) = read(store, keys).await? else { return Ok(None) };
         commands.push(words.clone());
-        let (now, seed) = (node.wall().unix_ms(), store.seed());
+        let now = node.wall().unix_ms();
+        let seed = store.seed();
         let copy = RedisBatch {
             now,
             seed,

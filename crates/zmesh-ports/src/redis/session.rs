@@ -120,7 +120,8 @@ impl State {
 
 impl Session<'_> {
     async fn serve_requests(&mut self) -> Result<std::convert::Infallible, MustClose> {
-        let (mut unauthenticated_since, mut changes) = (None, self.caller.changes());
+        let mut unauthenticated_since = None;
+        let mut changes = self.caller.changes();
         loop {
             if changes.take() && !self.outlives_its_password() {
                 self.check_rights()?;
@@ -198,8 +199,8 @@ impl Session<'_> {
 
     fn log_if_slow(&self, words: &[Bytes], others: usize, took: Duration) {
         if self.port.slow_log.is_slow(took) {
-            let (mut clients, unix_ms) =
-                (self.port.clients.lock(), self.port.node.wall().unix_ms());
+            let mut clients = self.port.clients.lock();
+            let unix_ms = self.port.node.wall().unix_ms();
             let own = clients.get(self.id);
             let client = [own.address.clone(), own.name.clone()];
             self.port.slow_log.record(SlowLogEntry { words, others, unix_ms, took, client });
@@ -231,7 +232,8 @@ impl Session<'_> {
     }
 
     async fn dispatch(&mut self, mut words: Vec<Bytes>) -> Result<(), MustClose> {
-        let (bytes, is_queued) = (batch::size(&words), self.state.transaction.queued.is_some());
+        let bytes = batch::size(&words);
+        let is_queued = self.state.transaction.queued.is_some();
         let request = Request::new(&mut words, &self.port.store);
         let name = request.as_ref().ok().map(|it| it.name);
         let request = request.and_then(|request| self.admit(request));
@@ -298,7 +300,8 @@ impl Session<'_> {
         let mut requests = std::mem::take(&mut self.batch);
         let mut batch =
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
-        (self.batch_bytes, self.batch_memory) = (0, 0);
+        self.batch_bytes = 0;
+        self.batch_memory = 0;
         // The store ends a batch at each refusal. Sending all later commands again every time would
         // make a pipeline to a full store take log space in proportion to the square of its length.
         let mut window = requests.len();
@@ -316,7 +319,8 @@ impl Session<'_> {
                 if let Some(denial) =
                     outcome.clone().err().filter(|it| it.class() == ErrorClass::Denied)
                 {
-                    let (denied, _) = (requests.remove(0), batch.commands.remove(0));
+                    let denied = requests.remove(0);
+                    batch.commands.remove(0);
                     self.reply(denied.name, denied.is_write, Err(denial), took);
                     self.flush_if_full().await?;
                     continue;

@@ -91,8 +91,8 @@ impl SlowLog {
             count.is_none_or(|it| it >= -1),
             "ERR count should be greater than or equal to -1",
         )?;
-        let (count, (_, entries)) =
-            (usize::try_from(count.unwrap_or(10)), &mut *self.entries.lock());
+        let count = usize::try_from(count.unwrap_or(10));
+        let (_, entries) = &mut *self.entries.lock();
         Ok(match subcommand {
             "GET" => {
                 Reply::array(entries.iter().take(count.unwrap_or(usize::MAX)).map(KeptEntry::reply))

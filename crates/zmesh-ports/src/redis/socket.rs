@@ -65,8 +65,8 @@ impl<'a> RedisSocket<'a> {
         killed: oneshot::Receiver<()>,
         outage: OutageStyle,
     ) -> Self {
-        let (socket, (decoder, decoded)) =
-            (port::socket::Socket::new(stream, caller), Default::default());
+        let socket = port::socket::Socket::new(stream, caller);
+        let (decoder, decoded) = Default::default();
         Self { socket, caller, decoder, wants: 0, decoded, lost: None, outage, killed }
     }
 

@@ -75,8 +75,8 @@ impl Statistics {
 fn totals(traffic: &Traffic) -> BTreeMap<&'static str, CommandTotals> {
     let mut by_name = BTreeMap::<_, CommandTotals>::new();
     for ((name, outcome), durations) in traffic.requests() {
-        let (calls, count) =
-            (by_name.entry(name).or_default(), durations.counts.iter().sum::<u64>());
+        let calls = by_name.entry(name).or_default();
+        let count = durations.counts.iter().sum::<u64>();
         calls.all += count;
         calls.failed += if outcome == "ok" { 0 } else { count };
         calls.seconds += durations.sum;

@@ -83,8 +83,8 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, level, lookups, pops)) =
-            (fastrand::Rng::with_seed(seed), Default::default());
+        let rng = fastrand::Rng::with_seed(seed);
+        let (cursors, level, lookups, pops) = Default::default();
         Self {
             kv: always_in_session(kv),
             rng: Mutex::new(rng),
@@ -149,7 +149,8 @@ impl Store {
     ///
     /// As for [`run`](Self::run).
     pub async fn run_through_outage(&self, batch: &mut RedisBatch) -> Answer<Outcome> {
-        let (store, began) = (self.waiting(OUTAGE_MAX), Instant::now());
+        let store = self.waiting(OUTAGE_MAX);
+        let began = Instant::now();
         loop {
             let outcome = store.run(batch, true, None).await;
             // The parts of a large write expire while this port alone is cut off.
@@ -176,11 +177,13 @@ impl Store {
     ) -> Answer<Outcome> {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
-        let (selected, mut pauses) = (batch.database, AGREEMENT_PAUSES.iter());
+        let selected = batch.database;
+        let mut pauses = AGREEMENT_PAUSES.iter();
         if self.is_extended() || needs_extension(batch) {
             batch.database.get_or_insert(0);
         }
-        let (only_reads, mut has_started) = (!is_write, false);
+        let only_reads = !is_write;
+        let mut has_started = false;
         // A pop that timed out behind other commands would lose what it takes.
         let mut is_slow = may_be_slow(batch) || (is_write && has_pop(batch));
         let mut memory_pauses = self.memory_pauses();
@@ -239,7 +242,8 @@ impl Store {
                 return Ok(outcome);
             }
             let is_again = outcome.end == BatchEnd::Again;
-            (is_write, has_started) = (true, is_again && !batch.allows_spooling);
+            is_write = true;
+            has_started = is_again && !batch.allows_spooling;
             if is_again && batch.allows_spooling {
                 Box::pin(await_memory(memory_pauses.next())).await?;
             }

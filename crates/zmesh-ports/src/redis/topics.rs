@@ -73,7 +73,8 @@ impl Topics {
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
-        let (receipts, long_ranges) = (Arc::clone(&self.receipts), Arc::clone(&self.long_ranges));
+        let receipts = Arc::clone(&self.receipts);
+        let long_ranges = Arc::clone(&self.long_ranges);
         Self { log: self.log.on_behalf_of(identity.clone()), receipts, long_ranges }
     }
 
@@ -132,7 +133,8 @@ impl Topics {
     ) -> Answer {
         let (first, last, count) = interval(args, is_reverse)?;
         let Some(view) = view(topic).await? else { return Ok(Reply::Array(Vec::new())) };
-        let (mut next, end) = (from(first).max(view.first), after(last).min(view.next));
+        let mut next = from(first).max(view.first);
+        let end = after(last).min(view.next);
         if is_reverse {
             next = next.max(end.saturating_sub(count as u64));
         }
@@ -156,7 +158,8 @@ impl Topics {
     ) -> Answer<(StreamEntries, bool)> {
         let is_long = count > READ_MAX && end.saturating_sub(next) > READ_MAX as u64;
         let _turn = if is_long { self.long_ranges.acquire().await.ok() } else { None };
-        let (mut entries, mut bytes) = (StreamEntries::default(), 0);
+        let mut entries = StreamEntries::default();
+        let mut bytes = 0;
         while next < end && entries.count() < count {
             if bytes >= VALUE_BYTES_MAX {
                 return Ok((entries, false));
@@ -343,8 +346,9 @@ async fn add(topic: &Topic, args: &mut Args<'_>) -> Answer {
 }
 
 async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
-    let (all, by, _) =
-        (offsets(topic).await?, args.option(&["MAXLEN", "MINID"]), args.option(&["~", "="]));
+    let all = offsets(topic).await?;
+    let by = args.option(&["MAXLEN", "MINID"]);
+    args.option(&["~", "="]);
     let (before, kept) = match by.ok_or(Error::SYNTAX)? {
         "MAXLEN" => {
             args.count().map(|kept| (all.end.saturating_sub(kept as u64), Some(kept as u64)))?

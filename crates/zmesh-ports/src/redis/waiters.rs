@@ -56,7 +56,8 @@ impl Waiters {
     pub(super) fn join(&self, blocked: &Blocked) -> Waiter<'_> {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let place = LinePlace { index: blocked.index, number };
-        let (names, woken) = (lines::names(blocked, number), Arc::default());
+        let names = lines::names(blocked, number);
+        let woken = Arc::default();
         let mut lines = self.lines.lock();
         names.iter().for_each(|name| lines.join(name, place, &woken));
         self.joined.notify_one();

@@ -109,7 +109,8 @@ impl<P: Protocol> Simple<P> {
         caller: &Caller,
         mut stop: watch::Receiver<()>,
     ) -> Result<Infallible, Ended> {
-        let (mut decoder, mut is_admitted) = (P::Decoder::default(), false);
+        let mut decoder = P::Decoder::default();
+        let mut is_admitted = false;
         loop {
             let decoded = decoder.decode(socket.input());
             let decoded = decoded.map_err(|error| Problem::invalid(error.to_string()))?;

@@ -83,7 +83,8 @@ impl<T> Assignments<T> {
     /// `last_id` should be random: after a reconnect, a socket still sends the replies to the
     /// requests of its previous connection.
     pub(super) fn new(now: Time, last_id: u64) -> Self {
-        let (in_flight, question) = (BTreeMap::new(), Question::Due(now));
+        let in_flight = BTreeMap::new();
+        let question = Question::Due(now);
         Self { concurrency: 0, in_flight, question, answered: now, replied: now, last_id }
     }
 
@@ -100,7 +101,8 @@ impl<T> Assignments<T> {
         self.replied = now;
         match self.question {
             Question::Open { id: asked, .. } | Question::Overdue { id: asked } if asked == id => {
-                (self.question, self.answered) = (Question::Due(now + HEARTBEAT), now);
+                self.question = Question::Due(now + HEARTBEAT);
+                self.answered = now;
                 return Some(AnsweredItem::Question);
             }
             Question::Due(_) if self.in_flight.contains_key(&id) => {
@@ -214,7 +216,8 @@ pub(super) fn parse_reply(subject: &[u8], reply: &[Bytes]) -> Result<Bytes, Prob
 /// Returns the patterns and the concurrency that a worker names in its answer to the question.
 pub(super) fn parse_subjects(answer: &[u8]) -> Result<(BTreeSet<&str>, usize), Problem> {
     let text = std::str::from_utf8(answer).map_err(|_| Problem::invalid("subjects are text"))?;
-    let (mut patterns, mut concurrency) = (BTreeSet::new(), 1);
+    let mut patterns = BTreeSet::new();
+    let mut concurrency = 1;
     for word in text.split_ascii_whitespace() {
         if let Some(number) = word.strip_prefix("concurrency=") {
             let valid = number.parse().ok().filter(|it| (1..=CONCURRENCY_MAX).contains(it));
@@ -257,7 +260,8 @@ mod tests {
     #[test]
     fn a_busy_worker_is_asked_between_calls_and_may_finish_the_others_first() {
         let (mut worker, now) = joined(2);
-        let (later, deadline) = (now + BUSY_INTERVAL, now + 20 * HEARTBEAT);
+        let later = now + BUSY_INTERVAL;
+        let deadline = now + 20 * HEARTBEAT;
         let ids = ["a", "b"].map(|ticket| worker.assign(deadline, ticket));
         worker.answer(later, ids[0]);
         assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(later)));

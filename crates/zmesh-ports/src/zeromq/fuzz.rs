@@ -48,7 +48,8 @@ pub fn fuzz(data: &[u8]) {
 /// Returns what `data` contains before its first error.
 fn decode(data: &[u8], chunk: usize) -> Vec<ZmtpInput> {
     let mut decoder = Decoder::new(None).expect("only CURVE can fail");
-    let (mut input, mut all) = (BytesMut::new(), Vec::new());
+    let mut input = BytesMut::new();
+    let mut all = Vec::new();
     for chunk in data.chunks(chunk) {
         input.extend_from_slice(chunk);
         loop {

@@ -40,7 +40,8 @@ impl<'a> ZmqPeer<'a> {
         keys: Option<KeyPair>,
     ) -> Result<Self, Problem> {
         let address = stream.address().to_string();
-        let (socket, decoder) = (Socket::new(stream, caller), Decoder::new(keys)?);
+        let socket = Socket::new(stream, caller);
+        let decoder = Decoder::new(keys)?;
         let (retained, charge, deadline) = Default::default();
         Ok(Self { caller, address, socket, decoder, retained, charge, deadline })
     }

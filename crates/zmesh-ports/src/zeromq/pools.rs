@@ -115,13 +115,15 @@ impl Submitter {
     /// Returns a worker's reply. The call waits for a worker for half of its remaining time, which
     /// leaves the other half for another node.
     pub(super) async fn call(&self, clock: Clock, job: PoolJob) -> Result<Bytes, Problem> {
-        let (now, deadline) = (clock.now(), job.deadline);
+        let now = clock.now();
+        let deadline = job.deadline;
         let busy = || Problem::busy("no ZeroMQ worker was free");
         if self.given_up.lock().is_some_and(|latest| deadline <= latest + DEADLINE_SLACK) {
             return Err(busy());
         }
         let last_start = now + deadline.saturating_since(now) / 2;
-        let (job, (reply, mut replied)) = (Arc::new(Mutex::new(Some(job))), oneshot::channel());
+        let job = Arc::new(Mutex::new(Some(job)));
+        let (reply, mut replied) = oneshot::channel();
         // If the queue is full or closed, this drops `reply`.
         drop(self.queue.try_send(QueuePlace { job: Arc::downgrade(&job), reply }));
         let early = timeout_at(clock.instant(last_start), &mut replied).await;

@@ -83,7 +83,8 @@ mod tests {
             changes in prop::collection::vec(("[a._ é]{0,3}", prop::bool::weighted(0.7)), 0..30),
             topic in "[a._ é]{0,6}",
         ) {
-            let (mut prefixes, mut model) = (SocketPrefixes::new(), BTreeSet::new());
+            let mut prefixes = SocketPrefixes::new();
+            let mut model = BTreeSet::new();
             let mut mesh = BTreeMap::new();
             for (number, (prefix, subscribes)) in changes.into_iter().enumerate() {
                 if !subscribes {

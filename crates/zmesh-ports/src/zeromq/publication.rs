@@ -61,7 +61,9 @@ pub(super) fn subject_of(topic: &[u8]) -> String {
 
 /// Reads at least one frame.
 pub(super) fn join(frames: &[Bytes]) -> FramedMessage {
-    let (first, rest, subject) = (&frames[0], &frames[1..], subject_of(&frames[0]));
+    let first = &frames[0];
+    let rest = &frames[1..];
+    let subject = subject_of(&frames[0]);
     let shaped = |word: &str| vec![(SHAPE_HEADER, word.to_owned())];
     let (mut payload, mut headers) = match (rest, first.strip_prefix(subject.as_bytes())) {
         ([], Some([])) => (Bytes::new(), shaped(SUBJECT_ONLY)),
@@ -84,7 +86,8 @@ pub(super) fn join(frames: &[Bytes]) -> FramedMessage {
             all.put_uint_le(frame.len() as u64, 4);
             all.put_slice(frame);
         }
-        (payload, headers) = (all.into(), shaped(PREFIXED));
+        payload = all.into();
+        headers = shaped(PREFIXED);
     }
     FramedMessage { subject, payload, headers }
 }

@@ -88,7 +88,8 @@ impl<'a> Request<'a> {
                 publication(rest).map(|(subject, payload)| Self::Publish { subject, payload })?
             }
             _ => {
-                let (subject, frames) = (subject(first)?, body.len());
+                let subject = subject(first)?;
+                let frames = body.len();
                 let message = format!("the frames must be {subject} {usage}; there are {frames}");
                 return Err(Problem::invalid(message));
             }

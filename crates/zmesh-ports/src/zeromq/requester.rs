@@ -106,7 +106,8 @@ pub(super) async fn serve(
 
 impl Requester<'_> {
     fn accept(&mut self, peer: &mut ZmqPeer<'_>, mut frames: Vec<Bytes>) {
-        let (envelope, size) = (envelope_frames(&frames), size(&frames));
+        let envelope = envelope_frames(&frames);
+        let size = size(&frames);
         let retained = peer.retain(size).map(|()| size);
         if retained.is_err() {
             frames.truncate(envelope);
@@ -123,7 +124,8 @@ impl Requester<'_> {
     }
 
     fn start(&mut self, pending: PendingReply) {
-        let (shared, stop) = (Arc::clone(self.shared), self.stop.clone());
+        let shared = Arc::clone(self.shared);
+        let stop = self.stop.clone();
         self.running.spawn(async move {
             let answered = pending.run(&shared, &stop).await;
             (pending, answered)

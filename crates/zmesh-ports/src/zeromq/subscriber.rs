@@ -49,8 +49,10 @@ pub(super) async fn serve(
     peer: &mut ZmqPeer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
-    let (mut changes, rights) = (peer.caller.changes(), peer.caller.credentials().rights());
-    let (prefixes, charge) = (SocketPrefixes::new(), Charge::default());
+    let mut changes = peer.caller.changes();
+    let rights = peer.caller.credentials().rights();
+    let prefixes = SocketPrefixes::new();
+    let charge = Charge::default();
     let mut subscriber = ZmqSubscriber { shared, messages: None, prefixes, charge, rights };
     loop {
         tokio::select! {

@@ -122,7 +122,8 @@ impl ZmqWorker<'_> {
     }
 
     fn receive(&mut self, peer: &ZmqPeer<'_>, frames: &[Bytes]) -> Result<(), Problem> {
-        let (now, (id, reply)) = (self.clock.now(), split_reply(frames)?);
+        let now = self.clock.now();
+        let (id, reply) = split_reply(frames)?;
         match self.assignments.answer(now, id) {
             Some(AnsweredItem::Request(sent)) => {
                 let result = parse_reply(&sent.subject, reply);
@@ -169,7 +170,8 @@ impl ZmqWorker<'_> {
     }
 
     fn offer(&self, pattern: &str) -> Result<ServedPattern, Problem> {
-        let (pool, clock) = (self.shared.pools.join(pattern), self.clock);
+        let pool = self.shared.pools.join(pattern);
+        let clock = self.clock;
         let submitter = pool.submitter();
         // Calls wait in the pool, where any worker can take them.
         let options = OfferOptions::new().concurrent(WAITING_MAX);

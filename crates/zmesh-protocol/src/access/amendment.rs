@@ -80,7 +80,8 @@ impl StoredPolicy {
         now: SystemTime,
         horizon: SystemTime,
     ) -> Result<Self, Rejected> {
-        let (Amendment { steps, changes, .. }, before) = (amendment, &self.definition);
+        let Amendment { steps, changes, .. } = amendment;
+        let before = &self.definition;
         let keeps = horizon < now && !(self.has_expired_tokens(now) && self.is_crowded());
         let horizon = if keeps { horizon } else { now };
         let mut next = self.clone();
@@ -190,7 +191,8 @@ impl StoredPolicy {
         ledger.sessions.retain(|key, _| keys.contains(key));
         ledger.derived.retain(|key| keys.contains(key));
         let tokens = definition.join_tokens.iter().map(|it| CredentialId::from(&it.key));
-        let (tokens, holders) = (BTreeSet::from_iter(tokens), key_holders(definition));
+        let tokens = BTreeSet::from_iter(tokens);
+        let holders = key_holders(definition);
         for key in &mut ledger.cluster_keys {
             key.is_retired |= key.sealed.keys().any(|holder| !holders.contains(holder));
             key.sealed.retain(|holder, _| holders.contains(holder));

@@ -26,7 +26,8 @@ impl Definition {
         }
         let removed = self.identities.keys().filter(|name| !next.identities.contains_key(*name));
         lines.extend(removed.map(|name| format!("remove identity {name}")));
-        let (before, after) = (&self.revoked_keys, &next.revoked_keys);
+        let before = &self.revoked_keys;
+        let after = &next.revoked_keys;
         let tokens = tokens(self);
         let revoked = after.difference(before).filter(|key| !tokens.contains_key(key));
         lines.extend(revoked.map(|key| format!("revoke key {key}")));

@@ -140,8 +140,9 @@ impl Definition {
     /// Checks that every credential has one owner, and every scope one quota.
     pub(super) fn validate(&self) -> Result<(), InvalidPolicy> {
         let invalid = |reason: String| Err(InvalidPolicy(reason));
-        let (mut keys, mut tokens, mut scopes) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut keys = BTreeSet::new();
+        let mut tokens = BTreeSet::new();
+        let mut scopes = BTreeSet::new();
         for (name, account) in &self.identities {
             if let Some(key) = account.keys.iter().find(|key| self.revoked_keys.contains(*key)) {
                 return invalid(format!("the key {key} is revoked; generate a new one for {name}"));

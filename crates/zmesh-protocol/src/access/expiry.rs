@@ -37,7 +37,8 @@ impl Policy {
         let mut add = |identity: &NodeId, kind: &str, id, until: Option<SystemTime>| {
             let left = until.and_then(|until| until.duration_since(now).ok());
             if let Some(seconds) = left.filter(|left| *left <= NOTICE).map(|left| left.as_secs()) {
-                let (identity, kind) = (identity.clone(), kind.to_owned());
+                let identity = identity.clone();
+                let kind = kind.to_owned();
                 all.push(ExpiringCredential { seconds, identity, kind, id });
             }
         };
@@ -96,7 +97,8 @@ pub fn rounded(seconds: u64) -> String {
 
 impl fmt::Display for ExpiringCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { identity, kind, .. }, left) = (self, self.time_left());
+        let Self { identity, kind, .. } = self;
+        let left = self.time_left();
         let id = self.id.as_ref().map(|id| format!(" {id}")).unwrap_or_default();
         write!(f, "the {kind}{id} of {identity} expires in {left}")
     }

@@ -86,7 +86,8 @@ impl LeaderView {
             self.running.get(*name).is_some_and(is_accepted) && !lost.contains(name)
         };
         for voters in &self.groups {
-            let (left, count) = (voters.iter().filter(stays).count(), voters.len());
+            let left = voters.iter().filter(stays).count();
+            let count = voters.len();
             for name in voters.iter().filter(|name| lost.contains(name)).cloned() {
                 if left <= count / 2 {
                     found.push(Lockout::Quorum { name, left, voters: count });
@@ -136,7 +137,8 @@ fn standing(StoredPolicy { definition, ledger }: &StoredPolicy, key: &PublicKey)
 
 /// The administrators that can connect, and whether each has a credential that does not expire.
 fn administrators(policy: &StoredPolicy, now: SystemTime) -> BTreeMap<NodeId, bool> {
-    let (StoredPolicy { definition, ledger }, mut all) = (policy, BTreeMap::new());
+    let StoredPolicy { definition, ledger } = policy;
+    let mut all = BTreeMap::new();
     for (name, account) in
         definition.identities.iter().filter(|(_, it)| it.role_at(now) == Role::Admin)
     {

@@ -60,13 +60,15 @@ fn hash(key: PublicKey) -> TokenHash {
 impl PolicyModel {
     fn new(seed: u64, is_released: bool) -> Self {
         let (stored, view, issued, saved, counts) = Default::default();
-        let (rng, now) = (fastrand::Rng::with_seed(seed), UNIX_EPOCH + 1_000 * HOUR);
+        let rng = fastrand::Rng::with_seed(seed);
+        let now = UNIX_EPOCH + 1_000 * HOUR;
         let mut model = Self { rng, now, stored, view, issued, saved, is_released, counts };
         model.view.groups.push(MEMBERS.map(|name| name.parse().unwrap()).into());
         for (name, role) in
             MEMBERS.map(|name| (name, Role::Peer)).into_iter().chain([("operator", Role::Admin)])
         {
-            let (name, key): (NodeId, _) = (name.parse().unwrap(), model.next_key());
+            let name: NodeId = name.parse().unwrap();
+            let key = model.next_key();
             assert!(model.run(Vec::new(), vec![Change::Enroll { name: name.clone(), role, key }]));
             model.issue(CredentialKind::Key, &name);
             model.view.running.extend((role == Role::Peer).then_some((name, key)));
@@ -79,7 +81,8 @@ impl PolicyModel {
     }
 
     fn issue(&mut self, kind: CredentialKind, owner: &NodeId) {
-        let (key, owner) = (self.next_key(), owner.clone());
+        let key = self.next_key();
+        let owner = owner.clone();
         self.issued.push(ModelCredential {
             key,
             kind,
@@ -130,8 +133,8 @@ impl PolicyModel {
     }
 
     fn add_credential(&mut self, name: &NodeId, earlier: &ModelCredential) {
-        let (key, until) =
-            (self.next_key(), self.rng.bool().then(|| self.now + self.rng.u32(1..500) * HOUR));
+        let key = self.next_key();
+        let until = self.rng.bool().then(|| self.now + self.rng.u32(1..500) * HOUR);
         let known =
             self.stored.definition.identities.get(name).filter(|it| it.role != Role::Revoked);
         let new = Account::new(if ["operator", "oncall"].contains(&name.as_str()) {
@@ -159,7 +162,8 @@ impl PolicyModel {
             2 if earlier.kind == CredentialKind::JoinToken => {
                 let role =
                     self.stored.definition.join_tokens.iter().find(|it| it.key == earlier.key);
-                let (name, role) = (earlier.owner.clone(), role.map_or(Role::Client, |it| it.role));
+                let name = earlier.owner.clone();
+                let role = role.map_or(Role::Client, |it| it.role);
                 let redemption = Redemption {
                     token: earlier.key,
                     name: name.clone(),
@@ -193,7 +197,8 @@ impl PolicyModel {
 
     fn step(&mut self) {
         let name: NodeId = NAMES[self.rng.usize(..NAMES.len())].parse().unwrap();
-        let (earlier, now) = (self.issued[self.rng.usize(..self.issued.len())].clone(), self.now);
+        let earlier = self.issued[self.rng.usize(..self.issued.len())].clone();
+        let now = self.now;
         let saved = self.saved.get(self.rng.usize(..=self.saved.len())).cloned();
         match (self.rng.u8(..20), saved) {
             (0, _) => {
@@ -221,7 +226,8 @@ impl PolicyModel {
                 }
             }
             (2, _) if !MEMBERS.contains(&name.as_str()) => {
-                let (at, works) = (now + self.rng.u32(..3) * HOUR, self.working());
+                let at = now + self.rng.u32(..3) * HOUR;
+                let works = self.working();
                 let overlap = millis(at) - millis(now);
                 if self.run(
                     vec![LedgerStep::Retire { name: name.clone(), overlap, joins: false }],
@@ -296,7 +302,8 @@ impl PolicyModel {
     /// Returns the first broken invariant, and the step that has broken it.
     fn fault(&mut self, steps: usize) -> Option<(&'static str, String)> {
         (0..steps).find_map(|_| {
-            let (before, stored) = (self.working(), self.stored.clone());
+            let before = self.working();
+            let stored = self.stored.clone();
             self.step();
             let (fault, credential) = self.broken_invariant(&before)?;
             let [stored, next] = [&stored, &self.stored].map(|it| serde_json::json!(it));
@@ -353,8 +360,8 @@ fn faults_of_the_releases_are_found() {
 /// Each service has ten replicas, which are replaced in every release.
 #[test]
 fn starts_of_programs_leave_the_state_as_large_as_it_was() {
-    let (mut model, services) =
-        (PolicyModel::new(0, false), zmesh_base::tier::scale(20_usize, 500));
+    let mut model = PolicyModel::new(0, false);
+    let services = zmesh_base::tier::scale(20_usize, 500);
     let name = |service: usize| NodeId::new(&format!("service-{service}")).unwrap();
     let token = |service| JoinToken {
         name: Some(name(service)),
@@ -363,11 +370,13 @@ fn starts_of_programs_leave_the_state_as_large_as_it_was() {
     assert!(
         model.run(Vec::new(), (0..services).map(|it| Change::AddJoinToken(token(it))).collect())
     );
-    let (revision, mut sizes, mut running) =
-        (model.stored.definition.revision, BTreeSet::new(), BTreeSet::new());
+    let revision = model.stored.definition.revision;
+    let mut sizes = BTreeSet::new();
+    let mut running = BTreeSet::new();
     for release in 1..=30 {
         let starts = (0..10 * services).map(|at| {
-            let (key, service) = (key(release * 10_000 + at), at % services);
+            let key = key(release * 10_000 + at);
+            let service = at % services;
             Redemption {
                 token: token(service).key,
                 name: name(service),

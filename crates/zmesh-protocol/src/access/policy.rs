@@ -54,7 +54,8 @@ impl Policy {
     /// Compiles a definition. It must be compiled again at its [next expiry](Self::next_expiry).
     pub fn new(definition: impl Into<Arc<Definition>>, now: SystemTime) -> Self {
         let definition: Arc<Definition> = definition.into();
-        let (mut keys, mut tokens) = (BTreeMap::new(), BTreeMap::new());
+        let mut keys = BTreeMap::new();
+        let mut tokens = BTreeMap::new();
         for (name, account) in &definition.identities {
             let identity = Identity::new(name.clone(), account.role_at(now));
             keys.extend(account.keys.iter().map(|key| (*key, identity.clone())));
@@ -64,7 +65,8 @@ impl Policy {
                 }
             }
         }
-        let (mut names, mut prefixes) = (BTreeMap::new(), Prefixes::default());
+        let mut names = BTreeMap::new();
+        let mut prefixes = Prefixes::default();
         let mut mention = |who: &Who| match who.prefix() {
             Some(prefix) => prefixes.insert(prefix, (who.clone(), OnceLock::new())),
             None => drop(names.insert(who.as_str().to_owned(), OnceLock::new())),
@@ -260,7 +262,8 @@ impl fmt::Display for Decision {
 
 fn add_quota(quotas: &mut PrefixQuotas, prefix: &str, quota: &Quota) {
     if let Some(bytes_max) = quota.bytes {
-        let (scope, spans) = (quota.scope.clone(), vec![Span::prefix(prefix)]);
+        let scope = quota.scope.clone();
+        let spans = vec![Span::prefix(prefix)];
         quotas.bytes.insert(prefix, ByteQuota { scope, spans, bytes_max });
     }
     if let Some(rate) = quota.rate {

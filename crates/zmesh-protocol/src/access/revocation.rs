@@ -66,7 +66,8 @@ impl StoredPolicy {
         horizon: SystemTime,
     ) {
         let Self { definition, ledger } = self;
-        let (present, now_ms) = (tokens(definition), millis(now));
+        let present = tokens(definition);
+        let now_ms = millis(now);
         for (key, until) in tokens(before) {
             if !present.contains_key(&key) && until > millis(horizon) {
                 ledger.revoked.entry((&key).into()).or_insert(until);

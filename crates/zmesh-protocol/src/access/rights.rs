@@ -166,7 +166,8 @@ impl Rights {
 
     /// The allowed parts of the keys from `start` to `end`, sorted and disjoint.
     pub fn parts(&self, verb: Verb, start: &[u8], end: &[u8]) -> Vec<Span> {
-        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let start = Bytes::copy_from_slice(start);
+        let end = Bytes::copy_from_slice(end);
         let mut parts = vec![Span { start, end }];
         for limited in self.restricted() {
             let Some(grants) = limited.grants() else { return Vec::new() };

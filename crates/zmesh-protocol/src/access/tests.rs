@@ -97,7 +97,8 @@ proptest! {
         let policy = enforcing(rules.iter().map(|what| grant(&format!("a subscribe {what}"))));
         let rights = policy.rights(&client("a"));
         let rules = Vec::from_iter(rules.iter().map(|what| Pattern::new(what).unwrap()));
-        let (subjects, pattern) = (all(&["a", "b", "_s"], ".", 4), Pattern::new(&wanted).unwrap());
+        let subjects = all(&["a", "b", "_s"], ".", 4);
+        let pattern = Pattern::new(&wanted).unwrap();
         for subject in &subjects {
             let expected = rules.iter().any(|rule| rule.matches(subject));
             prop_assert_eq!(rights.allows(Verb::Subscribe, subject), expected, "{}", subject);
@@ -132,7 +133,8 @@ fn roles_and_enforcement_decide_before_the_rules() {
 #[test]
 fn no_client_changes_the_audit_topic_and_only_its_own_rule_reads_it() {
     let rules = ["* append *", "* manage _zmesh.audit", "* consume *", "b consume _zmesh.audit"];
-    let (policy, unenforced) = (enforcing(rules.map(grant)), define(&rules.map(grant)));
+    let policy = enforcing(rules.map(grant));
+    let unenforced = define(&rules.map(grant));
     for policy in [&policy, &Policy::new(unenforced, at(0))] {
         for verb in [Verb::Append, Verb::Manage] {
             let denied = policy.rights(&client("b")).check(verb, AUDIT_TOPIC).unwrap_err();
@@ -154,7 +156,8 @@ fn two_identities_together_have_what_both_have() {
 
 #[test]
 fn a_token_works_until_it_or_its_identity_expires_and_its_hash_never_does() {
-    let (short, long) = (TokenHash::of(b"short"), TokenHash::of(b"long"));
+    let short = TokenHash::of(b"short");
+    let long = TokenHash::of(b"long");
     let definition = define(&[
         Change::AddIdentity(
             name("a"),
@@ -209,7 +212,8 @@ fn a_backup_neither_locks_out_nor_undoes_a_revocation() {
 
 #[test]
 fn a_backup_adds_no_token_for_an_account_that_would_accept_it_only_later() {
-    let (named, guest) = (Some(name("ops")), Some(key(2)));
+    let named = Some(name("ops"));
+    let guest = Some(key(2));
     let token = JoinToken { name: named, guest, ..JoinToken::new(key(1), Role::Admin) };
     let backup = define(&[Change::AddJoinToken(token)]);
     assert_eq!(Definition::default().with_backup(&backup).join_tokens.len(), 1);
@@ -223,8 +227,8 @@ fn a_bearer_token_keeps_an_earlier_join_token_valid_and_excludes_a_later_one() {
         guest: Some(key(2)),
         ..JoinToken::new(key(1), Role::Client)
     };
-    let (join, add) =
-        (Change::AddJoinToken(join), Change::AddIdentity(name("a"), Account::new(Role::Client)));
+    let join = Change::AddJoinToken(join);
+    let add = Change::AddIdentity(name("a"), Account::new(Role::Client));
     let issue = Change::AddToken(name("a"), TokenHash::of(b"secret"), Token::default());
     for changes in
         [vec![join.clone(), issue.clone()], vec![join.clone(), add.clone(), issue.clone()]]
@@ -247,8 +251,8 @@ fn a_denied_operation_uses_up_no_other_rate_quota() {
     ]);
     let mut meter = Meter::default();
     let mut admitted = |seconds, who, key: &str| {
-        let (now, rights) =
-            (Time::from_start(Duration::from_secs(seconds)), policy.rights(&client(who)));
+        let now = Time::from_start(Duration::from_secs(seconds));
+        let rights = policy.rights(&client(who));
         (0..500).filter(|_| meter.charge(now, &rights, &[(Verb::Write, key)]).is_ok()).count()
     };
     assert_eq!(admitted(1, "slow", "hot/a"), 2);

@@ -130,7 +130,9 @@ fn fields_are_read_as_written_and_never_beyond_the_end() {
         let fields = (input.text()?, input.key()?, input.value()?, input.list(Bytes::u8)?);
         input.end().map(|()| fields)
     };
-    let (name, key, value) = ("n".to_owned(), Bytes::from("key"), Bytes::from("value"));
+    let name = "n".to_owned();
+    let key = Bytes::from("key");
+    let value = Bytes::from("value");
     assert_eq!(read(whole.clone()), Ok((name, key, value, vec![1, 2])));
     for end in 0..whole.len() {
         assert_eq!(read(whole.slice(..end)), Err(Malformed), "{end} bytes");

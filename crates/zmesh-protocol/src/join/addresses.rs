@@ -91,7 +91,8 @@ impl TokenAddresses {
             let has_lookups = ledger.outlives_members(token);
             let reaches = |it: &&MemberAddress| named.iter().any(|to| leads(to, it, has_lookups));
             let addresses = members.iter().filter(reaches).count();
-            let (identity, id) = (token.program().0, token.id());
+            let identity = token.program().0;
+            let id = token.id();
             (addresses < members.len().min(2)).then_some(StaleToken { addresses, identity, id })
         });
         let mut stale = Vec::from_iter(stale);
@@ -148,10 +149,13 @@ mod tests {
 
     #[test]
     fn token_is_stale_once_it_depends_on_one_member_of_several_or_reaches_none() {
-        let (mut definition, mut ledger) = (Definition::default(), CredentialLedger::default());
+        let mut definition = Definition::default();
+        let mut ledger = CredentialLedger::default();
         definition.join_tokens =
             vec![JoinToken::new(key(8), Role::Client), JoinToken::new(key(9), Role::Peer)];
-        let (a, b, mut all) = (up("a", "one", 1), up("b", "two", 2), TokenAddresses::default());
+        let a = up("a", "one", 1);
+        let b = up("b", "two", 2);
+        let mut all = TokenAddresses::default();
         let contact = Contact { node: a.0.clone(), address: a.1.clone().unwrap() };
         all.record(&definition, vec![contact]);
         assert!(all.unrecorded(&definition).is_empty());

@@ -12,13 +12,16 @@ fn key(number: u16) -> PublicKey {
 }
 
 fn with_token(role: Role, name: Option<&str>, single_use: bool) -> Definition {
-    let (name, guest) = (name.map(|name| name.parse().unwrap()), Some(key(2)));
+    let name = name.map(|name| name.parse().unwrap());
+    let guest = Some(key(2));
     let token = JoinToken { name, guest, single_use, ..JoinToken::new(key(TOKEN), role) };
     Definition::default().changed(&[Change::AddJoinToken(token)], UNIX_EPOCH).unwrap()
 }
 
 fn redeem(policy: &Definition, name: &str, role: Role, own: u16) -> Result<Definition, Rejected> {
-    let (token, name, key) = (key(TOKEN), name.parse().unwrap(), key(own));
+    let token = key(TOKEN);
+    let name = name.parse().unwrap();
+    let key = key(own);
     let redemption = Redemption { token, name, role, key, temporary: true };
     policy.changed(&[Change::Redeem(redemption)], UNIX_EPOCH)
 }

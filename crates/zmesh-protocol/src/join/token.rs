@@ -80,8 +80,12 @@ impl Token {
     /// A token whose [guest key](Self::guest) is the key of the administrator `name`.
     #[doc(hidden)]
     pub fn of_administrator(secret: Secret, cluster: &str, name: NodeId) -> Self {
-        let (cluster, name, kind) = (cluster.to_owned(), Some(name), Kind::Identity);
-        let (members, role, until) = (Vec::new(), Role::Admin, None);
+        let cluster = cluster.to_owned();
+        let name = Some(name);
+        let kind = Kind::Identity;
+        let members = Vec::new();
+        let role = Role::Admin;
+        let until = None;
         Self {
             secret,
             terms: Terms { cluster, members, role, name, until, kind, cluster_key: None },

@@ -136,7 +136,8 @@ mod tests {
     /// A missing part, or a part of another envelope, invalidates the envelope.
     #[test]
     fn misplaced_part_discards_the_envelope() {
-        let ((_, first), (_, other)) = (parts(1, 3 * PART_BYTES_MAX), parts(2, 4 * PART_BYTES_MAX));
+        let (_, first) = parts(1, 3 * PART_BYTES_MAX);
+        let (_, other) = parts(2, 4 * PART_BYTES_MAX);
         for wrong in [&first[2], &first[1], &other[1]] {
             let mut assembly = Assembly::default();
             if wrong != &first[1] {

@@ -199,7 +199,8 @@ impl Dialer {
 
     /// Stores the listener and schedules pings before the join is reported.
     fn join(&mut self, now: Time, listener: PeerInfo, revision: u64) {
-        (self.unanswered, self.is_name_taken) = (0, false);
+        self.unanswered = 0;
+        self.is_name_taken = false;
         self.phase = Phase::Joined(JoinedListener {
             listener: listener.clone(),
             revision,
@@ -311,7 +312,8 @@ impl Dialer {
         match &self.phase {
             Phase::Down | Phase::Ended => {}
             Phase::Handshake { hello_at, timeout_at } => {
-                let (hello_at, timeout_at) = (*hello_at, *timeout_at);
+                let hello_at = *hello_at;
+                let timeout_at = *timeout_at;
                 if now >= timeout_at {
                     self.handshake_timed_out(now);
                 } else if now >= hello_at {
@@ -340,7 +342,8 @@ impl Dialer {
         } else if now >= joined.ping_at {
             joined.ping_at = next_ping;
             self.pings += 1;
-            let (number, revision) = (self.pings, self.identity.revision);
+            let number = self.pings;
+            let revision = self.identity.revision;
             self.send(System::Ping(Ping { number, revision, ticks: 0 }));
         }
     }
@@ -356,7 +359,8 @@ impl Dialer {
 
     fn handshake_timed_out(&mut self, now: Time) {
         self.event(DialerEvent::HandshakeTimeout);
-        let (first, longest) = (self.heartbeat.ping_interval, HANDSHAKE_BACKOFF_MAX);
+        let first = self.heartbeat.ping_interval;
+        let longest = HANDSHAKE_BACKOFF_MAX;
         let wait = ExponentialBackoff { first, longest }.delay(self.unanswered, self.rng.f64());
         self.unanswered = self.unanswered.saturating_add(1);
         self.schedule_handshake(now, wait);

@@ -315,7 +315,8 @@ impl Discovery {
                 self.hang_up_duplicates(now, &address, &peer.node);
                 let target = self.targets.entry(address).or_insert_with(|| DialTarget::new(now));
                 target.node = Some(peer.node.clone());
-                (target.state, target.lost) = (State::Linked, None);
+                target.state = State::Linked;
+                target.lost = None;
                 self.linked.entry(peer.node.clone()).or_default().up = true;
             }
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
@@ -379,7 +380,8 @@ impl Discovery {
                 if let Some(target) = self.targets.get_mut(&address)
                     && target.state.is_linked()
                 {
-                    (target.state, target.lost) = (State::Dialed { since: now }, Some(now));
+                    target.state = State::Dialed { since: now };
+                    target.lost = Some(now);
                 }
                 let up = |target: &DialTarget| {
                     target.node.as_ref() == Some(node) && target.state.is_linked()

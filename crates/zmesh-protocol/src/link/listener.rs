@@ -219,7 +219,8 @@ impl Listener {
                 self.record_activity(now, route);
                 if let Some(peer) = self.peers.get(&route) {
                     let missed_update = peer.revision < ping.revision;
-                    let (number, revision) = (ping.number, self.identity.revision);
+                    let number = ping.number;
+                    let revision = self.identity.revision;
                     self.send(route, System::Pong(Ping { number, revision, ticks: 0 }));
                     if missed_update {
                         self.send(route, System::HelloAgain);

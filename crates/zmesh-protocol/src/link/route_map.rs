@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_tree() {
-        let (mut map, mut model) = (RouteMap::default(), BTreeMap::new());
+        let mut map = RouteMap::default();
+        let mut model = BTreeMap::new();
         let mut rng = fastrand::Rng::with_seed(1);
         for step in 0..10_000 {
             let route = Route::Downstream(RoutingId([rng.u8(..12); RoutingId::BYTES]));

@@ -93,8 +93,8 @@ mod tests {
     /// Counts do not carry over to a new incarnation, and their memory use is bounded.
     #[test]
     fn counts_belong_to_one_incarnation_and_are_bounded() {
-        let (mut tick_counts, tick_count) =
-            (TickCounts::default(), TickCount { sent: 5, ..TickCount::default() });
+        let mut tick_counts = TickCounts::default();
+        let tick_count = TickCount { sent: 5, ..TickCount::default() };
         tick_counts.keep(peer("a"), Incarnation(1), tick_count);
         assert_eq!(tick_counts.take(&peer("a"), Incarnation(2)), TickCount::default());
         assert_eq!(

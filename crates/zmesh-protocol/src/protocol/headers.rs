@@ -131,14 +131,16 @@ impl Headers {
     #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
         let mut entries = HeaderEntries(bytes);
-        let (mut count, mut last) = (0, "");
+        let mut count = 0;
+        let mut last = "";
         for (name, value) in entries.by_ref() {
             check_name(name)?;
             check_value(name, value)?;
             if name <= last || name.contains(|c: char| c.is_ascii_uppercase()) {
                 return Err(InvalidHeader::Damaged);
             }
-            (count, last) = (count + 1, name);
+            count = count + 1;
+            last = name;
         }
         if count == 0 || !entries.0.is_empty() {
             return Err(InvalidHeader::Damaged);

@@ -74,7 +74,8 @@ impl Part {
         let header: &[u8; HEADER_BYTES] = frame.first_chunk()?;
         let [m0, m1, v0, v1, t0, t1, t2, t3, a0, a1, a2, a3] = *header;
         let number = |bytes| usize::try_from(u32::from_le_bytes(bytes)).ok();
-        let (total, at) = (number([t0, t1, t2, t3])?, number([a0, a1, a2, a3])?);
+        let total = number([t0, t1, t2, t3])?;
+        let at = number([a0, a1, a2, a3])?;
         let part = Self { total, at, bytes: frame.slice(HEADER_BYTES..) };
         let fits = !part.bytes.is_empty() && part.end() <= total;
         (([m0, m1], [v0, v1]) == (MAGIC, VERSION) && fits).then_some(part)

@@ -86,7 +86,8 @@ pub fn submissions(entry: &[u8]) -> Option<impl Iterator<Item = &[u8]> + Clone> 
 
 /// Replaces each part of a list, or returns `None` if the bytes are no list.
 pub fn map(bytes: &Bytes, mut replace: impl FnMut(Bytes) -> Bytes) -> Option<Bytes> {
-    let (parts, mut out) = (parts(bytes)?, MergedWriter::with_capacity(bytes.len()));
+    let parts = parts(bytes)?;
+    let mut out = MergedWriter::with_capacity(bytes.len());
     parts.for_each(|part| out.push(&replace(bytes.slice_ref(part))));
     Some(out.finish())
 }

@@ -182,7 +182,8 @@ pub fn decode(mut bytes: Bytes) -> Option<Applied> {
     if bytes.len() < 17 {
         return None;
     }
-    let (index, term) = (bytes.get_u64_le(), bytes.get_u64_le());
+    let index = bytes.get_u64_le();
+    let term = bytes.get_u64_le();
     let level = AckLevel::from_number(bytes.get_u8())?;
     Some(Applied { index, term, level, response: bytes })
 }
@@ -203,7 +204,8 @@ mod tests {
     /// Decoding a peer's response never panics.
     #[test]
     fn answers_round_trip_and_short_ones_are_refused() {
-        let (level, response) = (AckLevel::AllUnsynced, Bytes::from_static(b"x"));
+        let level = AckLevel::AllUnsynced;
+        let response = Bytes::from_static(b"x");
         let applied = Applied { index: 7, term: 2, level, response };
         let bytes = encode(&applied);
         assert_eq!(decode(bytes.clone()), Some(applied));

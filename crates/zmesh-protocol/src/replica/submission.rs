@@ -445,7 +445,8 @@ type NumberedFields<'a> = (CommandId, u64, &'a [u8]);
 
 #[inline]
 fn numbered_fields(mut input: &[u8]) -> Option<NumberedFields<'_>> {
-    let (id, lowest) = (command_id(&mut input)?, number(&mut input).ok()?);
+    let id = command_id(&mut input)?;
+    let lowest = number(&mut input).ok()?;
     (id.serial > 0 && lowest <= id.serial && !input.is_empty()).then_some((id, lowest, input))
 }
 
@@ -457,7 +458,8 @@ fn command_id(input: &mut &[u8]) -> Option<CommandId> {
 #[inline]
 fn aliased(submission: &[u8]) -> Option<(CommandId, NumberedFields<'_>)> {
     let mut input = submission.strip_prefix(&[ALIASED])?;
-    let (alias, fields @ (id, began, _)) = (command_id(&mut input)?, numbered_fields(input)?);
+    let alias = command_id(&mut input)?;
+    let fields @ (id, began, _) = numbered_fields(input)?;
     (is_name(id) && is_name(alias) && alias != id && is_keyed(began)).then_some((alias, fields))
 }
 
@@ -582,7 +584,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn submissions() -> Vec<Submission> {
-        let (id, command) = (CommandId { session: 7, serial: 9 }, Bytes::from_static(b"\0\xff"));
+        let id = CommandId { session: 7, serial: 9 };
+        let command = Bytes::from_static(b"\0\xff");
         vec![
             Submission::Above { number: NUMBER_MAX },
             Submission::End { session: u64::MAX },
@@ -625,7 +628,8 @@ mod tests {
             let key = IdempotencyKey::new(number, u64::MAX);
             let id = id_of_key(key);
             assert!(is_name(id) && id.session >= 2 * NUMBER_MAX && id.serial > began_of_key(key));
-            let (lowest, command) = (began_of_key(key), Bytes::from_static(b"x"));
+            let lowest = began_of_key(key);
+            let command = Bytes::from_static(b"x");
             let submission = Submission::Numbered { id, lowest, command };
             assert_eq!(Submission::decode(&submission.encode()), Ok(submission));
         }

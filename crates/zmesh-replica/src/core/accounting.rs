@@ -121,7 +121,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let horizon = self.measure();
         let took = self.stopwatch.read() - began;
         self.accounting.due = self.now + (took * INTERVAL_FACTOR).max(INTERVAL_MIN);
-        (self.accounting.level, self.accounting.has_remeasured) = (horizon.level, false);
+        self.accounting.level = horizon.level;
+        self.accounting.has_remeasured = false;
         let term = self.consensus.term();
         let is_current = self.applier.point().term == term
             && self.accounting.expiring <= (term, self.applier.index());
@@ -137,7 +138,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn measure(&mut self) -> Horizon {
-        let (now, applied) = (self.now, self.applier.index());
+        let now = self.now;
+        let applied = self.applier.index();
         if std::mem::replace(&mut self.accounting.measured, applied) != applied {
             self.accounting.footprint = self.machine.footprint();
         }
@@ -167,7 +169,8 @@ mod tests {
 
     #[test]
     fn entry_is_old_soon_after_its_age_and_never_before() {
-        let (mut marks, age) = (AgeMarks::default(), Duration::from_secs(640));
+        let mut marks = AgeMarks::default();
+        let age = Duration::from_secs(640);
         for second in 1..5_000_u64 {
             let applied = second.min(3_000);
             let old = marks.observe(Time::from_start(Duration::from_secs(second)), applied, age);

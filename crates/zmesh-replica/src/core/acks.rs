@@ -105,7 +105,8 @@ impl InSyncTracker {
         // The grace period is short, in case one of them is dead.
         let trust = is_new_term.then(|| now + self.grace.min(self.lag_max));
         let mut before = std::mem::take(&mut self.followers);
-        let (mut left, mut joined) = (0, 0);
+        let mut left = 0;
+        let mut joined = 0;
         for (raft_id, matched, is_active) in voters {
             let known = before.remove(&raft_id);
             let mut follower = known.unwrap_or_else(|| TrackedVoter::new(now, last, trust));
@@ -273,7 +274,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.consensus.role() != Role::Leader {
             return self.acks.follow(&mut self.answers);
         }
-        let (term, last) = (self.consensus.term(), self.consensus.last_index());
+        let term = self.consensus.term();
+        let last = self.consensus.last_index();
         let voters = self.consensus.followers().into_iter();
         let membership = self.consensus.membership();
         let voters = voters.filter(|follower| membership.is_voter(follower.raft_id));

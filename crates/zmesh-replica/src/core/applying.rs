@@ -70,7 +70,8 @@ impl Applier {
     }
 
     pub(super) fn begin_turn(&mut self) {
-        (self.turn_start, self.turn_time) = (self.applied.index, Duration::ZERO);
+        self.turn_start = self.applied.index;
+        self.turn_time = Duration::ZERO;
     }
 
     /// Releases the entries that waited for this write, or for an earlier one.
@@ -167,7 +168,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return false;
         }
         let awaited_clock = self.awaits_clock();
-        let (mut began, mut position) = (self.stopwatch.read(), 0_usize);
+        let mut began = self.stopwatch.read();
+        let mut position = 0_usize;
         while self.applier.may_apply() && !self.has_applied_enough() {
             if position.is_multiple_of(PREFETCHED_MAX) {
                 let next = self.applier.upcoming().take(PREFETCHED_MAX);
@@ -199,7 +201,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         let awaited_clock = self.awaits_clock();
         let former = std::mem::replace(&mut self.machine, fork);
-        (self.applier.effects, self.applier.is_forked) = (effects, false);
+        self.applier.effects = effects;
+        self.applier.is_forked = false;
         let entry = self.applier.pop().expect("the slow command stays in the backlog");
         self.record_applied(&entry, response);
         self.snapshots.worked(took);
@@ -216,8 +219,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         } else {
             (0, 0)
         };
-        let (entries, bytes) =
-            (APPLIED_MAX.saturating_add(entries), UNAPPLIED_BYTES_MAX.saturating_add(bytes));
+        let entries = APPLIED_MAX.saturating_add(entries);
+        let bytes = UNAPPLIED_BYTES_MAX.saturating_add(bytes);
         while !self.applier.holds(entries, bytes) {
             self.begin_round();
             let Some(output) = self.consensus.poll() else { break };
@@ -269,7 +272,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Applies the next entry, or forks the state machine for it.
     fn apply_next(&mut self) {
         let Some(next) = self.applier.upcoming().next() else { return };
-        let (index, term) = (next.index, next.term);
+        let index = next.index;
+        let term = next.term;
         assert_eq!(index, self.applier.index() + 1, "committed entries come in order, each once");
         // A new leader's first entry has no command.
         let is_command = next.kind == wal::EntryKind::Normal && !next.data.is_empty();
@@ -278,7 +282,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.applier.effects.level = self.consensus.membership().level();
         self.applier.effects.is_awaited = self.proposals.is_proposed((index, term));
         if let Some((fork, command)) = fork {
-            let (effects, response) = (std::mem::take(&mut self.applier.effects), Bytes::new());
+            let effects = std::mem::take(&mut self.applier.effects);
+            let response = Bytes::new();
             self.slow_command = Some(SlowCommand { fork, index, command, effects, response });
             self.applier.is_forked = true;
             return;

@@ -247,7 +247,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// This replica's part of the node's reserve.
     pub(super) fn disk_needs(&mut self) -> ReplicaUse {
         let step = self.measure_relocation();
-        let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
+        let log = self.accounting.footprint().log_bytes;
+        let segment = self.space.wal.segment;
         let snapshot = self.own_snapshot_reserve();
         // Only whole segments are freed, and all Raft groups may relocate concurrently.
         let working = log.map_or(0, |log| step + log / STRIPE_PARTS + log.min(segment * 3 / 2));
@@ -310,8 +311,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Whether a command is proposed although disks are full.
     pub(super) fn may_use_remainder(&self, command: &Bytes) -> bool {
         let bytes = self.proposals.bytes().max(command.len()) as u64;
-        let (frees, fits) =
-            (self.machine.disk_use(command) == DiskUse::Frees, bytes <= self.space.remainder());
+        let frees = self.machine.disk_use(command) == DiskUse::Frees;
+        let fits = bytes <= self.space.remainder();
         if frees && !fits {
             self.space.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
         }

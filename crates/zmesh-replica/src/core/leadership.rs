@@ -42,7 +42,8 @@ pub(super) struct LeadershipTransfers<T> {
 impl<T> LeadershipTransfers<T> {
     /// A disk counts as slow once a single write is late by `stall_timeout`.
     pub(super) fn new(stall_timeout: Duration) -> Self {
-        let (slow_disk, spread) = (SlowDiskDetector::new(stall_timeout), LeaderSpread::default());
+        let slow_disk = SlowDiskDetector::new(stall_timeout);
+        let spread = LeaderSpread::default();
         Self {
             target: None,
             declined: None,
@@ -106,7 +107,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if !member.voter {
             return Err(ReplicaError::NotVoter { node: node.clone() });
         }
-        let (to, lag_max) = (member.raft_id, self.options.promote_lag_max);
+        let to = member.raft_id;
+        let lag_max = self.options.promote_lag_max;
         if self.consensus.transferee().is_some_and(|other| other != to) {
             return Err(ReplicaError::ChangePending);
         }
@@ -185,7 +187,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         &mut self,
         among: impl FnOnce(&[NodeId]) -> Option<LeaderCandidates>,
     ) {
-        let (predecessor, wait) = (self.consensus.take_predecessor(), self.transfer_cooldown());
+        let predecessor = self.consensus.take_predecessor();
+        let wait = self.transfer_cooldown();
         let membership = self.consensus.membership();
         let voters = membership.members().filter(|member| member.voter);
         let voters: Vec<NodeId> = voters.map(|member| member.node.clone()).collect();

@@ -142,7 +142,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let others: Vec<u64> = others.map(|other| other.raft_id).collect();
         let answering = others.iter().filter(|other| self.is_active(**other)).count();
         if answering <= others.len() / 2 {
-            let (node, voters) = (member.node.clone(), others.len());
+            let node = member.node.clone();
+            let voters = others.len();
             return Err(ReplicaError::QuorumAtRisk { node, answering, voters });
         }
         Ok(())

@@ -37,7 +37,9 @@ impl<T> OpenOperation<T> {
     /// Creates an operation with the default acknowledgement level.
     pub(super) fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
-        let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
+        let id = None;
+        let acks = Acks::Quorum;
+        let ticket = Some(ticket);
         Self {
             id,
             merged: None,

@@ -43,9 +43,12 @@ pub(super) struct Proposals<T> {
 
 impl<T> Proposals<T> {
     pub(super) fn new() -> Self {
-        let (queued, proposed) = (Vec::new(), BTreeMap::new());
-        let (slow, last_slow) = (VecDeque::new(), (0, 0));
-        let (preparing, pauses) = (Preparing::default(), BTreeMap::new());
+        let queued = Vec::new();
+        let proposed = BTreeMap::new();
+        let slow = VecDeque::new();
+        let last_slow = (0, 0);
+        let preparing = Preparing::default();
+        let pauses = BTreeMap::new();
         Self { preparing, queued, slow, last_slow, proposed, pauses, bytes: 0 }
     }
 
@@ -120,7 +123,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Ok(growth) => growth,
             Err(error) => return self.answers.push(ticket, Err(error)),
         };
-        let (id, merged) = (self.machine.command_id(&command), self.machine.merged_ids(&command));
+        let id = self.machine.command_id(&command);
+        let merged = self.machine.merged_ids(&command);
         let mut operation = OpenOperation {
             id,
             merged,
@@ -131,7 +135,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.proposals.bytes += operation.size;
         self.answers.expire_at(deadline);
         if acks == Acks::None {
-            let (term, response) = (self.consensus.term(), Bytes::new());
+            let term = self.consensus.term();
+            let response = Bytes::new();
             let applied = Applied { index: 0, term, level: AckLevel::None, response };
             self.answers.push(operation.ticket.take(), Ok(applied));
         }
@@ -165,7 +170,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Like [`may_propose`](Self::may_propose), regardless of disk space.
     pub(super) fn may_propose_any(&self, command: &Bytes) -> Result<(), ReplicaError> {
         self.leads()?;
-        let (bytes, bytes_max) = (command.len(), self.options.command_bytes_max);
+        let bytes = command.len();
+        let bytes_max = self.options.command_bytes_max;
         if bytes == 0 {
             return Err(ReplicaError::CommandEmpty);
         }
@@ -302,7 +308,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             if index > entry.index {
                 break;
             }
-            let (operation, is_committed) = (waiting.remove(), entry == Point { index, term });
+            let operation = waiting.remove();
+            let is_committed = entry == Point { index, term };
             if is_stale && is_committed && !operation.bytes.is_empty() {
                 self.proposals.preparing.repeat(operation);
                 continue;

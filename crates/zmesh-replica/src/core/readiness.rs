@@ -58,7 +58,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn observe_lag(&mut self) {
-        let (now, applied) = (self.now, self.applier.index());
+        let now = self.now;
+        let applied = self.applier.index();
         if self.is_leader() {
             self.lag =
                 FollowerLag { led_since: None, target: Some((applied, now)), has_caught_up: true };

@@ -179,7 +179,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if depends_on_now {
             return self.read(query, deadline, ticket);
         }
-        let (index, term) = (self.applier.index(), self.consensus.term());
+        let index = self.applier.index();
+        let term = self.consensus.term();
         let level = ack::held(AckLevel::Leader, self.consensus.is_durable());
         self.answers
             .push(ticket, response.map(|response| Applied { index, term, level, response }));

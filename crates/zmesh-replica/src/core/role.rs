@@ -55,7 +55,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Reports a change of role, term or leader. When leadership is lost, unconfirmed reads fail.
     /// Proposals keep waiting, because the log will show whether they were committed.
     pub(super) fn observe(&mut self) {
-        let (role, term) = (self.consensus.role(), self.consensus.term());
+        let role = self.consensus.role();
+        let term = self.consensus.term();
         let event = Event { role, term, leader: self.leader() };
         if event == self.role.seen {
             return;

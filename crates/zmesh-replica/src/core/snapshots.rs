@@ -592,7 +592,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn capture(&self) -> (Point, Job) {
-        let (point, membership) = (self.applier.point(), self.consensus.membership().clone());
+        let point = self.applier.point();
+        let membership = self.consensus.membership().clone();
         (point, Job::Write { point, membership, image: self.machine.snapshot() })
     }
 }

@@ -237,8 +237,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn estimate_time(&mut self) {
-        let (me, voters) = (self.raft_id(), self.voters());
-        let (now, log_time) = (self.now.max(self.stamping.read_at), self.machine.log_time());
+        let me = self.raft_id();
+        let voters = self.voters();
+        let now = self.now.max(self.stamping.read_at);
+        let log_time = self.machine.log_time();
         let Stamping { clock, warning, .. } = &mut self.stamping;
         clock.estimate(now, me, &voters, log_time.unwrap_or_default());
         let found = match clock.is_agreed() {
@@ -259,7 +261,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     fn send_clock_frame(&mut self, to: u64, content: FrameContent) {
-        let (cluster, from) = (self.consensus.cluster(), self.raft_id());
+        let cluster = self.consensus.cluster();
+        let from = self.raft_id();
         if to != from {
             let frame =
                 PeerFrame { cluster, from, to, point: Point { index: 0, term: 0 }, content };

@@ -69,7 +69,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.marks.skipped += 1;
             return;
         }
-        (self.marks.is_hashing, self.marks.format) = (true, self.machine.format());
+        self.marks.is_hashing = true;
+        self.marks.format = self.machine.format();
         let image = self.machine.snapshot();
         self.snapshots.push_job(Job::Sum { point, image });
     }
@@ -107,8 +108,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 return;
             }
         };
-        let (members, me) = (self.member_ids(), self.raft_id());
-        let (cluster, point) = (self.consensus.cluster(), found.point);
+        let members = self.member_ids();
+        let me = self.raft_id();
+        let cluster = self.consensus.cluster();
+        let point = found.point;
         let format = self.marks.format;
         let content = FrameContent::Hash { hash: found.hash, bytes: found.bytes, format };
         let others = members.iter().copied().filter(|member| *member != me);
@@ -120,7 +123,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Records another member's state hash, and compares.
     pub(super) fn handle_peer_hash(&mut self, from: u64, hash: StateHash, format: u32) {
-        let (members, me) = (self.member_ids(), self.raft_id());
+        let members = self.member_ids();
+        let me = self.raft_id();
         let comparison = self.marks.hashes.record_peer(from, (format, hash), &members, me);
         self.handle_comparison(comparison);
     }
@@ -129,7 +133,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         match comparison {
             HashComparison::NoDivergence => {}
             HashComparison::OthersDiffer(divergence) => {
-                let (index, others) = (divergence.index, divergence.others.join(", "));
+                let index = divergence.index;
+                let others = divergence.others.join(", ");
                 tracing::error!(index, others, "the states of replicas differ");
             }
             HashComparison::Outvoted(divergence) => self.condemn(format!(

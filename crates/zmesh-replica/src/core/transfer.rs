@@ -303,7 +303,8 @@ impl Transfers {
         if incoming.stage != ReceiveStage::Receiving {
             return;
         }
-        let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
+        let from = incoming.offer.from;
+        let point = incoming.offer.snapshot.point;
         if incoming.window.is_complete() {
             incoming.stage = ReceiveStage::Checking;
             self.check = Some(incoming.offer.snapshot.clone());
@@ -388,7 +389,8 @@ impl Transfers {
         }
         if silent(incoming.last_sent, PROBE_INTERVAL) {
             incoming.last_sent = now;
-            let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
+            let from = incoming.offer.from;
+            let point = incoming.offer.snapshot.point;
             self.send(from, point, FrameContent::Hold);
         }
     }
@@ -422,13 +424,15 @@ impl Transfers {
     pub(crate) fn receiving(&self) -> Option<Transfer> {
         let incoming = self.incoming.as_ref()?;
         let of = &incoming.offer;
-        let (index, bytes_total) = (of.snapshot.point.index, of.snapshot.bytes);
+        let index = of.snapshot.point.index;
+        let bytes_total = of.snapshot.bytes;
         Some(Transfer { raft_id: of.from, index, bytes: incoming.received, bytes_total })
     }
 
     pub(crate) fn sending(&self) -> Vec<Transfer> {
         let transfer = |(&raft_id, sent): (&u64, &OutgoingTransfer)| {
-            let (index, bytes_total) = (sent.snapshot.point.index, sent.snapshot.bytes);
+            let index = sent.snapshot.point.index;
+            let bytes_total = sent.snapshot.bytes;
             Transfer { raft_id, index, bytes: sent.sent, bytes_total }
         };
         self.outgoing.iter().map(transfer).collect()

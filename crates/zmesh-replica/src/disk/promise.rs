@@ -57,7 +57,9 @@ mod tests {
     /// third.
     #[test]
     fn longest_promise_is_remembered_until_it_is_over() {
-        let (disk, dir, ms) = (MemoryDisk::new(), Path::new("/data"), Duration::from_millis);
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
+        let ms = Duration::from_millis;
         disk.create_dir(dir).unwrap();
         let restart = |promise| {
             disk.crash(&mut fastrand::Rng::with_seed(1), Keep::Nothing);

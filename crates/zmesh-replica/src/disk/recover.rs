@@ -208,7 +208,8 @@ fn copy(log: &impl Log, base: Point, last: Point, wal: &mut Wal) -> Result<(), S
         let mut entries = read.map_err(|error| StoreError::Copy { reason: error.reason })?;
         for entry in &mut entries {
             if entry.kind == EntryKind::Membership && decode_level(&entry.data).is_none() {
-                (entry.kind, entry.data) = (EntryKind::Normal, bytes::Bytes::new());
+                entry.kind = EntryKind::Normal;
+                entry.data = bytes::Bytes::new();
             }
         }
         wal.append(&entries)?;

@@ -317,7 +317,8 @@ mod tests {
     /// gone after the rejoin.
     #[test]
     fn second_loss_keeps_the_first_quarantined_files() {
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
         disk.create_dir(dir).unwrap();
         put(&disk, "meta");
         let mut again = rejoin().quarantine(&disk, dir).unwrap();
@@ -339,7 +340,8 @@ mod tests {
             |raft_id: u64, name: &str| Member { raft_id, node: name.parse().unwrap(), voter: true };
         let members = vec![member(1, "a"), member(2, "b"), member(3, "c")];
         let bootstrap = Bootstrap::new(members).unwrap();
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
         let options = wal::Options { segment_bytes: 4_096, reserve_bytes: 0, ..Default::default() };
         let create = |raft_id| {
             let disk = Arc::new(disk.clone());
@@ -363,7 +365,9 @@ mod tests {
         let member =
             |raft_id: u64, name: &str| Member { raft_id, node: name.parse().unwrap(), voter: true };
         let bootstrap = Bootstrap::new(vec![member(1, "a"), member(2, "b")]).unwrap();
-        let (memory, from, to) = (MemoryDisk::new(), Path::new("/copy"), Path::new("/data"));
+        let memory = MemoryDisk::new();
+        let from = Path::new("/copy");
+        let to = Path::new("/data");
         let disk: Arc<dyn Disk> = Arc::new(memory);
         let options = wal::Options { segment_bytes: 4_096, reserve_bytes: 0, ..Default::default() };
         let name = "a".parse().unwrap();
@@ -395,7 +399,8 @@ mod tests {
     fn lone_replica_has_nothing_to_rejoin() {
         let only = Member { raft_id: 1, node: "a".parse().unwrap(), voter: true };
         let bootstrap = Bootstrap::new(vec![only]).unwrap();
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
         let options = wal::Options { segment_bytes: 4_096, reserve_bytes: 0, ..Default::default() };
         let name = "a".parse().unwrap();
         let store = Store::create(Arc::new(disk.clone()), dir, options, name, 1, &bootstrap);
@@ -405,7 +410,8 @@ mod tests {
     /// A corrupt rejoin file must be rejected, not misinterpreted.
     #[test]
     fn corrupt_rejoin_file_is_rejected() {
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
         disk.create_dir(dir).unwrap();
         for text in
             ["", "zmesh rejoin 2\nc true", "zmesh rejoin 2\nc true true xyz", "c true true abc"]

@@ -186,7 +186,8 @@ impl RepairPlan<'_> {
         if !reaches || !self.names.iter().any(|name| name == file) {
             return hopeless(file, reason);
         }
-        let (file, reason) = (file.to_path_buf(), reason.to_owned());
+        let file = file.to_path_buf();
+        let reason = reason.to_owned();
         let to = name_aside(&file, |name| self.names.iter().any(|taken| taken == name));
         Action::Aside { file, to, reason }
     }
@@ -218,7 +219,8 @@ impl RepairPlan<'_> {
             return hopeless(file, &reason);
         }
         let copy = name_aside(file, |name| self.names.iter().any(|taken| taken == name));
-        let (file, reason) = (file.to_path_buf(), reason.to_owned());
+        let file = file.to_path_buf();
+        let reason = reason.to_owned();
         Action::Cut { file, offset, copy, reason }
     }
 }

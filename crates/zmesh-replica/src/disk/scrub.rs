@@ -30,7 +30,8 @@ pub(crate) struct RateLimiter {
 impl RateLimiter {
     /// Creates a limiter whose first pass is due soon, since a start does not read old segments.
     pub(crate) fn new(options: &Options, now: Time) -> Self {
-        let (bytes_per_second, interval) = (options.scrub_bytes_per_second, options.scrub_interval);
+        let bytes_per_second = options.scrub_bytes_per_second;
+        let interval = options.scrub_interval;
         Self { bytes_per_second, interval, due: now + interval.min(FIRST_PASS_AFTER) }
     }
 

@@ -67,7 +67,8 @@ pub(crate) struct SnapshotScrub(FileReader);
 impl SnapshotScrub {
     /// Reads about `bytes_max` more bytes of the body. Returns the number read, or 0 at the end.
     pub(crate) fn step(&mut self, bytes_max: usize) -> Result<usize, SnapshotError> {
-        let (mut buffer, mut read) = ([0; 4096], 0);
+        let mut buffer = [0; 4096];
+        let mut read = 0;
         while read < bytes_max.max(1) {
             match self.0.read_checked(&mut buffer)? {
                 0 => break,
@@ -272,7 +273,8 @@ impl SnapshotFiles {
         offset: u64,
         bytes: usize,
     ) -> Result<Bytes, SnapshotError> {
-        let (point, block) = (snapshot.point, BLOCK_BYTES as u64);
+        let point = snapshot.point;
+        let block = BLOCK_BYTES as u64;
         let path = self.final_path(point);
         let end = offset.saturating_add(bytes as u64);
         if bytes == 0 || end > snapshot.bytes {

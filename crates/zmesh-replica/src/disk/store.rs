@@ -141,9 +141,11 @@ impl Store {
     ///
     /// [`StoreError`]: the directory must not be written without syncing. A full disk is not an error: every write is synced until there is space for the marker.
     pub fn begin(&mut self, mode: SyncMode) -> Result<(), StoreError> {
-        let (disk, dir) = (self.disk.as_ref(), self.dir.as_path());
+        let disk = self.disk.as_ref();
+        let dir = self.dir.as_path();
         // No write may be left unsynced before the marker exists.
-        (self.mode, self.wanted) = (SyncMode::Always, None);
+        self.mode = SyncMode::Always;
+        self.wanted = None;
         let marked = match mode {
             SyncMode::Always => unsynced_mark::unmark(disk, dir),
             SyncMode::Interval(_) | SyncMode::Never => match unsynced_mark::mark(disk, dir) {
@@ -253,7 +255,8 @@ impl Store {
     /// Creates a writer for use on another thread.
     #[doc(hidden)]
     pub fn writer(&self) -> Writer {
-        let (wal, syncs) = (Arc::clone(&self.wal), Arc::clone(&self.syncs));
+        let wal = Arc::clone(&self.wal);
+        let syncs = Arc::clone(&self.syncs);
         Writer { wal, files: self.files.clone(), mode: self.mode, syncs }
     }
 
@@ -289,7 +292,8 @@ impl Store {
 
     /// Starts a scrub pass over all files that are no longer written.
     pub(crate) fn scrubber(&self) -> Scrubber {
-        let (disk, identity) = (Arc::clone(&self.disk), self.identity.clone());
+        let disk = Arc::clone(&self.disk);
+        let identity = self.identity.clone();
         let wal = self.wal.lock();
         let mut segments = wal.sealed();
         segments.push(wal.active_path().to_path_buf());
@@ -440,9 +444,11 @@ impl Store {
         wal.check_after(loaded.newest.as_ref().map_or(0, |newest| newest.point.index))?;
         let reached = wal.compaction().index;
         loaded.older.retain(|older| older.index >= reached);
-        let (dir, mode) = (dir.to_path_buf(), SyncMode::Always);
+        let dir = dir.to_path_buf();
+        let mode = SyncMode::Always;
         let wal = Arc::new(Mutex::new(wal));
-        let (unsynced_since, wanted) = (None, None);
+        let unsynced_since = None;
+        let wanted = None;
         Ok(Self {
             wal,
             disk,

@@ -161,7 +161,8 @@ impl Report {
                 reason: format!("the initial members cannot be read: {error}"),
             },
         };
-        let (file, kind) = (self.dir.join("meta"), FileKind::Metadata);
+        let file = self.dir.join("meta");
+        let kind = FileKind::Metadata;
         let content = "first members".to_owned();
         self.files.push(FileReport { file, kind, bytes: 0, content, verdict });
     }
@@ -230,7 +231,8 @@ impl Report {
                 "the log begins after entry {compacted}, and no intact snapshot covers the earlier entries"
             );
             let verdict = Verdict::Damaged { offset: 0, reason };
-            let (file, kind) = (self.dir.join("*.snapshot"), FileKind::Snapshot);
+            let file = self.dir.join("*.snapshot");
+            let kind = FileKind::Snapshot;
             self.files.push(FileReport { file, kind, bytes: 0, content: String::new(), verdict });
         }
     }
@@ -238,7 +240,8 @@ impl Report {
 
 fn state(snapshot: &Snapshot) -> String {
     let members = snapshot.membership.members().count();
-    let (index, term) = (snapshot.point.index, snapshot.point.term);
+    let index = snapshot.point.index;
+    let term = snapshot.point.term;
     format!("state after entry {index} of term {term}, {members} members")
 }
 

@@ -112,7 +112,8 @@ mod tests {
     fn busy_workers_share_a_pool_of_one_thread() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.max_blocking_threads(1).build().unwrap().block_on(async {
-            let (busy, other) = (DiskThread::new(true), DiskThread::new(true));
+            let busy = DiskThread::new(true);
+            let other = DiskThread::new(true);
             busy.run(|| ()).result().await;
             let waiting = other.run(|| ());
             for number in 0..2 * JOBS_MAX {

@@ -174,8 +174,10 @@ pub(crate) struct DiskWaiter {
 
 impl DiskWaiter {
     pub(crate) fn new(clock: Clock, blocks: bool, sleeps_from: Duration) -> Self {
-        let (worker, contention) = (DiskThread::new(blocks), Contention::default());
-        let (ended, saturation) = (clock.now(), Saturation::default());
+        let worker = DiskThread::new(blocks);
+        let contention = Contention::default();
+        let ended = clock.now();
+        let saturation = Saturation::default();
         Self { clock, worker, sleeps_from, average: Duration::ZERO, contention, ended, saturation }
     }
 

@@ -244,7 +244,8 @@ impl DriverHandle {
     pub fn set_leadership(&self, leadership: Leadership) {
         let has_leader = leadership.leader.is_some();
         let had_leader = self.leadership.send_replace(leadership).leader.is_some();
-        let (now, mut leaderless) = (self.clock.now(), self.timings.leaderless.lock());
+        let now = self.clock.now();
+        let mut leaderless = self.timings.leaderless.lock();
         if has_leader {
             let since = leaderless.take();
             since.into_iter().for_each(|since| self.timings.elections.record(now - since));
@@ -287,7 +288,8 @@ impl DriverHandle {
                 if inbox.frames >= FRAMES_MAX || frame_bytes > inbox.frame_bytes_max {
                     return Err(ReplicaError::ProposalsFull);
                 }
-                (inbox.frames, inbox.frame_bytes) = (inbox.frames + 1, frame_bytes);
+                inbox.frames = inbox.frames + 1;
+                inbox.frame_bytes = frame_bytes;
             }
             // These are exempt from the limit: an overloaded replica must still report its status
             // and shut down.
@@ -334,7 +336,8 @@ impl DriverHandle {
     /// Takes all inputs that have arrived.
     pub(super) fn take(&self, into: &mut Vec<DriverInput>) {
         let mut inbox = self.inbox.lock();
-        (inbox.frames, inbox.frame_bytes) = (0, 0);
+        inbox.frames = 0;
+        inbox.frame_bytes = 0;
         std::mem::swap(&mut inbox.inputs, into);
     }
 
@@ -347,8 +350,11 @@ impl DriverHandle {
     pub(super) fn answer_from_cache(&self) -> Option<Box<Status>> {
         let mut status = self.cached_status.lock().clone()?;
         if self.is_blocked() {
-            (status.role, status.leader, status.followers) = (Role::Follower, None, Vec::new());
-            (status.acks.in_sync, status.acks.under_replicated_ms) = (InSync::default(), None);
+            status.role = Role::Follower;
+            status.leader = None;
+            status.followers = Vec::new();
+            status.acks.in_sync = InSync::default();
+            status.acks.under_replicated_ms = None;
         }
         for input in self.take_where(|input| matches!(input, DriverInput::Status { .. })) {
             if let DriverInput::Status { reply } = input {

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn driver_is_stalled_from_a_missed_turn_or_a_hung_sync_until_it_continues() {
-        let (pulse, at) = (DriverPulse::new(), |it| Time::from_start(Duration::from_secs(it)));
+        let pulse = DriverPulse::new();
+        let at = |it| Time::from_start(Duration::from_secs(it));
         assert!(!pulse.is_stalled(at(60)), "it has not started");
         pulse.extend(at(62));
         assert_eq!((pulse.is_stalled(at(61)), pulse.is_stalled(at(62))), (false, true));

@@ -55,7 +55,8 @@ impl SlowThread {
 
 impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn begin_slow_work(&mut self) {
-        let (blocks, clock) = (self.store.files().blocks(), self.shared.clock);
+        let blocks = self.store.files().blocks();
+        let clock = self.shared.clock;
         if let Some(command) = self.core.take_slow_command() {
             let work = move || timed(clock, || command.run());
             self.slow_command = Some(self.command_thread().run(blocks, work));

@@ -39,7 +39,8 @@ impl Write for Throttled<'_> {
         self.left -= written;
         if self.left == 0 {
             sleep((self.began.elapsed() * SLEEP_FACTOR).min(SLEEP_MAX));
-            (self.left, self.began) = (CHUNK_BYTES, now());
+            self.left = CHUNK_BYTES;
+            self.began = now();
         }
         Ok(written)
     }

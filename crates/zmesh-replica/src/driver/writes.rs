@@ -89,7 +89,8 @@ impl ProgressPublisher<'_> {
         mesh: &impl NodeAccess,
         done: impl Future<Output = D>,
     ) -> D {
-        let (mut done, mut withdrawn) = (pin!(done), None);
+        let mut done = pin!(done);
+        let mut withdrawn = None;
         let done = loop {
             if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
                 break done;

@@ -347,7 +347,8 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn snapshot(&self) -> Image {
-        let (own, inner) = (self.around(()), self.inner.snapshot());
+        let own = self.around(());
+        let inner = self.inner.snapshot();
         Box::new(move |out| {
             snapshot::write(&own, out)?;
             drop(own);
@@ -358,9 +359,13 @@ impl<M: Machine> Machine for Sessions<M> {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
         let own = snapshot::read(snapshot, self.limits)?;
         self.inner.restore(snapshot)?;
-        (self.lift, self.names, self.sessions) = (own.lift, own.names, own.sessions);
-        (self.keys, self.responses) = (own.keys, own.responses);
-        (self.retained_bytes, self.session_bytes) = (own.retained_bytes, own.session_bytes);
+        self.lift = own.lift;
+        self.names = own.names;
+        self.sessions = own.sessions;
+        self.keys = own.keys;
+        self.responses = own.responses;
+        self.retained_bytes = own.retained_bytes;
+        self.session_bytes = own.session_bytes;
         self.standby = own.standby;
         self.cutting.changed();
         Ok(())

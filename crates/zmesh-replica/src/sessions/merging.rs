@@ -35,7 +35,8 @@ impl<M: Machine> Sessions<M> {
             };
             // This gives each command its own number.
             self.lift += u64::from(place > 0);
-            let (command, inline_bytes) = (&entry.slice_ref(command), INLINE_BYTES_MAX);
+            let command = &entry.slice_ref(command);
+            let inline_bytes = INLINE_BYTES_MAX;
             let numbered = NumberedCommand { owner, id, lowest, command, inline_bytes };
             match self.apply_in_session(index, numbered, effects) {
                 Ok((index, response)) => {

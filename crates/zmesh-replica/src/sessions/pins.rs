@@ -101,7 +101,8 @@ impl PinnedCuts {
 
     /// Ends the wait for a cut.
     pub(super) fn finish(&self, cut: u64, state: Option<PinnedState>) {
-        let (state, mut table) = (state.map(Arc::new), self.0.lock());
+        let state = state.map(Arc::new);
+        let mut table = self.0.lock();
         if let Some(((sender, _), state)) = table.expected.remove(&cut).zip(state) {
             table.pinned.insert(cut, Arc::downgrade(&state));
             drop(sender.send(state));

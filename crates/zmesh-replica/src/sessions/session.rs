@@ -62,7 +62,8 @@ impl ClientSession {
     }
 
     pub(super) fn take_kept(&mut self) -> BTreeMap<u64, CachedResponse> {
-        (self.kept_bytes, self.inline_bytes) = (0, 0);
+        self.kept_bytes = 0;
+        self.inline_bytes = 0;
         std::mem::take(&mut self.kept)
     }
 

@@ -169,7 +169,8 @@ pub(super) fn read(
     }
     let mut standby = StandbyProgress::default();
     if version == STANDBY {
-        (standby.state, standby.former) = (input.take_message()?, Arc::new(input.take_message()?));
+        standby.state = input.take_message()?;
+        standby.former = Arc::new(input.take_message()?);
         standby.next_part = input.take_u64()?;
         for _ in 0..input.take_u64()? {
             standby.push(input.take_message()?);
@@ -196,10 +197,13 @@ pub(super) fn read(
 }
 
 fn read_responses(input: &mut Summing<&mut dyn Read>) -> Result<ResponseCache, InvalidSnapshot> {
-    let (mut responses, mut last) = (ResponseCache::default(), 0);
+    let mut responses = ResponseCache::default();
+    let mut last = 0;
     for _ in 0..input.take_u64()? {
-        let (index, bytes) = (input.take_u64()?, input.take_u64()?);
-        let (index, is_pinned) = (index & !PINNED, index & PINNED != 0);
+        let index = input.take_u64()?;
+        let bytes = input.take_u64()?;
+        let is_pinned = index & PINNED != 0;
+        let index = index & !PINNED;
         if index <= std::mem::replace(&mut last, index) {
             return Err(InvalidSnapshot::new("responses are not in order"));
         }
@@ -214,11 +218,13 @@ fn read_names(
     limits: Option<NameLimits>,
 ) -> Result<NameCache, InvalidSnapshot> {
     let forgotten = input.take_u64()?;
-    let (mut names, mut last) = (NameCache::forgotten_up_to(forgotten), forgotten);
+    let mut names = NameCache::forgotten_up_to(forgotten);
+    let mut last = forgotten;
     for _ in 0..input.take_u64()? {
         let owner = read_owner(input, version)?;
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
-        let (index, began) = (input.take_u64()?, input.take_u64()?);
+        let index = input.take_u64()?;
+        let began = input.take_u64()?;
         let response = input.take_response(version)?;
         // The names of one key share an index, as do the keys that a standby commits together.
         let follows =
@@ -245,15 +251,19 @@ fn read_session(
     input: &mut Summing<&mut dyn Read>,
     version: u8,
 ) -> Result<(u64, ClientSession), InvalidSnapshot> {
-    let (owner, id) = (read_owner(input, version)?, input.take_u64()?);
+    let owner = read_owner(input, version)?;
+    let id = input.take_u64()?;
     let idle = Duration::from_millis(input.take_u64()?);
-    let (active, lowest) = (input.take_u64()?, input.take_u64()?);
+    let active = input.take_u64()?;
+    let lowest = input.take_u64()?;
     if active < id || !(IDLE_MIN..=IDLE_MAX).contains(&idle) {
         return Err(InvalidSnapshot::new("invalid session"));
     }
     let mut session = ClientSession::new(owner, idle, active, lowest);
     for _ in 0..input.take_u64()? {
-        let (serial, index, bytes) = (input.take_u64()?, input.take_u64()?, input.take_u64()?);
+        let serial = input.take_u64()?;
+        let index = input.take_u64()?;
+        let bytes = input.take_u64()?;
         let body = Fingerprint { bytes, checksum: u32::from_le_bytes(input.take()?) };
         let response = input.take_response(version)?;
         let last = session.kept.last_key_value().map_or(0, |(last, _)| *last);

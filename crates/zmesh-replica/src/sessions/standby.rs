@@ -113,12 +113,14 @@ impl<M: Machine> Sessions<M> {
                 let verdict = self.settle(index, decided, effects);
                 if phase == Independent {
                     self.change_copy(effects, |machine, _| machine.stand_by());
-                    (self.standby.state.cut, self.standby.former) =
-                        (decided, self.former_keys().into());
+                    self.standby.state.cut = decided;
+                    self.standby.former = self.former_keys().into();
                 }
                 let state = &mut self.standby.state;
                 debug_assert_eq!(state.staged, 0, "a run inherits no staged cut");
-                (state.phase, state.run, state.process) = (Following, run, process);
+                state.phase = Following;
+                state.run = run;
+                state.process = process;
                 self.standby.next_part = 0;
                 // The caller has read the stored note before a commit that may have followed.
                 self.store_notes(Some(&note).filter(|_| phase == Independent), None);
@@ -141,7 +143,8 @@ impl<M: Machine> Sessions<M> {
             }
             CopyCommand::Seal {} if phase == Following => {
                 self.settle(index, 0, effects);
-                (self.standby.state.phase, self.standby.state.run) = (Sealed, last + 1);
+                self.standby.state.phase = Sealed;
+                self.standby.state.run = last + 1;
             }
             CopyCommand::Seal {} => {}
             CopyCommand::Promote { run, decided, above, is_undo }
@@ -218,7 +221,8 @@ impl<M: Machine> Sessions<M> {
         // The copy does not keep the frame of the command in memory.
         let part = StagedPart::from_bytes(StagedPart { index, keys, residue }.to_bytes());
         self.standby.push(part.expect("it was just encoded"));
-        (self.standby.next_part, self.standby.state.staged) = (next_part + 1, cut);
+        self.standby.next_part = next_part + 1;
+        self.standby.state.staged = cut;
         CopyVerdict::Done
     }
 
@@ -276,7 +280,8 @@ impl<M: Machine> Sessions<M> {
 
     /// Records contact with the run's process, and stores the texts that are not empty.
     fn store_notes(&mut self, note: Option<&Bytes>, memo: Option<&Bytes>) {
-        let (state, time) = (&mut self.standby.state, self.inner.log_time().unwrap_or_default());
+        let state = &mut self.standby.state;
+        let time = self.inner.log_time().unwrap_or_default();
         state.heard = time.time.saturating_sub(time.ahead);
         for (stored, text) in [(&mut state.note, note), (&mut state.memo, memo)] {
             if let Some(text) = text.filter(|text| !text.is_empty()) {

@@ -436,7 +436,8 @@ fn image_is_not_changed_by_later_commands() {
     let mut world = World::new(SessionLimits::default());
     let session = world.open();
     world.add(session, 1, 1, 5);
-    let (now, later) = (world.sessions.snapshot(), world.sessions.snapshot());
+    let now = world.sessions.snapshot();
+    let later = world.sessions.snapshot();
     let before = image_bytes(now);
     world.add(session, 2, 2, 5);
     assert_eq!(image_bytes(later), before);

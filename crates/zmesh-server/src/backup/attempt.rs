@@ -112,12 +112,15 @@ fn verify(
     let mut input = Digested { input, digest: Digest::default(), progress };
     let mut reader = Reader::new(BufReader::new(&mut input)).map_err(io::Error::other)?;
     let counts = reader.check(&mut |_| {}).map_err(io::Error::other)?;
-    let (revision, audit_records) = (reader.header().revision, reader.audit_records());
+    let revision = reader.header().revision;
+    let audit_records = reader.audit_records();
     drop(reader);
     if input.digest != written {
         return Err(io::Error::other("the dump differs from what was written"));
     }
-    let (keys, topics, records) = (counts.keys, counts.topics, counts.records);
+    let keys = counts.keys;
+    let topics = counts.topics;
+    let records = counts.records;
     Ok(Backup {
         name,
         member,
@@ -216,7 +219,8 @@ mod tests {
     /// Stores a dump of two parts. `interfere` gets the draft's path once it has the first part.
     /// Returns the result and the number of files in the target.
     async fn stored(interfere: fn(&Path) -> io::Result<()>) -> (io::Result<Backup>, usize) {
-        let (dir, timeout) = (tempfile::tempdir().unwrap(), Duration::from_secs(60));
+        let dir = tempfile::tempdir().unwrap();
+        let timeout = Duration::from_secs(60);
         let target = BackupTarget::open(Location::Directory(dir.path().into()), timeout).unwrap();
         let draft = dir.path().join(NAME.file(BackupFile::Draft));
         let dump = move |out: &mut dyn Write| {

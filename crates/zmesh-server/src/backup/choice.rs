@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn replacement_cluster_does_not_shadow_the_lost_one() {
-        let (lost, new) = (backup(1, 20, 9, 5), Some(Uuid::from_u128(2)));
+        let lost = backup(1, 20, 9, 5);
+        let new = Some(Uuid::from_u128(2));
         let with = |other| [backup(1, 10, 8, 5), lost.clone(), other];
         assert_eq!(
             choose(&with(backup(2, 30, 0, 0)), None),

@@ -35,7 +35,8 @@ pub(super) fn after(
     if !catalog.get(&verified).is_some_and(is_complete) {
         return Vec::new();
     }
-    let (mut kept, mut to_delete) = (1, Vec::new());
+    let mut kept = 1;
+    let mut to_delete = Vec::new();
     for (name, files) in older(catalog, verified).rev() {
         if is_complete(files) && kept < keep {
             kept += 1;

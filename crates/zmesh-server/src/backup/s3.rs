@@ -70,7 +70,8 @@ impl Storage for S3 {
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
         let prefix = format!("{}{PREFIX}", self.prefix);
-        let (mut files, mut page_token) = (Vec::new(), None);
+        let mut files = Vec::new();
+        let mut page_token = None;
         loop {
             let delimiter = Some("/".into());
             let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
@@ -119,7 +120,8 @@ impl Storage for S3 {
 
 impl DraftUpload for Multipart<'_> {
     fn append(&mut self, part: Bytes) -> io::Result<()> {
-        let (path, part) = (self.s3.path(self.name, BackupFile::Dump)?, PutPayload::from(part));
+        let path = self.s3.path(self.name, BackupFile::Dump)?;
+        let part = PutPayload::from(part);
         let id = wait(self.s3.store.put_part(&path, &self.id, self.parts.len(), part))?;
         self.parts.push(id);
         Ok(())

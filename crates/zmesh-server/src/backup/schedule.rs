@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn second_member_acts_only_if_the_first_is_gone_or_does_nothing() {
-        let (mut first, mut second) = (member("n1", None), member("n2", None));
+        let mut first = member("n1", None);
+        let mut second = member("n2", None);
         assert!(first.is_turn(at(0), HOUR_MS, &seen(&second)));
         assert!(!second.is_turn(at(0), HOUR_MS, &seen(&first)));
         assert!(second.is_turn(at(1), HOUR_MS, &[]), "the first is gone");
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn failed_member_yields_until_another_has_taken_the_backup() {
-        let (mut first, mut second) = (member("n1", None), member("n2", None));
+        let mut first = member("n1", None);
+        let mut second = member("n2", None);
         first.attempted(at(0), &seen(&second), Err("full".to_owned()));
         assert!(!first.is_turn(at(5), HOUR_MS, &seen(&second)));
         assert!(second.is_turn(at(5), HOUR_MS, &seen(&first)));

@@ -154,7 +154,8 @@ impl Backups {
 
     /// Takes a backup, applies the retention, and logs the outcome.
     async fn take(&mut self, cluster: Uuid) -> io::Result<Backup> {
-        let (target, keep) = (Arc::clone(&self.target), self.options.keep);
+        let target = Arc::clone(&self.target);
+        let keep = self.options.keep;
         let location = target.location().to_string();
         let backup = self.write(cluster).await;
         let backup =
@@ -182,7 +183,8 @@ impl Backups {
         if self.host.log().is_empty() {
             export = export.without_log();
         }
-        let (target, member) = (Arc::clone(&self.target), self.node.id().to_string());
+        let target = Arc::clone(&self.target);
+        let member = self.node.id().to_string();
         self.worker
             .run(move |progress| attempt::take(&target, name, member, &export, progress))
             .await

@@ -42,9 +42,10 @@ impl BackupThread {
         if self.job.strong_count() > 0 {
             return Err(stalled());
         }
-        let (running, has_advanced) = (Arc::new(()), Arc::new(AtomicBool::new(false)));
-        let (progress, (sender, mut result)) =
-            (JobProgress(Arc::downgrade(&has_advanced)), oneshot::channel());
+        let running = Arc::new(());
+        let has_advanced = Arc::new(AtomicBool::new(false));
+        let progress = JobProgress(Arc::downgrade(&has_advanced));
+        let (sender, mut result) = oneshot::channel();
         self.job = Arc::downgrade(&running);
         std::thread::Builder::new().name("zmesh-backup".to_owned()).spawn(move || {
             let result = job(&progress);
@@ -81,7 +82,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hung_job_times_out_is_cancelled_and_gets_no_second_thread() {
         let mut worker = BackupThread::new(Duration::from_secs(60));
-        let ((release, hung), (report, cancelled)) = (mpsc::channel::<()>(), mpsc::channel());
+        let (release, hung) = mpsc::channel::<()>();
+        let (report, cancelled) = mpsc::channel();
         let job = move |progress: &JobProgress| {
             hung.recv().unwrap();
             report.send(progress.advance().is_err()).unwrap();

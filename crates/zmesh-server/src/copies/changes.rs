@@ -60,7 +60,8 @@ impl<'a> ChangeStream<'a> {
         taken: impl Fn(&ClusterCut),
     ) -> Result<Infallible, HandlerError> {
         self.send_first(&cut, revision, topics).await?;
-        let (mut info, mut is_new) = (cut.info.clone(), true);
+        let mut info = cut.info.clone();
+        let mut is_new = true;
         loop {
             if std::mem::take(&mut is_new) {
                 self.out.put(&StreamPiece::End { cut: info.clone() }).await;
@@ -73,11 +74,14 @@ impl<'a> ChangeStream<'a> {
                 let next = self.cutter.take(cut.pause).await?;
                 taken(&next);
                 self.send_since(&next, &cut).await?;
-                (info, cut, is_new) = (next.info.clone(), next, true);
+                info = next.info.clone();
+                cut = next;
+                is_new = true;
             } else if info.taken == cut.info.taken || now >= info.taken + HEARTBEAT_MS {
                 let note_age =
                     if info.note.is_empty() { 0 } else { info.note_age + now - info.taken };
-                (info, is_new) = (CutInfo { taken: now, note_age, ..info }, true);
+                info = CutInfo { taken: now, note_age, ..info };
+                is_new = true;
             }
         }
     }
@@ -157,7 +161,8 @@ impl<'a> ChangeStream<'a> {
         group: usize,
         mut plan: TopicPlan,
     ) -> Result<(), HandlerError> {
-        let (id, name) = (cut.info.id, plan.topic.clone());
+        let id = cut.info.id;
+        let name = plan.topic.clone();
         if let Some(change) = plan.opening.take() {
             self.send_change(&name, change, 0).await;
         }
@@ -183,10 +188,8 @@ impl<'a> ChangeStream<'a> {
     }
 
     async fn send_change(&mut self, topic: &Bytes, change: TopicChange, records: u64) {
-        let (name, is_new) = (
-            String::from_utf8_lossy(topic).into_owned(),
-            matches!(change, TopicChange::Begin { .. }),
-        );
+        let name = String::from_utf8_lossy(topic).into_owned();
+        let is_new = matches!(change, TopicChange::Begin { .. });
         let change = NamedChange { topic: topic.clone(), change }.to_bytes();
         self.out.put(&StreamPiece::Topic { name, is_new, records, change }).await;
     }

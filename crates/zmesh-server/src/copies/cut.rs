@@ -93,7 +93,8 @@ impl Cutter {
         mut id: u64,
         last_pause: Duration,
     ) -> Result<ClusterCut, HandlerError> {
-        let (clock, mut within) = (self.node.clock(), (4 * last_pause).clamp(PAUSE_MIN, PAUSE_MAX));
+        let clock = self.node.clock();
+        let mut within = (4 * last_pause).clamp(PAUSE_MIN, PAUSE_MAX);
         let deadline = clock.now() + TIMEOUT;
         loop {
             // While one Raft group has no leader, the others must not pause in vain.
@@ -110,7 +111,8 @@ impl Cutter {
                 return Err(error);
             }
             tokio::time::sleep(within).await;
-            (id, within) = (id.wrapping_add(1), (2 * within).min(PAUSE_MAX));
+            id = id.wrapping_add(1);
+            within = (2 * within).min(PAUSE_MAX);
         }
     }
 
@@ -182,7 +184,8 @@ impl Cutter {
         {
             return Err(HandlerError::new(ErrorCode::Outdated, "a member runs an earlier release"));
         }
-        let (began, taken) = (self.node.clock().now(), self.now());
+        let began = self.node.clock().now();
+        let taken = self.now();
         let pins = Vec::from_iter(self.groups.iter().map(|(it, _)| pinned_cuts(it).expect(cut)));
         let paused =
             tokio::time::timeout(within, self.submit(&CopyCommand::Pause { cut, within })).await;

@@ -63,7 +63,8 @@ impl HeldCut {
     }
 
     fn renewing(holders: Arc<CutHolders>) -> Self {
-        let ((stop, mut stopped), own) = (oneshot::channel(), Arc::clone(&holders));
+        let (stop, mut stopped) = oneshot::channel();
+        let own = Arc::clone(&holders);
         let renewal = holders.node.spawn(async move {
             while tokio::time::timeout(RENEWAL_INTERVAL, &mut stopped).await.is_err() {
                 own.tell_all(|session| CopyRequest::Renew { session }).await;
@@ -113,7 +114,8 @@ impl CutHolders {
         query: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, HandlerError> {
-        let (sessions, mut failure) = (self.sessions.lock().clone(), None);
+        let sessions = self.sessions.lock().clone();
+        let mut failure = None;
         let timeout = timeout / u32::try_from(sessions.len()).unwrap_or(u32::MAX);
         for (member, session) in sessions {
             let request = CopyRequest::Query { session, group, query: query.clone() };

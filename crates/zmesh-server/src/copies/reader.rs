@@ -74,7 +74,8 @@ impl CopyMember {
     /// Sends a request that opens a session.
     pub(crate) async fn open(&self, request: &CopyRequest) -> Result<SessionReader, HandlerError> {
         let (requests, early, next, stream, offset) = Default::default();
-        let (member, info): (_, SessionInfo) = (self.clone(), self.ask(request).await?);
+        let member = self.clone();
+        let info: SessionInfo = self.ask(request).await?;
         let began = self.node.clock().now();
         self.send(&CopyRequest::Renew { session: info.session }).await?;
         let transit = (millis(self.node.clock().now()) - millis(began)) / 2;
@@ -90,7 +91,8 @@ impl SessionReader {
                 return Ok(piece);
             }
             while self.requests.len() < WINDOW {
-                let (member, session) = (self.member.clone(), self.info.session);
+                let member = self.member.clone();
+                let session = self.info.session;
                 self.requests.spawn(async move {
                     let page = member.ask(&CopyRequest::NextPage { session }).await?;
                     Ok((page, member.node.clock().now()))

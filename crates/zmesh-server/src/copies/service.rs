@@ -96,7 +96,8 @@ impl CopyService {
             CopyRequest::Describe {} => Ok(cutter.take(Duration::ZERO).await?.info.to_bytes()),
             CopyRequest::Follow { revision, above, topics } => {
                 cutter.store().number_above(above).await.map_err(failed)?;
-                let (cut, kept) = (cutter.take(Duration::ZERO).await?, Arc::clone(&self.kept));
+                let cut = cutter.take(Duration::ZERO).await?;
+                let kept = Arc::clone(&self.kept);
                 self.open(cut, false, |cut, out| async move {
                     let keep = |cut: &ClusterCut| kept.lock().add(cut);
                     let Err(error) =
@@ -158,8 +159,9 @@ impl CopyService {
     where
         F: Future<Output = HandlerError> + Send + 'static,
     {
-        let (mut sessions, mut tasks, now) =
-            (self.sessions.lock(), self.tasks.lock(), self.cutter.now());
+        let mut sessions = self.sessions.lock();
+        let mut tasks = self.tasks.lock();
+        let now = self.cutter.now();
         while tasks.try_join_next().is_some() {}
         sessions.retain(|_, (it, task)| {
             let is_dropped = it.is_idle(now, IDLE_MS) && (is_dump || task.is_finished());
@@ -171,10 +173,13 @@ impl CopyService {
         }
         let info = SessionInfo { session: self.cutter.node.unique_id(), cut: cut.info.clone() };
         let (out, pages) = PageWriter::channel();
-        let (pages, used, failure) = ((pages, 0).into(), now.into(), OnceLock::new());
+        let pages = (pages, 0).into();
+        let used = now.into();
+        let failure = OnceLock::new();
         let session = Arc::new(CopySession { cut: cut.info.id, is_dump, pages, used, failure });
-        let (writing, cutter, own) =
-            (write(cut, out), Arc::clone(&self.cutter), Arc::clone(&session));
+        let writing = write(cut, out);
+        let cutter = Arc::clone(&self.cutter);
+        let own = Arc::clone(&session);
         let task = tasks.spawn(async move {
             let mut writing = std::pin::pin!(writing);
             let error = tokio::select! {

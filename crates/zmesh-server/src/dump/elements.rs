@@ -57,8 +57,9 @@ impl CollectionBuilder {
     pub(super) fn add(&mut self, line: Line) -> Result<Vec<Piece>, String> {
         let kind = self.shape.kind;
         if let (Kind::Stream, Line::Ids { last, max_deleted, added }) = (kind, &line) {
-            (self.last, self.max_deleted, self.added) =
-                (self.last.max(*last), *max_deleted, *added);
+            self.last = self.last.max(*last);
+            self.max_deleted = *max_deleted;
+            self.added = *added;
             return Ok(Vec::new());
         }
         let (part, value) = self.element(line)?;
@@ -174,7 +175,8 @@ fn stream_line(tag: u8, part: &[u8], value: &Bytes) -> Option<Line> {
     };
     Some(match tag {
         b'c' => {
-            let ((group, name), seen_at) = (of_group()?, number(value, 0)?);
+            let (group, name) = of_group()?;
+            let seen_at = number(value, 0)?;
             Line::Consumer { group, name: Blob::of(name), seen_at, active_at: number(value, 1)? }
         }
         b'g' => Line::Group {
@@ -183,12 +185,15 @@ fn stream_line(tag: u8, part: &[u8], value: &Bytes) -> Option<Line> {
             entries_read: number(value, 2).map(u64::cast_signed),
         },
         b'i' => {
-            let (last, max_deleted) = (id(value)?, id(value.get(16..)?)?);
+            let last = id(value)?;
+            let max_deleted = id(value.get(16..)?)?;
             Line::Ids { last, max_deleted, added: number(value, 4)? }
         }
         b'p' => {
-            let ((group, rest), consumer) = (of_group()?, Blob::of(value.get(16..)?));
-            let (delivered_at, deliveries) = (number(value, 0)?, number(value, 1)?);
+            let (group, rest) = of_group()?;
+            let consumer = Blob::of(value.get(16..)?);
+            let delivered_at = number(value, 0)?;
+            let deliveries = number(value, 1)?;
             Line::Pending { group, id: id(rest)?, consumer, delivered_at, deliveries }
         }
         b'x' => {

@@ -137,8 +137,10 @@ pub enum ExportError {
 impl Export {
     /// Creates an export of everything in the cluster called `cluster`, reached through `node`.
     pub fn new(node: &Node, cluster: impl Into<String>) -> Self {
-        let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
-        let (cluster, range) = (cluster.into(), KeyRange::all());
+        let kv = Kv::new(node).with_timeout(OPERATION_MAX);
+        let log = Log::new(node);
+        let cluster = cluster.into();
+        let range = KeyRange::all();
         let access = Some(node.access().with_timeout(OPERATION_MAX));
         Self { kv, log: Some(log.with_timeout(OPERATION_MAX)), access, cluster, range, revision: 0 }
     }
@@ -213,7 +215,8 @@ impl Export {
     ) -> Result<Report, ExportError> {
         let Some(held) = self.hold().await? else { return self.write_running(out, progress).await };
         let (kv, log) = held.clients();
-        let (kv, log) = (kv.with_timeout(OPERATION_MAX), log.with_timeout(OPERATION_MAX));
+        let kv = kv.with_timeout(OPERATION_MAX);
+        let log = log.with_timeout(OPERATION_MAX);
         let export = Self { kv: kv.clone(), log: Some(log.clone()), ..self.clone() };
         let report = async {
             let has_scheduled = !log.scheduled_counts().await?.is_empty();
@@ -367,7 +370,8 @@ impl Export {
             None => (None, if is_typed { TYPED_VERSION } else { VERSION }),
         };
         let version = version.max(version_min);
-        let (cluster, revision) = (self.cluster.clone(), view.revision.number);
+        let cluster = self.cluster.clone();
+        let revision = view.revision.number;
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
         if let Some(policy) = policy {
@@ -413,7 +417,8 @@ async fn write_key<W: Write>(
         KeyContent::Collection { header, .. } => header,
     };
     // Only a stream exists without elements.
-    let (mut elements, mut is_started) = (view.elements(key), header.kind == Kind::Stream);
+    let mut elements = view.elements(key);
+    let mut is_started = header.kind == Kind::Stream;
     if is_started {
         writer.start_collection(&key.name, header.kind, key.expires_at)?;
     }
@@ -433,7 +438,9 @@ async fn write_rows<W: Write>(
     key: &Key,
     writer: &mut Writer<W>,
 ) -> Result<(), ExportError> {
-    let (name, expires_at, id) = (key.name.clone(), key.expires_at, writer.rows_id());
+    let name = key.name.clone();
+    let expires_at = key.expires_at;
+    let id = writer.rows_id();
     let header = match &key.value {
         KeyContent::String(value) => {
             let string = Piece::String { key: name, value: value.clone(), expires_at };
@@ -474,9 +481,12 @@ async fn topics<W: Write>(
     report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
-    let (mut groups, mut cursors, mut queues) = (Vec::new(), Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut cursors = Vec::new();
+    let mut queues = Vec::new();
     for (name, (noted, _)) in &cut.topics {
-        let (topic, before) = (log.topic(name.clone()), writer.counts().records);
+        let topic = log.topic(name.clone());
+        let before = writer.counts().records;
         let view = cut.latest(&topic).await?.unwrap_or(*noted);
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
@@ -609,7 +619,8 @@ async fn read_range(
     mut visit: impl FnMut(Stored, &Headers) -> io::Result<()>,
 ) -> Result<u64, ExportError> {
     let what = format!("records of {}", topic.name());
-    let (mut offset, mut removed) = (start, 0);
+    let mut offset = start;
+    let mut removed = 0;
     while offset < end {
         progress(&what, offset - start, end - start);
         let (read, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await {

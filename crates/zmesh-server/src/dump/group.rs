@@ -80,9 +80,12 @@ impl DumpedGroup {
         let failures = line.failures.into_iter();
         let failures =
             failures.map(|(at, it)| (at, JobFailure::new(&it.error, it.consumer, it.time)));
-        let (is_paused, processed) = (line.paused, line.processed);
-        let (failures, terms) = (failures.collect(), line.terms.map(terms_of).transpose()?);
-        let (topic, history) = (line.topic, line.history);
+        let is_paused = line.paused;
+        let processed = line.processed;
+        let failures = failures.collect();
+        let terms = line.terms.map(terms_of).transpose()?;
+        let topic = line.topic;
+        let history = line.history;
         Ok(Self { topic, position, is_paused, processed, failures, terms, history })
     }
 
@@ -90,8 +93,8 @@ impl DumpedGroup {
     pub(super) fn into_lines(mut self) -> Vec<GroupLine> {
         let processed = std::mem::take(&mut self.processed);
         let failures = Vec::from_iter(std::mem::take(&mut self.failures));
-        let (mut runs, mut failures) =
-            (processed.chunks(LINE_RUNS_MAX), failures.chunks(LINE_FAILURES_MAX));
+        let mut runs = processed.chunks(LINE_RUNS_MAX);
+        let mut failures = failures.chunks(LINE_FAILURES_MAX);
         let lines = (0..runs.len().max(failures.len()).max(1)).map(|_| GroupLine {
             processed: runs.next().unwrap_or_default().to_vec(),
             failures: failures.next().unwrap_or_default().to_vec(),
@@ -139,8 +142,10 @@ impl DumpedGroup {
     /// delivered records keeps its own, but also learns what was processed, because the restored
     /// keys have the effects.
     pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<bool, kv::Error> {
-        let (topic, name) = (log.topic(self.topic), self.position.name.clone());
-        let (id, action) = (topic.view().await?.id, MirrorAction::Place(self.position));
+        let topic = log.topic(self.topic);
+        let name = self.position.name.clone();
+        let id = topic.view().await?.id;
+        let action = MirrorAction::Place(self.position);
         let command = MirrorControl { topic: topic.name_bytes(), id, action }.encode();
         let answer = topic.client().await?.command(command).await.map_err(log::Error::from)?;
         let is_placed = request::decode(answer, control::count)? == 0;

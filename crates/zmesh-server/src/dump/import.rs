@@ -89,7 +89,8 @@ impl Import {
     /// Creates an import into the cluster reached through `node`. The cluster must be empty unless
     /// [`merge`](Self::merge) is called.
     pub fn new(node: &Node) -> Self {
-        let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
+        let kv = Kv::new(node).with_timeout(OPERATION_MAX);
+        let log = Log::new(node);
         Self {
             node: node.clone(),
             keys: Writer::new(&zmesh_node::__private::restoring(&kv), None),
@@ -275,8 +276,10 @@ impl Import {
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
-        let (mut told, total) = (0, counts.keys + counts.records);
-        let (mut staged, mut topic) = (None, None::<Restored>);
+        let mut told = 0;
+        let total = counts.keys + counts.records;
+        let mut staged = None;
+        let mut topic = None::<Restored>;
         let mut documents = OpenDocuments::default();
         while let Some(piece) = pieces.next()? {
             match piece {

@@ -18,7 +18,8 @@ pub(super) struct Leased(BTreeMap<Bytes, u64>);
 impl Leased {
     /// Reads the notes of the keys in a range.
     pub(super) async fn read(view: &PinnedView, range: &KeyRange) -> Result<Self, Error> {
-        let (mut notes, mut found) = (view.keys(&notes(range)).without_elements(), BTreeMap::new());
+        let mut notes = view.keys(&notes(range)).without_elements();
+        let mut found = BTreeMap::new();
         while let Some(note) = notes.next().await? {
             if let KeyContent::String(text) = &note.value
                 && str::from_utf8(text).is_ok_and(|text| text.contains(TTL))

@@ -124,8 +124,8 @@ impl OutboxPart {
                 }
             }
             Self::Pending(parcel, entry) => {
-                let (count, EntryOrigin { store: origin, sequence, due, .. }) =
-                    (parcel.count, entry);
+                let count = parcel.count;
+                let EntryOrigin { store: origin, sequence, due, .. } = entry;
                 if !entry.is_present(kv, log, &parcel.topic).await? {
                     kv.change_outbox(
                         &WaitingEntry { origin, sequence, due, parcel }.into_command(source),
@@ -148,7 +148,8 @@ impl OutboxPart {
 async fn restore_queue(log: &Log, line: QueueLine) -> Result<(), kv::Error> {
     let QueueLine { topic, until_consumed, rejects_when_full, bytes, records, deleted_groups } =
         line;
-    let (topic, queue) = (log.topic(topic), QueueOptions::default().until_consumed(until_consumed));
+    let topic = log.topic(topic);
+    let queue = QueueOptions::default().until_consumed(until_consumed);
     if until_consumed || rejects_when_full {
         topic.configure_queue(queue.rejects_when_full(rejects_when_full)).await?;
         // A merge leaves the limits of a topic that has more records than the dump.

@@ -263,7 +263,8 @@ impl<R: BufRead> Reader<R> {
                 Piece::Outbox(outbox::OutboxPart::of_pending(pending)?)
             }
             Line::Key(Pair { key, value, expires_at }) => {
-                let (key, value) = (key.bytes()?, value.bytes()?);
+                let key = key.bytes()?;
+                let value = value.bytes()?;
                 Item::Key { key: key.clone(), value: value.clone() }.check()?;
                 let key = if expires_at.is_some() { self.typed_key(key)? } else { key };
                 self.tally.add_key(&key, &value);
@@ -362,7 +363,8 @@ impl<R: BufRead> Reader<R> {
         self.tally.counts.records += 1;
         self.audit_records += u64::from(self.is_audit);
         self.headers = headers;
-        let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
+        let key = key.map(Blob::bytes).transpose()?;
+        let value = value.bytes()?;
         Item::Record { key: key.clone(), value: value.clone() }.check()?;
         Ok(Record { key, value })
     }

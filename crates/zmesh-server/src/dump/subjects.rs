@@ -95,9 +95,12 @@ impl DumpedIndex {
     pub(super) fn staging(&self) -> SubjectOptions {
         let mut options = self.options.clone();
         options.retention = SubjectRetention::Limits;
-        (options.age, options.groups, options.is_sealed) = (None, None, false);
+        options.age = None;
+        options.groups = None;
+        options.is_sealed = false;
         if !options.rejects_when_full {
-            (options.bytes, options.records) = (None, None);
+            options.bytes = None;
+            options.records = None;
         }
         if !options.rejects_when_subject_full {
             options.subject_records = None;

@@ -161,7 +161,8 @@ fn line_has_room_for_any_value() {
 /// An item that no cluster accepts is reported with its line number, before anything is written.
 #[test]
 fn what_no_cluster_takes_is_refused_by_line() {
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"v");
     let long = |bytes: usize| Bytes::from(vec![b'x'; bytes + 1]);
     for item in [
         Item::Key { key: Bytes::new(), value: value.clone() },

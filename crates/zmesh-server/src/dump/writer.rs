@@ -111,7 +111,8 @@ impl<W: Write> Writer<W> {
         expires_at: Option<u64>,
     ) -> io::Result<()> {
         self.tally.counts.keys += 1;
-        let (key, r#type) = (Blob::of(key), kind.name().to_owned());
+        let key = Blob::of(key);
+        let r#type = kind.name().to_owned();
         self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
     }
 
@@ -141,7 +142,8 @@ impl<W: Write> Writer<W> {
     /// Writes a record of the current topic, with its offset and time if that has a subject index.
     pub(super) fn write_stored(&mut self, stored: &Stored, headers: &Headers) -> io::Result<()> {
         self.tally.counts.records += 1;
-        let (key, value) = (stored.record.key.as_deref().map(Blob::of), Blob::of(stored.value()));
+        let key = stored.record.key.as_deref().map(Blob::of);
+        let value = Blob::of(stored.value());
         let record = RecordLine { key, value, headers: headers.clone() };
         self.line(&if self.is_indexed {
             Line::Indexed { offset: stored.offset, time: stored.timestamp, record }
@@ -159,7 +161,8 @@ impl<W: Write> Writer<W> {
     ) -> io::Result<()> {
         self.tally.counts.records += 1;
         let WithHeaders { record: Record { key, value }, headers } = record;
-        let (key, value) = (key.as_deref().map(Blob::of), Blob::of(value));
+        let key = key.as_deref().map(Blob::of);
+        let value = Blob::of(value);
         let record = RecordLine { key, value, headers: headers.clone() };
         self.line(&Line::Scheduled { id, due, record })
     }

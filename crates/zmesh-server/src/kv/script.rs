@@ -184,7 +184,8 @@ fn parse(json: &[u8]) -> Result<Script, String> {
     let mut parts = Fields::of(String::new(), value)?;
     parts.check(&["if", "then", "else", "wait"])?;
     let conditions = parts.list("if", condition)?;
-    let (then, otherwise) = (parts.list("then", action)?, parts.list("else", action)?);
+    let then = parts.list("then", action)?;
+    let otherwise = parts.list("else", action)?;
     let waits = parts.has("wait") && parts.flag("wait")?;
     Ok(Script { conditions, then, otherwise, waits })
 }
@@ -344,7 +345,8 @@ impl Fields {
         }
         let given =
             self.fields.keys().map(|name| format!("`{}`", excerpt(name))).collect::<Vec<_>>();
-        let (given, names) = (given.join(", "), names.join(", "));
+        let given = given.join(", ");
+        let names = names.join(", ");
         Err(self.error("", &format!("expected one {what}, of {names}; found {given}")))
     }
 
@@ -352,7 +354,8 @@ impl Fields {
     fn check(&self, known: &[&str]) -> Result<(), String> {
         match self.fields.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => {
-                let (name, known) = (excerpt(name), known.join(", "));
+                let name = excerpt(name);
+                let known = known.join(", ");
                 Err(self.error("", &format!("unknown field `{name}`, expected {known}")))
             }
             None => Ok(()),
@@ -425,8 +428,9 @@ mod tests {
         ];
         assert_eq!(script.edit().then, steps);
 
-        let (set, found, absent) =
-            (json!({ "set": true }), json!({ "entry": {} }), json!({ "entry": null }));
+        let set = json!({ "set": true });
+        let found = json!({ "entry": {} });
+        let absent = json!({ "entry": null });
         let report = json!({ "succeeded": true, "results": [set, found, absent, found, found] });
         let results = json!([set, { "found": false }, { "found": true }, found]);
         let settled = crate::kv::Settled { revision: 1, unmet: None, results: Vec::new() };

@@ -36,10 +36,12 @@ pub(super) struct Siblings {
 
 impl Siblings {
     pub(super) async fn of(log: &Log, name: &str) -> Result<Self, Error> {
-        let (prefix, raft_groups) = (format!("{}.", stem(name)), log.group_count().await?);
+        let prefix = format!("{}.", stem(name));
+        let raft_groups = log.group_count().await?;
         let mut latest = None;
         for kind in [REPLACED, UNDONE] {
-            let (prefix, mut after) = (format!("{prefix}{kind}-"), String::new());
+            let prefix = format!("{prefix}{kind}-");
+            let mut after = String::new();
             loop {
                 let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
                 let Some((last, _)) = page.last() else { break };
@@ -73,7 +75,8 @@ impl Siblings {
         topic: &Topic,
         from: &str,
     ) -> Result<(TopicView, Option<String>), Error> {
-        let (id, aside) = (target::view(topic).await?.map(|view| view.id), self.unused(UNDONE));
+        let id = target::view(topic).await?.map(|view| view.id);
+        let aside = self.unused(UNDONE);
         let action =
             MirrorAction::Restore { from: from.to_owned().into(), aside: aside.clone().into() };
         Ok((target::change(topic, id.unwrap_or(0), action).await?, id.map(|_| aside)))
@@ -99,7 +102,8 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
         return Ok(());
     }
     target::mark(present).store(0).await?;
-    let (next, id) = (present.view().await?.next, restored.view().await?.id);
+    let next = present.view().await?.next;
+    let id = restored.view().await?.id;
     // Only a mirror can skip offsets.
     target::mark(restored).store(0).await?;
     target::count(restored, id, MirrorAction::Promote { next }).await.map(drop)
@@ -114,15 +118,16 @@ pub(super) async fn move_waiting(
     aside: &str,
     moves_scheduled: bool,
 ) -> Result<(), MirrorError> {
-    let (name, aside) = (topic.name(), target::topic(store.client().node(), aside));
+    let name = topic.name();
+    let aside = target::topic(store.client().node(), aside);
     let has_scheduled = moves_scheduled && store.scheduled_counts().await?.contains_key(name);
     if !has_scheduled && store.pending_records(name).await?.is_empty() {
         return Ok(());
     }
     let (view, pin) = PinnedView::pinned(store).await?;
     let delayed = if has_scheduled { KeyRange::prefix(DELAYED) } else { KeyRange::key(DELAYED) };
-    let (mut rows, mut moved) =
-        (view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), delayed]), 0);
+    let mut rows = view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), delayed]);
+    let mut moved = 0;
     // No consumer makes space there.
     if aside.queue_status().await?.is_full {
         let options = aside.view().await?.options;
@@ -228,7 +233,8 @@ pub(super) async fn describe(
         && position == topic.bookmark(copied).map(|it| it.to_string())
         && copied.max(view.first) < view.next
     {
-        let (from, to) = (copied.max(view.first), view.next - 1);
+        let from = copied.max(view.first);
+        let to = view.next - 1;
         text = format!("{text}, of which offsets {from} to {to} never reached the other cluster");
         if is_of_standby {
             text += ", which appends itself those that were already scheduled or emitted";
@@ -239,7 +245,8 @@ pub(super) async fn describe(
     if let scheduled @ 1.. = topic.scheduled_count().await? {
         text = format!("{text}; {scheduled} scheduled records");
     }
-    let (cursors, groups) = (target::cursors(topic).await?, target::groups(topic).await?);
+    let cursors = target::cursors(topic).await?;
+    let groups = target::groups(topic).await?;
     let cursors = list(cursors.iter().map(|(name, offset)| format!("{name} at {offset}")));
     let groups = list(groups.iter().map(|group| format!("{} at {}", group.name, group.floor)));
     Ok(format!("{text}; cursors: {cursors}; consumer groups: {groups}"))
@@ -247,7 +254,8 @@ pub(super) async fn describe(
 
 /// Counts a topic's records. They are read only if their offsets have gaps.
 async fn count(topic: &Topic, view: &TopicView) -> Result<u64, Error> {
-    let (mut pages, mut records) = (target::RecordPages::new(topic, view.first..view.next), 0);
+    let mut pages = target::RecordPages::new(topic, view.first..view.next);
+    let mut records = 0;
     while let Some(page) = pages.next().await? {
         if !page.gaps {
             return Ok(page.end.saturating_sub(page.first));

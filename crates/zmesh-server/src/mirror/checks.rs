@@ -26,7 +26,8 @@ pub(super) struct Clusters {
 impl Clusters {
     /// Waits until both clusters respond.
     pub(super) async fn of(source: &Client, target: &Client) -> Result<Self, ClientError> {
-        let (source, target) = (source.pinned().await?, target.pinned().await?);
+        let source = source.pinned().await?;
+        let target = target.pinned().await?;
         Ok(Self { source: source.cluster(), target: target.cluster() })
     }
 
@@ -40,7 +41,8 @@ impl Clusters {
             }
             What::Topic(name) => {
                 let [from, to] = nodes.map(|node| target::topic(node, name));
-                let (from, to) = (from.client().await?, to.client().await?);
+                let from = from.client().await?;
+                let to = to.client().await?;
                 Ok(Self::of(&from, &to).await.map_err(log::Error::from)?)
             }
         }
@@ -113,7 +115,8 @@ pub(super) async fn first_own(
 /// The topics of a cluster that are mirrored with it.
 pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
     let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
-    let (mut all, mut after) = (BTreeSet::new(), String::new());
+    let mut all = BTreeSet::new();
+    let mut after = String::new();
     loop {
         let page = log.topics("", &after, PAGE_ROWS_MAX).await?;
         let Some((last, _)) = page.last() else { return Ok(all) };

@@ -42,8 +42,8 @@ impl ClusterPromotion {
 ///
 /// Dropping the future is like an error.
 pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
-    let (store, mut promotion) =
-        (Kv::new(target).with_timeout(OPERATION_TIMEOUT), ClusterPromotion::default());
+    let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
+    let mut promotion = ClusterPromotion::default();
     let standby = standby_promotion::promote(target, false).await?;
     promotion.has_applied_policy = standby.has_policy;
     for (what, record) in standby.parts {

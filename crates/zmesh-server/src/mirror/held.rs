@@ -122,7 +122,8 @@ impl HeldName {
         let key = str::from_utf8(key).ok()?;
         let kind = HeldKind::OF_TOPICS.into_iter().find(|it| key.starts_with(&it.prefix()))?;
         let mut parts = key[kind.prefix().len()..].split('/');
-        let (topic, cluster) = (parts.next()?.to_owned(), parts.next()?.parse().ok()?);
+        let topic = parts.next()?.to_owned();
+        let cluster = parts.next()?.parse().ok()?;
         let last = u128::from_str_radix(parts.next()?.split('-').next()?, 16).ok()?;
         Some(Self { kind, topic, cluster, last })
     }
@@ -191,7 +192,8 @@ impl HeldLane {
 
     /// Adds to `tail` what keys at `revision` depend on, and a copy that ends at `end` lacks.
     pub(super) fn add_to(self, tail: &mut HeldTail, cluster: Uuid, revision: u64, end: u64) {
-        let (copied, origin) = (self.copied(end), cluster.as_u64_pair().1);
+        let copied = self.copied(end);
+        let origin = cluster.as_u64_pair().1;
         let appended = self.placements.iter().map(|it| it.through).max().unwrap_or(0);
         let is_wanted = |sequence: &u128| revision_of(*sequence) <= revision;
         tail.placed.extend(self.scheduled.into_iter().filter(|(offset, _)| *offset >= end));

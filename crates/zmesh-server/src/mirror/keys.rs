@@ -260,7 +260,8 @@ impl KeyMirror<'_> {
         let (target, _target_pin) = PinnedView::pinned(self.target).await?;
         self.checkpoint.end = source.revision.number;
         self.check_level(&source).await?;
-        (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (false, true);
+        self.checkpoint.is_whole = false;
+        self.checkpoint.is_catching_up = true;
         self.holder.reset(&mut self.checkpoint.outbox);
         self.commit().await?;
         self.check_chain().await?;
@@ -268,7 +269,8 @@ impl KeyMirror<'_> {
         if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
             replacement.keep(self.target, &mut self.writer, &self.range, &source, &target).await?;
         }
-        let (known, before) = (self.position().map_or(0, |it| it.number), self.writer.written());
+        let known = self.position().map_or(0, |it| it.number);
+        let before = self.writer.written();
         let mut comparison = KeyComparison::new(&source, &target, &self.range);
         while let Some(pair) = comparison.next().await? {
             if self.is_report_due() {
@@ -299,7 +301,8 @@ impl KeyMirror<'_> {
         }
         let revision = source.revision;
         self.writer.flush().await?;
-        (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);
+        self.checkpoint.is_whole = true;
+        self.checkpoint.is_catching_up = false;
         self.report(&source, revision.number).await?;
         let changed = self.writer.written() - before;
         tracing::info!(what = %self.mirror.what, changed, %revision, "copied all keys");
@@ -338,7 +341,8 @@ impl KeyMirror<'_> {
         }
         self.check_chain().await?;
         self.review_outbox(&PinnedView::of_history(&self.source, from, time)).await?;
-        let (mut events, mut position) = (Vec::new(), from);
+        let mut events = Vec::new();
+        let mut position = from;
         loop {
             let mut has_news = false;
             let mut page = loop {
@@ -496,8 +500,8 @@ impl KeyMirror<'_> {
             }
         }
         self.note_jobs(view).await?;
-        (self.checkpoint.position, self.checkpoint.is_whole) =
-            (Some(view.revision.to_string()), true);
+        self.checkpoint.position = Some(view.revision.to_string());
+        self.checkpoint.is_whole = true;
         self.commit().await
     }
 
@@ -523,7 +527,8 @@ impl KeyMirror<'_> {
         self.inspect_outbox().await?;
         self.note_jobs(view).await?;
         self.checkpoint.position = Some(view.revision.to_string());
-        (self.checkpoint.end, self.checkpoint.told) = (end, self.mirror.now());
+        self.checkpoint.end = end;
+        self.checkpoint.told = self.mirror.now();
         self.commit().await?;
         if self.holder.is_busy() {
             let revisions = Promoted::at(&self.mirror.what, self.checkpoint.clone()).revisions();
@@ -576,7 +581,8 @@ async fn skip_unrelated(
         if !page.events.is_empty() || page.next == query.from {
             break;
         }
-        (position, query.from) = (page.next.revision.saturating_sub(1), page.next);
+        position = page.next.revision.saturating_sub(1);
+        query.from = page.next;
     }
     Ok(position.min(end))
 }

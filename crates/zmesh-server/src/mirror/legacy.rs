@@ -87,7 +87,8 @@ impl PartMirrors {
 
     /// Checks what the mirror of the keys does not: a cluster may have nothing but topics.
     async fn check_start(&self) -> Result<(), MirrorError> {
-        let (store, keys) = (Kv::new(&self.target), What::Keys(String::new()));
+        let store = Kv::new(&self.target);
+        let keys = What::Keys(String::new());
         if store.get(checkpoint::key(&keys)).await?.is_some() {
             return Ok(());
         }
@@ -218,7 +219,8 @@ impl Supervisor<'_> {
             return;
         }
         self.failed.remove(name);
-        let (mirror, owned) = (self.mirror(What::Topic(name.to_owned())), name.to_owned());
+        let mirror = self.mirror(What::Topic(name.to_owned()));
+        let owned = name.to_owned();
         self.running
             .insert(name.to_owned(), self.tasks.spawn(async move { (owned, mirror.run().await) }));
     }
@@ -248,7 +250,8 @@ impl Supervisor<'_> {
     async fn delete(&mut self, name: &str) -> Result<(), MirrorError> {
         self.running.remove(name).into_iter().for_each(|task| task.abort());
         self.failed.remove(name);
-        let (what, topic) = (What::Topic(name.to_owned()), target::topic(&self.whole.target, name));
+        let what = What::Topic(name.to_owned());
+        let topic = target::topic(&self.whole.target, name);
         if self.target.get(checkpoint::promoted_key(&what)).await?.is_some() {
             return Ok(());
         }
@@ -271,7 +274,8 @@ impl Supervisor<'_> {
         is_mirrored: impl Fn(&str) -> bool,
         omitted: &mut BTreeMap<String, String>,
     ) -> Result<(), MirrorError> {
-        let (wanted, present) = (self.source.feeds().await?, self.target.feeds().await?);
+        let wanted = self.source.feeds().await?;
+        let present = self.target.feeds().await?;
         let is_same = |one: &Feed, other: &Feed| {
             (&one.name, &one.prefix, &one.topic) == (&other.name, &other.prefix, &other.topic)
         };

@@ -42,7 +42,8 @@ impl RelayedRevision {
     /// Updates the notes. `end` is the source's end after the last read, and `copied` the copy's.
     pub(super) fn note(&mut self, notes: &mut OutboxCheckpoint, end: u64, copied: u64) {
         if let Some((revision, waiting)) = self.found.take() {
-            (notes.waiting, notes.is_unused) = (waiting, self.is_unused);
+            notes.waiting = waiting;
+            notes.is_unused = self.is_unused;
             notes.through.get_or_insert_with(|| Revision { number: 0, ..revision }.to_string());
             self.awaited.get_or_insert((revision, end));
         }
@@ -97,7 +98,8 @@ pub(super) async fn note_jobs(
     standby: &Standby,
     source: &Node,
 ) -> Result<(), kv::Error> {
-    let ((own, has_more), copied) = (view.newest_processed().await?, standby.jobs(source).await?);
+    let (own, has_more) = view.newest_processed().await?;
+    let copied = standby.jobs(source).await?;
     let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| NotedJobs {
         topic: String::from_utf8_lossy(&topic).into_owned(),
         group: name,

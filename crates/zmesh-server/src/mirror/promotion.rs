@@ -189,7 +189,8 @@ pub async fn force_undo(target: &Node, what: &What) -> Result<Undone, MirrorErro
 }
 
 async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
-    let (store, nothing) = (Kv::new(target), MirrorError::NothingSetAside(what.clone()));
+    let store = Kv::new(target);
+    let nothing = MirrorError::NothingSetAside(what.clone());
     if is_of_standby(&store, what).await? {
         let has_aside = match what {
             What::Keys(_) => StandbyNote::of(&state_of(&store).await?.note).has_aside,
@@ -301,7 +302,8 @@ async fn redelivered(topic: Option<Topic>) -> Result<BTreeMap<String, u64>, log:
 
 /// Records the promotion and makes the data writable.
 async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion>, MirrorError> {
-    let (topic, is_new) = (topic_of(store, what), is_mirror(store, what).await?);
+    let topic = topic_of(store, what);
+    let is_new = is_mirror(store, what).await?;
     if is_new {
         exclude_processes(store, what, is_undo).await?;
     }
@@ -315,7 +317,8 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
         None => None,
     };
     // An offset names the next record, but a revision the last change.
-    let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
+    let copied = checkpoint::number_of(record.position.as_deref());
+    let shift = topic.is_none();
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
     let mut mismatches = takeover::Mismatches::default();
     if !record.is_of_standby {
@@ -325,7 +328,8 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
             takeover::repair_feeds(store, what, &standby).await?;
         }
     }
-    let (is_incomplete, position) = (record.is_incomplete(), record.position);
+    let is_incomplete = record.is_incomplete();
+    let position = record.position;
     Ok(Some(Promotion {
         is_new,
         position,
@@ -349,8 +353,10 @@ async fn make_writable(
     topic: Option<&Topic>,
     record: &mut Promoted,
 ) -> Result<bool, MirrorError> {
-    let (key, record_key) = (checkpoint::key(what), checkpoint::promoted_key(what));
-    let (last, marked) = (store.get(key.clone()).await?, marked(topic).await?);
+    let key = checkpoint::key(what);
+    let record_key = checkpoint::promoted_key(what);
+    let last = store.get(key.clone()).await?;
+    let marked = marked(topic).await?;
     // After an interruption, the record has the exact end of a topic that is writable already.
     if let Some(last) = &last
         && (topic.is_none() || marked.is_some() || record.position.is_none())
@@ -430,7 +436,8 @@ pub(super) async fn admit(
     if state_of(store).await?.phase.is_standby() {
         return Err(MirrorError::Overlaps(all_keys()));
     }
-    let (what, key) = (&mirror.what, checkpoint::promoted_key(&mirror.what));
+    let what = &mirror.what;
+    let key = checkpoint::promoted_key(&mirror.what);
     let Some(record) = store.get(key.clone()).await? else { return Ok(()) };
     let is_in_use = has_data(&mirror.target, what).await?;
     if !may_override {

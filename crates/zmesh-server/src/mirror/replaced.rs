@@ -63,9 +63,13 @@ impl Replacement {
         source_view: &PinnedView,
         target_view: &PinnedView,
     ) -> Result<Step, MirrorError> {
-        let (what, range) = (What::Keys(prefix.to_owned()), KeyRange::prefix(prefix.to_owned()));
+        let what = What::Keys(prefix.to_owned());
+        let range = KeyRange::prefix(prefix.to_owned());
         let mut comparison = KeyComparison::new(source_view, target_view, &range);
-        let (mut changed, mut deleted, mut bytes, mut names) = (0_u64, 0_u64, 0, Vec::new());
+        let mut changed = 0_u64;
+        let mut deleted = 0_u64;
+        let mut bytes = 0;
+        let mut names = Vec::new();
         while let Some(pair) = comparison.next().await? {
             let KeyMatch::Different { source, target: Some(key) } = pair else { continue };
             *(if source.is_some() { &mut changed } else { &mut deleted }) += 1;
@@ -100,16 +104,17 @@ impl Replacement {
         target_view: &PinnedView,
         lift: impl Future<Output = Result<(), Error>>,
     ) -> Result<bool, MirrorError> {
-        let (start, range) =
-            (Self::plan(target, "", source_view, target_view).await?, KeyRange::prefix(""));
+        let start = Self::plan(target, "", source_view, target_view).await?;
+        let range = KeyRange::prefix("");
         lift.await?;
         target.txn().then_step(start).await?;
         let Some(replacement) = Self::load(target, "").await? else { return Ok(false) };
-        let (prefix, mut writer) = (replacement.kept_prefix(), Writer::new(target, None));
+        let prefix = replacement.kept_prefix();
+        let mut writer = Writer::new(target, None);
         replacement.keep(target, &mut writer, &range, source_view, target_view).await?;
         // A standby's keys have the source's revisions, which do not show that these are new.
-        let (mut comparison, mut count) =
-            (KeyComparison::new(source_view, target_view, &range), 0_u64);
+        let mut comparison = KeyComparison::new(source_view, target_view, &range);
+        let mut count = 0_u64;
         while let Some(pair) = comparison.next().await? {
             if let KeyMatch::Different { source: Some(key), target: None } = pair
                 && key.created <= target_view.revision.number
@@ -132,7 +137,8 @@ impl Replacement {
         else {
             return Ok(None);
         };
-        let (key, expires_at) = (entry.key, attributes.expires_at);
+        let key = entry.key;
+        let expires_at = attributes.expires_at;
         Ok(serde_json::from_slice(&entry.value).ok().map(|it| Self { key, expires_at, ..it }))
     }
 
@@ -145,7 +151,8 @@ impl Replacement {
     pub(super) async fn describe_undo(&self, target: &Kv, prefix: &str) -> Result<String, Error> {
         let (view, pin) = PinnedView::pinned(target).await?;
         let mut present = view.keys(&KeyRange::prefix(prefix.to_owned())).without_elements();
-        let (until, mut added) = (self.until.unwrap_or(u64::MAX), 0);
+        let until = self.until.unwrap_or(u64::MAX);
+        let mut added = 0;
         while let Some(key) = next_mirrored(&mut present).await? {
             added +=
                 u64::from(key.created > self.since && !view.is_written_after(&key, until).await?);
@@ -173,7 +180,8 @@ impl Replacement {
         }
         clear_range(target, &self.kept()).await?;
         let mut comparison = KeyComparison::new(source_view, target_view, range);
-        let (mut leases, mut count) = (LeaseTtls::new(target), 0_u64);
+        let mut leases = LeaseTtls::new(target);
+        let mut count = 0_u64;
         let now = target_view.time.to_wall(target_view.time.now);
         while let Some(pair) = comparison.next().await? {
             let KeyMatch::Different { target: Some(key), .. } = pair else { continue };
@@ -189,7 +197,8 @@ impl Replacement {
             writer.push(steps).await?;
             count += 1;
         }
-        (self.since, self.keys) = (target_view.revision.number, Some(count));
+        self.since = target_view.revision.number;
+        self.keys = Some(count);
         writer.push(self.steps()).await?;
         writer.flush().await
     }
@@ -204,7 +213,8 @@ impl Replacement {
         {
             return self.discard(target).await;
         }
-        let (mut writer, mut range) = (Writer::new(target, None), Some(self.kept()));
+        let mut writer = Writer::new(target, None);
+        let mut range = Some(self.kept());
         while let Some(rest) = range {
             let page = target.list(rest.clone()).keys_only().await?;
             for entry in page.entries {
@@ -254,7 +264,8 @@ impl Replacement {
         writer: &mut Writer,
         range: &KeyRange,
     ) -> Result<u64, Error> {
-        let (mut present, until) = (view.keys(range).without_elements(), self.until.unwrap_or(0));
+        let mut present = view.keys(range).without_elements();
+        let until = self.until.unwrap_or(0);
         let mut newer = BTreeSet::new();
         while let Some(key) = next_mirrored(&mut present).await? {
             if view.is_written_after(&key, until).await? {
@@ -272,8 +283,8 @@ impl Replacement {
                 writer.push(vec![Step::Operation(Operation::clear(name))]).await?;
             }
         }
-        let (mut kept, mut restored) =
-            (view.keys(&KeyRange::between(self.kept_prefix(), added)), 0);
+        let mut kept = view.keys(&KeyRange::between(self.kept_prefix(), added));
+        let mut restored = 0;
         while let (Some(record), Some(key)) = (kept.next().await?, kept.next().await?) {
             let KeyContent::String(mut name) = record.value else { continue };
             let expires_at = name.try_get_u64_le().ok().filter(|time| *time > 0);

@@ -162,7 +162,8 @@ pub async fn get(
 /// Makes the keys with a prefix that had a lease in the source expire after its TTL, unless they
 /// were written since they were copied. Returns their number.
 pub(super) async fn expire_leased(target: &Kv, prefix: &str) -> Result<u64, Error> {
-    let (mut range, mut count) = (notes(prefix.as_bytes()), 0);
+    let mut range = notes(prefix.as_bytes());
+    let mut count = 0;
     loop {
         let page = target.list(range.clone()).await?;
         let leased = page.entries.into_iter().filter_map(|note| {

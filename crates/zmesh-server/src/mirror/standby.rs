@@ -207,8 +207,8 @@ impl CopiedJobs {
                     all.is_partial |= has_due(&topic, keys.told).await?;
                 }
                 let Some(copy) = topic.lineage(&jobs.group).await? else { continue };
-                let (end, offsets) =
-                    (end_of(record), jobs.runs.iter().map(|run| source.surviving(run)));
+                let end = end_of(record);
+                let offsets = jobs.runs.iter().map(|run| source.surviving(run));
                 let group =
                     GroupId { topic: topic.name_bytes(), name: jobs.group.clone(), id: copy.id };
                 all.runs

@@ -55,8 +55,8 @@ impl<'a> StandbyPolicy<'a> {
         target: &'a Node,
         credentials: &'a RestoredCredentials,
     ) -> Result<Self, MirrorError> {
-        let ((at_source, name_at_source), (at_target, _)) =
-            (credential_of(source).await?, credential_of(target).await?);
+        let (at_source, name_at_source) = credential_of(source).await?;
+        let (at_target, _) = credential_of(target).await?;
         Ok(Self { source, target, credentials, at_source, name_at_source, at_target })
     }
 
@@ -95,8 +95,8 @@ impl<'a> StandbyPolicy<'a> {
         let roster = Admin::new(self.target, kv::SERVICE).members(OPERATION_TIMEOUT).await;
         let members =
             Vec::from_iter(roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node));
-        let (PolicyMemo { adopted, replaced, .. }, needed) =
-            (PolicyMemo::of(memo), Needed { members, own_key });
+        let PolicyMemo { adopted, replaced, .. } = PolicyMemo::of(memo);
+        let needed = Needed { members, own_key };
         let own = own_key.iter().map(CredentialId::from).chain(self.at_target);
         own.for_each(|credential| ledger.spare(credential));
         let next = |own: &Definition| {
@@ -155,7 +155,8 @@ pub(super) async fn is_current(source: &Node, memo: &[u8]) -> Result<bool, Mirro
 /// Fails if the source's policy would expose what the target sets aside, or end a credential for good.
 pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<(), MirrorError> {
     let [source, target] = [source, target].map(|it| it.access().with_timeout(OPERATION_TIMEOUT));
-    let (source, target) = (source.read().await?, target.read().await?);
+    let source = source.read().await?;
+    let target = target.read().await?;
     if target.enforced && source.revision > 0 && !source.enforced {
         let reason = "it enforces access rules, and the source does not, which would expose the replaced data";
         return Err(MirrorError::Unfit(reason.to_owned()));
@@ -249,7 +250,8 @@ fn merged(
     let mut next = source.clone();
     next.revision = own.revision;
     for (name, own) in &own.identities {
-        let (mut own, adopted) = (own.clone(), last.0.get(name));
+        let mut own = own.clone();
+        let adopted = last.0.get(name);
         if members.contains(name) || own_key.is_some_and(|key| own.keys.contains(&key)) {
             next.revoked_keys.retain(|key| !own.keys.contains(key));
             next.identities
@@ -337,8 +339,8 @@ mod tests {
             ("local", Role::Client, local),
             ("n1", Role::Peer, member),
         ]);
-        let (source, members) =
-            (policy(&[("hired", Role::Client, hired)]), [NodeId::new("n1").unwrap()]);
+        let source = policy(&[("hired", Role::Client, hired)]);
+        let members = [NodeId::new("n1").unwrap()];
         let last = AdoptedKeys::of(&before);
         let next = merged(&own, &source, &last, &Needed { members: members.into(), own_key: None });
         assert_eq!(names(&next), ["hired", "local", "n1"]);
@@ -347,8 +349,8 @@ mod tests {
     #[test]
     fn member_keeps_its_key_beside_a_namesake_in_the_source() {
         let [ours, theirs] = [(); 2].map(|()| KeyPair::generate().unwrap().public());
-        let (own, mut source) =
-            (policy(&[("n1", Role::Peer, ours)]), policy(&[("n1", Role::Peer, theirs)]));
+        let own = policy(&[("n1", Role::Peer, ours)]);
+        let mut source = policy(&[("n1", Role::Peer, theirs)]);
         source.revoked_keys.insert(ours);
         let members = [NodeId::new("n1").unwrap()];
         let next = merged(
@@ -364,7 +366,8 @@ mod tests {
     #[test]
     fn mirror_keeps_its_key_after_the_source_has_had_and_revoked_it() {
         let key = KeyPair::generate().unwrap().public();
-        let (own, mut source) = (policy(&[("operator", Role::Admin, key)]), Definition::default());
+        let own = policy(&[("operator", Role::Admin, key)]);
+        let mut source = Definition::default();
         source.revoked_keys.insert(key);
         let needed = Needed { members: Vec::new(), own_key: Some(key) };
         assert_eq!(merged(&own, &source, &AdoptedKeys::of(&own), &needed), own);
@@ -373,7 +376,8 @@ mod tests {
     #[test]
     fn mirror_keeps_its_join_token_after_the_source_has_revoked_it() {
         let [key, guest] = [(); 2].map(|()| KeyPair::generate().unwrap().public());
-        let (mut own, mut source) = (Definition::default(), Definition::default());
+        let mut own = Definition::default();
+        let mut source = Definition::default();
         own.join_tokens.push(JoinToken::new(key, Role::Admin));
         own.join_tokens[0].guest = Some(guest);
         source.revoked_keys.extend([key, guest]);

@@ -38,7 +38,8 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
         // Another call has just finished, and has dropped the note from which the verdict is made.
         return Ok(PromotedStandby::default());
     }
-    let (note, topics) = (StandbyNote::of(&state.note), groups.positions().await?);
+    let note = StandbyNote::of(&state.note);
+    let topics = groups.positions().await?;
     if is_undo {
         super::standby_policy::undo(target, &state.memo).await?;
     }
@@ -94,11 +95,15 @@ pub(super) async fn abandon(groups: &StandbyGroups) -> Result<(), MirrorError> {
 /// Ends the last run, and takes the log to the store's cut. Returns the state of the store.
 async fn seal(groups: &StandbyGroups) -> Result<(StandbyState, Vec<CopyVerdict>), MirrorError> {
     groups.submit(0, &CopyCommand::Seal {}).await?;
-    let (states, mut verdicts) = (groups.states().await?, Vec::new());
+    let states = groups.states().await?;
+    let mut verdicts = Vec::new();
     for (group, state) in
         states.iter().enumerate().filter(|(_, it)| (1..=states[0].cut).contains(&it.staged))
     {
-        let (run, cut, note, memo) = (state.run, state.staged, Bytes::new(), Bytes::new());
+        let run = state.run;
+        let cut = state.staged;
+        let note = Bytes::new();
+        let memo = Bytes::new();
         verdicts.push(groups.submit(group, &CopyCommand::Commit { run, cut, note, memo }).await?);
     }
     Ok((states[0].clone(), verdicts))

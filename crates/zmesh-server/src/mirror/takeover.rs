@@ -82,7 +82,9 @@ async fn copy(
     records: Vec<(u64, WithHeaders)>,
     timestamp: u64,
 ) -> Result<(), log::Error> {
-    let (mut next, mut step, mut bytes) = (view.next, Vec::new(), 0);
+    let mut next = view.next;
+    let mut step = Vec::new();
+    let mut bytes = 0;
     for (offset, record) in records {
         bytes += record.bytes() + size_of::<Stored>();
         if bytes > STEP_BYTES && !step.is_empty() {

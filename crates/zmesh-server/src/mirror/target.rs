@@ -166,7 +166,8 @@ fn batches(records: &[(Stored, Headers)]) -> Result<Vec<Batch>, InvalidRecord> {
         (one.offset + 1, one.timestamp) == (next.offset, next.timestamp)
     };
     let batch = |records: &[(Stored, Headers)]| {
-        let (base, timestamp) = (records[0].0.offset, records[0].0.timestamp);
+        let base = records[0].0.offset;
+        let timestamp = records[0].0.timestamp;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
         let whole = |(stored, headers): &(Stored, Headers)| {
             stored.record.clone().with_headers(headers.clone())

@@ -66,8 +66,11 @@ pub(super) async fn copy(
     let [source, target] = [&mirror.source, &mirror.target].map(|node| target::topic(node, name));
     let started = start::start(mirror, store, &source, &target).await?;
     mirror.stop_replacing();
-    let (origin, source_id, id) = (started.origin, started.source.id, started.copy.id);
-    let (next, end) = (started.copy.next.into(), started.source.next.into());
+    let origin = started.origin;
+    let source_id = started.source.id;
+    let id = started.copy.id;
+    let next = started.copy.next.into();
+    let end = started.source.next.into();
     let (schedule, copied_schedule) = Default::default();
     let stored = store.get(checkpoint::key(&mirror.what)).await?;
     let stored = stored.map(|entry| MirrorCheckpoint::of(&entry.value)).unwrap_or_default();
@@ -120,7 +123,8 @@ impl TopicMirror<'_> {
     async fn follow(&self) -> Result<Infallible, MirrorError> {
         let mut tombstones = Tombstones::default();
         let mut tail = self.source.tail_at(&self.origin.at(self.next()));
-        let (mut follower, mut schedule) = (ScheduleFollower::new(), self.schedule.subscribe());
+        let mut follower = ScheduleFollower::new();
+        let mut schedule = self.schedule.subscribe();
         let mut is_busy = false;
         loop {
             let wait = if is_busy { Duration::ZERO } else { POLL_INTERVAL };
@@ -160,7 +164,8 @@ impl TopicMirror<'_> {
         if !follower.is_behind(version) || !target::has_controls(&self.target).await? {
             return Ok(false);
         }
-        let (source, target) = ((&self.source, self.source_id), (&self.target, self.id));
+        let source = (&self.source, self.source_id);
+        let target = (&self.target, self.id);
         let has_more = follower.step(source, target, self.next()).await?;
         self.copied_schedule.send_replace(follower.reached);
         Ok(has_more)
@@ -176,9 +181,11 @@ impl TopicMirror<'_> {
         // A copy that is empty, or that cannot skip, does not end where its tail started.
         let start = step.first().map_or(0, |(first, _)| first.offset);
         let mut next = if self.next() == 0 { start } else { self.next() };
-        let (mut ready, mut bytes) = (RecordsToCopy::new(), 0);
+        let mut ready = RecordsToCopy::new();
+        let mut bytes = 0;
         for record in step {
-            let (mut gap, timestamp) = (next..record.0.offset, record.0.timestamp);
+            let mut gap = next..record.0.offset;
+            let timestamp = record.0.timestamp;
             if !gap.is_empty() && gap.end > tombstones.until {
                 self.write(&ready).await?;
                 let view = self.source_view().await?;
@@ -231,7 +238,8 @@ impl TopicMirror<'_> {
     /// Moves past offsets at the end of the source that have no records, because it skipped them
     /// when it was promoted. Returns the new end.
     async fn skip_unused(&self) -> Result<Option<u64>, Error> {
-        let (next, end) = (self.next(), self.end.load(Ordering::Relaxed));
+        let next = self.next();
+        let end = self.end.load(Ordering::Relaxed);
         if end <= next || !target::has_controls(&self.target).await? {
             return Ok(None);
         }

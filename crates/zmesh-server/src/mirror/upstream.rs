@@ -26,7 +26,8 @@ pub(super) async fn trace(
     target_id: Option<Uuid>,
 ) -> Result<(), MirrorError> {
     let store = |node| Kv::new(node).with_timeout(OPERATION_TIMEOUT);
-    let (source, target) = (store(&mirror.source), store(&mirror.target));
+    let source = store(&mirror.source);
+    let target = store(&mirror.target);
     let cluster = source_id.unwrap_or_default().to_string();
     let mut all = vec![Upstream { cluster, name: mirror.what.name().to_owned() }];
     all.extend(beyond(&source, &mirror.what).await?);
@@ -36,7 +37,8 @@ pub(super) async fn trace(
     }
     all.sort();
     all.dedup();
-    let (key, value) = (checkpoint::upstream_key(&mirror.what), serde_json::to_vec(&all));
+    let key = checkpoint::upstream_key(&mirror.what);
+    let value = serde_json::to_vec(&all);
     let value = value.unwrap_or_default();
     if target.get(key.clone()).await?.is_none_or(|entry| entry.value != value) {
         let is_mirror = Condition::absent(checkpoint::promoted_key(&mirror.what));

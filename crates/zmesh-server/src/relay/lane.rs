@@ -187,7 +187,8 @@ impl LaneRelay {
         &self,
         entries: Vec<(u128, LaneEntry)>,
     ) -> Result<SettledGroups, LaneFailure> {
-        let (client, mut settled) = (self.client()?, Vec::new());
+        let client = self.client()?;
+        let mut settled = Vec::new();
         let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {
             if let LaneItem::Ack(job) = entry.item {
@@ -248,7 +249,9 @@ async fn propose(
 
 /// Joins entries into one append.
 fn batch(lane: &Lane, source: u64, timestamp: u64, entries: &[(u128, LaneEntry)]) -> RelayedAppend {
-    let (mut records, mut count, mut transactions) = (BytesMut::new(), 0, Vec::new());
+    let mut records = BytesMut::new();
+    let mut count = 0;
+    let mut transactions = Vec::new();
     for (sequence, entry) in entries {
         if let LaneItem::Records(_) = entry.item {
             transactions.push((revision_of(*sequence), u64::from(count)));
@@ -260,7 +263,8 @@ fn batch(lane: &Lane, source: u64, timestamp: u64, entries: &[(u128, LaneEntry)]
     }
     let [first, last] = [entries.first(), entries.last()].map(|it| it.map_or(0, |it| it.0));
     let must_exist = entries.first().and_then(|it| it.1.parcel()).is_some_and(|it| it.must_exist);
-    let (topic, records) = (lane.topic.clone(), Bytes::from(records));
+    let topic = lane.topic.clone();
+    let records = Bytes::from(records);
     let append = Append { topic, expected: None, must_exist, timestamp, count, records };
     RelayedAppend { source, first, last, transactions, append }
 }

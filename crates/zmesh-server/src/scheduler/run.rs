@@ -39,8 +39,10 @@ pub(super) async fn advance(
     let Some(ListedSchedule { schedule, revision, is_blocked, .. }) = schedules.pop() else {
         return Ok(None);
     };
-    let (times, topic) = (DueTimes::new(&schedule.timing)?, log.topic(&id.topic));
-    let (mut progress, mut run) = (schedule.progress, None);
+    let times = DueTimes::new(&schedule.timing)?;
+    let topic = log.topic(&id.topic);
+    let mut progress = schedule.progress;
+    let mut run = None;
     let is_in_outbox = schedule.skips_overlap && !locate(&topic, source, &mut progress).await?;
     progress.through = times.corrected(progress.through, now);
     if let Some(earlier) = pass(&times, &mut progress.through, now).await.checked_sub(1) {
@@ -79,7 +81,8 @@ async fn pass(times: &DueTimes, through: &mut u64, now: u64) -> u64 {
     }
     let mut count = 0;
     while let Some(due) = times.after(*through).filter(|due| *due <= now) {
-        (*through, count) = (due, count + 1);
+        *through = due;
+        count = count + 1;
         tokio::task::consume_budget().await;
     }
     count

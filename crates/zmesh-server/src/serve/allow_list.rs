@@ -68,7 +68,8 @@ impl AllowListFile {
             Err(error) if error.is_missing() => Default::default(),
             read => read?,
         };
-        let (given, problem) = (AllowList::default(), AllowListProblem::of(invalid));
+        let given = AllowList::default();
+        let problem = AllowListProblem::of(invalid);
         Ok(Self { path: path.to_owned(), given, listed, loaded: version, last: version, problem })
     }
 
@@ -123,8 +124,9 @@ impl AllowListFile {
         }
         match read_sound_allow_list(&self.path) {
             Ok((listed, invalid)) => {
-                (self.listed, self.loaded, self.problem) =
-                    (listed, version, AllowListProblem::of(invalid));
+                self.listed = listed;
+                self.loaded = version;
+                self.problem = AllowListProblem::of(invalid);
                 true
             }
             Err(error) => {
@@ -168,7 +170,8 @@ impl AllowListProblem {
         match self {
             Self::Unreadable(_) => "cannot be read: the last version stays in effect".to_owned(),
             Self::Invalid(lines) => {
-                let (count, first) = (lines.len(), lines.first().map_or(0, |invalid| invalid.line));
+                let count = lines.len();
+                let first = lines.first().map_or(0, |invalid| invalid.line);
                 format!(
                     "has {count} invalid lines, starting at line {first}: their keys are rejected"
                 )
@@ -181,7 +184,8 @@ impl AllowListProblem {
 fn report(before: &AllowList, now: &AllowList) {
     let keys: BTreeSet<_> = before.iter().chain(now.iter()).map(|(key, _)| key).collect();
     for key in keys {
-        let (was, is) = (before.role(key), now.role(key));
+        let was = before.role(key);
+        let is = now.role(key);
         let Some(allowed) = now.get(key).or_else(|| before.get(key)) else { continue };
         if was != is {
             tracing::info!(%key, node = %allowed.node, %was, %is, "the role of a key has changed");

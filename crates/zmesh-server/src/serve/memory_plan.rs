@@ -41,7 +41,8 @@ impl MemoryPlan {
         let total = total.max(TOTAL_BYTES_MIN);
         if !has_store {
             let usable = total - OVERHEAD_BYTES_MAX.min(total / 4);
-            let (messages, store) = (messages.unwrap_or(usable), Ceiling { bytes: 0, is_explicit });
+            let messages = messages.unwrap_or(usable);
+            let store = Ceiling { bytes: 0, is_explicit };
             return Self { total, messages: messages.min(usable), store, other: 0 };
         }
         let usual = (total / 3).clamp(SUFFICIENT_MESSAGE_BYTES, AMPLE_MESSAGE_BYTES).max(total / 5);

@@ -159,7 +159,8 @@ mod tests {
     fn wanted_mib(members: &[u64], store: u64, current: Option<u64>) -> Option<u64> {
         let ceiling = |mib| Ceiling { bytes: mib * MIB, is_explicit: false };
         let mut usage = Usage::default();
-        (usage.state.bytes, usage.ceiling) = (store * MIB, current.map(ceiling));
+        usage.state.bytes = store * MIB;
+        usage.ceiling = current.map(ceiling);
         wanted(members.iter().copied().map(ceiling), &usage).map(|it| it.bytes / MIB)
     }
 

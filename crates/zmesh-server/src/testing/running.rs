@@ -92,7 +92,8 @@ impl RunningNode {
             });
             // Dropping the runtime cancels its tasks at whatever await point they have reached.
         })?;
-        let (end, thread) = (Some(end), Some(thread));
+        let end = Some(end);
+        let thread = Some(thread);
         match start.recv().await {
             Some(Ok((node, host, services))) => Ok(Self { node, host, services, end, thread }),
             Some(Err(error)) => Err(error),

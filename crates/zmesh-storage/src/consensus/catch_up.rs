@@ -78,7 +78,8 @@ enum RoundSize {
 
 impl FlowControl {
     fn new(appended: u64) -> Self {
-        let (window, allowed) = (ROUND_BYTES_MIN, Vec::new());
+        let window = ROUND_BYTES_MIN;
+        let allowed = Vec::new();
         Self { window, owed: 0, appended, allowed, rounds: 0, round: None }
     }
 
@@ -147,7 +148,8 @@ impl FlowControl {
 impl<L: Log> Consensus<L> {
     /// Sends to lagging followers what they may be sent in this turn.
     pub(super) fn resume_catch_up(&mut self) {
-        let (commit, catch_up) = (self.commit(), &mut self.catch_up);
+        let commit = self.commit();
+        let catch_up = &mut self.catch_up;
         if catch_up.checkpoint_due <= self.now {
             catch_up.checkpoint_due = self.now + self.options.election_timeout_min;
             catch_up.old = std::mem::replace(&mut catch_up.recent, commit);
@@ -163,7 +165,8 @@ impl<L: Log> Consensus<L> {
         if !was_postponed && self.catch_up.followers.is_empty() {
             return;
         }
-        let (raft_id, last) = (self.raft_id, self.last_index());
+        let raft_id = self.raft_id;
+        let last = self.last_index();
         let progress = self.node.raft.prs().iter();
         let behind = progress.filter(|(id, of)| **id != raft_id && of.next_idx <= last);
         let mut behind: Vec<_> = behind.map(|(id, of)| (*id, of.next_idx)).collect();
@@ -185,7 +188,8 @@ impl<L: Log> Consensus<L> {
     /// probing it or sending it a snapshot.
     fn send_old_entries(&mut self, to: u64, flow: Option<FlowControl>) -> Option<FlowControl> {
         let progress = self.node.raft.prs().get(to)?;
-        let (matched, next) = (progress.matched, progress.next_idx);
+        let matched = progress.matched;
+        let next = progress.next_idx;
         if progress.state != ProgressState::Replicate {
             self.send_up_to(to, ROUND_BYTES_MIN);
             return None;
@@ -232,7 +236,9 @@ mod tests {
     /// rounds in microseconds, and their throughput.
     fn run(latency: u64, bandwidth: u64, load: u64) -> (u64, u64) {
         let at = |micros| Time::from_start(Duration::from_micros(micros));
-        let (mut flow, mut now, mut rounds) = (FlowControl::new(0), 0, Vec::new());
+        let mut flow = FlowControl::new(0);
+        let mut now = 0;
+        let mut rounds = Vec::new();
         for index in 1..=200 {
             let (bytes, size) = flow.allowance(at(now), Duration::MAX).unwrap();
             flow.sent(at(now), bytes, size, index);
@@ -264,7 +270,9 @@ mod tests {
 
     #[test]
     fn round_is_awaited_unless_it_is_silent_or_lost_or_the_log_outgrows_it() {
-        let (mut flow, now, second) = (FlowControl::new(0), Time::ZERO, Duration::from_secs(1));
+        let mut flow = FlowControl::new(0);
+        let now = Time::ZERO;
+        let second = Duration::from_secs(1);
         flow.sent(now, MIB, RoundSize::Window, 10);
         flow.observe(now, 9, 11, MIB);
         assert_eq!(flow.allowance(now, second), None);

@@ -75,8 +75,10 @@ impl<L: Log> Consensus<L> {
         }
         let mut ready = self.node.ready();
         let number = ready.number();
-        let (now, later) = (ready.take_messages(), ready.take_persisted_messages());
-        let (term, vote) = (self.node.raft.term, self.node.raft.vote);
+        let now = ready.take_messages();
+        let later = ready.take_persisted_messages();
+        let term = self.node.raft.term;
+        let vote = self.node.raft.vote;
         write(wal::HardState { term, vote, commit: snapshot.point.index })?;
         self.durable = (term, vote);
         self.node.mut_store().reset();

@@ -137,7 +137,8 @@ impl ReadLease {
             let Some(pending) = self.pending.pop_front() else { break };
             if pending.round == round {
                 self.length = self.length_max.min(pending.promise / 2);
-                (self.granted, self.until) = (pending.epoch, pending.started + self.length);
+                self.granted = pending.epoch;
+                self.until = pending.started + self.length;
             }
         }
     }

@@ -270,8 +270,10 @@ impl Membership {
     /// for configurations that no change can produce, on which the `raft` crate would panic.
     pub fn decode(data: &Bytes) -> Option<Self> {
         let mut input = data.clone();
-        let (count, flags) = (input.try_get_u8().ok()?, input.try_get_u8().ok()?);
-        let (mut names, mut conf) = (BTreeMap::new(), ConfState::default());
+        let count = input.try_get_u8().ok()?;
+        let flags = input.try_get_u8().ok()?;
+        let mut names = BTreeMap::new();
+        let mut conf = ConfState::default();
         let level = match flags & 2 {
             0 => LEVEL_MIN,
             _ => input.try_get_u32_le().ok().filter(|level| AGREED.contains(level))?,
@@ -472,7 +474,8 @@ mod tests {
     /// Each initial member computes the bootstrap independently, from a list in any order.
     #[test]
     fn bootstrap_does_not_depend_on_the_order_of_members() {
-        let (a, b) = (member(7, "a", true), member(3, "b", true));
+        let a = member(7, "a", true);
+        let b = member(3, "b", true);
         let one = Bootstrap::new(vec![a.clone(), b.clone()]).unwrap();
         let two = Bootstrap::new(vec![b, a]).unwrap();
         assert_eq!(one, two);

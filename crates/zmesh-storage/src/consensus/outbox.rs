@@ -144,7 +144,8 @@ impl<L: Log> Consensus<L> {
         if !self.outbox.is_thrifty || self.role() != Role::Leader {
             return;
         }
-        let (raft, commit) = (&self.node.raft, self.commit());
+        let raft = &self.node.raft;
+        let commit = self.commit();
         if std::mem::replace(&mut self.outbox.commit, commit) != commit {
             for (raft_id, queue) in &mut self.outbox.queues {
                 queue.missed_commit =

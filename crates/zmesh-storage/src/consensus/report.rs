@@ -63,7 +63,8 @@ impl Report {
     /// Reads the report from a heartbeat response; `None` if the sender includes none.
     pub(super) fn of(answer: &Message) -> Option<Self> {
         let promise = Duration::from_millis(answer.reject_hint);
-        let (has_room, is_low) = (answer.log_term & IS_FULL == 0, answer.log_term & IS_LOW != 0);
+        let has_room = answer.log_term & IS_FULL == 0;
+        let is_low = answer.log_term & IS_LOW != 0;
         let held_mib = answer.log_term >> HELD_SHIFT;
         (answer.log_term & REPORTS != 0).then_some(Self { promise, has_room, is_low, held_mib })
     }
@@ -90,7 +91,8 @@ impl<L: Log> Consensus<L> {
     /// behind those that are on the disk.
     pub fn set_reserve(&mut self, is_low: bool, bytes: u64) {
         let unwritten = self.node.store().unconfirmed_bytes();
-        (self.room.is_low, self.room.allowance) = (is_low, Some(bytes.saturating_sub(unwritten)));
+        self.room.is_low = is_low;
+        self.room.allowance = Some(bytes.saturating_sub(unwritten));
     }
 
     /// Sets the size of the log that the state machine refers to.

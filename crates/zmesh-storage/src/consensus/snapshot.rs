@@ -67,7 +67,8 @@ impl Snapshot {
     /// Decodes the `data` field produced by [`Self::to_raft`]; `None` if malformed.
     pub(super) fn decode(point: Point, data: &Bytes) -> Option<Self> {
         let mut input = data.clone();
-        let (bytes, checksum) = (input.try_get_u64_le().ok()?, input.try_get_u32_le().ok()?);
+        let bytes = input.try_get_u64_le().ok()?;
+        let checksum = input.try_get_u32_le().ok()?;
         let membership = Membership::decode(&input)?;
         Some(Self { point, membership, bytes, checksum })
     }

@@ -81,7 +81,8 @@ impl<L: Log> RaftWindow<L> {
         let wal::HardState { term, vote, commit } = hard_state;
         let hard_state = HardState { term, vote, commit, ..HardState::default() };
         let failure = RefCell::new(None);
-        let (budget, postponed) = (Cell::new(TURN_BYTES_MAX), Cell::new(false));
+        let budget = Cell::new(TURN_BYTES_MAX);
+        let postponed = Cell::new(false);
         Self {
             log,
             unconfirmed: VecDeque::new(),

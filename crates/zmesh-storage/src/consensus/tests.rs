@@ -73,7 +73,9 @@ fn replica(raft_id: u64, voters: u64, seed: u64) -> Replica {
         now: Time::ZERO,
     };
     let consensus = Consensus::new(setup).unwrap();
-    let (applied, reads, installed) = (Vec::new(), Vec::new(), Vec::new());
+    let applied = Vec::new();
+    let reads = Vec::new();
+    let installed = Vec::new();
     Replica { consensus, log, applied, reads, installed }
 }
 
@@ -114,7 +116,8 @@ impl Replica {
         let log = self.log.clone();
         let installed = self.consensus.install(offer, |_| {
             let mut log = log.0.borrow_mut();
-            (log.base, log.entries) = (Some(point), Vec::new());
+            log.base = Some(point);
+            log.entries = Vec::new();
             Ok::<(), ()>(())
         });
         if installed.unwrap() {
@@ -479,8 +482,11 @@ fn vote_is_sent_only_after_it_is_persisted() {
     let mut voter = free_voter();
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgRequestVote);
-    (message.from, message.to, message.term) = (2, 1, 2);
-    (message.index, message.log_term) = (1, 1);
+    message.from = 2;
+    message.to = 1;
+    message.term = 2;
+    message.index = 1;
+    message.log_term = 1;
     voter.step(message).unwrap();
     let persist = voter.consensus.poll().unwrap().persist.unwrap();
     assert_eq!(persist.hard_state.unwrap().vote, 2);
@@ -497,8 +503,11 @@ fn vote_in_a_known_term_is_persisted_too() {
     let request = |from, log_term| {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgRequestVote);
-        (message.from, message.to, message.term) = (from, 1, 3);
-        (message.index, message.log_term) = (3, log_term);
+        message.from = from;
+        message.to = 1;
+        message.term = 3;
+        message.index = 3;
+        message.log_term = log_term;
         message
     };
     let mut response = request(3, 1);

@@ -136,11 +136,13 @@ pub(super) fn check<T: Storage>(raft: &Raft<T>, message: &Message) -> Result<(),
 fn check_append(message: &Message) -> Result<(), Refusal> {
     // Every log begins with the bootstrap entry, so an append always has a previous entry.
     refuse(message.index == 0 || message.log_term == 0, "append without a previous entry")?;
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     for entry in message.get_entries() {
         refuse(entry.index != index + 1, "append with a gap")?;
         refuse(entry.term < term, "entry terms decrease")?;
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
     }
     refuse(term > message.term, "entry from a future term")
 }

@@ -180,7 +180,8 @@ pub fn decode(frame: &Bytes, expected: Envelope) -> Result<Vec<Message>, WireErr
     }
     let count = usize::from(input.try_get_u16_le()?);
     let cluster = Uuid::from_u128(input.try_get_u128()?);
-    let (from, to) = (input.try_get_u64_le()?, input.try_get_u64_le()?);
+    let from = input.try_get_u64_le()?;
+    let to = input.try_get_u64_le()?;
     if (Envelope { cluster, from, to }) != expected {
         return Err(WireError::WrongEnvelope);
     }
@@ -342,7 +343,8 @@ fn decode_snapshot(input: &mut Bytes, message: &mut Message) -> Result<(), WireE
     if !message.get_entries().is_empty() {
         return Err(WireError::Reserved);
     }
-    (message.index, message.log_term) = (0, 0);
+    message.index = 0;
+    message.log_term = 0;
     message.set_snapshot(snapshot.to_raft());
     Ok(())
 }

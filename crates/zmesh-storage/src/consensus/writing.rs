@@ -96,7 +96,8 @@ impl<L: Log> Consensus<L> {
             return None;
         }
         if durable != self.durable {
-            (self.durable, self.durable_with) = (durable, number);
+            self.durable = durable;
+            self.durable_with = number;
         }
         self.writing.push_back((number, entries.last().map(|last| (last.index, last.term))));
         Some(Persist { number, hard_state, entries: entries.iter().map(entry_to_log).collect() })

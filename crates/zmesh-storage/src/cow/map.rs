@@ -76,7 +76,9 @@ impl<K: SortKey, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut node, mut path, mut shift) = (&*self.root.node, NonZeroU64::MIN, 1);
+        let mut node = &*self.root.node;
+        let mut path = NonZeroU64::MIN;
+        let mut shift = 1;
         loop {
             let found = node.search(key);
             path |= (child(found) as u64).wrapping_shl(shift);
@@ -145,7 +147,8 @@ impl<K: SortKey, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut node, mut before) = (&*self.root.node, 0);
+        let mut node = &*self.root.node;
+        let mut before = 0;
         loop {
             match node {
                 TreeNode::Branch(children) => {
@@ -193,7 +196,8 @@ impl<K: SortKey, V> Map<K, V> {
         K: Borrow<Q>,
     {
         let root = &*self.root.node;
-        let (front, back) = (root.after(bounds.start_bound()), root.up_to(bounds.end_bound()));
+        let front = root.after(bounds.start_bound());
+        let back = root.up_to(bounds.end_bound());
         let has_any = front.first().zip(back.last()).is_some_and(|(first, last)| first.0 <= last.0);
         Range { root, front: if has_any { front } else { &[] }, back }
     }
@@ -224,7 +228,8 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut tree, mut path) = (&mut self.root, path.0.get() >> 1);
+        let mut tree = &mut self.root;
+        let mut path = path.0.get() >> 1;
         loop {
             let at = usize::try_from(path % FULL as u64).ok()?;
             path /= FULL as u64;
@@ -260,7 +265,9 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
     ) where
         K: Borrow<Q>,
     {
-        let (mut path, mut depth, mut tree) = ([0; DEPTH_MAX], 0, &mut self.root);
+        let mut path = [0; DEPTH_MAX];
+        let mut depth = 0;
+        let mut tree = &mut self.root;
         let found = loop {
             let node = Arc::make_mut(&mut tree.node);
             let found = node.search(key);
@@ -272,7 +279,8 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
                 }
                 (TreeNode::Branch(children), found) => {
                     path[depth] = through(found);
-                    (tree, depth) = (children.value_mut(child(found)), depth + 1);
+                    tree = children.value_mut(child(found));
+                    depth = depth + 1;
                 }
             }
         };

@@ -93,7 +93,9 @@ mod tests {
     #[test]
     fn queue_and_its_clones_match_vec_deque() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut queue, mut model, mut clones) = (Queue::default(), VecDeque::new(), Vec::new());
+        let mut queue = Queue::default();
+        let mut model = VecDeque::new();
+        let mut clones = Vec::new();
         for item in 0..40_000_usize {
             if rng.u8(..10) < [8, 5, 1, 4][item / 2_000 % 4] {
                 queue.push_back(item);

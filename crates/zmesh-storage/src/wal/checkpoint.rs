@@ -66,7 +66,8 @@ pub(super) fn read(
     file.read_at(&mut bytes, 0).ok()?;
     let (covered, crc) = bytes.split_last_chunk::<4>()?;
     let mut input = covered.strip_prefix(&MAGIC)?;
-    let (version, sequence) = (input.try_get_u32_le().ok()?, input.try_get_u32_le().ok()?);
+    let version = input.try_get_u32_le().ok()?;
+    let sequence = input.try_get_u32_le().ok()?;
     let is_in_use = contents.first_sequence < sequence && sequence <= contents.tail.sequence;
     if version != VERSION || !is_in_use {
         return None;

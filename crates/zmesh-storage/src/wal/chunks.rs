@@ -37,7 +37,8 @@ impl<'a> Chunks<'a> {
 
     /// The next record and its offset; `None` if no valid record follows.
     pub(super) fn record(&mut self) -> Result<Option<(usize, WalRecord<'_>)>, WalError> {
-        let (offset, seed) = (self.offset(), self.segment.seed);
+        let offset = self.offset();
+        let seed = self.segment.seed;
         self.fill(HEADER_BYTES)?;
         let rest = &self.bytes[self.at..];
         // Verifying a header costs as much as parsing a small record, so verify it here only if the
@@ -61,7 +62,8 @@ impl<'a> Chunks<'a> {
             if !zeros::is_zero(&self.bytes[self.at..]) {
                 return Ok(false);
             }
-            (self.begin, self.at) = (self.begin + self.bytes.len(), 0);
+            self.begin = self.begin + self.bytes.len();
+            self.at = 0;
             self.bytes.clear();
             if self.begin >= self.end {
                 return Ok(true);
@@ -78,7 +80,8 @@ impl<'a> Chunks<'a> {
             return Ok(());
         }
         self.bytes.copy_within(self.at.., 0);
-        (self.begin, self.at) = (self.offset(), 0);
+        self.begin = self.offset();
+        self.at = 0;
         let bytes = wanted.max(CHUNK_BYTES).min(self.end - self.begin);
         zeros::resize(&mut self.bytes, bytes);
         let read =
@@ -108,7 +111,8 @@ mod tests {
             sizes in prop::collection::vec(prop_oneof![0_usize..300, 100_000_usize..400_000], 1..12),
             flipped in prop::option::of((any::<prop::sample::Index>(), 0_u8..8)),
         ) {
-            let (disk, dir) = (std::sync::Arc::new(MemoryDisk::new()), Path::new("data"));
+            let disk = std::sync::Arc::new(MemoryDisk::new());
+            let dir = Path::new("data");
             let identity =
                 Identity { cluster: uuid::Uuid::nil(), node: "n".parse().unwrap(), raft_id: 1 };
             let options = Options { segment_bytes: 6 << 20, reserve_bytes: 0, ..Options::default() };

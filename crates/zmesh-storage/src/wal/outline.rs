@@ -64,7 +64,8 @@ impl Outline {
             Some(block) if !replaces && block.bytes + bytes <= BLOCK_BYTES => block.bytes += bytes,
             Some(_) | None => self.blocks.push(Block { index: at.index, offset: *end, bytes }),
         }
-        (*last, *end) = (at, *end + bytes);
+        *last = at;
+        *end = *end + bytes;
     }
 }
 

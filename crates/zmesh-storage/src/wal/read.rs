@@ -103,7 +103,8 @@ impl Wal {
         let begun = blocks.partition_point(|block| block.index <= reading.wanted.start);
         let place =
             begun.checked_sub(1).ok_or_else(|| segment.corrupt(0, "an entry is missing"))?;
-        let (blocks, first) = (&blocks[place..], blocks[place]);
+        let first = blocks[place];
+        let blocks = &blocks[place..];
         // A large block is a single record, so there is no need to read it to know its size.
         if first.bytes > BLOCK_BYTES && !reading.admits(offset_of(first.bytes)) {
             return Ok(());
@@ -135,8 +136,8 @@ impl Wal {
     ) -> Result<(), WalError> {
         let mut at = 0;
         for index in block.index..end {
-            let (rest, offset) =
-                (records.get(at..).unwrap_or_default(), offset_of(block.offset) + at);
+            let rest = records.get(at..).unwrap_or_default();
+            let offset = offset_of(block.offset) + at;
             if index < reading.wanted.start {
                 let bytes = record::padded_bytes(rest, segment.seed);
                 at += bytes.ok_or_else(|| segment.corrupt(offset, Damage::Header))?;

@@ -90,7 +90,8 @@ pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<W
     let metadata = MetadataFile::load(&*disk, dir)?.filter(|it| it.contents().is_finished());
     let Some(metadata) = metadata else { return Ok(None) };
     let all = list(&*disk, dir)?;
-    let (files, trust) = (segment_files(&all), trust(&*disk, dir, &all, metadata.contents()));
+    let files = segment_files(&all);
+    let trust = trust(&*disk, dir, &all, metadata.contents());
     let segments = survey(&*disk, dir, &files, metadata.contents(), trust.first_opened())?.segments;
     let replayed = replay(&*disk, &segments, metadata.contents(), trust)?;
     Ok(Some(assemble(disk, dir, lock, Options::default(), metadata, replayed)))
@@ -209,7 +210,8 @@ pub(super) fn survey(
         let segment = match Segment::open(disk, path, &contents.identity) {
             Ok(segment) => segment,
             Err(WalError::MisnamedSegment { found, .. }) if files.contains(&dir.join(&found)) => {
-                let (file, other) = (path.clone(), dir.join(found));
+                let file = path.clone();
+                let other = dir.join(found);
                 return Err(WalError::DuplicateSegment { file, other });
             }
             Err(WalError::Corrupt { .. })
@@ -305,7 +307,8 @@ fn check_sequence(
         match (found.next(), previous) {
             (Some((sequence, path)), _) if sequence == expected => previous = Some(path),
             (Some((sequence, path)), Some(other)) if sequence < expected => {
-                let (file, other) = (path.clone(), other.clone());
+                let file = path.clone();
+                let other = other.clone();
                 return Err(WalError::DuplicateSegment { file, other });
             }
             _ => {
@@ -343,7 +346,8 @@ fn rewrite(active: &Segment, from: u32, to: u32) -> Result<(), WalError> {
     let mut bytes = vec![0; REWRITE_BYTES.min(offset_of(to - from))];
     for begin in (from..to).step_by(REWRITE_BYTES) {
         let count = REWRITE_BYTES.min(offset_of(to - begin));
-        let (part, begin) = (&mut bytes[..count], u64::from(begin));
+        let part = &mut bytes[..count];
+        let begin = u64::from(begin);
         active.file.read_at(part, begin).map_err(WalError::io("read", &active.path))?;
         active.file.write_at(part, begin).map_err(WalError::write(&active.path, count))?;
     }

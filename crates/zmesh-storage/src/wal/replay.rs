@@ -69,7 +69,8 @@ pub(super) fn replay(
     if let ReplayBasis::Checkpoint(checkpoint) = trust {
         replay.table = checkpoint.table;
     }
-    let (mut read_bytes, mut report_at) = (0, 0);
+    let mut read_bytes = 0;
+    let mut report_at = 0;
     for (done, (listed, next)) in segments.iter().zip(later).enumerate() {
         let next = Segment::open(disk, &next.path, &contents.identity)?;
         let summary = uses_indexes.then(|| index::read_summary(disk, &segment)).flatten();
@@ -78,7 +79,8 @@ pub(super) fn replay(
             sealed.push_indexed(listed);
         } else {
             if read_bytes >= report_at {
-                let (file, total) = (segment.path.display(), later.len());
+                let file = segment.path.display();
+                let total = later.len();
                 tracing::info!(%file, done, total, "indexing WAL segments");
                 report_at = read_bytes + PROGRESS_BYTES;
             }
@@ -228,7 +230,8 @@ impl Replay {
             let reason = format!("the log was synced up to byte {}", contents.tail.offset);
             return Err(active.corrupt(offset, reason));
         }
-        let (last, commit) = (self.table.last().index, contents.hard_state.commit);
+        let last = self.table.last().index;
+        let commit = contents.hard_state.commit;
         if last < commit {
             let reason = format!("the log ends with entry {last}, but {commit} is committed");
             return Err(active.corrupt(offset, reason));
@@ -261,7 +264,8 @@ mod tests {
     /// With one synced bit flipped, the WAL opens with all entries or not at all.
     fn damage_is_never_truncated(seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (disk, dir) = (MemoryDisk::new(), Path::new("/data"));
+        let disk = MemoryDisk::new();
+        let dir = Path::new("/data");
         let options =
             Options { segment_bytes: 1 << 13, reserve_bytes: 0, window_bytes_max: 1 << 10 };
         let node = NodeId::new("a").unwrap();

@@ -68,8 +68,10 @@ impl ReservingDisk {
         dir: &Path,
         needed: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Self {
-        let (path, needed) = (Mutex::new(dir.join(FILE)), Box::new(needed));
-        let (is_inherited, unbacked_bytes) = (AtomicBool::new(true), AtomicU64::new(0));
+        let path = Mutex::new(dir.join(FILE));
+        let needed = Box::new(needed);
+        let is_inherited = AtomicBool::new(true);
+        let unbacked_bytes = AtomicU64::new(0);
         Self(Arc::new(ReserveFile { disk, path, needed, is_inherited, unbacked_bytes }))
     }
 }
@@ -78,11 +80,13 @@ impl ReserveFile {
     /// Runs an operation that needs up to `bytes` of space, taking that from the reserve if needed.
     fn spend<T>(&self, bytes: u64, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // The file system needs some space for itself, and another program may be faster.
-        let (mut released, mut extra) = (bytes, BLOCK_BYTES);
+        let mut released = bytes;
+        let mut extra = BLOCK_BYTES;
         loop {
             match operation() {
                 Err(error) if is_full(&error) && self.release(released).unwrap_or(false) => {
-                    (released, extra) = (extra, extra.saturating_mul(2));
+                    released = extra;
+                    extra = extra.saturating_mul(2);
                 }
                 result => return result,
             }
@@ -116,7 +120,8 @@ impl ReserveFile {
     /// Resizes the file as far as the free space allows, or by what was freed since `free_before`.
     /// Returns the space that the replicas can use.
     fn replenish(&self, dir: &Path, free_before: Option<u64>) -> io::Result<Option<u64>> {
-        let (needed, path) = ((self.needed)(), self.path.lock());
+        let needed = (self.needed)();
+        let path = self.path.lock();
         let Some(free) = self.disk.free_bytes(dir)? else { return Ok(None) };
         let unbacked = self.unbacked_bytes.load(Ordering::Relaxed);
         let opened = self
@@ -171,7 +176,8 @@ fn occupy(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
         return Ok(());
     }
     file.set_len(start)?;
-    let (mut random, mut chunk) = (fastrand::Rng::with_seed(start), vec![0; FILL_BYTES]);
+    let mut random = fastrand::Rng::with_seed(start);
+    let mut chunk = vec![0; FILL_BYTES];
     for offset in (start..range.end).step_by(FILL_BYTES) {
         chunk.truncate(usize::try_from(range.end - offset).unwrap_or(usize::MAX));
         random.fill(&mut chunk);

@@ -59,8 +59,10 @@ impl SegmentScrub {
     ) -> Result<Option<Self>, WalError> {
         match Segment::open(&ReadOnlyDisk(Arc::clone(disk)), path, identity) {
             Ok(segment) => {
-                let (disk, offset) = (Arc::clone(disk), offset_of(START));
-                let (last, last_expected) = (segment.before.index, None);
+                let disk = Arc::clone(disk);
+                let offset = offset_of(START);
+                let last = segment.before.index;
+                let last_expected = None;
                 Ok(Some(Self { disk, segment, offset, has_ended: false, last, last_expected }))
             }
             Err(WalError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),

@@ -52,7 +52,8 @@ struct ClosedSegment {
 impl Sealed {
     /// Adds a segment that has an index file.
     pub(super) fn push_indexed(&mut self, listed: &ListedSegment) {
-        let (path, sequence) = (listed.path.clone(), listed.sequence);
+        let path = listed.path.clone();
+        let sequence = listed.sequence;
         self.segments.push_back(ClosedSegment { path, sequence, unsaved: None });
     }
 
@@ -61,7 +62,8 @@ impl Sealed {
         let is_saved = index::write(disk, &segment, &outline);
         let blocks: Arc<[Block]> = outline.blocks.into();
         let unsaved = (!is_saved).then(|| Arc::clone(&blocks));
-        let (path, sequence) = (segment.path.clone(), segment.name.sequence);
+        let path = segment.path.clone();
+        let sequence = segment.name.sequence;
         self.segments.push_back(ClosedSegment { path, sequence, unsaved });
         self.remember(Arc::new(OpenSegment { segment, blocks }));
     }

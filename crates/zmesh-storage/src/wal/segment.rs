@@ -186,7 +186,8 @@ impl Segment {
             return Err(WalError::Corrupt { file: path.to_path_buf(), offset: length, reason });
         }
         let allocated = header.allocated;
-        let (name, before) = (header.name, header.before);
+        let name = header.name;
+        let before = header.before;
         let seed = seed(identity, name);
         Ok(Self { file, path: path.to_path_buf(), name, before, seed, allocated, written: 0 })
     }
@@ -219,7 +220,8 @@ impl Segment {
         // Zero the header last: it marks the record as torn, and this operation may be interrupted
         // too.
         let mut torn = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
-        let (start, end) = (u64::from(start), u64::from(end));
+        let start = u64::from(start);
+        let end = u64::from(end);
         let header_end = end.min(start + HEADER_BYTES as u64);
         self.file.read_at(&mut torn, start).map_err(WalError::io("read", &self.path))?;
         let cut = self.zero(header_end, end).and_then(|()| self.zero(start, header_end));
@@ -265,7 +267,8 @@ impl Segment {
 
     /// Builds the error for corruption at `offset`.
     pub(super) fn corrupt(&self, offset: usize, reason: impl ToString) -> WalError {
-        let (file, offset) = (self.path.clone(), offset as u64);
+        let file = self.path.clone();
+        let offset = offset as u64;
         WalError::Corrupt { file, offset, reason: reason.to_string() }
     }
 }
@@ -299,7 +302,8 @@ impl Header {
             u32::from_le_bytes(payload[at..at + 4].try_into().expect("a slice of four bytes"))
         });
         if version > SEGMENT_VERSION {
-            let (found, supported) = (version, SEGMENT_VERSION);
+            let found = version;
+            let supported = SEGMENT_VERSION;
             return Err(WalError::NewerFormat { file: path.to_path_buf(), found, supported });
         }
         let before = found.index.checked_sub(1).map(|index| Point { index, term: found.term });
@@ -343,7 +347,8 @@ fn encode_header(identity: &Identity, name: SegmentName, before: Point, allocate
     payload.extend_from_slice(&identity.raft_id.to_le_bytes());
     payload.extend_from_slice(&allocated.to_le_bytes());
     payload.resize(PAYLOAD_BYTES, 0);
-    let (term, index) = (before.term, name.first_index);
+    let term = before.term;
+    let index = name.first_index;
     let record =
         WalRecord { content: RecordContent::Header, synced: 0, term, index, payload: &payload };
     let mut bytes = Vec::with_capacity(HEADER_BYTES + PAYLOAD_BYTES);

@@ -119,7 +119,8 @@ impl Wal {
             let left_free = std::mem::take(&mut self.free_bytes_min);
             let bytes = (left_free / OVERDRAFT_PARTS).max(OVERDRAFT_BYTES_MIN);
             self.try_rotate(self.gauge.essential, bytes.min(self.smallest_segment()))?;
-            (self.free_bytes_min, self.has_space) = (left_free, false);
+            self.free_bytes_min = left_free;
+            self.has_space = false;
         }
         Ok(self.has_space)
     }

@@ -100,7 +100,8 @@ impl EntryTable {
     /// The inverse of [`Self::encode`]; `None` if the input is malformed.
     pub(super) fn decode(mut input: &[u8]) -> Option<Self> {
         let [index, term, last] = [(); 3].map(|()| input.try_get_u64_le().ok());
-        let (terms, segments) = (Runs::decode(&mut input)?, Runs::decode(&mut input)?);
+        let terms = Runs::decode(&mut input)?;
+        let segments = Runs::decode(&mut input)?;
         let table =
             Self { base: Point { index: index?, term: term? }, last: last?, terms, segments };
         input.is_empty().then_some(table)

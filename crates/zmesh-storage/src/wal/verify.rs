@@ -121,7 +121,8 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
         Ok(Some(metadata)) => metadata,
         Ok(None) if files.is_empty() => return Ok(report),
         Ok(None) => {
-            let (file, offset) = (dir.join("meta"), 0);
+            let file = dir.join("meta");
+            let offset = 0;
             let reason = "the metadata is missing or empty, but segments exist".to_owned();
             report.push_error(
                 &disk,
@@ -137,7 +138,8 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
     };
     let contents = metadata.contents();
     report.identity = Some(contents.identity.clone());
-    (report.hard_state, report.compaction) = (contents.hard_state, contents.compaction);
+    report.hard_state = contents.hard_state;
+    report.compaction = contents.compaction;
     report.bootstrap = contents.bootstrap.clone();
     report.synced_offset = u64::from(contents.tail.offset);
     report.last = contents.compaction;
@@ -190,7 +192,8 @@ impl LogReport {
         contents: &SlotContents,
     ) -> Result<(), WalError> {
         let mut replay = Replay::after(contents.compaction);
-        let (mut whole, mut sealed): (bool, Option<Segment>) = (true, None);
+        let mut whole: bool = true;
+        let mut sealed: Option<Segment> = None;
         for listed in &survey.segments {
             let segment = Segment::open(disk, &listed.path, &contents.identity)?;
             if let Some(sealed) = sealed.as_ref().filter(|_| whole)
@@ -245,14 +248,16 @@ impl LogReport {
     fn segment(&mut self, replay: &mut Replay, segment: &Segment, contents: &SlotContents) -> bool {
         replay.torn = 0;
         let read = replay.segment(segment, contents);
-        let (first, last) = (segment.name.first_index, replay.table.last().index);
+        let first = segment.name.first_index;
+        let last = replay.table.last().index;
         let content = if offset_of(replay.offset) > offset_of(START) {
             format!("entries {first} to {last}")
         } else {
             "no entries".to_owned()
         };
         let bytes = u64::from(segment.allocated);
-        let (file, kind) = (segment.path.clone(), FileKind::Segment);
+        let file = segment.path.clone();
+        let kind = FileKind::Segment;
         let whole = read.is_ok();
         let verdict = match read {
             Err(error) => Verdict::of(error),

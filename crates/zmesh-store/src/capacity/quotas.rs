@@ -100,7 +100,8 @@ impl QuotaMeter {
     }
 
     fn replaced(&mut self, before: Option<&Version>, after: &Version) {
-        let (row, after) = (Row::of(after.key()), Some(after).filter(|it| !it.is_clear()));
+        let row = Row::of(after.key());
+        let after = Some(after).filter(|it| !it.is_clear());
         let size = |version: Option<&Version>| i128::from(version.map_or(0, Version::charge));
         let mut growth = size(after) - size(before);
         match row {
@@ -150,10 +151,12 @@ impl QuotaMeter {
         changes: &'a RowChanges,
         is_compact: bool,
     ) -> Vec<(&'a [u8], i128)> {
-        let (mut keys, mut elements) = (Vec::new(), BTreeMap::<u64, i128>::new());
+        let mut keys = Vec::new();
+        let mut elements = BTreeMap::<u64, i128>::new();
         // Elements sort before headers, so their growth is complete when a header needs it.
         for (row, new) in changes.iter() {
-            let (before, after) = (store.get(row), new.map(|new| new.value));
+            let before = store.get(row);
+            let after = new.map(|new| new.value);
             let growth = i128::from(size(row, new, is_compact)) - i128::from(store.charge_of(row));
             match Row::of(row) {
                 Row::Element { id, .. } => *elements.entry(id).or_default() += growth,

@@ -63,7 +63,8 @@ impl KvMachine {
 
     pub(super) fn settings(&self) -> StoreChange {
         let [bytes_max, changes, bytes] = self.store.configured.numbers();
-        let (eviction, ahead) = (self.index.eviction() as u8, self.shown_time().ahead);
+        let eviction = self.index.eviction() as u8;
+        let ahead = self.shown_time().ahead;
         StoreChange::Settings { bytes_max, history_max: [changes, bytes], eviction, ahead }
     }
 
@@ -91,7 +92,8 @@ fn differences<'a>(
     before: &'a KeyStore,
     after: &'a KeyStore,
 ) -> impl Iterator<Item = Option<StoreChange>> {
-    let (mut old, mut new) = (before.rows_after(&[]).peekable(), after.rows_after(&[]).peekable());
+    let mut old = before.rows_after(&[]).peekable();
+    let mut new = after.rows_after(&[]).peekable();
     from_fn(move || {
         let next = new.peek().map(|(name, _)| *name);
         let row = match old.next_if(|(name, _)| next.is_none_or(|next| *name < next)) {
@@ -116,9 +118,12 @@ fn listings(store: &KeyStore, known: u64) -> impl Iterator<Item = Option<StoreCh
         Some(it) if it.revision <= known => ListedRow::Known { name: Bytes::copy_from_slice(name) },
         Some(_) | None => ListedRow::Whole { row: CopiedRow::stored(name, version) },
     });
-    let (mut listed, mut next) = (listed.peekable(), Some(Bytes::new()));
+    let mut listed = listed.peekable();
+    let mut next = Some(Bytes::new());
     from_fn(move || {
-        let (after, mut rows, mut bytes) = (next.take()?, Vec::new(), 0);
+        let after = next.take()?;
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while let Some(row) =
             listed.next_if(|row| bytes == 0 || bytes + row.size() <= LISTING_BYTES)
         {

@@ -69,8 +69,10 @@ impl StoreStandby {
 
 impl Copying for KvMachine {
     fn pin(&self) -> Box<dyn Copying> {
-        let (store, leases) = (self.store.clone(), self.leases.without_keys());
-        let (index, policy) = (self.index.clone(), Arc::clone(&self.policy));
+        let store = self.store.clone();
+        let leases = self.leases.without_keys();
+        let index = self.index.clone();
+        let policy = Arc::clone(&self.policy);
         let Self { time, level, .. } = *self;
         let standby = self.standby.clone();
         Box::new(Self { store, leases, time, index, policy, level, standby, ..Self::default() })
@@ -84,8 +86,9 @@ impl Copying for KvMachine {
     fn stand_by(&mut self) {
         let aside = self.rows_set_aside();
         let aside_until = self.time.now + SET_ASIDE_FOR.as_secs() * 1_000;
-        let (ahead, former_settings, former_rows) =
-            (self.time.ahead, Some(self.settings()), self.own_rows());
+        let ahead = self.time.ahead;
+        let former_settings = Some(self.settings());
+        let former_rows = self.own_rows();
         self.set_standby(Some(StoreStandby {
             ahead,
             aside_until,
@@ -253,7 +256,8 @@ impl KvMachine {
             StoreChange::Leap { revision } => {
                 // A watcher that has caught up must learn that it has missed these.
                 self.store.revision = revision.min(u64::MAX / 2).max(self.store.revision + 1);
-                (replay.last_event, replay.has_differences) = (None, true);
+                replay.last_event = None;
+                replay.has_differences = true;
             }
             StoreChange::Difference { row } => self.take_difference(&row, replay),
             StoreChange::Listing { .. } => {}
@@ -270,7 +274,8 @@ impl KvMachine {
     }
 
     fn copy_lease(&mut self, id: u64, owner: u64, ttl: std::time::Duration, effects: &mut Effects) {
-        let (now, timers) = (self.time.now, &mut self.index.timers);
+        let now = self.time.now;
+        let timers = &mut self.index.timers;
         if id > 0 {
             drop(self.leases.end(id, LeaseTiming { now, timers, effects }));
             self.leases.grant(id, owner, ttl, LeaseTiming { now, timers, effects }).ok();
@@ -292,7 +297,8 @@ impl KvMachine {
     }
 
     fn take_difference(&mut self, row: &CopiedRow, replay: &mut CommitProgress) {
-        (replay.last_event, replay.has_differences) = (None, true);
+        replay.last_event = None;
+        replay.has_differences = true;
         self.store.revision = self.store.revision.max(row.revision);
         let has_versions = self.store.get(&row.name).is_some();
         let is_entry = !has_versions && self.store.scores.contains(&row.name);

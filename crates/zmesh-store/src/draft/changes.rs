@@ -252,7 +252,9 @@ impl RowChanges {
         };
         let run = &self.runs[number][..];
         // The last row is tried first: a header sorts after its elements, and rows often ascend.
-        let (mut start, mut end, mut tried) = (0, run.len(), run.len() - 1);
+        let mut start = 0;
+        let mut end = run.len();
+        let mut tried = run.len() - 1;
         while start < end {
             match compare(&run[tried]) {
                 Ordering::Less => end = tried,
@@ -300,13 +302,16 @@ mod tests {
     #[test]
     fn changes_match_a_sorted_map_with_an_undo_log() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut changes, mut model, mut undo) = (RowChanges::new(), Model::new(), Vec::new());
+        let mut changes = RowChanges::new();
+        let mut model = Model::new();
+        let mut undo = Vec::new();
         for step in 0..24_000 {
             let mut name = || {
                 let zeros = ["", "\0", "000000000000000000000000000000"][rng.usize(..3)];
                 format!("{zeros}{}{zeros}", rng.u32(..1_000)).into_bytes()
             };
-            let (row, end) = (name(), if step % 7 == 0 { Vec::new() } else { name() });
+            let row = name();
+            let end = if step % 7 == 0 { Vec::new() } else { name() };
             if rng.u8(..10) < [9, 2, 7, 0][step / 6_000] {
                 let value = rng.bool().then(|| vec![rng.u8(..); rng.usize(..1_500)]);
                 let is_first = changes.push(&row, value.as_deref().map(NewValue::of), false);

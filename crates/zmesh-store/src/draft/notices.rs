@@ -34,7 +34,8 @@ pub(crate) struct KeyChange {
 impl KeyChange {
     /// The event that reports a change of the expiry of a key that still exists.
     pub(crate) fn expiry_event(&self) -> Option<&'static str> {
-        let (old, new) = (self.before.and_then(|it| it.expiry), self.after?.expiry);
+        let old = self.before.and_then(|it| it.expiry);
+        let new = self.after?.expiry;
         (old != new).then_some(if new.is_some() { "expire" } else { "persist" })
     }
 }
@@ -69,7 +70,9 @@ impl Draft<'_> {
 
     /// The keys that a client has changed since `mark`, in order.
     pub(crate) fn key_changes(&self, mark: usize) -> Vec<KeyChange> {
-        let (mut former, mut seen, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let mut former = BTreeMap::new();
+        let mut seen = BTreeSet::new();
+        let mut keys = Vec::new();
         for change in self.changes.since(mark).filter(|change| !change.is_upkeep) {
             if let Some(key) = Row::of(change.row).key() {
                 former.entry(change.row).or_insert(change.before);
@@ -128,7 +131,8 @@ impl Draft<'_> {
         if change.before.is_none() {
             self.notify_stored(NEW, "new", key);
         }
-        let (expiry, is_set) = (change.expiry_event(), change.is_string_written);
+        let expiry = change.expiry_event();
+        let is_set = change.is_string_written;
         let is_same = |before: Header| Header { expiry: after.expiry, ..before } == after;
         if is_set && !after.is_collection() {
             self.notify_stored(Flags::of_kind(after.kind), "set", key);

@@ -34,7 +34,8 @@ impl RowRun<'_> {
 impl<'a> Draft<'a> {
     /// The number of rows in a range, or `max` if that is less. Counting starts at the given end.
     pub(crate) fn count(&self, rows: &KeyRange, is_reverse: bool, max: usize) -> usize {
-        let (mut runs, mut count) = (self.runs(rows, is_reverse), 0);
+        let mut runs = self.runs(rows, is_reverse);
+        let mut count = 0;
         while count < max
             && let Some(run) = runs.next()
         {
@@ -60,8 +61,10 @@ impl<'a> Draft<'a> {
     /// The numbers of rows in two ranges that have `total` rows together. They are counted from the
     /// outer ends in turns, so the range with fewer runs decides the work.
     pub(crate) fn count_both(&self, low: &KeyRange, high: &KeyRange, total: usize) -> [usize; 2] {
-        let (mut lows, mut highs) = (self.runs(low, false), self.runs(high, true));
-        let (mut below, mut above) = (0, 0);
+        let mut lows = self.runs(low, false);
+        let mut highs = self.runs(high, true);
+        let mut below = 0;
+        let mut above = 0;
         loop {
             let Some(run) = lows.next() else { return [below, total.saturating_sub(below)] };
             below += run.len();
@@ -85,13 +88,15 @@ impl<'a> Draft<'a> {
         rows: &KeyRange,
         is_reverse: bool,
     ) -> impl Iterator<Item = RowRun<'_>> + use<'_, 'a> {
-        let (start, end) = (&rows.start[..], &rows.end[..]);
+        let start = &rows.start[..];
+        let end = &rows.end[..];
         let (store, changes) = self.layers();
         let order = store.order_of(start);
         let position = |row: &[u8]| order.position(row).unwrap_or_else(identity);
         let mut rest = self.visit(STEP).then(|| position(start)..position(end));
         let changes = changes.range(start, end);
-        let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
+        let mut changes = directed(changes, is_reverse);
+        let mut drafted = None;
         from_fn(move || {
             if let Some(row) = drafted.take() {
                 return Some(RowRun::Drafted(row));
@@ -106,7 +111,8 @@ impl<'a> Draft<'a> {
                 Err(at) => (start..at, at..end),
             };
             let (next, later) = if is_reverse { (after, before) } else { (before, after) };
-            (rest, drafted) = (Some(later), new.map(|_| row));
+            rest = Some(later);
+            drafted = new.map(|_| row);
             Some(RowRun::Stored(next))
         })
     }

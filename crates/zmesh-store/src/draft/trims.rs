@@ -92,7 +92,8 @@ impl<'a> Draft<'a> {
             return;
         }
         self.has_trims = true;
-        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        let start = Bytes::copy_from_slice(start);
+        let end = Bytes::copy_from_slice(end);
         let inside = KeyRange::between(trim_row(id, &start), trim_row(id, &end));
         let inside =
             self.stored_range(&inside, false).filter_map(|(row, end)| TrimmedParts::of(row, end));
@@ -100,7 +101,8 @@ impl<'a> Draft<'a> {
         let mut whole = TrimmedParts { id, start, end };
         for other in overlapping {
             self.remove(&trim_row(id, &other.start));
-            (whole.start, whole.end) = (whole.start.min(other.start), whole.end.max(other.end));
+            whole.start = whole.start.min(other.start);
+            whole.end = whole.end.max(other.end);
         }
         self.put_trim(whole);
     }

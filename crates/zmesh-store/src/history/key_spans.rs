@@ -30,7 +30,8 @@ impl KeySpans {
 
     pub(crate) fn insert(&mut self, key: &[u8]) {
         let Err(at) = self.search(key) else { return };
-        let (spans, key) = (Arc::make_mut(&mut self.0), Key::new(bound(key)));
+        let spans = Arc::make_mut(&mut self.0);
+        let key = Key::new(bound(key));
         spans.insert(at, [key.clone(), key]);
         if spans.len() > REDIS_KEY_SPANS {
             join_nearest(spans);
@@ -65,7 +66,8 @@ fn bound(key: &[u8]) -> &[u8] {
 /// Closes a quarter of the gaps, so that the cost is spread over many insertions.
 fn join_nearest(spans: &mut Vec<[Key; 2]>) {
     let shared = |at: usize| {
-        let (before, after) = (spans[at - 1][1].bytes(), spans[at][0].bytes());
+        let before = spans[at - 1][1].bytes();
+        let after = spans[at][0].bytes();
         before.iter().zip(after).take_while(|(one, other)| one == other).count()
     };
     let shared = Vec::from_iter((1..spans.len()).map(shared));
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn long_keys_are_found_by_their_beginning() {
-        let (mut set, key) = (KeySpans::default(), vec![b'k'; 4_000]);
+        let mut set = KeySpans::default();
+        let key = vec![b'k'; 4_000];
         set.insert(&key);
         assert!(set.contains(&key) && set.overlaps(&KeyRange::key(key)));
         assert!(set.overlaps(&KeyRange::prefix("k")) && !set.contains(b"k"));

@@ -42,7 +42,8 @@ mod tests {
     fn recent_indexes_are_exact_and_older_ones_a_lower_bound() {
         let mut offsets = RevisionOffsets::default();
         // Each odd entry has three commands.
-        let (mut revision, mut last) = (0, vec![0]);
+        let mut revision = 0;
+        let mut last = vec![0];
         for index in 1..=4 * OFFSETS_MAX as u64 {
             for _ in 0..1 + 2 * (index % 2) {
                 revision += 1;

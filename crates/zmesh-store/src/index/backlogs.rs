@@ -79,7 +79,8 @@ impl KvMachine {
 
     /// The bytes of the records for `topics` that count against a quota.
     pub(crate) fn overdue_bytes(&self, topics: &Ranges) -> u64 {
-        let (mut blocked, mut in_transit) = (0, 0_u64);
+        let mut blocked = 0;
+        let mut in_transit = 0_u64;
         let lanes = self.index.backlogs.0.iter();
         for (lane, size) in lanes.filter(|(it, _)| !it.is_acks && topics.contains(&it.topic)) {
             match self.blocked(lane) {
@@ -105,7 +106,8 @@ impl KvMachine {
         let firsts = lanes.iter().filter_map(|lane| self.store.range(&entry_rows(lane, 0)).next());
         let mut backlog = Backlog::default();
         backlog.topic = String::from_utf8_lossy(topic).into_owned();
-        (backlog.records, backlog.acks) = (records.count, acks.count);
+        backlog.records = records.count;
+        backlog.acks = acks.count;
         backlog.bytes = records.bytes + acks.bytes;
         backlog.oldest_ms = firsts.map(|row| number(row.value().get(..8))).min().unwrap_or(0);
         backlog.is_copying = self.index.feeds.copying(topic).is_some();

@@ -75,7 +75,9 @@ impl ScanOrder {
         is_shown: impl Fn(&[u8]) -> bool,
     ) -> (Vec<Bytes>, Option<u32>) {
         let state = self.lock();
-        let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        let mut last = None;
         let rows = state.rows.range((from, Key::new(b""))..).map(|(entry, ())| entry);
         for (place, row) in rows.take_while(|(place, _)| place.database == from.database) {
             let Some((_, key)) = ScanPlace::of(row.bytes()).filter(|(_, key)| is_shown(key)) else {

@@ -60,14 +60,17 @@ impl Keyspace<'_> {
 
     /// Overwrites the bytes at a position, after zeros if that is beyond the end.
     pub(crate) fn write_chunks(&mut self, mut string: Object, at: usize, bytes: &[u8]) {
-        let (old_length, end) = (string.length, at + bytes.len());
+        let old_length = string.length;
+        let end = at + bytes.len();
         string.length = old_length.max(end);
         for number in at.min(old_length) / CHUNK_BYTES..end.div_ceil(CHUNK_BYTES) {
-            let (row, start) = (chunk_row(string.id, number), number * CHUNK_BYTES);
+            let row = chunk_row(string.id, number);
+            let start = number * CHUNK_BYTES;
             let old = self.draft.get(&row).unwrap_or_default();
             let mut chunk = old.to_vec();
             chunk.resize(CHUNK_BYTES.min(string.length - start), 0);
-            let (from, to) = (at.max(start), end.min(start + chunk.len()));
+            let from = at.max(start);
+            let to = end.min(start + chunk.len());
             if from < to {
                 chunk[from - start..to - start].copy_from_slice(&bytes[from - at..to - at]);
             }

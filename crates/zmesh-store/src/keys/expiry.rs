@@ -56,7 +56,8 @@ impl KvMachine {
         let more = usize::try_from(late / LATENESS_STEP).unwrap_or(TICK_TIMERS_MAX);
         let due =
             self.index.timers.due(self.time.now).take((TICK_TIMERS + more).min(TICK_TIMERS_MAX));
-        let (mut leased, mut expired) = (Vec::new(), Vec::new());
+        let mut leased = Vec::new();
+        let mut expired = Vec::new();
         for timer in Vec::from_iter(due.map(|(_, timer)| timer.clone())) {
             match timer {
                 ExpiryTimer::Lease(_) if leased.len() >= TICK_ROWS => break,

@@ -118,8 +118,8 @@ impl<'a> KeyView<'a> {
         row: &'a Version,
         own: impl FnOnce() -> Option<&'a Version>,
     ) -> Option<FoundKey<'a>> {
-        let (key, header) =
-            (Row::of(row.key()).key()?, Header::decode(row.value()).unwrap_or_default());
+        let key = Row::of(row.key()).key()?;
+        let header = Header::decode(row.value()).unwrap_or_default();
         if self.reading.is_some_and(|reading| reading.is_past(header.expiry)) {
             return None;
         }

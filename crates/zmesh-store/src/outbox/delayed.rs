@@ -36,7 +36,8 @@ impl Draft<'_> {
 
     /// Moves the first entries that are due to their lanes.
     pub(crate) fn release_due(&mut self, revision: u64, time: LogTime) {
-        let (store, mut bytes) = (self.store, 0);
+        let store = self.store;
+        let mut bytes = 0;
         let due = KeyRange::between(DELAYED, delayed_row(time.now + 1, 0));
         for (ordinal, row) in (0..).zip(store.range(&due).take(ENTRIES_MAX)) {
             self.clear(row.key());

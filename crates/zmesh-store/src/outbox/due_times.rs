@@ -94,8 +94,8 @@ fn locate(expression: &str, error: &str) -> String {
     let in_field = |(at, field): (usize, &&str)| {
         let mut alone = vec!["*"; fields.len()];
         alone[at] = field;
-        let (error, name) =
-            (parse(&alone.join(" ")).err()?, FIELDS[at + FIELDS.len() - fields.len()]);
+        let error = parse(&alone.join(" ")).err()?;
+        let name = FIELDS[at + FIELDS.len() - fields.len()];
         Some(format!("{field:?} in field {} ({name}): {error}", at + 1))
     };
     let mistake = match fields.len() {

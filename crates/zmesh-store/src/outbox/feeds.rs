@@ -84,7 +84,8 @@ impl Draft<'_> {
         let Some((feed, created)) = index.feeds.copying(topic) else { return };
         let mut rest = KeyRange::prefix(feed.prefix.clone());
         rest.start = rest.start.max(feed.copying.clone().unwrap_or_default());
-        let (mut feed, mut bytes) = (feed.clone(), 0);
+        let mut feed = feed.clone();
+        let mut bytes = 0;
         feed.copying = None;
         for (number, (key, found)) in view.range(&rest, false).enumerate() {
             if number >= COPIED_KEYS || bytes >= COPIED_BYTES {
@@ -118,10 +119,12 @@ impl Draft<'_> {
 impl KvMachine {
     /// Adds the entries for the keys that `changes` are about to change.
     pub(crate) fn feed(&self, revision: u64, changes: &mut RowChanges) {
-        let (feeds, stamp) = (&self.index.feeds, EntryStamp::new(revision, self.time));
+        let feeds = &self.index.feeds;
+        let stamp = EntryStamp::new(revision, self.time);
         let keys = changes.rows().filter_map(|row| Row::of(row).key());
         let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
-        let (mut ordinals, mut entries) = (BTreeMap::new(), Vec::new());
+        let mut ordinals = BTreeMap::new();
+        let mut entries = Vec::new();
         for change in keys.into_iter().filter_map(|key| self.change_of(revision, key, changes)) {
             for feed in feeds.of(change.key).filter(|it| !self.is_fed_by_mirror(it, change.key)) {
                 let first = || self.next_ordinal(feed, revision);
@@ -145,7 +148,8 @@ impl KvMachine {
 
     /// A purge commits one revision in several parts, so the lane may have entries of it already.
     fn next_ordinal(&self, feed: &Feed, revision: u64) -> u64 {
-        let (lane, start) = (Lane::records(feed.topic.clone().into()), sequence(revision, 0));
+        let lane = Lane::records(feed.topic.clone().into());
+        let start = sequence(revision, 0);
         let last = self.store.range(&entry_rows(&lane, start)).next_back();
         let last = last.and_then(|row| u64::try_from(entry_of(row.key())?.1 - start).ok());
         last.map_or(0, |last| last.saturating_add(1)).clamp(FIRST_ORDINAL, u64::MAX / 2)

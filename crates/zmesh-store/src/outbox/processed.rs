@@ -78,7 +78,8 @@ pub(super) fn note_revocations(draft: &mut Draft<'_>, group: &GroupId, revocatio
 
 /// The consumer groups that have rows.
 pub(crate) fn groups(store: &KeyStore) -> Vec<GroupId> {
-    let (mut groups, mut rest) = (Vec::new(), KeyRange::prefix(PROCESSED));
+    let mut groups = Vec::new();
+    let mut rest = KeyRange::prefix(PROCESSED);
     while let Some(row) = store.range(&rest).next() {
         let group = processed_of(row.key(), row.value()).map(|(group, _)| group);
         let own = || KeyRange::key(Bytes::copy_from_slice(row.key()));
@@ -131,9 +132,11 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
     if !is_known(draft, group) {
         draft.put(&mark(group), &[]);
     }
-    let (prefix, new) = (prefix(group, run.epoch), &run.offsets);
+    let prefix = prefix(group, run.epoch);
+    let new = &run.offsets;
     let runs_max = if draft.supports(Feature::LargeRedis) { ROW_RUNS_MAX } else { 1 };
-    let (mut runs, mut replaced) = (Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut replaced = Vec::new();
     // Collect the rows that the run may touch, going backwards from its end.
     for (name, value) in draft.range(&rows(&prefix, new.end), true) {
         let own = Vec::from_iter(runs_of(name, value));
@@ -172,7 +175,8 @@ pub(crate) fn is_packed(row: &Version) -> bool {
 /// longest, so the copied consumer group is the most likely to have settled their jobs.
 pub(crate) fn newest_rows(view: KeyView<'_>) -> (Vec<(Bytes, Bytes)>, bool) {
     let rows = view.range(&KeyRange::prefix(PROCESSED), false).filter_map(|it| Some(it.1?.row));
-    let (mut rows, mut bytes) = (Vec::from_iter(rows), 0);
+    let mut rows = Vec::from_iter(rows);
+    let mut bytes = 0;
     rows.sort_by_key(|row| Reverse(row.revision));
     rows.retain(|row| {
         bytes += row.value().len().max(COPIED_ROW_BYTES_MIN);

@@ -31,7 +31,8 @@ impl KvMachine {
     ) -> Maintained {
         let DeclareSchedule { source, is_restored, mut schedule } = command;
         schedule.run(u64::MAX, u64::MAX).map_err(|_| Response::Refused(InvalidCommand::Value))?;
-        let (former, now) = (self.schedule(&schedule.id), self.time.to_wall(self.time.now));
+        let former = self.schedule(&schedule.id);
+        let now = self.time.to_wall(self.time.now);
         match former {
             Some((_, former)) => {
                 schedule.progress = former.progress;
@@ -73,7 +74,8 @@ impl KvMachine {
         self.grow(revision, |draft| {
             if let Some(parcel) = run {
                 draft.enqueue(stamp, 0, LaneItem::Records(parcel));
-                (progress.last_revision, progress.last_offset) = (revision, None);
+                progress.last_revision = revision;
+                progress.last_offset = None;
             }
             draft.put(&row(&id.key()), &StoredSchedule { progress, ..schedule }.to_bytes());
         })
@@ -91,8 +93,8 @@ impl KvMachine {
     ) -> SchedulePage {
         let mut range = KeyRange::prefix(row(&query.prefix));
         range.start = range.start.max(row(&query.from)).min(range.end.clone());
-        let (mut page, mut bytes) =
-            (SchedulePage { now, source: self.source(), ..Default::default() }, 0);
+        let mut page = SchedulePage { now, source: self.source(), ..Default::default() };
+        let mut bytes = 0;
         for found in self.store.range(&range).filter(|it| it.revision > query.changed_after) {
             let Some(mut schedule) = decode(found.value()) else { continue };
             if restriction.is_some_and(|it| !it.topics.contains(schedule.id.topic.as_bytes())) {

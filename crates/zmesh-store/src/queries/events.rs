@@ -68,7 +68,9 @@ impl KeyStore {
     ) -> Events {
         let (limit, bytes_max) = limits(query.limit, query.bytes_max);
         let mut found = Events { revision: self.revision, ..Events::default() };
-        let (mut bytes, mut passed, mut owners) = (0, 0, RowOwners::default());
+        let mut bytes = 0;
+        let mut passed = 0;
+        let mut owners = RowOwners::default();
         for event in changes.take(SCANNED_MAX) {
             if read_mode.may_match(&query.range, event.key()) && is_shown(event.key()) {
                 let events = self.events_of(event, query, read_mode, &mut owners);
@@ -122,7 +124,8 @@ impl KeyStore {
         event: &history::HistoryEvent,
         wants_previous: bool,
     ) -> Vec<Event> {
-        let (now, before) = (event.now.unpacked(id), event.replaced().map(|it| it.unpacked(id)));
+        let now = event.now.unpacked(id);
+        let before = event.replaced().map(|it| it.unpacked(id));
         let mut rows = BTreeMap::<_, [Option<&Version>; 2]>::new();
         now.iter().for_each(|row| rows.entry(row.key()).or_default()[0] = Some(row));
         before.iter().flatten().for_each(|row| rows.entry(row.key()).or_default()[1] = Some(row));
@@ -190,7 +193,8 @@ impl KeyStore {
         let (limit, bytes_max) = limits(limit, PAGE_BYTES_MAX);
         let next = Position::after(self.revision);
         let mut found = Events { events: Vec::new(), next, revision: self.revision };
-        let (header, mut bytes) = (header_row(key), 0);
+        let header = header_row(key);
+        let mut bytes = 0;
         let mut own = self.all_versions(key, after).peekable();
         let mut headers =
             self.versions(&header, after).take_while(|_| read_mode == ReadMode::Keys).peekable();
@@ -224,7 +228,8 @@ impl KeyStore {
     /// The change of a logical key for which this change of a row stands. If a key's string and its
     /// header change together, the row that holds the key afterwards stands for both.
     fn key_change<'a>(&'a self, event: &'a history::HistoryEvent) -> Option<KeyTransition<'a>> {
-        let (revision, row) = (event.revision(), Row::of(event.key()));
+        let revision = event.revision();
+        let row = Row::of(event.key());
         let key = row.key()?;
         let collection =
             |revision| self.get_at(&header_row(key), revision).and_then(FoundKey::collection);

@@ -63,8 +63,11 @@ struct PageBuilder<'a> {
 impl PageBuilder<'_> {
     /// Adds the keys of these ranges. Breaks with the first one that the page lacks.
     fn fill(&mut self, parts: &[KeyRange]) -> ControlFlow<Bytes> {
-        let (view, is_reverse) = (self.view, self.selection.is_reverse);
-        let (is_past, mut scanned, mut skipped) = (view.revision < view.store.revision, 0, 0);
+        let view = self.view;
+        let is_reverse = self.selection.is_reverse;
+        let is_past = view.revision < view.store.revision;
+        let mut scanned = 0;
+        let mut skipped = 0;
         for part in directed(parts.iter(), is_reverse) {
             // A range may start among the elements that a pack stands for.
             let pack = if let Row::Element { id, part: [_, ..] } = Row::of(&part.start) {
@@ -80,7 +83,8 @@ impl PageBuilder<'_> {
                 } else if is_enough || found.is_some_and(|found| !self.take_row(found)) {
                     return ControlFlow::Break(Bytes::copy_from_slice(key));
                 }
-                (scanned, skipped) = (scanned + 1, skipped + usize::from(found.is_none()));
+                scanned = scanned + 1;
+                skipped = skipped + usize::from(found.is_none());
             }
         }
         ControlFlow::Continue(())
@@ -109,7 +113,8 @@ impl PageBuilder<'_> {
 
     /// Adds the next key, or returns false if the page is full.
     fn take(&mut self, found: FoundKey<'_>) -> bool {
-        let (page, size) = (&self.page, self.size(found));
+        let page = &self.page;
+        let size = self.size(found);
         let is_full = if self.selection.count_only {
             page.matched >= COUNTED_MAX as u64
         } else {

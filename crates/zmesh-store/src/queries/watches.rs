@@ -80,7 +80,8 @@ impl WatchedRanges {
 
     /// Records that a watch has polled at the log time `now`.
     pub(crate) fn polled(&self, query: &EventQuery, read_mode: ReadMode, now: u64) {
-        let (range, poll) = (&query.range, LastPoll { at: now, from: query.from.revision });
+        let range = &query.range;
+        let poll = LastPoll { at: now, from: query.from.revision };
         let mut ranges = self.lock();
         if let Some(buffer) = ranges.get_mut(&(read_mode, range.start.clone(), range.end.clone())) {
             buffer.poll = poll;
@@ -110,7 +111,8 @@ impl WatchedRanges {
         let Some(carried) = self.guard().map(|guard| guard - 1) else { return };
         let mut ranges = self.lock();
         let after = carried.max(store.first);
-        let (first, last) = (store.events.position_of(after + 1), store.events.len());
+        let first = store.events.position_of(after + 1);
+        let last = store.events.len();
         let changed = (first..).zip(store.events.range(first, last));
         let changed = changed.flat_map(|(at, it)| names_of(it.key()).map(move |name| (name, at)));
         let mut changed = Vec::from_iter(changed);
@@ -191,7 +193,8 @@ impl WatchedRanges {
         }
         events.iter_mut().filter(|_| !wants_previous).for_each(|event| event.previous = None);
         // A response must fit into a message, and can end only between two revisions.
-        let (mut bytes, mut next) = (0, Position::after(carried));
+        let mut bytes = 0;
+        let mut next = Position::after(carried);
         let over = events.iter().position(|event| {
             bytes += size(event);
             bytes > BUFFER_BYTES_MAX
@@ -237,9 +240,12 @@ impl CarriedChanges {
         let mut positions = Vec::from_iter(changes.iter().map(|(_, position)| *position));
         positions.sort_unstable();
         positions.dedup();
-        let (range, from) = (KeyRange::between(start.clone(), end.clone()), Position::after(0));
+        let range = KeyRange::between(start.clone(), end.clone());
+        let from = Position::after(0);
         let query = EventQuery { range, from, limit: 0, bytes_max: 0, wants_previous: true };
-        let (mut newest, mut bytes, mut owners) = (Vec::<Event>::new(), 0, RowOwners::default());
+        let mut newest = Vec::<Event>::new();
+        let mut bytes = 0;
+        let mut owners = RowOwners::default();
         let changes = positions.iter().rev().filter_map(|position| store.events.get(*position));
         for change in changes.filter(|change| read_mode.may_match(&query.range, change.key())) {
             let is_earlier = newest.last().is_some_and(|it| it.revision > change.revision());

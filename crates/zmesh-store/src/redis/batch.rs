@@ -178,14 +178,20 @@ impl Wire for RedisBatch {
     }
 
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (now, seed, mode) = (input.u64()?, input.u64()?, input.u8()?);
-        let (allows_spooling, mode) = (mode >= ALLOWS_SPOOLING, mode % ALLOWS_SPOOLING);
-        let (commits_messages, mode) = (mode >= COMMITS_MESSAGES, mode % COMMITS_MESSAGES);
-        let (is_resp3, database) = (mode % 2 == 1, (mode / 2).checked_sub(1));
+        let now = input.u64()?;
+        let seed = input.u64()?;
+        let mode = input.u8()?;
+        let allows_spooling = mode >= ALLOWS_SPOOLING;
+        let mode = mode % ALLOWS_SPOOLING;
+        let commits_messages = mode >= COMMITS_MESSAGES;
+        let mode = mode % COMMITS_MESSAGES;
+        let is_resp3 = mode % 2 == 1;
+        let database = (mode / 2).checked_sub(1);
         if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
             return Err(Malformed);
         }
-        let (watched, commands) = (Optional::<Numbered>::read(input)?, List::<Words>::read(input)?);
+        let watched = Optional::<Numbered>::read(input)?;
+        let commands = List::<Words>::read(input)?;
         Ok(Self {
             now,
             seed,
@@ -217,7 +223,8 @@ impl Outcome {
 
     pub fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let replies = Tagged::<OUTCOME, Words>::read(&mut input)?;
-        let (numbered, end) = (Numbered::read(&mut input)?, BatchEnd::read(&mut input)?);
+        let numbered = Numbered::read(&mut input)?;
+        let end = BatchEnd::read(&mut input)?;
         let (published, lookups) = if input.is_empty() {
             Default::default()
         } else {

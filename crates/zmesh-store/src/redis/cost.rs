@@ -55,7 +55,8 @@ pub(crate) fn estimate(store: &KeyStore, batch: &Bytes) -> BatchCost {
     }
     let decoded = skimmed.reaches_further.then(|| RedisBatch::from_bytes(batch.clone()));
     let Some(Ok(batch)) = decoded else { return BatchCost::Quick };
-    let (database, mut rows) = (batch.database.unwrap_or(0), 0_usize);
+    let database = batch.database.unwrap_or(0);
+    let mut rows = 0_usize;
     for words in batch.commands.iter().flat_map(|words| calls_of(words)) {
         rows = rows.saturating_add(match reach(&words) {
             CommandReach::Arguments => 0,
@@ -109,7 +110,8 @@ struct SkimmedBatch {
 
 impl SkimmedBatch {
     fn of(batch: &[u8]) -> Option<Self> {
-        let (mut input, mut skimmed) = (batch.get(PREFIX_BYTES..)?, Self::default());
+        let mut input = batch.get(PREFIX_BYTES..)?;
+        let mut skimmed = Self::default();
         if input.try_get_u8().ok()? != 0 {
             for _ in 0..input.try_get_u32_le().ok()? {
                 input.try_get_u64_le().ok()?;
@@ -127,7 +129,8 @@ impl SkimmedBatch {
 
     /// Returns the first three words.
     fn add_command<'a>(&mut self, input: &mut &'a [u8]) -> Option<[Option<&'a [u8]>; 3]> {
-        let (count, mut first) = (input.try_get_u32_le().ok()? as usize, [None; 3]);
+        let count = input.try_get_u32_le().ok()? as usize;
+        let mut first = [None; 3];
         for at in 0..count {
             let word = value(input)?;
             first.get_mut(at).into_iter().for_each(|place| *place = Some(word));

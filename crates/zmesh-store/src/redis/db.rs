@@ -286,7 +286,9 @@ impl<'a> Db<'a> {
             return self.keys(&KeyRange::all()).filter(|(_, kind)| kind.is_some()).count();
         }
         let draft = &self.draft;
-        let (store, index, changes) = (draft.store, draft.index, &draft.changes);
+        let store = draft.store;
+        let index = draft.index;
+        let changes = &draft.changes;
         draft.visit(changes.len() * STEP);
         let is_selected = |key: &[u8]| split_key(key).is_some_and(|it| it.0 == draft.database);
         let counts = |row: &[u8], value: &[u8]| {

@@ -153,7 +153,8 @@ impl KvMachine {
         let reading = ClockReading::new(self.time, Some(now));
         let restriction = Restriction::detach(entry).map(|(restriction, _)| restriction);
         let mut keyspace = self.keyspace(&reading, DraftAccess::Redis);
-        (keyspace.now, keyspace.draft.restriction) = (now, restriction.as_ref());
+        keyspace.now = now;
+        keyspace.draft.restriction = restriction.as_ref();
         keyspace.draft.limit_steps(cost::SLOW_STEPS);
         let mode = BatchMode::Command { pinned_bytes_max: usize::MAX, spool: &self.spool };
         let scripts = if is_prepared { ScriptMode::Replay } else { ScriptMode::Refuse };

@@ -29,7 +29,8 @@ impl KvMachine {
     }
 
     pub(crate) fn spool_part(&mut self, part: SpoolPart) -> Result<KvDone, Response> {
-        let (SpoolPart { id, offset, bytes }, owner) = (part, owner(self.restriction.as_ref()));
+        let SpoolPart { id, offset, bytes } = part;
+        let owner = owner(self.restriction.as_ref());
         if bytes.len() > self.spool.free_bytes(self.spool_size(), offset) {
             self.spool.remove(id, owner);
             self.count_limited(true);

@@ -189,7 +189,8 @@ impl LuaState {
         call: &mut ScriptCall<'_>,
     ) -> mlua::Result<Bytes> {
         let lua = &self.lua;
-        let (keys, args) = (strings(lua, invocation.keys)?, strings(lua, invocation.args)?);
+        let keys = strings(lua, invocation.keys)?;
+        let args = strings(lua, invocation.args)?;
         let (is_ok, value, line): (bool, Value, Option<usize>) = lua.scope(|scope| {
             let dispatch = scope.create_function_mut(|lua, (words, count): (Table, usize)| {
                 limits::check(lua)?;
@@ -293,7 +294,8 @@ fn split_shebang(source: &[u8]) -> Answer<(Option<bool>, &[u8])> {
     }
     let end = source.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?;
     let line = String::from_utf8_lossy(&source[..end.min(1_024)]);
-    let (mut parts, mut may_write) = (line.split_ascii_whitespace(), true);
+    let mut parts = line.split_ascii_whitespace();
+    let mut may_write = true;
     let engine = parts.next().unwrap_or_default().trim_start_matches("#!");
     require(engine == "lua", format!("ERR Could not find scripting engine '{engine}'"))?;
     for part in parts {
@@ -320,10 +322,12 @@ fn raise<T>(message: impl fmt::Display) -> mlua::Result<T> {
 
 /// The number of keys and the largest one, if all keys of a table are positive integers.
 fn positions(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
-    let (mut count, mut last) = (0, 0);
+    let mut count = 0;
+    let mut last = 0;
     for entry in table.pairs::<Value, Value>() {
         let Some(key) = entry?.0.as_usize().filter(|key| *key > 0) else { return Ok(None) };
-        (count, last) = (count + 1, key.max(last));
+        count = count + 1;
+        last = key.max(last);
     }
     Ok(Some((count, last)))
 }

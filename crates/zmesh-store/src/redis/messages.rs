@@ -57,7 +57,8 @@ impl CommittedMessages {
     ///
     /// [`Malformed`] if it is corrupt.
     pub fn decode(mut row: Bytes) -> Result<Self, Malformed> {
-        let (_expiry, publishers) = (row.u64()?, row.list(Reader::value)?);
+        let _expiry = row.u64()?;
+        let publishers = row.list(Reader::value)?;
         let messages = row.list(|it| {
             Ok(ChannelMessage { is_shard: it.flag()?, channel: it.value()?, payload: it.value()? })
         })?;

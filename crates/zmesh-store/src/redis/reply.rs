@@ -74,7 +74,8 @@ impl ListedStrings {
             (ListForm::Array, true) | (_, false) => (b"*", self.count),
         };
         number_line(out, kind, count as u64);
-        let (has_pairs, mut rest) = (is_resp3 && listing == ListForm::Scored, &self.bytes[..]);
+        let has_pairs = is_resp3 && listing == ListForm::Scored;
+        let mut rest = &self.bytes[..];
         for number in 0..self.count {
             let length = rest.get_u32_le();
             match (has_pairs, number % 2) {
@@ -230,7 +231,8 @@ fn number_line<S: Sink + ?Sized>(out: &mut S, kind: &[u8], mut number: u64) {
     let mut start = line.len() - 2;
     loop {
         start -= 1;
-        (line[start], number) = (b'0' + (number % 10) as u8, number / 10);
+        line[start] = b'0' + (number % 10) as u8;
+        number = number / 10;
         if number == 0 {
             break;
         }

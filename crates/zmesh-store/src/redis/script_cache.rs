@@ -57,7 +57,8 @@ pub(super) fn usage(db: &Db<'_>) -> (usize, u64) {
 
 /// Adds a script. If that fails, the caller must roll the draft back.
 pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
-    let (mark, own) = (db.draft.mark(), row(name_of(&script.source).as_bytes()));
+    let mark = db.draft.mark();
+    let own = row(name_of(&script.source).as_bytes());
     db.draft.access = DraftAccess::Redis;
     let bytes_max = (db.draft.store.limits.bytes_max / 8).clamp(256 << 10, 16 << 20);
     let age = |row| db.draft.store.get(row).map_or(u64::MAX, |version| version.revision);
@@ -73,7 +74,8 @@ pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
     while count > SCRIPTS_MAX || bytes > bytes_max {
         let (.., row, size) = victims.next().ok_or(TOO_LARGE)?;
         db.draft.remove(&row);
-        (count, bytes) = (count - 1, bytes - size);
+        count = count - 1;
+        bytes = bytes - size;
     }
     db.draft.put(&own, &value);
     db.check(mark)

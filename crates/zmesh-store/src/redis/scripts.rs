@@ -98,7 +98,8 @@ impl Scripting {
     /// Repeats what a script did.
     fn replay(&mut self, db: &mut Db<'_>, record: &Bytes) -> Answer {
         let record = ScriptRecord::decode(record.clone()).map_err(|_| STALE)?;
-        let (mut session, mut published) = (ScriptCalls::begin(db), Vec::new());
+        let mut session = ScriptCalls::begin(db);
+        let mut published = Vec::new();
         let is_same = !self.is_stale
             && record.cached.as_ref().is_none_or(|script| cache::insert(db, script).is_ok())
             && record.calls().all(|(words, expected)| {
@@ -138,7 +139,8 @@ impl ScriptRecord {
         } else {
             None
         };
-        let (count, calls) = (input.u32()?, input.clone());
+        let count = input.u32()?;
+        let calls = input.clone();
         for _ in 0..count {
             // The words, and then the digest.
             (0..=input.u32()?).try_for_each(|_| input.value().map(drop))?;
@@ -188,7 +190,8 @@ impl ScriptCalls {
         if let Some(limit) = db.draft.exhausted() {
             return Err(db.error(limit));
         }
-        let (name, mark) = (Args::new(words).name(), db.draft.mark());
+        let name = Args::new(words).name();
+        let mark = db.draft.mark();
         if CONNECTION_COMMANDS.contains(&name.as_str()) {
             return Ok(connection_command(db, &name, words).unwrap_or_else(Reply::from));
         }
@@ -201,7 +204,8 @@ impl ScriptCalls {
     }
 
     fn end(self, db: &mut Db<'_>) {
-        (db.priority, db.draft.access) = (self.priority, DraftAccess::Redis);
+        db.priority = self.priority;
+        db.draft.access = DraftAccess::Redis;
         db.draft.database = self.database;
     }
 }

@@ -127,7 +127,8 @@ impl Spool {
     }
 
     pub(crate) fn keep_killed(&mut self, script: u64, now: u64) {
-        let (kind, expiry) = (SpooledKind::KilledScript, after(now, ENDING_TTL));
+        let kind = SpooledKind::KilledScript;
+        let expiry = after(now, ENDING_TTL);
         self.0.entry(script).or_insert(SpooledContent {
             kind,
             expiry,
@@ -239,8 +240,10 @@ impl Spool {
                 2 => SpooledKind::KilledScript,
                 _ => return Err(InvalidSnapshot::new("unknown content in the spool")),
             };
-            let (owner, expiry) = (number(input)?, number(input)?);
-            let (length, mut whole) = (number(input)?, Vec::new());
+            let owner = number(input)?;
+            let expiry = number(input)?;
+            let length = number(input)?;
+            let mut whole = Vec::new();
             let bytes = (&mut *input).take(length).read_to_end(&mut whole)?;
             let is_next = spool.0.last_key_value().is_none_or(|(last, _)| *last < id);
             if bytes as u64 != length || !is_next || expiry >= 1 << 48 {

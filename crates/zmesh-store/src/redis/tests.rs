@@ -46,7 +46,8 @@ impl World {
 
     /// Starts or advances the store's clock, and runs the timers.
     fn tick(&mut self) {
-        (self.index, self.level) = (self.index + 1, LEVEL_MAX);
+        self.index = self.index + 1;
+        self.level = LEVEL_MAX;
         self.machine
             .advance(Stamp { time: self.now, step: None }, &mut Effects::at_level(self.level));
         self.machine.tick(self.index, &mut Effects::at_level(self.level));
@@ -131,8 +132,8 @@ fn flush_runs_in_steps_and_keeps_locks() {
 #[test]
 fn limit_undoes_its_command_or_its_transaction_at_level_3() {
     let machine = KvMachine::with_limits(Limits { bytes_max: 1_000, ..Limits::default() });
-    let (mut world, much) =
-        (World { machine, ..World::legacy() }, format!("rpush l {}", numbers(9)));
+    let mut world = World { machine, ..World::legacy() };
+    let much = format!("rpush l {}", numbers(9));
     let both = world.batch(&format!("sadd s a; {much}"));
     let outcome = world.outcome(&RedisBatch { watched: Some(Vec::new()), ..both.clone() });
     assert!(matches!(outcome.end, BatchEnd::Failed(_)) && world.machine.is_empty());
@@ -144,7 +145,8 @@ fn limit_undoes_its_command_or_its_transaction_at_level_3() {
 
 #[test]
 fn batches_are_refused_until_all_members_support_them() {
-    let (batch, mut machine) = (World::legacy().batch("set k v").encode(), KvMachine::new());
+    let batch = World::legacy().batch("set k v").encode();
+    let mut machine = KvMachine::new();
     let response =
         machine.apply(1, &batch, &mut Effects::at_level(Feature::RedisBatches.level() - 1));
     assert!(Outcome::decode(response).is_err() && machine.is_empty());
@@ -176,7 +178,8 @@ fn restored_key_has_the_same_payload_and_expires() {
     world.run(EVERY_TYPE);
     let dump = |world: &mut World, key| world.outcome(&world.batch(&format!("dump {key}"))).replies;
     for key in ["k", "h", "l", "s", "z", "x"] {
-        let (reply, mut restore) = (dump(&mut world, key), world.batch("restore copy 5"));
+        let reply = dump(&mut world, key);
+        let mut restore = world.batch("restore copy 5");
         let start = reply[0].iter().position(|byte| *byte == b'\n').unwrap() + 1;
         restore.commands[0].extend([reply[0].slice(start..reply[0].len() - 2), "replace".into()]);
         assert_eq!(world.outcome(&restore).replies, ["+OK\r\n"]);
@@ -188,10 +191,8 @@ fn restored_key_has_the_same_payload_and_expires() {
 fn any_command(rng: &mut fastrand::Rng) -> String {
     const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \
         18446744073709551615 inf -inf 1e308 - + * $ > (1 [a left min count limit rank px bit i64 incrby streams";
-    let (all, words): (Vec<_>, Vec<_>) = (
-        commands::all().filter(|it| !it.name.ends_with(".set")).collect(),
-        WORDS.split_whitespace().collect(),
-    );
+    let all: Vec<_> = commands::all().filter(|it| !it.name.ends_with(".set")).collect();
+    let words: Vec<_> = WORDS.split_whitespace().collect();
     let command = rng.choice(all).unwrap();
     let count = command.arity.unsigned_abs() + if command.arity < 0 { rng.u8(..3) } else { 0 };
     let own = Some(&command.name[..1]).filter(|letter| "hlszx".contains(letter)).unwrap_or("k");
@@ -207,10 +208,12 @@ proptest! {
     #[test]
     fn packed_collections_reply_as_rows_do(seed: u64) {
         const UNDEFINED: [&str; 6] = ["_", "dump", "memory", "rand", "scan", "spop"];
-        let (mut worlds, mut rng) = ([World::new(), World::new()], fastrand::Rng::with_seed(seed));
+        let mut worlds = [World::new(), World::new()];
+        let mut rng = fastrand::Rng::with_seed(seed);
         worlds[0].level = Feature::LargeRedis.level() - 1;
         for step in 0..300 {
-            let (many, long) = (numbers(rng.usize(60..70) * 2), "v".repeat(rng.usize(250..2_100)));
+            let many = numbers(rng.usize(60..70) * 2);
+            let long = "v".repeat(rng.usize(250..2_100));
             let text = match rng.u8(..40) {
                 _ if step % 30 == 0 => format!("del h l s z; {EVERY_TYPE}"),
                 0 => format!("sadd s {many}; rpush l {many}; hset h {many} {many}; zadd z {many}"),
@@ -235,7 +238,8 @@ proptest! {
     /// A panic would crash every replica, and again on every restart.
     #[test]
     fn any_commands_on_any_keys_leave_a_sound_store(seed: u64, is_damaged: bool, has_clock: bool) {
-        let (mut world, mut rng) = (World::legacy(), fastrand::Rng::with_seed(seed));
+        let mut world = World::legacy();
+        let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..10 {
             world.now += 3;
             if has_clock {

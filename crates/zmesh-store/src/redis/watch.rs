@@ -34,7 +34,9 @@ impl Db<'_> {
         if !self.draft.supports(Feature::ExtendedRedis) {
             return self.version(key) != version;
         }
-        let (store, since, form) = (self.draft.store, version >> 2, version & 3);
+        let store = self.draft.store;
+        let since = version >> 2;
+        let form = version & 3;
         let (database, name) = split_key(key).unwrap_or((0, key));
         if since > store.revision
             || self.within(database, |db| db.form(&key.slice_ref(name))) != form

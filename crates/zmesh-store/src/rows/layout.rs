@@ -137,7 +137,8 @@ impl<'a> Row<'a> {
 impl Header {
     pub fn decode(mut value: &[u8]) -> Result<Self, Malformed> {
         let kind = Kind::from_number(value.u8()?)?;
-        let (expiry, id) = (Some(value.u64()?).filter(|it| *it > 0), value.u64()?);
+        let expiry = Some(value.u64()?).filter(|it| *it > 0);
+        let id = value.u64()?;
         let span = u32::try_from(value.u64()?).map_err(|_| Malformed)? as usize;
         let head = value.u64()?;
         let gaps = value.first_chunk().filter(|_| kind == Kind::List).copied();
@@ -154,7 +155,9 @@ impl Header {
     #[inline]
     pub(crate) fn with_encoding<T>(&self, take: impl FnOnce(&[u8]) -> T) -> T {
         let mut array = [0; HEADER_BYTES + size_of::<u64>()];
-        let (mut out, span, gaps) = (&mut array[..], self.span() as u64, self.gaps as u64);
+        let mut out = &mut array[..];
+        let span = self.span() as u64;
+        let gaps = self.gaps as u64;
         out.put_u8(self.kind as u8);
         for number in [self.expiry.unwrap_or(0), self.id, span, self.head, gaps] {
             out.put_u64_le(number);
@@ -210,7 +213,8 @@ pub(crate) fn with_name<T, const COUNT: usize>(
     pieces: [&[u8]; COUNT],
     take: impl FnOnce(&[u8]) -> T,
 ) -> T {
-    let (mut short, long) = ([0; 96], &mut Vec::new());
+    let mut short = [0; 96];
+    let long = &mut Vec::new();
     let bytes = pieces.iter().map(|piece| piece.len()).sum();
     let name = if let Some(name) = short.get_mut(..bytes) {
         pieces.into_iter().fold(0, |at, piece| {

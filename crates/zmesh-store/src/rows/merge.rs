@@ -15,7 +15,8 @@ pub(crate) fn merged<'k, T>(
     lower: impl Iterator<Item = (&'k [u8], T)>,
     is_reverse: bool,
 ) -> impl Iterator<Item = (&'k [u8], T)> {
-    let (mut upper, mut lower) = (upper.peekable(), lower.peekable());
+    let mut upper = upper.peekable();
+    let mut lower = lower.peekable();
     std::iter::from_fn(move || {
         let Some(&(next, _)) = upper.peek() else { return lower.next() };
         lower.next_if(|(key, _)| *key == next);

@@ -92,7 +92,8 @@ fn observe(world: &Timed, range: &KeyRange, revision: u64) -> Vec<Result<String,
     let mut seen = Vec::from_iter(rows.map(|rows| Ok(format!("{:?}", rows?))));
     seen.push(world.ask(&Query::List(at(range))).response.accepted().map(|it| format!("{it:?}")));
     seen.push(events(&world.machine, revision, range, 1).map(|it| format!("{it:?}")));
-    let (mut from, mut changes) = (Position::after(revision), Ok(String::new()));
+    let mut from = Position::after(revision);
+    let mut changes = Ok(String::new());
     while let Ok(text) = &mut changes
         && from < Position::after(world.machine.revision())
     {
@@ -111,7 +112,8 @@ fn observe(world: &Timed, range: &KeyRange, revision: u64) -> Vec<Result<String,
 }
 
 fn run(world: &mut Timed, action: u8, key: usize) {
-    let (key, other) = (KEYS[key], KEYS[(key + 1) % KEYS.len()]);
+    let other = KEYS[(key + 1) % KEYS.len()];
+    let key = KEYS[key];
     let step = |operation| edit::Step::Operation(operation);
     match action {
         0..6 => drop(put(world, key, "v")),

@@ -113,7 +113,9 @@ fn write_to_an_expired_key_starts_a_new_one() {
 fn changed_or_renamed_key_keeps_its_expiry_and_its_lease() {
     let mut world = Timed::new();
     world.command(&Command::Grant { ttl: Duration::from_secs(1) });
-    let (key, value, lease) = ("leased".into(), "1".into(), Some(world.index));
+    let key = "leased".into();
+    let value = "1".into();
+    let lease = Some(world.index);
     world.edit([edit::Step::Operation(Operation::Set {
         key,
         value,
@@ -180,7 +182,8 @@ fn keys_of_feature_level_3_expire_on_the_clock() {
 
 #[test]
 fn longest_key_can_expire() {
-    let (mut world, key) = (Timed::new(), Bytes::from(vec![b'k'; kv::KEY_BYTES_MAX]));
+    let mut world = Timed::new();
+    let key = Bytes::from(vec![b'k'; kv::KEY_BYTES_MAX]);
     let expire = edit::Step::Expire { key: key.clone(), expiry: Expiry::At(NOON + 5) };
     world.edit([edit::Step::Operation(Operation::set(key, "v")), expire]);
     world.restore();

@@ -17,8 +17,11 @@ fn header(world: &Timed, key: &str) -> Header {
 }
 
 fn any_command(rng: &mut Rng) -> String {
-    let (value, index, count) = (rng.usize(..1_000), rng.i32(-1_500..1_500), rng.usize(..400));
-    let (side, other) = (["l", "r"][rng.usize(..2)], ["left", "right"][rng.usize(..2)]);
+    let value = rng.usize(..1_000);
+    let index = rng.i32(-1_500..1_500);
+    let count = rng.usize(..400);
+    let side = ["l", "r"][rng.usize(..2)];
+    let other = ["left", "right"][rng.usize(..2)];
     match rng.u8(..20) {
         0..7 => format!("lrem l {} {value}", rng.i32(-2..3)),
         7 => push(&format!("{side}push"), (0..count).map(|it| it + value)),
@@ -42,7 +45,8 @@ fn list_with_gaps_answers_like_one_without() {
     let mut gaps = 0;
     for seed in 0..zmesh_base::tier::scale(3, 60) {
         let mut rng = Rng::with_seed(seed);
-        let (mut gapped, mut dense) = (Timed::new(), Timed { level: 5, ..Timed::new() });
+        let mut gapped = Timed::new();
+        let mut dense = Timed { level: 5, ..Timed::new() };
         for round in 0..18 {
             let mut commands = Vec::from_iter((0..10).map(|_| any_command(&mut rng)));
             commands.extend((round % 6 == 0).then(|| push("rpush", (0..1_000).chain(0..500))));

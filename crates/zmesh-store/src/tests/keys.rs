@@ -43,7 +43,8 @@ fn range_of_any_size_is_deleted_by_one_entry() {
         world.command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
         world.command(&Command::Set { key: "_lock/a/1".into(), value: "held".into() });
         fill(&mut world, 4_200);
-        let (before, index) = (world.machine.revision(), world.index);
+        let before = world.machine.revision();
+        let index = world.index;
         if is_flush {
             assert_eq!(world.redis("set k/last v; flushall"), "+OK +OK");
         } else {
@@ -157,8 +158,11 @@ fn delete_of_many_collections_has_no_work_limit() {
 
 /// A command that grows, trims, reads or copies a list, a sorted set or a stream.
 fn any_command(rng: &mut fastrand::Rng) -> String {
-    let (low, count, member) = (rng.usize(..700), rng.usize(1..700), rng.usize(..1_400));
-    let (high, side) = (low + count, if rng.bool() { "l" } else { "r" });
+    let low = rng.usize(..700);
+    let count = rng.usize(1..700);
+    let member = rng.usize(..1_400);
+    let high = low + count;
+    let side = if rng.bool() { "l" } else { "r" };
     let scored = (low..high).map(|it| format!("{} m{it}", it + member % 2 * 300));
     match rng.u8(..14) {
         0 | 1 => format!("{side}push l {}", numbers(low..high)),
@@ -182,7 +186,8 @@ proptest! {
     /// A store without a clock deletes every element immediately, and so is the reference.
     #[test]
     fn trims_are_invisible(seed: u64) {
-        let (mut world, mut reference) = (Timed::new(), Timed::without_clock());
+        let mut world = Timed::new();
+        let mut reference = Timed::without_clock();
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..50 {
             let command = any_command(&mut rng);

@@ -14,7 +14,8 @@ use crate::replica::{Machine, NoAppliedLog};
 fn member_or_field_may_be_as_large_as_a_value() {
     let mut world = Timed::new();
     for bytes in [4_001, 65_534, 65_535, 70_000, 3 << 20] {
-        let (first, second) = ("j".repeat(bytes), "j".repeat(bytes - 1) + "k");
+        let first = "j".repeat(bytes);
+        let second = "j".repeat(bytes - 1) + "k";
         let added = format!("zadd z 1 {second} 1 {first}; sadd s {first}; hset h {first} v");
         assert_eq!(world.redis(&added), ":2 :1 :1");
         world.restore();
@@ -54,7 +55,8 @@ fn edit_of_a_large_string_costs_what_it_changes() {
 
 #[test]
 fn native_readers_see_the_whole_value_of_each_revision() {
-    let (mut world, zeros) = (Timed::new(), "\\x00".repeat(40_000));
+    let mut world = Timed::new();
+    let zeros = "\\x00".repeat(40_000);
     world.redis("setrange k 40000 a");
     let first = world.machine.revision();
     world.redis("append k b");
@@ -110,7 +112,8 @@ fn copy_continues_behind_each_step() {
 
 /// A store with a limit of 80 MiB, and this many MiB in the list `l`.
 fn with_list(mebibytes: usize) -> Timed {
-    let (mut world, push) = (Timed::new(), format!("rpush l {}", "j".repeat(1 << 20)));
+    let mut world = Timed::new();
+    let push = format!("rpush l {}", "j".repeat(1 << 20));
     world.command(&Command::Limits(Limits { bytes_max: 80 << 20, ..Limits::default() }));
     let push = world.batch(&push);
     (0..mebibytes).for_each(|_| drop(world.outcome(&push)));
@@ -194,14 +197,15 @@ fn spool(world: &mut Timed, id: u64, batch: &Bytes) {
 
 #[test]
 fn batch_and_outcome_larger_than_a_message_survive_a_restart_and_expire() {
-    let (mut world, job) = (Timed::new(), "j".repeat(5 << 20));
+    let mut world = Timed::new();
+    let job = "j".repeat(5 << 20);
     let batch = world.batch(&format!("rpush l {job} {job}; lpop l 2"));
     let batch = RedisBatch { watched: Some(Vec::new()), allows_spooling: true, ..batch }.encode();
     spool(&mut world, 7, &batch);
     world.restore();
     let response = world.apply(&RunSpooled { id: 7, seed: 1 }.request().unwrap());
-    let (SpooledOutcome { id, bytes, .. }, mut whole) =
-        (SpooledOutcome::decode(&response).unwrap(), Vec::new());
+    let SpooledOutcome { id, bytes, .. } = SpooledOutcome::decode(&response).unwrap();
+    let mut whole = Vec::new();
     // The next leader is elected an hour later.
     world.stamp(world.machine.time.now + 3_600_000, Some(0));
     assert!(!world.machine.spool.is_empty());

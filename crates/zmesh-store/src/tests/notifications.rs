@@ -54,7 +54,9 @@ fn native_writes_and_expiry_have_events() {
     world.command(&Command::Set { key: "k".into(), value: "v".into() });
     assert_eq!(events(&world), "0:set k");
     world.command(&Command::Grant { ttl: Duration::from_secs(5) });
-    let (key, value, lease) = ("leased".into(), "v".into(), Some(world.index));
+    let key = "leased".into();
+    let value = "v".into();
+    let lease = Some(world.index);
     let set = Operation::Set { key, value, lease, wants_previous: false };
     world.edit([set, Operation::clear("k")].map(Step::Operation));
     assert_eq!(events(&world), "0:set leased, 0:del k");

@@ -86,7 +86,8 @@ fn listed(machine: &KvMachine) -> Vec<Range<u64>> {
 #[test]
 fn runs_in_any_order_are_those_of_a_set() {
     let mut rng = fastrand::Rng::with_seed(1);
-    let (mut machine, mut offsets) = (KvMachine::new(), BTreeSet::new());
+    let mut machine = KvMachine::new();
+    let mut offsets = BTreeSet::new();
     for longest in [2, 2, 3, 2, 900, 2] {
         let starts = Vec::from_iter((0..1_500 / longest).map(|_| rng.u64(..9_000)));
         let runs = Vec::from_iter(starts.iter().map(|it| *it..it + rng.u64(1..longest)));

@@ -12,8 +12,10 @@ fn add(scores: impl Iterator<Item = usize>) -> String {
 }
 
 fn any_command(rng: &mut Rng) -> String {
-    let (score, index) = (rng.usize(..900), rng.i32(-900..900));
-    let (member, direction) = (rng.usize(..900), ["", "rev"][rng.usize(..2)]);
+    let score = rng.usize(..900);
+    let index = rng.i32(-900..900);
+    let member = rng.usize(..900);
+    let direction = ["", "rev"][rng.usize(..2)];
     match rng.u8(..16) {
         0 => add((score..900).step_by(rng.usize(1..4))),
         1 => format!("zremrangebyrank z {index} {}", index + rng.i32(200..400)),
@@ -34,7 +36,8 @@ fn positions_agree_with_walking_the_rows() {
     let mut trimmed = 0;
     for seed in 0..zmesh_base::tier::scale(3, 40) {
         let mut rng = Rng::with_seed(seed);
-        let (mut counting, mut walking) = (Timed::new(), Timed::without_clock());
+        let mut counting = Timed::new();
+        let mut walking = Timed::without_clock();
         for round in 0..16 {
             let mut commands = Vec::from_iter((0..12).map(|_| any_command(&mut rng)));
             commands.push(if round % 4 == 0 { add(0..900) } else { "zrem z none".to_owned() });

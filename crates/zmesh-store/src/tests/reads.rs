@@ -62,7 +62,8 @@ fn batch(text: &str) -> RedisBatch {
 #[test]
 fn follower_stops_after_the_last_write_and_a_retry_gets_its_response() {
     let batch = batch("get k; incr k; get k; incr k; get k; exists k");
-    let (all, replicated) = ("$-1 :1 $1 1 :2 $1 2 :1", "$-1 :1 $1 1 :2");
+    let all = "$-1 :1 $1 1 :2 $1 2 :1";
+    let replicated = "$-1 :1 $1 1 :2";
     for id in [CommandId { session: 1, serial: 1 }, CommandId { session: 1 << 63, serial: 1 << 63 }]
     {
         let mut pair = Pair::new();

@@ -72,10 +72,12 @@ fn report<const LEVELS: usize>(
     queries: &[Bytes],
     responses: &[Bytes],
 ) -> String {
-    let (stores, mut report) = (levels.map(Store::filled), String::new());
+    let stores = levels.map(Store::filled);
+    let mut report = String::new();
     let mut line = |kind: &str, sample: &Bytes, digests: &[u32]| {
         let start = sample.iter().take(DAMAGED_BYTES_MAX / 2).map(|byte| format!("{byte:02x}"));
-        let (start, whole) = (String::from_iter(start), crc32c::crc32c(sample));
+        let start = String::from_iter(start);
+        let whole = crc32c::crc32c(sample);
         writeln!(report, "{kind} {start} {whole:08x} {digests:08x?}").unwrap();
     };
     for sample in commands {
@@ -123,8 +125,8 @@ impl Store {
 
     fn apply_damaged(mut self, sample: &Bytes) -> u32 {
         let digest = digest(sample, |command| {
-            let (stage, may_start_ttl) =
-                (self.machine.stage(command), self.machine.may_start_ttl(command));
+            let stage = self.machine.stage(command);
+            let may_start_ttl = self.machine.may_start_ttl(command);
             let decoded = (command.len() <= DAMAGED_BYTES_MAX).then(|| Command::decode(command));
             format!("{stage:?} {may_start_ttl} {decoded:?} {}", self.apply(command))
         });
@@ -147,7 +149,8 @@ fn decode_damaged(sample: &Bytes) -> u32 {
         let annotated = Annotations::detach(&mut rest).ok().zip(Response::decode(&rest).ok());
         let annotated = annotated.map(|(it, response)| (it.time, it.entries, response));
         let usage = Usage::decode(response);
-        let (outcome, plain) = (Outcome::decode(response.clone()), Response::decode(response));
+        let outcome = Outcome::decode(response.clone());
+        let plain = Response::decode(response);
         // The recorded digests are of the fields that an outcome had in the releases.
         let outcome = format!("{:?}", outcome.ok()).replace(", messages_revision: 0", "");
         format!("{plain:?} {annotated:?} {usage:?} {}", outcome.replace("\", Refused)", "\")"))

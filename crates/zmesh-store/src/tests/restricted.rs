@@ -20,9 +20,12 @@ fn quota(prefix: &'static str, bytes_max: u64) -> ByteAllowance {
 }
 
 fn random_batch(rng: &mut fastrand::Rng) -> Bytes {
-    let (seed, database, count) = (rng.u64(..), Some(rng.u8(..2)), rng.usize(1..4));
+    let seed = rng.u64(..);
+    let database = Some(rng.u8(..2));
+    let count = rng.usize(1..4);
     let mut command = || {
-        let (key, other) = (KEYS[rng.usize(..KEYS.len())], KEYS[rng.usize(..KEYS.len())]);
+        let key = KEYS[rng.usize(..KEYS.len())];
+        let other = KEYS[rng.usize(..KEYS.len())];
         let value = "x".repeat(rng.usize(1..300));
         let text = match rng.u8(..8) {
             0 => format!("set {key} {value} ex 100"),
@@ -41,7 +44,8 @@ fn random_batch(rng: &mut fastrand::Rng) -> Bytes {
 
 #[test]
 fn quotas_and_owners_of_leases_do_not_depend_on_a_replicas_past() {
-    let (mut machine, mut rng) = (KvMachine::new(), fastrand::Rng::with_seed(1));
+    let mut machine = KvMachine::new();
+    let mut rng = fastrand::Rng::with_seed(1);
     machine.advance(Stamp { time: 1_000, step: None }, &mut Effects::at_level(LEVEL_MAX));
     let mut restriction = Restriction { owner: 7, ..Restriction::default() };
     let grant = Command::Grant { ttl: Duration::from_secs(9) }.encode().unwrap();

@@ -33,7 +33,8 @@ impl World {
 
     /// Sets a key, and returns the revision.
     fn set(&mut self, key: &'static str) -> u64 {
-        let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());
+        let key = Bytes::from_static(key.as_bytes());
+        let value = Bytes::new();
         let response = self.apply(&Command::Set { key, value });
         let Response::Done { revision } = response else { panic!("{response:?}") };
         revision
@@ -50,7 +51,8 @@ impl World {
 }
 
 fn events(from: u64) -> Query {
-    let (range, from) = (KeyRange::all(), Position { revision: from, ordinal: 0 });
+    let range = KeyRange::all();
+    let from = Position { revision: from, ordinal: 0 };
     Query::Events(EventQuery { range, from, limit: 10, bytes_max: 1_000, wants_previous: false })
 }
 
@@ -59,7 +61,8 @@ fn events(from: u64) -> Query {
 fn history_continues_across_a_jump() {
     let mut world = World::new();
     let first = world.set("a");
-    let (waits, since) = (events(first + 1), world.index);
+    let waits = events(first + 1);
+    let since = world.index;
     assert_eq!(world.poll(&waits), None);
     world.submit(&Submission::Above { number: 1_000_000 });
     assert!(!world.may_answer(&waits, since), "nothing has changed");

@@ -18,16 +18,19 @@ fn step(world: &Timed, cursor: u64) -> (u64, Vec<String>) {
 /// There are more keys than one query indexes, so changes also meet an incomplete index.
 #[test]
 fn scan_returns_every_lasting_key_through_changes_and_restarts() {
-    let (mut world, name) = (Timed::new(), |number: usize| format!("a:long:prefix:{number}"));
+    let mut world = Timed::new();
+    let name = |number: usize| format!("a:long:prefix:{number}");
     let pairs: Vec<_> = (0..17_000).map(|number| name(number) + " v").collect();
     world.redis(&format!("mset {}; sadd set x; select 1; set other v", pairs.join(" ")));
-    let (mut cursor, mut seen) = (0, BTreeSet::new());
+    let mut cursor = 0;
+    let mut seen = BTreeSet::new();
     for round in 0.. {
         let keys;
         (cursor, keys) = step(&world, cursor);
         assert!(keys.len() <= 510 && round < 100 && !keys.contains(&"other".to_owned()));
         seen.extend(keys);
-        let (gone, retyped) = (name(round), name(100 + round));
+        let gone = name(round);
+        let retyped = name(100 + round);
         world.redis(&format!("del {gone} {retyped}; sadd {retyped} x; set new{round} v"));
         if round == 9 {
             world.restore();

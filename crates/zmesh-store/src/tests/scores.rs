@@ -26,7 +26,8 @@ fn add(key: &str, members: impl Iterator<Item = usize>, factor: usize) -> String
 
 /// A command on a set that stays too large for a pack.
 fn any_command(rng: &mut Rng) -> String {
-    let (score, member) = (rng.usize(..1_000), rng.usize(..700));
+    let score = rng.usize(..1_000);
+    let member = rng.usize(..700);
     match rng.u8(..12) {
         0 => add("z", (0..700).step_by(rng.usize(1..3)), rng.usize(1..9)),
         1 => format!("zremrangebyrank z {} {}", member / 7, member),
@@ -49,13 +50,17 @@ fn rows(world: &Timed, revision: u64, is_reverse: bool) -> Vec<(Bytes, Bytes)> {
 #[test]
 fn readers_of_rows_see_the_same_before_and_after_an_upgrade() {
     for seed in zmesh_base::tier::scale(1..2, 0..30) {
-        let (mut rng, mut old, mut new) = (Rng::with_seed(seed), released(), released());
-        let (mut past, mut followed) = (Vec::new(), BTreeMap::new());
+        let mut rng = Rng::with_seed(seed);
+        let mut old = released();
+        let mut new = released();
+        let mut past = Vec::new();
+        let mut followed = BTreeMap::new();
         for round in 0..14 {
             new.level = if round < seed % 2 * 4 { old.level } else { LEVEL_MAX };
             let first = if round == 0 { add("z", 0..700, 1) } else { any_command(&mut rng) };
             let rest = Vec::from_iter((0..5).map(|_| any_command(&mut rng))).join(";");
-            let (text, after) = (format!("{first}; {rest}"), new.machine.revision());
+            let text = format!("{first}; {rest}");
+            let after = new.machine.revision();
             assert_eq!(new.redis(&text), old.redis(&text), "seed {seed}: {text}");
             if rng.bool() {
                 assert_eq!(new.settle(), old.settle());
@@ -85,7 +90,8 @@ fn readers_of_rows_see_the_same_before_and_after_an_upgrade() {
 
 #[test]
 fn member_of_a_sorted_set_takes_one_row() {
-    let (mut old, mut new) = (released(), at_level(LEVEL_MAX));
+    let mut old = released();
+    let mut new = at_level(LEVEL_MAX);
     let [before, after] = [&mut old, &mut new].map(|world| {
         world.redis(&add("z", 1_000_000..1_001_000, 1));
         world.usage().state.bytes / 1_000

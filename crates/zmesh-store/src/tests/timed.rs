@@ -99,7 +99,8 @@ impl Timed {
 
     /// Runs Redis commands, in as many batches as they take, and returns the replies on one line.
     pub(super) fn redis(&mut self, text: &str) -> String {
-        let (mut batch, mut replies) = (self.batch(text), Vec::new());
+        let mut batch = self.batch(text);
+        let mut replies = Vec::new();
         while !batch.commands.is_empty() {
             batch.seed = self.index << 32;
             let outcome = self.outcome(&batch);
@@ -136,9 +137,12 @@ impl Timed {
 
     /// The events that a native watcher sees after a revision.
     pub(super) fn events(&self, after: u64) -> Vec<Event> {
-        let (mut from, mut events) = (Position::after(after), Vec::new());
+        let mut from = Position::after(after);
+        let mut events = Vec::new();
         while from < Position::after(self.machine.revision()) {
-            let (range, limit, bytes_max) = (KeyRange::all(), u32::MAX, u32::MAX);
+            let range = KeyRange::all();
+            let limit = u32::MAX;
+            let bytes_max = u32::MAX;
             let query = EventQuery { range, from, limit, bytes_max, wants_previous: true };
             let Response::Events(found) = self.ask(&Query::Events(query)).response else {
                 panic!()

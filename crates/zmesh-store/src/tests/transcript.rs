@@ -48,9 +48,10 @@ fn every_command_has_a_case() {
 fn fault(level: u32) -> Option<String> {
     let name = format!("src/tests/transcript/level-{level}.txt");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
-    let (recorded, found) =
-        (std::fs::read_to_string(&path).unwrap_or_default(), runner::run(level));
-    let (mut rest, mut changed) = (found.iter(), Vec::new());
+    let recorded = std::fs::read_to_string(&path).unwrap_or_default();
+    let found = runner::run(level);
+    let mut rest = found.iter();
+    let mut changed = Vec::new();
     for line in recorded.lines() {
         let same_case = rest.find(|it| it.split(" => ").next() == line.split(" => ").next());
         if same_case.is_none_or(|it| it != line) {
@@ -58,7 +59,8 @@ fn fault(level: u32) -> Option<String> {
         }
     }
     if !changed.is_empty() {
-        let (count, first) = (changed.len(), changed[..changed.len().min(10)].join("\n"));
+        let count = changed.len();
+        let first = changed[..changed.len().min(10)].join("\n");
         return Some(format!(
             "{count} lines differ at feature level {level}. If that level is released, its members \
              would diverge from this build: put the change behind a new `Feature`.\n{first}"

@@ -10,8 +10,8 @@ struct Poller(EventQuery);
 
 impl Poller {
     fn of(prefix: impl Into<Bytes>, world: &Timed) -> Self {
-        let (range, from) =
-            (KeyRange::prefix(prefix.into()), Position::after(world.machine.revision()));
+        let range = KeyRange::prefix(prefix.into());
+        let from = Position::after(world.machine.revision());
         let query =
             EventQuery { range, from, limit: 999, bytes_max: 1 << 20, wants_previous: false };
         let mut poller = Self(query);
@@ -50,7 +50,8 @@ fn put(world: &mut Timed, key: &'static str, bytes: usize) {
 #[test]
 fn large_values_of_other_keys_displace_no_change_of_a_watch() {
     let mut world = small_history();
-    let (mut quiet, mut busy) = (Poller::of("quiet/", &world), Poller::of("busy/", &world));
+    let mut quiet = Poller::of("quiet/", &world);
+    let mut busy = Poller::of("busy/", &world);
     for _ in 0..5 {
         put(&mut world, "busy/a", 10);
         (0..4).for_each(|_| put(&mut world, "large", 100_000));
@@ -97,7 +98,8 @@ fn purge_ends_only_the_watches_of_its_keys() {
     for number in 0..5_000 {
         world.command(&Command::Set { key: format!("old/{number}").into(), value: "x".into() });
     }
-    let (mut other, mut purged) = (Poller::of("other/", &world), Poller::of("old/", &world));
+    let mut other = Poller::of("other/", &world);
+    let mut purged = Poller::of("old/", &world);
     put(&mut world, "other/a", 10);
     world.edit([EditStep::ClearAll { range: KeyRange::prefix("old/") }]);
     put(&mut world, "other/b", 10);

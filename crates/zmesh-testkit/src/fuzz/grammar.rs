@@ -103,7 +103,8 @@ fn parse(tokens: &mut Peekable<impl Iterator<Item = Symbol>>, end: &str) -> Term
     let mut choices = vec![(1, Vec::new())];
     while let Some(token) = tokens.next().filter(|token| *token != end) {
         let (weight, terms) = choices.last_mut().unwrap();
-        let (head, tail) = (&token[..token.len() - 1], &token[1..]);
+        let head = &token[..token.len() - 1];
+        let tail = &token[1..];
         match token.as_bytes() {
             b"|" => {
                 let next = (*weight + 1, Vec::new());

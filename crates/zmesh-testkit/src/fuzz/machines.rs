@@ -335,7 +335,8 @@ impl<M: Fuzzed> AppliedLog for Twins<M> {
 }
 
 fn damaged(bytes: &[u8], rng: &mut fastrand::Rng) -> Bytes {
-    let (mut bytes, at) = (bytes.to_vec(), rng.usize(..bytes.len()));
+    let at = rng.usize(..bytes.len());
+    let mut bytes = bytes.to_vec();
     match rng.u8(..6) {
         0 => bytes.truncate(at + 1),
         1 => bytes.insert(at + 1, rng.u8(..)),

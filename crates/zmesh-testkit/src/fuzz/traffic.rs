@@ -60,7 +60,8 @@ impl<M: Fuzzed> Traffic<M> {
         topic: &str,
         seed: u64,
     ) -> Option<(Vec<Symbol>, Bytes)> {
-        let (mut answers, now) = (BTreeMap::new(), client.node().wall().unix_ms());
+        let mut answers = BTreeMap::new();
+        let now = client.node().wall().unix_ms();
         let topic = [&[u8::try_from(topic.len()).ok()?], topic.as_bytes()].concat();
         // Collections take their ids from the seed of a batch, which a port never repeats.
         let fixed = [("index", self.index), ("now", now), ("seed", seed)]

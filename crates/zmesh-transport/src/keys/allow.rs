@@ -230,7 +230,9 @@ impl AllowList {
     /// lines is also revoked.
     #[expect(clippy::missing_panics_doc, reason = "the literal is a valid name")]
     pub fn read_sound(text: &str) -> (Self, Vec<InvalidAllowList>) {
-        let (mut list, mut wrong, mut revoked) = (Self::default(), Vec::new(), Vec::new());
+        let mut list = Self::default();
+        let mut wrong = Vec::new();
+        let mut revoked = Vec::new();
         for (number, line) in text.lines().enumerate() {
             let content = line.split_once('#').map_or(line, |(content, _)| content);
             let words: Vec<&str> =

@@ -44,7 +44,8 @@ pub fn read_secret_text(path: &Path) -> Result<Zeroizing<String>, KeyFileError> 
 }
 
 fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {
-    let (mut public, mut secret) = (None, None);
+    let mut public = None;
+    let mut secret = None;
     for line in text.lines().map(str::trim) {
         match line.split_once(char::is_whitespace).map(|(name, key)| (name, key.trim_start())) {
             _ if line.is_empty() || line.starts_with('#') => {}

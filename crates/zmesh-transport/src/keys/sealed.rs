@@ -23,14 +23,16 @@ impl SealedKey {
     /// [`InvalidKey::NoRandomness`]: the generator is unavailable.
     #[expect(clippy::missing_panics_doc, reason = "32 bytes can always be sealed")]
     pub fn new(keys: &KeyPair, to: &PublicKey) -> Result<Self, InvalidKey> {
-        let (sender, mut bytes) = (KeyPair::generate()?, keys.secret().to_bytes());
+        let sender = KeyPair::generate()?;
+        let mut bytes = keys.secret().to_bytes();
         let tag = between(&sender, to).encrypt_in_place_detached(&NONCE.into(), b"", &mut bytes);
         Ok(Self(sender.public(), bytes, tag.expect("32 bytes can be sealed").into()))
     }
 
     /// Decrypts the key pair; `None` if it was sealed for another key.
     pub fn open(&self, keys: &KeyPair) -> Option<KeyPair> {
-        let (from_sender, mut bytes) = (between(keys, &self.0), Zeroizing::new(self.1));
+        let from_sender = between(keys, &self.0);
+        let mut bytes = Zeroizing::new(self.1);
         from_sender
             .decrypt_in_place_detached(&NONCE.into(), b"", &mut *bytes, &self.2.into())
             .ok()?;

@@ -76,7 +76,8 @@ impl Proof {
 
     /// Whether the owner of `from` has made this proof for the owner of `keys`.
     pub fn is_from(&self, from: &PublicKey, keys: &KeyPair, token: &PublicKey) -> bool {
-        let (nonce, tag) = (nonce(token).into(), self.0.into());
+        let nonce = nonce(token).into();
+        let tag = self.0.into();
         between(keys, from).decrypt_in_place_detached(&nonce, b"", &mut [], &tag).is_ok()
     }
 }

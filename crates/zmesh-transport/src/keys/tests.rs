@@ -29,7 +29,8 @@ fn public_key_is_the_one_that_libzmq_derives() {
 
 #[test]
 fn keys_differ_and_stay_out_of_debug_output() {
-    let (one, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let one = KeyPair::generate().unwrap();
+    let other = KeyPair::generate().unwrap();
     assert_ne!(one.public(), other.public());
     let secret = one.secret().to_bytes().map(|byte| format!("{byte:02x}")).concat();
     assert!(!format!("{one:?}").contains(&secret));
@@ -37,7 +38,8 @@ fn keys_differ_and_stay_out_of_debug_output() {
 
 #[test]
 fn malformed_keys_are_rejected() {
-    let (short, long) = ("a".repeat(63), "a".repeat(65));
+    let short = "a".repeat(63);
+    let long = "a".repeat(65);
     for text in ["", "xyz", &short, &long, &"g".repeat(64), &"é".repeat(32), &"+1".repeat(32)] {
         assert_eq!(text.parse::<PublicKey>(), Err(InvalidKey::Digits), "{text}");
     }
@@ -88,7 +90,8 @@ fn key_file_is_private_and_never_overwritten() {
 fn invalid_key_files_are_rejected_without_leaking_them() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.key");
-    let (one, other) = (pair(1).public(), "05".repeat(32));
+    let one = pair(1).public();
+    let other = "05".repeat(32);
     let texts = [
         String::new(),
         "public".to_owned(),
@@ -201,8 +204,10 @@ fn only_keys_on_invalid_lines_are_revoked() {
 
 #[test]
 fn a_name_on_the_list_belongs_to_its_keys() {
-    let (peer, old, app, ops) =
-        (pair(1).public(), pair(2).public(), pair(3).public(), pair(4).public());
+    let peer = pair(1).public();
+    let old = pair(2).public();
+    let app = pair(3).public();
+    let ops = pair(4).public();
     let list = list(&format!(
         "b peer {peer}\nb peer {old}\napp client {app}\nops admin {ops}\ngone revoked {}\n",
         pair(5).public()

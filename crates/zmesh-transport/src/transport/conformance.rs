@@ -272,7 +272,8 @@ async fn transfer(
     messages: &[Bytes],
 ) -> Vec<Bytes> {
     let mut received = Vec::new();
-    let (mut sent, mut blocked) = (0, false);
+    let mut sent = 0;
+    let mut blocked = false;
     while received.len() < messages.len() {
         while !blocked && sent < messages.len() {
             match from.send(route, &messages[sent]) {
@@ -315,7 +316,8 @@ async fn fill(
     message: impl Fn(usize) -> Bytes,
 ) -> Option<usize> {
     let started = tokio::time::Instant::now();
-    let (mut taken, mut refused) = (0, 0);
+    let mut taken = 0;
+    let mut refused = 0;
     loop {
         match from.send(route, &message(taken)) {
             Ok(()) => (taken, refused) = (taken + 1, 0),

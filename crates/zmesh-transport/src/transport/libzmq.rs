@@ -138,7 +138,8 @@ impl ZmqTransport {
     }
 
     fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
-        let (bytes, max) = (message.len(), self.options.limits.message_bytes_max);
+        let bytes = message.len();
+        let max = self.options.limits.message_bytes_max;
         if bytes > max { Err(SendError::TooLarge { bytes, max }) } else { Ok(()) }
     }
 

@@ -422,7 +422,8 @@ impl NativeTransport {
         }
         self.tick = None;
         let now = now();
-        let (mut lost, mut due) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut due = Vec::new();
         for (id, connection) in &mut self.connections {
             if connection.is_arriving()
                 && let Some(route) = route(connection)
@@ -593,7 +594,8 @@ impl Transport for NativeTransport {
     }
 
     fn send(&mut self, route: Route, message: &Bytes) -> Result<(), SendError> {
-        let (bytes, max) = (message.len(), self.options.message_bytes_max);
+        let bytes = message.len();
+        let max = self.options.message_bytes_max;
         if bytes > max {
             return Err(SendError::TooLarge { bytes, max });
         }

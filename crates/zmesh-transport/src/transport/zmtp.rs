@@ -166,7 +166,9 @@ impl Codec {
         curve: Option<CurveSession>,
         frame_bytes_max: usize,
     ) -> Self {
-        let (state, curve, wanted) = (State::Greeting, curve.map(Box::new), GREETING_BYTES);
+        let state = State::Greeting;
+        let curve = curve.map(Box::new);
+        let wanted = GREETING_BYTES;
         Self { client, curve, state, frame_bytes_max, has_commands: false, wanted }
     }
 

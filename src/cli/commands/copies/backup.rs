@@ -98,7 +98,8 @@ pub(crate) async fn find(
 ) -> Result<(BackupTarget, Backup), Failure> {
     let target =
         open_backup_target(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
-    let (location, mut backups) = (target.location().to_string(), list(&target)?);
+    let location = target.location().to_string();
+    let mut backups = list(&target)?;
     backups.retain(|backup| name.is_none_or(|name| name == backup.name));
     let mut choice = backup::choose(&backups, None);
     // Only an empty cluster accepts a restore without --merge, so its own backups are not meant.
@@ -138,7 +139,8 @@ pub(crate) fn remarks<'a>(statuses: impl Iterator<Item = &'a Status>) -> Vec<Str
     // The members of other sites have their own backups.
     let voters = |status: &Status| status.running().map(|running| running.voters.clone());
     states.sort_by_key(|(status, _)| voters(status));
-    let (mut remarks, now_ms) = (Vec::new(), Wall::system().unix_ms());
+    let mut remarks = Vec::new();
+    let now_ms = Wall::system().unix_ms();
     for cluster in states.chunk_by(|(one, _), (other, _)| voters(one) == voters(other)) {
         let known = cluster.iter().filter(|(_, state)| state.phase != BackupPhase::Starting);
         if let Some((status, state)) = known.min_by_key(|(_, state)| Reverse(state.newest_ms)) {

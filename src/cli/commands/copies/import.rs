@@ -90,7 +90,8 @@ struct RedisImport {
 pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut source = RedisServer::connect("source", &args.source, args.timeout.0)?;
     let mut target = RedisServer::connect("target", &args.target, args.timeout.0)?;
-    let (filled, info) = (source.databases()?, target.info("server")?);
+    let filled = source.databases()?;
+    let info = target.info("server")?;
     if !info.contains("server_name:zmesh") {
         let failure = Failure::new(Exit::Usage, "the target is not zmesh; nothing was changed");
         return Err(failure.next("name the source first: zmesh import SOURCE TARGET"));
@@ -176,7 +177,8 @@ impl RedisImport {
         let names = self.source.keys()?;
         for (done, page) in (0..).step_by(PAGE_KEYS).zip(names.chunks(PAGE_KEYS)) {
             self.progress.set(what, done, names.len() as u64);
-            let (keys, mut bytes) = (self.source.describe(page)?, 0);
+            let keys = self.source.describe(page)?;
+            let mut bytes = 0;
             let is_full = |key: &SourceKey| {
                 bytes = if bytes > PAGE_BYTES { key.bytes } else { bytes + key.bytes };
                 bytes > PAGE_BYTES
@@ -194,7 +196,8 @@ impl RedisImport {
         failed: &mut BTreeSet<Vec<u8>>,
     ) -> Result<(), Failure> {
         let reads = keys.iter().flat_map(|key| ["DUMP", "PTTL"].map(|it| key.command(it, &[])));
-        let (dumps, mut all) = (self.source.pipeline(reads)?, Vec::new());
+        let dumps = self.source.pipeline(reads)?;
+        let mut all = Vec::new();
         let mut results = Vec::new();
         for (key, replies) in keys.iter().zip(dumps.as_chunks().0) {
             match replies {
@@ -301,7 +304,8 @@ fn omitted_settings(
         omitted.push("functions");
     }
     let [wanted, present] = [source, target].map(|it| it.words(&["CONFIG", "GET", EVENTS]));
-    let (wanted, present) = (wanted?.pop().unwrap_or_default(), present?.pop().unwrap_or_default());
+    let wanted = wanted?.pop().unwrap_or_default();
+    let present = present?.pop().unwrap_or_default();
     if !wanted.iter().all(|flag| present.contains(flag)) {
         let flags = String::from_utf8_lossy(&wanted);
         warn(&format!("{EVENTS} is not copied: run CONFIG SET {EVENTS} {flags} in the target"));

@@ -191,7 +191,8 @@ async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
     client.close().await;
     let ClusterComparison { parts, differing, is_same_moment, .. } = compared?;
     if context.out.is_json() {
-        let (equal, same_moment) = (differing.is_empty(), is_same_moment);
+        let equal = differing.is_empty();
+        let same_moment = is_same_moment;
         let json = json!({ "equal": equal, "parts": parts, "differing": differing, "same_moment": same_moment });
         context.out.json(&json)?;
     } else if differing.is_empty() {
@@ -277,7 +278,8 @@ fn describe_all(promotion: &ClusterPromotion) -> Vec<String> {
 /// The lines that report a promotion.
 fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
     let Promotion { position, not_copied, next_offset, expiring_keys, .. } = promotion;
-    let (first, last) = (not_copied.start, not_copied.end.saturating_sub(1));
+    let first = not_copied.start;
+    let last = not_copied.end.saturating_sub(1);
     let mut lines = vec![format!("{what}: others can write there now")];
     lines.push(match (what, position) {
         (What::Keys(_), None) => "the first copy was not complete: keys may be missing".to_owned(),
@@ -312,14 +314,16 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
         lines.push(format!("not copied: {count} records that waited in the source's outbox"));
     }
     lines.extend(promotion.unmatched.iter().map(|(topic, revisions)| {
-        let (first, last) = (revisions.start, revisions.end - 1);
+        let first = revisions.start;
+        let last = revisions.end - 1;
         format!(
             "topic {topic} may lack the records of the source's revisions {first} to {last}, whose \
              keys were copied"
         )
     }));
     lines.extend(promotion.ahead.iter().map(|(topic, revisions)| {
-        let (first, last) = (revisions.start, revisions.end - 1);
+        let first = revisions.start;
+        let last = revisions.end - 1;
         format!(
             "topic {topic} may have records and acknowledgements of the source's revisions {first} \
              to {last}, whose keys were not copied"

@@ -304,7 +304,8 @@ impl DumpSource {
         backup: &Backup,
         context: &Context,
     ) -> Result<(Self, Counts), Failure> {
-        let (location, file) = (target.location(), backup.name.dump_file());
+        let location = target.location();
+        let file = backup.name.dump_file();
         let checked = match location {
             Location::Directory(folder) => Self::checked(&folder.join(file), context),
             Location::S3 { .. } => Self::spooled(
@@ -363,7 +364,8 @@ fn check(name: &str, input: impl Read, total: u64, context: &Context) -> Result<
 
 /// Converts an error that prevents the restore from starting.
 fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
-    let (message, nothing) = (format!("{name}: {error}"), "nothing was written");
+    let message = format!("{name}: {error}");
+    let nothing = "nothing was written";
     let refused = |message| Failure::new(Exit::Refused, message).adding(nothing);
     if let DumpError::Io(error) = error {
         return if error.kind() == ErrorKind::StorageFull {

@@ -172,7 +172,8 @@ fn not_found(name: &str) -> Failure {
 
 /// Converts an error that does not come from the store. Nothing was changed.
 fn failed(error: Error) -> Failure {
-    let (code, effect) = (error.code(), error.effect());
+    let code = error.code();
+    let effect = error.effect();
     let is_usage = matches!(error, Error::Invalid { .. } | Error::Unfit(_));
     let exit = if is_usage { Exit::Usage } else { Exit::of(code, effect) };
     let failure = Failure::coded(exit, code, error.to_string());

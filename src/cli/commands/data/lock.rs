@@ -184,7 +184,9 @@ async fn supervise(
     let mut job = start(args, guard, [grace(GRACE), grace(GRACE_LOST)]).await?;
     signals.listen_for_command().map_err(|error| cannot("install signal handlers", &error))?;
     let clock = Clock::start();
-    let (mut is_lost, mut kill_at, mut sent_term) = (false, None, false);
+    let mut is_lost = false;
+    let mut kill_at = None;
+    let mut sent_term = false;
     let status = loop {
         if let Some(status) = job.status() {
             // If the command exits on its own, its background processes are meant to keep running.

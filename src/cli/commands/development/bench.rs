@@ -237,7 +237,9 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         interrupted().await;
         stop_sender.send_replace(true);
     });
-    let (mut reports, mut panels, mut target) = (Vec::new(), Vec::new(), None::<BenchTarget>);
+    let mut reports = Vec::new();
+    let mut panels = Vec::new();
+    let mut target = None::<BenchTarget>;
     for (nodes, plan) in plans {
         if *stop.borrow() {
             break;
@@ -287,7 +289,8 @@ fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, BenchPlan)>, Failur
         }
     }
     let links = plans.iter().map(|(nodes, plan)| u64::from(*nodes) * u64::from(plan.clients));
-    let (needed, allowed) = (links.max().unwrap_or(0) + FILES_OVERHEAD, check_descriptors());
+    let needed = links.max().unwrap_or(0) + FILES_OVERHEAD;
+    let allowed = check_descriptors();
     if needed > allowed {
         let message = format!("the clients need {needed} open files, but the limit is {allowed}");
         return Err(Failure::new(Exit::Usage, message)
@@ -386,7 +389,8 @@ impl BenchTarget {
         if is_running(context) {
             // Fail early if the cluster is unreachable or rejects this client.
             client::Client::connect(&args.connect).await?.close().await;
-            let (cluster, addresses) = (args.connect.cluster.clone(), args.connect.connect.clone());
+            let cluster = args.connect.cluster.clone();
+            let addresses = args.connect.connect.clone();
             let access = args.connect.access.clone();
             return Ok(Self { nodes, cluster, addresses, access, local: None, _temporary: None });
         }
@@ -548,7 +552,8 @@ impl BenchTarget {
     ) -> Result<BTreeMap<String, Duration>, Failure> {
         let shared = std::sync::Arc::clone(&work.shared);
         let mut progress = ProgressMeter::new(context.out);
-        let (mut cpu, mut victim) = (BTreeMap::new(), None);
+        let mut cpu = BTreeMap::new();
+        let mut victim = None;
         if plan.scenario == Scenario::Failover {
             victim = Some(leader.clone());
         }

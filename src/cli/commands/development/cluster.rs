@@ -323,7 +323,8 @@ impl NodeRecord {
             (Some(_), None) => "silent",
             (None, _) => "stopped",
         };
-        let (id, address) = (node.id.clone(), node.address.clone());
+        let id = node.id.clone();
+        let address = node.address.clone();
         Self { node: id, address, pid, state, status: status.cloned(), ports: node.ports.clone() }
     }
 }
@@ -336,7 +337,8 @@ impl TableRow for NodeRecord {
         let pid = self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
         let replica =
             self.status.as_ref().map_or_else(|| ReplicaCells::none("-"), ReplicaCells::of);
-        let (node, address) = (self.node.to_string(), self.address.to_string());
+        let node = self.node.to_string();
+        let address = self.address.to_string();
         let ReplicaCells { role, term, commit, in_sync, lag, .. } = replica;
         vec![node, address, pid, self.state.to_owned(), role, term, commit, in_sync, lag]
     }

@@ -39,7 +39,8 @@ async fn send(
     client: &Client,
     out: Output,
 ) -> Result<(), Failure> {
-    let (node, subject) = (args.content.sender(client)?, &args.content.subject);
+    let node = args.content.sender(client)?;
+    let subject = &args.content.subject;
     let call = match payload {
         OutgoingPayload::MessagePack(value) => node.call::<_, ()>(subject, &value).undecoded(),
         OutgoingPayload::Raw(bytes) => node.call_raw(subject, Format::Raw, bytes),

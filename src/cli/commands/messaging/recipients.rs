@@ -57,11 +57,14 @@ impl RecipientArgs {
             return Ok([(node.clone(), Ok(send(node, client.time_left()).await))].into());
         };
         let mut round = expected(client, filter).await?;
-        let (mut outcomes, began, left) = (Outcomes::new(), Instant::now(), client.time_left());
+        let mut outcomes = Outcomes::new();
+        let began = Instant::now();
+        let left = client.time_left();
         while !round.is_empty() {
             let mut tasks = JoinSet::new();
             for (id, place) in round {
-                let (node, send) = (client.node.clone(), send.clone());
+                let node = client.node.clone();
+                let send = send.clone();
                 let left = move || left.saturating_sub(began.elapsed());
                 tasks.spawn(async move {
                     let outcome = if place == NodePlace::DialOnly

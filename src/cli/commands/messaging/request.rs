@@ -186,7 +186,8 @@ fn print_all(replies: PeerReplies, out: Output) -> Result<(), Failure> {
             Ok(Ok(reply)) => match try_to_json(reply.format, &reply.payload) {
                 Ok(reply) => out.json(&json!({ "node": node, "reply": reply }))?,
                 Err(cause) => {
-                    let (code, message) = (ErrorCode::InvalidPayload, cause.to_string());
+                    let code = ErrorCode::InvalidPayload;
+                    let message = cause.to_string();
                     let error = json!({ "code": code, "message": message });
                     let base64 = to_base64(&reply.payload);
                     out.json(&json!({ "node": node, "error": error, "base64": base64 }))?;
@@ -194,7 +195,8 @@ fn print_all(replies: PeerReplies, out: Output) -> Result<(), Failure> {
                 }
             },
             Ok(Err(error)) => {
-                let (code, message) = (error.code(), error.to_string());
+                let code = error.code();
+                let message = error.to_string();
                 out.json(&json!({ "node": node, "error": { "code": code, "message": message } }))?;
                 first.get_or_insert_with(|| Failure::from(error));
             }

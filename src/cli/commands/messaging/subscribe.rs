@@ -144,7 +144,8 @@ async fn next(subscription: &mut Subscription, out: Output) -> Result<Option<Mes
 
 /// Prints a message as one line. On a terminal, the subject and sender precede the value.
 fn print(message: &Message, out: Output) -> Result<(), Failure> {
-    let (subject, from) = (message.subject(), &message.from);
+    let subject = message.subject();
+    let from = &message.from;
     if out.is_json() {
         return out.json(&message.to_json());
     }

@@ -89,7 +89,8 @@ fn start_diagnostics(
     level: &str,
     context: &Context,
 ) -> Result<Option<Exporter>, Failure> {
-    let (config, id) = (server.config(), server.id());
+    let config = server.config();
+    let id = server.id();
     let collector = config.settings().node.otlp.as_deref();
     let started =
         Exporter::start(collector, id).map_err(|why| format!("cannot export spans: {why}"));
@@ -215,7 +216,8 @@ fn announce(server: &Server, pattern: Option<&str>, out: Output) -> Result<(), F
         #[serde(flatten)]
         ports: BTreeMap<&'static str, SocketAddr>,
     }
-    let (node, ports) = (server.node().id(), server.ports());
+    let node = server.node().id();
+    let ports = server.ports();
     let sync = server.config().replica.as_ref().map(|replica| replica.sync);
     let sync = sync.filter(|sync| *sync != Sync::Always).map(Sync::name);
     match server.node().address() {
@@ -254,8 +256,8 @@ impl StopRequests {
                 Failure::new(Exit::Refused, format!("cannot listen for signals: {error}"))
             })
         };
-        let (interrupt, terminate) =
-            (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let interrupt = listen(SignalKind::interrupt())?;
+        let terminate = listen(SignalKind::terminate())?;
         let hangup = (!process::is_ignored(Signal::HUP))
             .then(|| listen(SignalKind::hangup()))
             .transpose()?;

@@ -361,7 +361,8 @@ impl<'a> ServiceAdmins<'a> {
         };
         let failure = failed(self.services[number].service(), error, error.effect());
         let mut known = format!("{} {node}: ", step.name());
-        let (before, after) = (&self.services[..number], &self.services[number + 1..]);
+        let before = &self.services[..number];
+        let after = &self.services[number + 1..];
         if before.is_empty() && after.is_empty() {
             return failure;
         }
@@ -380,7 +381,8 @@ impl<'a> ServiceAdmins<'a> {
     async fn catch_up(&self, node: &NodeId) -> Result<(), Failure> {
         for service in &self.services {
             let mut progress = ProgressMeter::new(self.context.out);
-            let (name, mut round) = (service.service(), PollRound::default());
+            let name = service.service();
+            let mut round = PollRound::default();
             loop {
                 if self.client.time_left().is_zero() {
                     let message =
@@ -520,7 +522,8 @@ impl TableRow for Row {
             }
             None => (dash(), dash()),
         };
-        let (service, node) = (self.service.clone(), self.member.node.to_string());
+        let service = self.service.clone();
+        let node = self.member.node.to_string();
         vec![service, node, role.to_owned(), lag, state, self.member.raft_id.clone()]
     }
 }

@@ -72,7 +72,8 @@ struct RemoteRoute {
 impl Row {
     fn remote(remote: RemoteNode) -> Self {
         let RemoteNode { node, incarnation, via, hops, labels, in_flight, reason, .. } = remote;
-        let (address, directions) = (None, Vec::new());
+        let address = None;
+        let directions = Vec::new();
         let peer = Peer { node, incarnation, address, directions, labels, in_flight, queued: 0 };
         Self { peer, unlinked: None, route: Some(RemoteRoute { via, hops, reason }) }
     }

@@ -210,7 +210,8 @@ fn progress_remarks(row: &Row) -> Vec<String> {
 
 /// Returns a node's missing links, its links to other sites and its publish/subscribe totals, if it has any.
 fn messaging_remarks(row: &Row) -> Vec<String> {
-    let (node, mut remarks) = (&row.status.node, Vec::new());
+    let node = &row.status.node;
+    let mut remarks = Vec::new();
     if !row.unlinked_members.is_empty() {
         remarks
             .push(format!("{node} has no link to these members: {}", names(&row.unlinked_members)));
@@ -244,7 +245,8 @@ fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
         .is_full
         .then(|| format!("the store is full ({bytes} bytes of {}): {WHEN_FULL}", Size(bytes_max)));
     let blocked = (store.outbox_blocked_topics > 0).then(|| {
-        let (topics, records) = (store.outbox_blocked_topics, store.outbox_records);
+        let topics = store.outbox_blocked_topics;
+        let records = store.outbox_records;
         format!(
             "the outbox is blocked (topics: {topics}, records: {records}): see `zmesh kv outbox`"
         )
@@ -306,7 +308,8 @@ fn remarks(status: &Status) -> Vec<String> {
             "{node} does not sync every write (sync {mode}): a power failure can lose writes"
         ));
     }
-    let (level, agreed) = (status.feature_level(), status.agreed_level());
+    let level = status.feature_level();
+    let agreed = status.agreed_level();
     if status.running().is_some() && agreed < level {
         remarks.push(format!(
             "{node} is ready for feature level {level}; the cluster stays at {agreed} until all \
@@ -356,7 +359,8 @@ fn replica_remarks(replica: &ReplicaStatus) -> Vec<String> {
 }
 
 fn differs(divergence: &Divergence) -> String {
-    let (index, others) = (divergence.index, divergence.others.join(", "));
+    let index = divergence.index;
+    let others = divergence.others.join(", ");
     format!(
         ": its state after entry {index} differs from that of {others}: see `zmesh check --online`"
     )
@@ -449,7 +453,8 @@ impl TableRow for RaftGroupRow<'_> {
             ReplicaCells::of_replica(Some(self.replica));
         let entries = self.replica.running().map(|running| running.entries.to_string());
         let entries = entries.unwrap_or_else(|| "-".to_owned());
-        let (node, group) = (self.node.to_string(), self.group.to_string());
+        let node = self.node.to_string();
+        let group = self.group.to_string();
         vec![node, group, role, term, commit, applied, entries, in_sync, lag]
     }
 }

@@ -53,7 +53,8 @@ pub(crate) fn dial_only_remark(status: &Status) -> Option<String> {
     let names: Vec<&str> = only_dial.map(|peer| peer.node.as_str()).collect();
     let names: Vec<&str> = names.into_iter().filter(|name| !client::is_command(name)).collect();
     let (last, others) = names.split_last().filter(|(_, others)| !others.is_empty())?;
-    let (others, node) = (others.join(", "), &status.node);
+    let others = others.join(", ");
+    let node = &status.node;
     Some(format!(
         "{others} and {last} only dial: they can reach {node} but not each other, unless one of \
          them listens (bind), or all are upgraded"

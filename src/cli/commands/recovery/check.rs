@@ -88,7 +88,8 @@ fn replicas(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    let (mut inner, mut is_replica) = (Vec::new(), false);
+    let mut inner = Vec::new();
+    let mut is_replica = false;
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         let extension = path.extension().unwrap_or_default();

@@ -54,7 +54,8 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
             .next("see `zmesh status --all`"));
     }
     // All members are polled concurrently, so that a silent one takes no time from the others.
-    let (mut marks, mut polls) = (Vec::new(), JoinSet::new());
+    let mut marks = Vec::new();
+    let mut polls = JoinSet::new();
     for retries in 0.. {
         for service in &services {
             if is_complete(&marks, service) {
@@ -67,7 +68,8 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
                 Err(_) => continue,
             };
             for node in members.iter().cloned() {
-                let (number, admin) = (marks.len(), admin.clone());
+                let number = marks.len();
+                let admin = admin.clone();
                 polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
             }
             marks.push(ComparedMark { service, index, members, found: BTreeMap::new() });
@@ -152,7 +154,8 @@ fn outcome(rows: &[Row]) -> Result<(), Failure> {
         let rows = rows.iter().filter(|row| row.verdict == verdict);
         rows.map(|row| format!("{} of {}", row.node, row.service)).collect()
     };
-    let (differs, silent) = (of("differs"), of("silent"));
+    let differs = of("differs");
+    let silent = of("silent");
     if !differs.is_empty() {
         let message = format!("the state of {} differs", differs.join(", "));
         let next = if is_decided(rows) {
@@ -204,7 +207,8 @@ impl TableRow for Row {
             Some(at) => (at.hash.clone(), at.bytes.to_string()),
             None => ("-".to_owned(), "-".to_owned()),
         };
-        let (service, node) = (self.service.clone(), self.node.to_string());
+        let service = self.service.clone();
+        let node = self.node.to_string();
         vec![service, node, self.index.to_string(), hash, bytes, self.verdict.to_owned()]
     }
 }

@@ -28,7 +28,8 @@ pub(super) fn verify(dir: &Path) -> Result<(), Failure> {
 pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
     let others = [zmesh::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
     for name in zmesh::config::KEY_FILES.into_iter().chain(others) {
-        let (original, copy) = (from.join(name), to.join(name));
+        let original = from.join(name);
+        let copy = to.join(name);
         if original.exists() && !copy.exists() {
             let copied = fs::copy(&original, &copy).and_then(|_| {
                 [&copy, to].into_iter().try_for_each(|path| fs::File::open(path)?.sync_all())

@@ -100,7 +100,8 @@ fn require_one_cluster(candidates: &[SurvivingDirectory]) -> Result<(), Failure>
         let Some(cluster) = report.cluster else { continue };
         let (first, dir) = *seen.entry(service).or_insert((cluster, &report.dir));
         if first != cluster {
-            let (one, other) = (dir.display(), report.dir.display());
+            let one = dir.display();
+            let other = report.dir.display();
             let message = format!("{one} and {other} belong to different clusters");
             return Err(Failure::new(Exit::Usage, message)
                 .adding("nothing was written")
@@ -239,7 +240,8 @@ fn single_replica(dir: &Path) -> Result<&'static str, Failure> {
             .next(format!("specify the node's data directory: {}", node.display())));
     }
     if node.join(log::service(0)).exists() {
-        let (dir, node) = (dir.display(), node.display());
+        let dir = dir.display();
+        let node = node.display();
         tracing::warn!("{dir} has only the keys: to recover the topics too, specify {node}");
     }
     Ok(kv::SERVICE)
@@ -316,7 +318,8 @@ fn recover_service(
     from: &Path,
     to: &Path,
 ) -> Result<Recovered, Failure> {
-    let (options, raft_id) = (wal::Options::default(), new_raft_id());
+    let options = wal::Options::default();
+    let raft_id = new_raft_id();
     let recovered = match service {
         Service::Store => {
             recover(disk, (from, to), options, raft_id, Sessions::new(KvMachine::new()))

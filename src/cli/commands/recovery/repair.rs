@@ -74,7 +74,8 @@ fn repair(
     let plans = reports.iter().map(|report| plan_repair(disk, report, args.cut_unsynced));
     let plans = plans.collect::<Result<Vec<_>, _>>()?;
     // A closed standard output must neither stop the repair halfway nor hide its failure.
-    let (mut sound, mut printed) = (true, Ok(()));
+    let mut sound = true;
+    let mut printed = Ok(());
     for (report, actions) in reports.iter().zip(&plans) {
         let after =
             if args.apply { apply_repair(disk, &report.dir, actions)?.sound } else { report.sound };
@@ -134,11 +135,13 @@ fn print(
     for action in actions {
         context.out.text(&match action {
             Action::Aside { file, to, reason } => {
-                let (file, to) = (file.display(), to.display());
+                let file = file.display();
+                let to = to.display();
                 format!("{would}rename {file} to {to}: {reason}")
             }
             Action::Cut { file, offset, copy, reason } => {
-                let (file, copy) = (file.display(), copy.display());
+                let file = file.display();
+                let copy = copy.display();
                 format!("{would}copy {file} to {copy}, and truncate it at byte {offset}: {reason}")
             }
             Action::Hopeless { file, reason } => {

@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn lack_of_a_quorum_is_named_once_and_has_a_next_step() {
-        let (code, message) = (ErrorCode::NoQuorum, "no quorum".to_owned());
+        let code = ErrorCode::NoQuorum;
+        let message = "no quorum".to_owned();
         let error =
             zmesh::kv::Error::Client(zmesh::replica::ClientError::Refused { code, message });
         let expected = Failure::coded(Exit::Unreachable, code, "no quorum").next(QUORUM);

@@ -100,7 +100,8 @@ async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), F
     client.settle().await;
     let mut terms = Terms::new(args.role, args.lifetime.ttl.0);
     terms.name.clone_from(&args.name);
-    (terms.single_use, terms.discoverable) = (args.single_use, args.discoverable);
+    terms.single_use = args.single_use;
+    terms.discoverable = args.discoverable;
     let issued = join::issue(&client.node, &terms, client.time_left()).await;
     let (token, record) = issued.map_err(|error| {
         let Error::Rejected(Rejected::Name(name)) = &error else { return failed(&error) };

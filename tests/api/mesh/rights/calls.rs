@@ -7,7 +7,8 @@ use super::*;
 #[tokio::test]
 async fn receiver_checks_the_owner_of_the_key_on_existing_links() {
     let mesh = Mesh::start();
-    let (app, root) = (mesh.join("app", "app-1").await, mesh.join("root", "root").await);
+    let app = mesh.join("app", "app-1").await;
+    let root = mesh.join("root", "root").await;
     let mole = mesh.join("mole", "till-1").await;
     assert_eq!(ask(&mole, "hub", "who.a").await.unwrap(), "mole");
 
@@ -28,8 +29,9 @@ async fn receiver_checks_the_owner_of_the_key_on_existing_links() {
 #[tokio::test]
 async fn allowed_message_does_not_admit_one_that_differs_in_anything() {
     let mesh = Mesh::start();
-    let (hub, app, mole) =
-        (&mesh.hub, mesh.join("app", "app").await, mesh.join("mole", "mole").await);
+    let hub = &mesh.hub;
+    let app = mesh.join("app", "app").await;
+    let mole = mesh.join("mole", "mole").await;
     enforce(hub, &["app call who.a", "app serve note"]);
     ask(&app, "hub", "who.a").await.unwrap();
     assert_denied(ask(&mole, "hub", "who.a").await, "mole may not call");
@@ -63,14 +65,16 @@ async fn denied_ticks_reach_no_handler() {
 #[tokio::test]
 async fn no_client_gets_messages_by_claiming_a_subject_a_label_or_a_name() {
     let mesh = Mesh::start();
-    let (hub, mole) = (&mesh.hub, mesh.join("mole", "billing").await);
+    let hub = &mesh.hub;
+    let mole = mesh.join("mole", "billing").await;
     let reply =
         |name: &'static str| move |_: Peer, (): ()| async move { Ok::<_, HandlerError>(name) };
     mole.serve("pay.card", reply("mole")).unwrap();
     assert_eq!(hub.call::<_, String>("pay.card", &()).await.unwrap(), "mole");
 
     enforce(hub, &["app serve pay.>", "billing serve pay.>"]);
-    let (workers, denial) = (Filter::label("role", "worker"), r#"mole may not serve "pay.card""#);
+    let workers = Filter::label("role", "worker");
+    let denial = r#"mole may not serve "pay.card""#;
     assert_denied(hub.call::<_, String>("pay.card", &()).await, denial);
     assert_denied(ask(hub, "billing", "pay.card").await, denial);
     assert_denied(hub.request_any::<_, String>(&workers, "pay.card", &()).await, denial);
@@ -93,7 +97,8 @@ async fn no_client_gets_messages_by_claiming_a_subject_a_label_or_a_name() {
 #[tokio::test]
 async fn acting_for_another_identity_never_adds_a_right() {
     let mesh = Mesh::start();
-    let (mole, root) = (mesh.join("mole", "mole").await, mesh.join("root", "root").await);
+    let mole = mesh.join("mole", "mole").await;
+    let root = mesh.join("root", "root").await;
     enforce(&mesh.hub, &["app call who.app", "mole call who.mole", "* call who.all"]);
     for gateway in [&root, &mesh.hub] {
         let app = gateway.on_behalf_of(client("app"));

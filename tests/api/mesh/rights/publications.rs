@@ -11,7 +11,8 @@ async fn next_subject(subscription: &mut Subscription) -> String {
 #[tokio::test]
 async fn publisher_serves_only_patterns_that_a_rule_covers() {
     let mesh = Mesh::start();
-    let (hub, app) = (&mesh.hub, mesh.join("app", "app").await);
+    let hub = &mesh.hub;
+    let app = mesh.join("app", "app").await;
     let mut all = app.subscribe("news.>").await.unwrap();
     let mut open = app.subscribe("news.open.*").await.unwrap();
     assert_eq!(hub.publish("news.open.before", &()).await, Ok(2));
@@ -37,7 +38,8 @@ async fn publisher_serves_only_patterns_that_a_rule_covers() {
 #[tokio::test]
 async fn no_client_takes_the_share_of_a_queue_group() {
     let mesh = Mesh::start();
-    let (app, mole) = (mesh.join("app", "app").await, mesh.join("mole", "mole").await);
+    let app = mesh.join("app", "app").await;
+    let mole = mesh.join("mole", "mole").await;
     enforce(&mesh.hub, &["app subscribe jobs"]);
     let mut member = app.subscribe("jobs").group("workers").await.unwrap();
     let _posing = mole.subscribe("jobs").group("workers").await.unwrap();
@@ -67,7 +69,8 @@ async fn subscriber_drops_what_its_publisher_may_not_send() {
 #[tokio::test]
 async fn relay_checks_the_original_publisher() {
     let mesh = Mesh::start();
-    let (app, root) = (mesh.join("app", "app").await, mesh.join("root", "root").await);
+    let app = mesh.join("app", "app").await;
+    let root = mesh.join("root", "root").await;
     enforce(&mesh.hub, &["app publish news.open"]);
     let mut news = root.subscribe("news.*").await.unwrap();
     let error = app.publish("news.fake", &()).via("hub").await.unwrap_err();
@@ -83,7 +86,8 @@ async fn own_policy_refuses_immediately_and_ends_subscriptions() {
     let mut inbox = mesh.hub.subscribe("news.*").await.unwrap();
     for node in [app.clone(), mesh.hub.on_behalf_of(client("app"))] {
         let enforce = |rules: &[&str]| {
-            let (mut definition, mut account) = (definition(rules), Account::new(Role::Client));
+            let mut definition = definition(rules);
+            let mut account = Account::new(Role::Client);
             account.keys.insert(app.keys().unwrap().public());
             definition.identities.insert("app".parse().unwrap(), account);
             install(&node, definition);

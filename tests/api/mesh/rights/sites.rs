@@ -33,7 +33,8 @@ async fn sites() -> Sites {
         let node = Node::builder(name).keys(key(identity).clone());
         node.connect(gateway.address().unwrap()).start().unwrap()
     };
-    let (till, mole) = (dial("till-1", "till-1"), dial("till-2", "mole"));
+    let till = dial("till-1", "till-1");
+    let mole = dial("till-2", "mole");
     api.serve("who.>", who).unwrap();
     for (from, to) in [(&till, &api), (&mole, &api), (&api, &till), (&api, &mole)] {
         let reaches = || from.reachable().iter().any(|remote| remote.node == *to.id());

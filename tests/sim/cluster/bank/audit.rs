@@ -137,7 +137,8 @@ impl Books {
 
     /// The receipts, in their order, explain every balance that a worker, the feed or the store had.
     fn check_balances(&self) -> Result<(), String> {
-        let (mut balances, mut statements) = (BTreeMap::new(), Statements::new());
+        let mut balances = BTreeMap::new();
+        let mut statements = Statements::new();
         for receipt in &self.receipts {
             let balance = balances.get(&account(receipt.transfer.from)).copied().unwrap_or(0);
             if receipt.balance != balance {
@@ -165,7 +166,8 @@ async fn records(topic: &Topic) -> Result<Vec<Record>, zmesh::log::Error> {
         Err(error) if error.code() == zmesh::ErrorCode::TopicUnknown => return Ok(Vec::new()),
         view => view?,
     };
-    let (mut all, mut next) = (Vec::new(), view.first);
+    let mut all = Vec::new();
+    let mut next = view.first;
     loop {
         let page = topic.read(next, ReadLimits::default()).await?;
         let Some(last) = page.records.last() else { return Ok(all) };

@@ -89,7 +89,8 @@ fn address() -> Address {
 
 impl Office {
     fn open(wall: &Wall, rng: &mut fastrand::Rng) -> Self {
-        let (network, disk) = (Network::new(rng.u64(..)), MemoryDisk::new());
+        let network = Network::new(rng.u64(..));
+        let disk = MemoryDisk::new();
         Self { member: Self::member(&network, wall, &disk, rng), network, wall: wall.clone(), disk }
     }
 
@@ -102,7 +103,8 @@ impl Office {
         let node = Node::builder("member").seed(rng.u64(..)).wall(wall.clone()).bind(address());
         let node = node.transport(network.transport(Options::default())).start().unwrap();
         let mut settings = ReplicaSettings::new("/data", vec![node.id().clone()]);
-        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
+        settings.wal.segment_bytes = 1 << 20;
+        settings.wal.reserve_bytes = 0;
         let host = Host::start_on(Arc::new(disk.clone()), &node, &settings, 2).unwrap();
         (node, host)
     }
@@ -182,7 +184,8 @@ impl Story {
         self.note(format_args!("standby {}, failback: {}", self.offices.len(), former.is_some()));
         let replaces = former.is_some();
         let office = former.unwrap_or_else(|| Office::open(&self.wall, &mut self.rng));
-        let (node, deadline) = (office.member.0.clone(), Instant::now() + TIMEOUT);
+        let node = office.member.0.clone();
+        let deadline = Instant::now() + TIMEOUT;
         self.offices.push(office);
         let mirror = self.mirror(self.offices.len() - 2, replaces);
         self.mirrors.push(mirror);
@@ -209,7 +212,8 @@ impl Story {
 
     /// One fault or change of options, and some time for its effects.
     async fn disturb(&mut self) -> Result<(), Failure> {
-        let (office, kind) = (self.rng.usize(..self.offices.len()), self.rng.u8(..6));
+        let office = self.rng.usize(..self.offices.len());
+        let kind = self.rng.u8(..6);
         self.note(format_args!("disturbance {kind} of office {office}"));
         match kind {
             0 => self.offices[office].restart(&mut self.rng).await,
@@ -220,7 +224,8 @@ impl Story {
                 self.mirrors[source] = self.mirror(source, false);
             }
             2 | 3 => {
-                let (delay_max, loss) = (ms(self.rng.u64(1..100)), self.rng.f64() * 0.05);
+                let delay_max = ms(self.rng.u64(1..100));
+                let loss = self.rng.f64() * 0.05;
                 self.offices[office].network.set_faults(Faults {
                     delay_max,
                     loss,
@@ -250,7 +255,8 @@ impl Story {
     }
 
     async fn back_up(&self, office: usize) -> Result<(Vec<u8>, Counts), Failure> {
-        let (mut text, export) = (Vec::new(), Export::new(&self.offices[office].member.0, "zmesh"));
+        let mut text = Vec::new();
+        let export = Export::new(&self.offices[office].member.0, "zmesh");
         let counts = export.write(&mut text, &mut |_, _, _| {}).await?;
         Ok((text, counts))
     }
@@ -343,7 +349,8 @@ impl Story {
                 .for_each(|it| it.network.set_faults(Faults::default()));
         }
         self.is_closing.store(true, Ordering::Relaxed);
-        let (_staff, node) = (self.hire(), self.offices[0].member.0.clone());
+        let _staff = self.hire();
+        let node = self.offices[0].member.0.clone();
         let audit = timeout(TIMEOUT, self.bank.clone().audit(node)).await;
         audit.map_err(|_| "not all transfers are processed")??;
         Ok(Moves { transfers: self.bank.counts().transfers, ..self.moves })
@@ -357,9 +364,11 @@ fn run(seed: u64, trace: Trace) -> Result<Moves, String> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
-        let (mut rng, start) = (fastrand::Rng::with_seed(seed), Instant::now());
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let start = Instant::now();
         let wall = Wall::set_by_hand(Duration::from_secs(1_600_000_000));
-        let (offices, bank) = (vec![Office::open(&wall, &mut rng)], Bank::that_moves(trace.clone()));
+        let offices = vec![Office::open(&wall, &mut rng)];
+        let bank = Bank::that_moves(trace.clone());
         let (mirrors, is_closing, moves) = Default::default();
         let clock = async {
             loop {

@@ -116,7 +116,8 @@ impl Employee {
 
     async fn work(mut self) {
         let kv = Kv::new(&self.node).with_timeout(ms(self.rng.u64(100..1_500)));
-        let (group, receipts) = (self.topic(TRANSFERS).group(GROUP), self.topic(RECEIPTS));
+        let group = self.topic(TRANSFERS).group(GROUP);
+        let receipts = self.topic(RECEIPTS);
         while let Err(error) = self.open(&kv, &group).await {
             self.note(format_args!("open: {error}"));
             sleep(ms(100)).await;
@@ -155,7 +156,8 @@ impl Employee {
         loop {
             let delivery = member.next().await?;
             self.note(format_args!("received {}, attempt {}", delivery.offset, delivery.tries));
-            let (desk, crash_after) = (desk.clone(), ms(self.rng.u64(..100)));
+            let desk = desk.clone();
+            let crash_after = ms(self.rng.u64(..100));
             match if self.is_closing() { u8::MAX } else { self.rng.u8(..20) } {
                 0 => delivery.bury().await?,
                 1 => delivery.nack(ms(self.rng.u64(..50))).await?,

@@ -101,7 +101,8 @@ fn search(history: &[Operation], rules: Rules) -> Result<usize, Violation> {
     let (position, state) = furthest.expect("a history without replies is linearizable");
     let anomaly = if seen.len() > STATES_MAX { Anomaly::Undecided } else { Anomaly::Order };
     let Operation { request, outcome, start, end } = &history[position];
-    let (start, end) = (start.ms, end.ms);
+    let start = start.ms;
+    let end = end.ms;
     let detail = format!("#{position} {request:?}, {start} to {end} ms, {outcome:?}, in {state:?}");
     Err(Violation { anomaly, detail })
 }

@@ -140,7 +140,8 @@ impl History {
         let operations = &mut self.inner.lock().operations;
         let position = operations.len();
         self.trace.line(format_args!("#{position} {caller}: {request:?}"));
-        let (outcome, end) = (Outcome::Unknown, Moment::NEVER);
+        let outcome = Outcome::Unknown;
+        let end = Moment::NEVER;
         operations.push(Operation { request, outcome, start, end });
         position
     }
@@ -149,7 +150,8 @@ impl History {
         self.trace.line(format_args!("#{position} {outcome:?}"));
         let end = if outcome == Outcome::Unknown { Moment::NEVER } else { self.moment() };
         let operation = &mut self.inner.lock().operations[position];
-        (operation.outcome, operation.end) = (outcome, end);
+        operation.outcome = outcome;
+        operation.end = end;
     }
 
     pub(super) fn count_expired_lease(&self) {

@@ -194,7 +194,8 @@ impl State {
             Some(Value::List(list)) => list,
             Some(Value::Number(_)) => return Reply::WrongType,
         };
-        let (length, expiry) = (list.len(), self.expiry(key));
+        let length = list.len();
+        let expiry = self.expiry(key);
         let reply = change(&mut list);
         if list.len() != length {
             self.write(key, (!list.is_empty()).then_some(Key { value: Value::List(list), expiry }));

@@ -30,7 +30,8 @@ pub(super) struct Nemesis {
 impl Nemesis {
     /// In some runs, one member has a wrong clock from the beginning.
     pub(super) fn new(world: &mut World) -> Self {
-        let (next, skewed) = (Time::ZERO, BTreeSet::new());
+        let next = Time::ZERO;
+        let skewed = BTreeSet::new();
         let mut nemesis = Self { next, skewed, connected_at: Time::ZERO, probed_at: Time::ZERO };
         if world.scenario.faults.contains(&Fault::MemberClock) && world.rng.u8(..4) == 0 {
             nemesis.begin(world, Fault::MemberClock);
@@ -68,7 +69,8 @@ impl Nemesis {
         let member = world.leader().filter(|_| world.rng.u8(..3) > 0).unwrap_or(any);
         let port = world.rng.usize(..IDLE_PORT);
         let until = world.now + ms(world.rng.u64(50..1_500));
-        let (on_member, on_port) = (format!("n{} until {until}", member + 1), format!("p{port}"));
+        let on_member = format!("n{} until {until}", member + 1);
+        let on_port = format!("p{port}");
         let target = match fault {
             Fault::IdlePortClock => jump_port(world, IDLE_PORT),
             Fault::MemberClock => self.jump_member(world, member),

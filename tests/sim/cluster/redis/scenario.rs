@@ -118,8 +118,10 @@ impl Scenario {
 fn plan(rng: &mut fastrand::Rng) -> Plan {
     let mut plan = Plan::draw(rng);
     let consensus = &mut plan.options.consensus;
-    (consensus.tick_interval, consensus.heartbeat_interval) = (ms(50), ms(100));
-    (consensus.election_timeout_min, consensus.election_timeout_max) = (ms(300), ms(600));
+    consensus.tick_interval = ms(50);
+    consensus.heartbeat_interval = ms(100);
+    consensus.election_timeout_min = ms(300);
+    consensus.election_timeout_max = ms(600);
     plan.options.snapshot_entries = rng.u64(10..60);
     plan.options.hash_interval = ms(2_000);
     plan.options.repair_interval = ms(2_000);

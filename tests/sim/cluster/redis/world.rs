@@ -107,8 +107,11 @@ impl World {
             oracle: Oracle::new(trace.clone(), Duration::ZERO),
             trace: trace.clone(),
         };
-        let (now, history, report) = (Time::ZERO, History::new(trace), Report::default());
-        let (ports, cuts) = (Vec::new(), Vec::new());
+        let now = Time::ZERO;
+        let history = History::new(trace);
+        let report = Report::default();
+        let ports = Vec::new();
+        let cuts = Vec::new();
         Self { rng, now, scenario, site, computers, ports, report, cuts, history, local: None }
     }
 
@@ -124,7 +127,8 @@ impl World {
                 == it.scenario.level
         })?;
         let connections = self.start_connections();
-        let (kv, history) = (self.ports[0].kv.clone(), self.history.clone());
+        let kv = self.ports[0].kv.clone();
+        let history = self.history.clone();
         let holder = self.ports[0].runtime.spawn(hold_leases(kv, history, self.rng.fork()));
         let end = self.now + self.site.plan.fault_duration;
         while self.now < end {
@@ -188,10 +192,13 @@ impl World {
     }
 
     fn start_local_connection(&mut self) {
-        let (history, mut rng) = (self.history.clone(), self.rng.fork());
-        let (activities, timeout) = (self.scenario.activities.clone(), self.scenario.timeout);
+        let history = self.history.clone();
+        let mut rng = self.rng.fork();
+        let activities = self.scenario.activities.clone();
+        let timeout = self.scenario.timeout;
         self.local = self.computers[0].operate(move |node, kv| async move {
-            let (name, kv) = (node.id().to_string(), kv.with_timeout(timeout));
+            let name = node.id().to_string();
+            let kv = kv.with_timeout(timeout);
             let store = Arc::new(RedisStore::with_seed(kv.clone(), rng.u64(..)));
             let sweeper = Arc::clone(&store);
             tokio::spawn(async move { sweeper.sweep().await });
@@ -229,7 +236,8 @@ impl World {
         if computer.process.is_some() || computer.restart_at.is_none_or(|at| at > self.now) {
             return Ok(());
         }
-        (computer.restart_at, computer.frozen_until) = (None, self.now);
+        computer.restart_at = None;
+        computer.frozen_until = self.now;
         computer.start(self.now, &self.site, &mut self.rng);
         self.report.restarts += 1;
         self.apply_cuts();

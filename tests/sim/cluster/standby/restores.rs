@@ -32,7 +32,8 @@ async fn topics(node: &Node) -> Result<Vec<Topic>, Failure> {
 
 /// Ends what changes a cluster by itself within the time of a restore.
 async fn settle(node: &Node) -> Result<(), Failure> {
-    let (kv, log) = (Kv::new(node), Log::new(node));
+    let kv = Kv::new(node);
+    let log = Log::new(node);
     kv.limits(Limits::default()).await?;
     kv.set_eviction(Eviction::default()).await?;
     for job in Jobs::all_periodic_jobs(&kv).await? {
@@ -52,7 +53,8 @@ async fn settle(node: &Node) -> Result<(), Failure> {
 }
 
 async fn parts(node: &Node) -> Result<Parts, Failure> {
-    let (kv, mut parts) = (Kv::new(node), Parts::new());
+    let kv = Kv::new(node);
+    let mut parts = Parts::new();
     let mut pages = kv.list(KeyRange::all()).pages();
     while let Some((page, attributes)) = pages.next_with_attributes().await? {
         for (key, of) in page.entries.iter().zip(attributes).filter(|it| it.0.lease.is_none()) {
@@ -71,7 +73,9 @@ async fn parts(node: &Node) -> Result<Parts, Failure> {
 }
 
 async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
-    let (view, mut parts, mut offsets) = (topic.view().await?, Parts::new(), Vec::new());
+    let view = topic.view().await?;
+    let mut parts = Parts::new();
+    let mut offsets = Vec::new();
     let mut add =
         |part: &str, it: &dyn std::fmt::Debug| parts.insert(part.to_owned(), format!("{it:?}"));
     loop {
@@ -92,7 +96,8 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
         add(&format!("cursor {name}"), &number(offset));
     }
     for status in topic.groups().await? {
-        let (group, name) = (topic.group(&status.name), format!("group {}", status.name));
+        let group = topic.group(&status.name);
+        let name = format!("group {}", status.name);
         let dead = group.dead_records(0, 1_000).await?.into_iter().filter(|it| it.stored.is_some());
         let dead = Vec::from_iter(dead.map(|it| (number(it.offset), it.tries, it.failure)));
         add(
@@ -123,10 +128,12 @@ async fn restore(mut story: Story) -> Result<usize, Failure> {
     sleep(ms(story.rng.u64(2_000..8_000))).await;
     traffic.abort();
     settle(&source).await?;
-    let (dumped, mut import) = (dump(&source).await?, Import::new(&target));
+    let dumped = dump(&source).await?;
+    let mut import = Import::new(&target);
     import.check(|| Reader::new(dumped.as_bytes())).await?;
     import.run(Reader::new(dumped.as_bytes())?, Default::default(), &mut |_, _, _| {}).await?;
-    let (original, mut copy) = (parts(&source).await?, parts(&target).await?);
+    let original = parts(&source).await?;
+    let mut copy = parts(&target).await?;
     // A dump omits leased keys, so their feeds report them as expired.
     copy.retain(|part, it| {
         original.contains_key(part) || !it.contains(r#""zmesh-change": "expire""#)

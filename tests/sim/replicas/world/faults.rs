@@ -71,7 +71,8 @@ impl World {
             _ => MemberChange::AddLearner { node, raft_id },
         };
         self.tickets += 1;
-        let (ticket, deadline) = (self.tickets, self.now + Duration::from_secs(1));
+        let ticket = self.tickets;
+        let deadline = self.now + Duration::from_secs(1);
         if let Some(running) = &mut self.nodes[contact].running {
             self.history.changes(ticket, contact);
             running.core.change_member(change, deadline, ticket);

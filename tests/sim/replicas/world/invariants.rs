@@ -90,8 +90,9 @@ impl Progress {
     /// entries are applied.
     pub(super) fn check_monotonic(&mut self, running: &Running) -> Checked {
         let consensus = running.core.consensus();
-        let (term, commit, applied) =
-            (consensus.term(), consensus.commit(), running.core.applied());
+        let term = consensus.term();
+        let commit = consensus.commit();
+        let applied = running.core.applied();
         let grows = term >= self.term && commit >= self.commit && applied >= self.applied;
         check(grows && applied <= commit, || {
             let Self { term: old_term, commit: old_commit, applied: old_applied } = *self;

@@ -9,7 +9,8 @@ use crate::replicas::ledger::READ_JOURNAL;
 impl World {
     /// Occasionally makes a leader read all retained entries.
     pub(super) fn maybe_read_journal(&mut self, running: &Running) -> Checked {
-        let (status, log) = (running.core.status(), running.store.log());
+        let status = running.core.status();
+        let log = running.store.log();
         // A new leader may lag behind what was applied elsewhere.
         let up_to_date = status.role == Role::Leader
             && status.applied == status.commit

@@ -31,7 +31,8 @@ impl Clock {
 
     /// Takes a reading, and sets whether the clock runs slowly from now on.
     pub(super) fn update(&mut self, now: Time, is_slow: bool) {
-        (self.now, self.seen) = (self.read(now), now);
+        self.now = self.read(now);
+        self.seen = now;
         self.slowness = if is_slow { 8 } else { 1 };
     }
 }

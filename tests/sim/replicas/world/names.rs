@@ -67,7 +67,8 @@ impl World {
     /// Makes a random client retry its pending command or submit a new one.
     pub(super) fn named_client(&mut self) -> Checked {
         self.after_ms(0..60, Event::NamedClient);
-        let (at, node) = (self.rng.usize(0..CLIENTS), self.contact());
+        let at = self.rng.usize(0..CLIENTS);
+        let node = self.contact();
         if self.nodes[node].paused_until > self.now {
             return Ok(());
         }

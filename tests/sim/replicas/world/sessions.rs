@@ -68,7 +68,8 @@ impl Sessions {
             Submitted::Command(id) => id,
             Submitted::Open => {
                 if let (Outcome::Done { index, .. }, None) = (outcome, client.session) {
-                    (client.session, client.serial) = (Some(index), 1);
+                    client.session = Some(index);
+                    client.serial = 1;
                 }
                 return Ok(());
             }
@@ -104,7 +105,8 @@ impl World {
     pub(super) fn session_client(&mut self) -> Checked {
         let longest = if self.rng.u32(0..40) == 0 { 2_500 } else { 60 };
         self.after_ms(0..longest, Event::SessionClient);
-        let (at, node) = (self.rng.usize(0..CLIENTS), self.contact());
+        let at = self.rng.usize(0..CLIENTS);
+        let node = self.contact();
         if self.nodes[node].paused_until > self.now || self.nodes[node].running.is_none() {
             return Ok(());
         }

@@ -51,7 +51,8 @@ impl World {
         let raft_id = self.nodes[at].raft_id;
         let node = member(at, raft_id, false).node;
         self.tickets += 1;
-        let (ticket, deadline) = (self.tickets, self.now + Duration::from_secs(1));
+        let ticket = self.tickets;
+        let deadline = self.now + Duration::from_secs(1);
         let Some(running) = &mut self.nodes[contact].running else { return Ok(()) };
         let membership = running.core.consensus().membership();
         if membership.is_voter(raft_id) {

@@ -17,7 +17,9 @@ pub fn all() -> Vec<ProcessEntry> {
         let mut fields = line.split_whitespace();
         let is_running = !fields.next()?.starts_with('Z');
         let mut number = || Some(Pid::from_raw(fields.next()?.parse().ok()?));
-        let (pid, parent, group) = (number()??, number()?, number()?);
+        let pid = number()??;
+        let parent = number()?;
+        let group = number()?;
         is_running.then(|| ProcessEntry { pid, parent, group, session: getsid(Some(pid)).ok() })
     };
     String::from_utf8_lossy(&output.stdout).lines().filter_map(listed).collect()

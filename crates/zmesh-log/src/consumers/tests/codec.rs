@@ -114,7 +114,8 @@ fn commands_outside_their_limits_are_refused() {
 /// A consumer group with an entry in each of its maps.
 fn busy() -> Groups {
     let mut topic = Topic::without_clock(9, options());
-    let (a, _) = (topic.join("a"), topic.join("b"));
+    let a = topic.join("a");
+    topic.join("b");
     let held = topic.fetch(a, 5);
     topic.settle(a, Verdict::Again { after: Duration::from_secs(60) }, held[0]);
     topic.settle(a, Verdict::Bury, held[1]);

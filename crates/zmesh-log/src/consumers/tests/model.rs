@@ -91,7 +91,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 impl World {
     fn new() -> Self {
         let topic = Topic::without_clock(0, tight());
-        let (alarms, members) = (BTreeMap::new(), BTreeMap::new());
+        let alarms = BTreeMap::new();
+        let members = BTreeMap::new();
         Self {
             topic,
             now: 1,
@@ -177,7 +178,8 @@ impl World {
 
     /// When a delivery that fails now, without a requested delay, may be retried.
     fn after_backoff(&self) -> impl Fn(u32, u64) -> u64 + use<> {
-        let (now, has_clock) = (self.now, self.topic.now.is_some());
+        let now = self.now;
+        let has_clock = self.topic.now.is_some();
         move |tries, delivery| {
             let delay = u64::try_from(Backoff::default().delay(tries, delivery).as_millis());
             if has_clock { now + delay.unwrap() } else { now }
@@ -357,8 +359,8 @@ impl World {
             assert!(silent >= SESSION_MS, "lost after {silent} ms");
             self.gone(member, self.after_backoff());
         }
-        let (group, after_backoff) =
-            (Arc::clone(&self.topic.groups.groups["g"]), self.after_backoff());
+        let group = Arc::clone(&self.topic.groups.groups["g"]);
+        let after_backoff = self.after_backoff();
         for (offset, state) in self.records.iter_mut().enumerate() {
             let GroupState::With { delivery, tries, since, .. } = *state else { continue };
             if !group.in_flight.contains_key(&(offset as u64)) {

@@ -113,7 +113,8 @@ impl LogMachine {
         {
             digests.part(&scheduled).numbers(&[*id, *due, (*bytes).into(), (*checksum).into()]);
         }
-        let (part, next) = (part("records"), topic.start());
+        let part = part("records");
+        let next = topic.start();
         Some(RecordDigest { name, topic, part, next, latest: HashMap::new() })
     }
 }
@@ -121,7 +122,9 @@ impl LogMachine {
 impl RecordDigest<'_> {
     /// The read of the next records, if any are left.
     pub fn next_read(&self) -> Option<Read> {
-        let (topic, id, from) = (self.name.clone(), self.topic.id, self.next);
+        let topic = self.name.clone();
+        let id = self.topic.id;
+        let from = self.next;
         let read = Read { topic, id, from, bytes_max: PAGE_BYTES_MAX, records_max: u32::MAX };
         (from < self.topic.read_end()).then_some(read)
     }
@@ -137,7 +140,8 @@ impl RecordDigest<'_> {
                 let key =
                     found.record.key.as_ref().filter(|_| is_compacted).map(|it| digest_of(&[it]));
                 let is_tombstone = found.record.value.is_empty();
-                let (place, content) = ([offset, batch.timestamp], record::encode(&[found]).ok()?);
+                let place = [offset, batch.timestamp];
+                let content = record::encode(&[found]).ok()?;
                 if offset < from {
                     continue;
                 }

@@ -97,7 +97,8 @@ impl LogMachine {
         before: Option<&TopicState>,
     ) -> TopicPlan {
         let position = position.filter(|it| topic.continues(it, before.map(|_| self.clock)));
-        let (before, origin) = (position.and(before), topic.id);
+        let before = position.and(before);
+        let origin = topic.id;
         let (opening, from, known) = match position {
             None => (Some(TopicChange::Begin { origin }), 0, 0),
             Some(it) if it.is_legacy => (Some(TopicChange::Adopt { origin }), it.next, 0),
@@ -176,7 +177,8 @@ impl TopicState {
     /// ever if it missed the tombstone, and a superseded record if the options changed first.
     /// Without `clock`, the copy has been away, and the options may have changed meanwhile.
     fn continues(&self, copy: &TopicPosition, clock: Option<u32>) -> bool {
-        let (thinned, compaction) = (self.thinned_below(), self.options.compaction);
+        let thinned = self.thinned_below();
+        let compaction = self.options.compaction;
         let has_old = |clock| {
             compaction.is_some_and(|it| self.older_than(it.tombstones_for, clock) > copy.next)
         };
@@ -213,7 +215,8 @@ impl TopicState {
 impl TopicPlan {
     /// The read of the next records, if any are left.
     pub fn next_read(&self) -> Option<Read> {
-        let (topic, from) = (self.topic.clone(), self.offsets.start);
+        let topic = self.topic.clone();
+        let from = self.offsets.start;
         let read =
             Read { topic, id: self.id, from, bytes_max: CHANGE_BYTES, records_max: u32::MAX };
         (!self.offsets.is_empty()).then_some(read)
@@ -221,7 +224,8 @@ impl TopicPlan {
 
     /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
     pub fn take_batches(&mut self, found: Vec<Batch>) -> Option<TopicChange> {
-        let (from, mut batches) = (self.offsets.start, BytesMut::new());
+        let from = self.offsets.start;
+        let mut batches = BytesMut::new();
         self.offsets.start = found.last()?.end()?;
         for mut batch in found {
             if let Ok(known @ 1..) = u32::try_from(from.saturating_sub(batch.base)) {

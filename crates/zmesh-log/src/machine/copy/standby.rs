@@ -87,7 +87,8 @@ impl Copying for LogMachine {
         if begun > 1 || !all.iter().all(|it| self.is_copied(&it.topic)) {
             return Err(CopyVerdict::Mismatch);
         }
-        let (mut out, mut following) = (BytesMut::new(), changes.len() - 1);
+        let mut out = BytesMut::new();
+        let mut following = changes.len() - 1;
         for named in all {
             following -= named.to_bytes().len();
             let NamedChange { topic, change } = named;
@@ -104,7 +105,8 @@ impl Copying for LogMachine {
         parts: &mut dyn Iterator<Item = (u64, Bytes)>,
         effects: &mut Effects,
     ) -> bool {
-        let (mut head, mut is_whole) = (BytesMut::new(), true);
+        let mut head = BytesMut::new();
+        let mut is_whole = true;
         for (index, mut residue) in parts {
             while let Ok(StagedChange { topic, residue }) = StagedChange::read(&mut residue) {
                 is_whole &= self.take_change(index, &topic, residue, &mut head, effects).is_ok();
@@ -116,7 +118,8 @@ impl Copying for LogMachine {
 
     fn promote(&mut self, _: u64, _: bool, effects: &mut Effects) {
         self.standby = None;
-        let (now, ahead) = (self.time.time, self.time.ahead);
+        let now = self.time.time;
+        let ahead = self.time.ahead;
         for name in Vec::from_iter(self.topics.keys().cloned()) {
             if let Some(origin) = self.topics[&name].origin {
                 let shift = ahead.cast_signed() - origin.ahead.cast_signed();
@@ -270,7 +273,8 @@ impl LogMachine {
             }
             TopicChange::Adopt { origin: id } => {
                 self.with(name, |topic| {
-                    (topic.origin, topic.open) = (origin(id), None);
+                    topic.origin = origin(id);
+                    topic.open = None;
                     topic.copied.groups.clear();
                     topic.copied.cursors.insert(Bytes::from_static(crate::control::MARK));
                 })?;
@@ -322,9 +326,11 @@ impl LogMachine {
         self.consumer_groups = self.consumer_groups - before + after;
         let next_scheduled = head.next_scheduled.min(NUMBER_MAX);
         self.with(name, |topic| {
-            let (cleaned, ahead) = (head.cleaned, head.ahead.min(NUMBER_MAX));
+            let cleaned = head.cleaned;
+            let ahead = head.ahead.min(NUMBER_MAX);
             topic.origin = topic.origin.map(|origin| TopicSource { cleaned, ahead, ..origin });
-            (topic.options, topic.queue.options) = (head.options, head.queue);
+            topic.options = head.options;
+            topic.queue.options = head.queue;
             topic.round = topic.round.filter(|_| {
                 head.options.compaction.is_some()
                     || head.queue.until_consumed
@@ -390,7 +396,8 @@ impl TopicState {
             self.points.push(IndexPoint { offset, timestamp, stamp: self.stamp, ..*point });
             self.bytes += u64::from(point.bytes);
         }
-        (self.next, self.timestamp) = (end, self.timestamp.max(latest));
+        self.next = end;
+        self.timestamp = self.timestamp.max(latest);
         Ok(())
     }
 
@@ -409,14 +416,18 @@ impl TopicState {
 fn residue_of(change: TopicChange, index: u64, following: usize) -> Option<ChangeResidue> {
     if let TopicChange::Records { first, batches } = change {
         let batches = Batch::take_all(&mut batches.clone()).ok()?;
-        let (mut points, mut latest, mut count) = (Vec::<IndexPoint>::new(), 0, 0);
+        let mut points = Vec::<IndexPoint>::new();
+        let mut latest = 0;
+        let mut count = 0;
         for batch in &batches {
             record::walk(&batch.records, batch.count, zmesh_base::feature::LEVEL_MAX, |_| {})
                 .ok()?;
             let bytes = u32::try_from(batch.records.len()).ok()?;
-            (latest, count) = (batch.timestamp.max(latest), count + u64::from(batch.count));
+            latest = batch.timestamp.max(latest);
+            count = count + u64::from(batch.count);
             if points.last().is_none_or(|last| last.bytes + bytes > POINT_BYTES) {
-                let (offset, timestamp) = (batch.base, latest);
+                let offset = batch.base;
+                let timestamp = latest;
                 points.push(IndexPoint {
                     offset,
                     index,
@@ -428,7 +439,8 @@ fn residue_of(change: TopicChange, index: u64, following: usize) -> Option<Chang
                 });
             }
             let last = points.last_mut()?;
-            (last.bytes, last.checksum) = (last.bytes + bytes, checksum(last.checksum, batch));
+            last.bytes = last.bytes + bytes;
+            last.checksum = checksum(last.checksum, batch);
         }
         let end = batches.last()?.end()?;
         return Some(ChangeResidue::Records { first, end, count, latest, points });

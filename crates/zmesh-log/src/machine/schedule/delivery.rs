@@ -51,7 +51,8 @@ impl LogMachine {
         let shares = topics.len().max(1);
         topics.rotate_left(turn as usize % shares);
         let mut payloads = ScheduledPayloads::new(past, self.time.ahead);
-        let (mut out, mut failure) = (BytesMut::new(), None);
+        let mut out = BytesMut::new();
+        let mut failure = None;
         out.extend_from_slice(ReleaseScheduled::OPCODE);
         for (name, topic) in topics {
             let mut due =
@@ -90,7 +91,9 @@ impl LogMachine {
     fn due_ids(&self, part: &RelocationPart) -> Option<Vec<u64>> {
         let topic =
             self.topics.get(&part.topic).filter(|it| it.id == part.id && !it.is_mirror())?;
-        let (mut ids, mut last, mut fits) = (Vec::new(), None, topic.fitting());
+        let mut ids = Vec::new();
+        let mut last = None;
+        let mut fits = topic.fitting();
         for (item, _) in release::items(part.batches.clone()) {
             let pending = topic.schedule.get(item.base)?;
             let key = Some((pending.due, item.base));
@@ -147,7 +150,8 @@ impl TopicState {
         move |pending| {
             let size = u64::from(pending.bytes) + overhead;
             let fits = std::mem::take(&mut is_empty) || records > 0 && size <= bytes;
-            (records, bytes) = (records.saturating_sub(1), bytes.saturating_sub(size));
+            records = records.saturating_sub(1);
+            bytes = bytes.saturating_sub(size);
             fits
         }
     }

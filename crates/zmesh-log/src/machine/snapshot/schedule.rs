@@ -109,10 +109,15 @@ pub(super) fn read_pending(
     }
     let count = input.u64()?;
     require(count > 0 || !schedule.is_due, "an empty schedule is due")?;
-    let (mut last_id, mut last_index) = (0, topic.id);
+    let mut last_id = 0;
+    let mut last_index = topic.id;
     for _ in 0..count {
-        let (id, due, index) = (input.u64()?, input.u64()?, input.u64()?);
-        let (from_end, bytes, checksum) = (input.u32()?, input.u32()?, input.u32()?);
+        let id = input.u64()?;
+        let due = input.u64()?;
+        let index = input.u64()?;
+        let from_end = input.u32()?;
+        let bytes = input.u32()?;
+        let checksum = input.u32()?;
         let ScheduleSweep { from, until, floor } = schedule.sweep;
         let follows = match id {
             _ if (from..until).contains(&id) => index >= floor,
@@ -122,7 +127,8 @@ pub(super) fn read_pending(
         require(follows && last_id < id, "scheduled records are not in order")?;
         require(id < schedule.next_id && due < NUMBER_MAX, "invalid scheduled record")?;
         schedule.push(id, ScheduleEntry { due, index, from_end, bytes, checksum });
-        (last_id, last_index) = (id, index);
+        last_id = id;
+        last_index = index;
     }
     Ok(())
 }

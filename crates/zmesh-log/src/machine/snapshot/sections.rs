@@ -138,7 +138,8 @@ fn read_pages(
 ) -> Result<(), InvalidSnapshot> {
     let count = input.u64()?;
     for _ in 0..count {
-        let (position, entry) = (usize::try_from(input.u64()?).unwrap_or(usize::MAX), input.u64()?);
+        let position = usize::try_from(input.u64()?).unwrap_or(usize::MAX);
+        let entry = input.u64()?;
         require(topic.points.restore_page(position, entry), "invalid index page")?;
     }
     require(count > 0, "empty index section")
@@ -155,7 +156,8 @@ fn read_queue(
     input: &mut SnapshotInput<'_>,
     topic: &mut TopicState,
 ) -> Result<(), InvalidSnapshot> {
-    let (mut section, mut canonical) = (Vec::new(), BytesMut::new());
+    let mut section = Vec::new();
+    let mut canonical = BytesMut::new();
     input.0.read_to_end(&mut section)?;
     if let Ok((options, holds)) = QueueEncoding::decode(Bytes::copy_from_slice(&section)) {
         topic.queue = QueueState { options, holds: Vec::into_iter(holds).collect() };
@@ -174,7 +176,8 @@ fn read_copy(input: &mut SnapshotInput<'_>, topic: &mut TopicState) -> Result<()
     let section = CopyEncoding::decode(input.rest()?);
     let (origin, lineages): (_, Vec<Lineage>) =
         section.map_err(|_| InvalidSnapshot::new("invalid copy section"))?;
-    (topic.origin, topic.lineages) = (origin, lineages.into_iter().map(|it| (it.id, it)).collect());
+    topic.origin = origin;
+    topic.lineages = lineages.into_iter().map(|it| (it.id, it)).collect();
     Ok(())
 }
 
@@ -242,7 +245,8 @@ fn read_clock(
     input: &mut SnapshotInput<'_>,
     machine: &mut LogMachine,
 ) -> Result<(), InvalidSnapshot> {
-    let (time, ahead) = (input.u64()?, input.u64()?);
+    let time = input.u64()?;
+    let ahead = input.u64()?;
     let age_step = Some(input.u64()?).filter(|due| *due > 0);
     require((1..u64::MAX / 2).contains(&time) && ahead <= time, "invalid log time")?;
     require(age_step.is_some() == machine.step().is_some(), "invalid age timer")?;
@@ -276,7 +280,8 @@ fn read_erasure(
     input: &mut SnapshotInput<'_>,
     machine: &mut LogMachine,
 ) -> Result<(), InvalidSnapshot> {
-    let (section, mut canonical) = (input.rest()?, BytesMut::new());
+    let section = input.rest()?;
+    let mut canonical = BytesMut::new();
     if let Ok(((count, barrier), open)) = ErasureEncoding::decode(section.clone()) {
         machine.erasure = ErasureState { count, requests: Vec::into_iter(open).collect(), barrier };
     }

@@ -61,7 +61,8 @@ impl LogMachine {
         command: RestoreDetail,
     ) -> Result<(), Refusal> {
         let RestoreDetail { topic: name, id, detail } = command;
-        let (end, wall) = (self.indexed(&name, id)?.0.end(), self.wall());
+        let end = self.indexed(&name, id)?.0.end();
+        let wall = self.wall();
         if !matches!(detail, IndexDetail::Group { .. }) {
             self.mirror(&name, id)?;
         }
@@ -70,7 +71,8 @@ impl LogMachine {
             let SubjectIndex { head, rows, ids, expired, .. } = &mut *edit.index;
             match detail {
                 IndexDetail::Head { created, last_time, last_id } => {
-                    (head.created, head.last_id) = (created, Bytes::copy_from_slice(&last_id));
+                    head.created = created;
+                    head.last_id = Bytes::copy_from_slice(&last_id);
                     head.last_time = head.last_time.max(last_time.min(wall));
                 }
                 IndexDetail::Ids(all) => {

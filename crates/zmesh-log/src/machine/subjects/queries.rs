@@ -37,7 +37,9 @@ impl LogMachine {
         past: &dyn AppliedLog,
     ) -> Result<FoundPage, Refusal> {
         let (topic, index) = self.indexed(&query.topic, 0)?;
-        let (rows, filter, end) = (&index.rows, &query.filter, topic.end());
+        let rows = &index.rows;
+        let filter = &query.filter;
+        let end = topic.end();
         let (listed, from) = match query.search {
             RecordSearch::From(from) => (Vec::new(), from),
             RecordSearch::Since(time) => (Vec::new(), rows.offset_at(time, end)),
@@ -90,7 +92,8 @@ impl LogMachine {
         query: &ListPresent,
     ) -> Result<Vec<Range<u64>>, Refusal> {
         let rows = &self.indexed(&query.topic, query.id)?.1.rows;
-        let (mut runs, mut from) = (Vec::<Range<u64>>::new(), query.from);
+        let mut runs = Vec::<Range<u64>>::new();
+        let mut from = query.from;
         while runs.len() <= RUNS_MAX
             && let Some((start, _)) = rows.keys(from..u64::MAX).next()
         {
@@ -113,8 +116,8 @@ impl LogMachine {
         &self,
         query: &ListFiltered,
     ) -> Result<Vec<FilteredGroup>, Refusal> {
-        let (from, groups) =
-            (String::from_utf8_lossy(&query.from), &self.indexed(&query.topic, 0)?.0.groups);
+        let from = String::from_utf8_lossy(&query.from);
+        let groups = &self.indexed(&query.topic, 0)?.0.groups;
         Ok(one_page(groups.describe_from(&from).take(query.limit.into()), Wire::size))
     }
 

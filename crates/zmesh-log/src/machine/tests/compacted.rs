@@ -28,7 +28,8 @@ fn create(world: &mut World, topic: &str, compaction: Compaction) {
 /// Every record of a topic: offset, key and value.
 pub(super) fn all(world: &World, topic: &str, bytes_max: u32) -> Vec<(u64, Bytes, Bytes)> {
     let view = world.view(topic);
-    let (mut from, mut found) = (view.first, Vec::new());
+    let mut from = view.first;
+    let mut found = Vec::new();
     while from < view.next {
         let page = world.page(topic, from, bytes_max, u32::MAX);
         assert!(!page.batches.is_empty(), "nothing at {from} of {view:?}");

@@ -149,7 +149,8 @@ fn consumer_of_deleted_group_cannot_settle() {
         let mut settle = |member| {
             let Delivered { offset, delivery, .. } = delivered;
             let deliveries = vec![Settlement { offset, delivery }];
-            let (group_name, verdict) = ("g1".to_owned(), Verdict::Ack);
+            let group_name = "g1".to_owned();
+            let verdict = Verdict::Ack;
             let settle = GroupCommand::Settle { group: group_name, member, verdict, deliveries };
             response(&world.apply_with(&group("a", &settle), &mut Effects::at_level(level)))
         };

@@ -35,7 +35,8 @@ impl World {
     }
 
     fn copy_in(&mut self, values: &[&str]) {
-        let (TopicView { id, next, .. }, all) = (self.view("m"), append("m", 1, values));
+        let TopicView { id, next, .. } = self.view("m");
+        let all = append("m", 1, values);
         let batch = Batch { base: next, timestamp: 1, count: all.count, records: all.records };
         self.checked(
             CopyRecords { topic: valid("m"), id, next, batches: vec![batch] }.request().unwrap(),
@@ -166,13 +167,15 @@ fn positions_follow_the_source_until_they_are_used_here() {
     let at = |world: &World, cursor| {
         world.machine.topics[&name("m")].cursors.get(&name(cursor)).copied()
     };
-    let (start, options) = (Start::End, GroupOptions::default());
+    let start = Start::End;
+    let options = GroupOptions::default();
     world.of_group(&GroupCommand::Create { group: "g".into(), start, options });
     world.control(cursors(&[("near", 1), ("ahead", 8), ("gone", 2)], &["g"]));
     assert_eq!(world.control(group(8)), Answer::Offset(0));
     assert_eq!(world.group_status().map(|it| (it.floor, it.dead)), Some((3, 1)));
 
-    let (topic, cursor) = (name("m"), name("near"));
+    let topic = name("m");
+    let cursor = name("near");
     world.ordinary(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 0 });
     assert_eq!(world.control(cursors(&[("near", 2), ("ahead", 8)], &[])), Answer::Offset(1));
     assert_eq!(["near", "ahead", "gone"].map(|it| at(&world, it)), [Some(0), Some(3), None]);

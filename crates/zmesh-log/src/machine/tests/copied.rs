@@ -17,7 +17,8 @@ fn mirror(world: &mut World) -> u64 {
 }
 
 fn mark(world: &mut World) {
-    let (topic, cursor) = (name("m"), Bytes::from_static(MARK));
+    let topic = name("m");
+    let cursor = Bytes::from_static(MARK);
     world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 0 });
 }
 
@@ -53,7 +54,8 @@ fn mirror_accepts_only_copies_until_unmarked() {
     let refused = world.apply_bytes(older.request().unwrap(), &mut before(Feature::Mirrors));
     assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 
-    let (topic, cursor) = (name("m"), Bytes::from_static(MARK));
+    let topic = name("m");
+    let cursor = Bytes::from_static(MARK);
     world.apply(&Command::ClearCursor { topic, cursor });
     let refused = copy(&mut world, id, 10, vec![batch(10, 1, &["x"])]);
     assert_eq!(refused, Answer::Refused(Refusal::CursorMissing));
@@ -75,7 +77,8 @@ proptest! {
     ) {
         let mut world = World::new();
         let id = mirror(&mut world);
-        let (mut next, mut model) = (0, Vec::new());
+        let mut next = 0;
+        let mut model = Vec::new();
         let mut last = None;
         for (at, (kind, gap, count)) in steps.into_iter().enumerate() {
             let value = format!("v{at}");

@@ -24,7 +24,8 @@ const WINDOW_MS: u64 = 3_000;
 
 impl World {
     fn indexed(options: &SubjectOptions) -> Self {
-        let (mut world, options) = (Self::new(), Box::new(options.clone()));
+        let mut world = Self::new();
+        let options = Box::new(options.clone());
         world.run(DefineSubjects {
             topic: valid("t"),
             first: 0,
@@ -74,7 +75,8 @@ impl World {
 
     /// The offset and the value of each record.
     fn contents(&self) -> Vec<(u64, Bytes)> {
-        let (mut all, mut from) = (Vec::new(), self.view("t").first);
+        let mut all = Vec::new();
+        let mut from = self.view("t").first;
         while let page @ [.., (last, _)] = &records(&self.page("t", from, 9_000, 300), from)[..] {
             all.extend_from_slice(page);
             from = last + 1;
@@ -83,7 +85,8 @@ impl World {
     }
 
     fn digests(&self) -> Vec<(String, u128)> {
-        let (mut digests, topic) = (PartDigests::default(), name("t"));
+        let mut digests = PartDigests::default();
+        let topic = name("t");
         let mut records = self.machine.digest(&topic, &mut digests).unwrap();
         while let Some(read) = records.next_read() {
             let page = self.get(ReadRecords { read, headers: Some(()) });
@@ -111,7 +114,8 @@ impl World {
     }
 
     fn reopen(&mut self) {
-        let (image, mut restored) = (image_bytes(self.machine.snapshot()), LogMachine::new());
+        let image = image_bytes(self.machine.snapshot());
+        let mut restored = LogMachine::new();
         restored.restore(&mut &image[..]).unwrap();
         assert!(restored == self.machine);
         self.machine = restored;
@@ -219,13 +223,15 @@ impl RecordList {
     }
 
     fn offer(&mut self, it: &Offered) -> ((WithHeaders, AppendTerms), AppendOutcome) {
-        let (subject, offset) = (SUBJECTS[it.subject], self.next);
+        let subject = SUBJECTS[it.subject];
+        let offset = self.next;
         let value = Bytes::from(offset.to_le_bytes().repeat(if it.is_large { 20_000 } else { 1 }));
         let headers = [(ID_HEADER, it.id.map(u64::from)), (TTL_HEADER, it.ttl)];
         let headers = headers.into_iter().filter_map(|(name, it)| Some((name, it?.to_string())));
         let record = Record::with_key(subject, value.clone())
             .with_headers(Headers::from_pairs(headers).unwrap());
-        let (mut terms, own) = (AppendTerms::default(), SubjectFilter::new([subject]));
+        let mut terms = AppendTerms::default();
+        let own = SubjectFilter::new([subject]);
         terms.subject_end = it.must_be_new.then_some(0);
         terms.rollup = it.is_rollup.then_some(Rollup::Subject);
         if let Some(seen) = it.id.and_then(|id| self.ids.get(&id)).filter(|it| it.1 > self.now) {
@@ -299,14 +305,18 @@ impl RecordList {
             GroupPolicy::default().backoff(Backoff::new(Duration::ZERO)).ordered_by_key(is_ordered);
         let mut terms = GroupTerms { filter: filter_of(filter), ..GroupTerms::default() };
         if is_watcher {
-            (terms.acks, terms.pushes_to) = (AckMode::None, name("inbox"));
+            terms.acks = AckMode::None;
+            terms.pushes_to = name("inbox");
         }
         let definition = GroupDefinition { options, policy, terms }.into();
-        let (topic, group, start) = (valid("t"), valid(&filter.to_string()), GroupStart::Offset(0));
+        let topic = valid("t");
+        let group = valid(&filter.to_string());
+        let start = GroupStart::Offset(0);
         let verdict = world.run(DefineGroup { topic, group, start, definition, replaces: None });
         if matches!(verdict, GroupVerdict::Defined(_)) {
             let group = self.groups.entry(filter).or_default();
-            (group.is_ordered, group.is_watcher) = (is_ordered, is_watcher);
+            group.is_ordered = is_ordered;
+            group.is_watcher = is_watcher;
         }
     }
 
@@ -330,7 +340,8 @@ impl RecordList {
                 world.run(Append::with_headers("t", 0, &records).unwrap());
             }
             IndexStep::Purge(filter, range) => {
-                let (filter, before) = (filter_of(filter), self.records.len());
+                let filter = filter_of(filter);
+                let before = self.records.len();
                 let found = self.matching(&filter);
                 match range {
                     PurgeRange::At(at) | PurgeRange::Erase(at) => {
@@ -382,7 +393,8 @@ impl RecordList {
         for number in 0..FILTERS.len() {
             let all = self.matching(&filter_of(number));
             let find = |search| {
-                let (topic, filter) = (valid("t"), filter_of(number));
+                let topic = valid("t");
+                let filter = filter_of(number);
                 let page = world.get(FindRecords {
                     topic,
                     filter,
@@ -421,7 +433,8 @@ impl RecordList {
 }
 
 fn index_step() -> impl Strategy<Value = IndexStep> {
-    let (rare, any) = (|| prop::bool::weighted(0.15), || 0..5_usize);
+    let rare = || prop::bool::weighted(0.15);
+    let any = || 0..5_usize;
     let offered = (
         any(),
         prop::option::of(0..9_u8),
@@ -466,7 +479,9 @@ proptest! {
         (options.retention, options.allows_rollups) = ([Limits, Interest, WorkQueue][retention], true);
         (options.age, options.id_window) = (age.map(Duration::from_secs), Duration::from_millis(WINDOW_MS));
         (options.records, options.subject_records) = (records, subject_records);
-        let (mut world, mut standby, mut cut) = (World::indexed(options), World::new(), LogMachine::new());
+        let mut world = World::indexed(options);
+        let mut standby = World::new();
+        let mut cut = LogMachine::new();
         standby.machine.stand_by();
         if is_crowded {
             world.add_crowd();
@@ -558,13 +573,16 @@ fn claim_of_a_dead_caller_expires_after_its_deadline() {
 fn work_queue_strands_no_job_at_a_wider_filter_or_a_late_ack() {
     let mut options = SubjectOptions::default();
     options.retention = SubjectRetention::WorkQueue;
-    let (mut world, mut replaces) = (World::indexed(&options), None);
+    let mut world = World::indexed(&options);
+    let mut replaces = None;
     world.offer(vec![plain("a.x".into(), 1)]);
     for filter in [3, 0] {
         let mut definition = Box::<GroupDefinition>::default();
-        (definition.terms.filter, definition.terms.forgets_dead) = (filter_of(filter), true);
+        definition.terms.filter = filter_of(filter);
+        definition.terms.forgets_dead = true;
         definition.options.tries_max = 1;
-        let (start, replaces) = (GroupStart::Offset(0), replaces.replace(definition.clone()));
+        let start = GroupStart::Offset(0);
+        let replaces = replaces.replace(definition.clone());
         world.run(DefineGroup {
             topic: valid("t"),
             group: valid("g"),

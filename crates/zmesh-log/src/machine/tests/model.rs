@@ -171,7 +171,8 @@ fn run(
         }
         Step::Compact => world.compact(),
         Step::Configure { topic, bytes, records } => {
-            let (topic, options) = (format!("t{topic}"), TopicOptions::default());
+            let topic = format!("t{topic}");
+            let options = TopicOptions::default();
             let options = TopicOptions { bytes, records, ..options };
             world.apply(&Command::Configure { topic: name(&topic), options });
             if let Some(model) = models.get_mut(&topic) {

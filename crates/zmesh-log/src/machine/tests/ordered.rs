@@ -37,14 +37,18 @@ impl Queue {
         let mut queue = Self::without_group();
         queue.append(backlog);
         let options = GroupOptions { tries_max: 3, ..GroupOptions::default() };
-        let (group, start, policy) = (g(), Start::First, ordered());
+        let group = g();
+        let start = Start::First;
+        let policy = ordered();
         queue.send(CreateWithPolicy { group, start, options, policy }.request().unwrap());
         queue.join();
         queue
     }
 
     fn without_group() -> Self {
-        let (keys, open, held) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let keys = Vec::new();
+        let open = BTreeMap::new();
+        let held = Vec::new();
         let mut queue = Self { world: World::new(), member: 0, keys, open, held };
         queue.wait(1);
         queue
@@ -92,7 +96,8 @@ impl Queue {
     }
 
     fn wait(&mut self, millis: u64) {
-        let (machine, index) = (&mut self.world.machine, self.world.log.next);
+        let machine = &mut self.world.machine;
+        let index = self.world.log.next;
         let time = machine.time.time + millis;
         machine.advance(Stamp { time, step: None }, &mut effects());
         while machine.next_timer(0).is_some_and(|due| due <= time) {
@@ -131,7 +136,8 @@ impl Queue {
     fn settle(&mut self, verdict: Verdict) {
         let held = std::mem::take(&mut self.held);
         let of = |it: &Delivered| Settlement { offset: it.offset, delivery: it.delivery };
-        let (member, deliveries) = (self.member, held.iter().map(of).collect());
+        let member = self.member;
+        let deliveries = held.iter().map(of).collect();
         let settle = GroupCommand::Settle { group: g(), member, verdict, deliveries };
         let GroupResponse::Settled(outcomes) = self.send(settle.encode()) else { panic!() };
         for (record, outcome) in held.iter().zip(outcomes) {
@@ -181,7 +187,8 @@ impl Queue {
 
     /// Checks that a snapshot restores the same state, and returns its size.
     fn check_snapshot(&self) -> usize {
-        let (bytes, mut restored) = (image_bytes(self.world.machine.snapshot()), LogMachine::new());
+        let bytes = image_bytes(self.world.machine.snapshot());
+        let mut restored = LogMachine::new();
         restored.restore(&mut &bytes[..]).unwrap();
         assert!(restored == self.world.machine, "the snapshot restores another state");
         bytes.len()
@@ -267,10 +274,13 @@ fn mirrored_dead_letter_still_blocks_its_key() {
         queue.world.apply_bytes(command, &mut effects())
     };
     queue.append(&[1, 2, 1, 2]);
-    let (topic, cursor) = (name("t"), Bytes::from_static(control::MARK));
+    let topic = name("t");
+    let cursor = Bytes::from_static(control::MARK);
     queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
-    let (id, dead) = (queue.world.view("t").id, vec![DeadLetter { offset: 0, tries: 1 }]);
-    let (options, policy) = (GroupOptions::default(), ordered());
+    let id = queue.world.view("t").id;
+    let dead = vec![DeadLetter { offset: 0, tries: 1 }];
+    let options = GroupOptions::default();
+    let policy = ordered();
     let position =
         GroupPosition { name: g(), options, policy, next: 2, dead, ..Default::default() };
     control(&mut queue, id, MirrorAction::Group(position));
@@ -311,7 +321,8 @@ fn offset_that_a_recovery_reuses_is_another_job() {
 #[test]
 fn log_without_a_clock_refuses_a_policy_like_an_earlier_release() {
     let mut world = World::without_clock();
-    let (start, options) = (Start::First, GroupOptions::default());
+    let start = Start::First;
+    let options = GroupOptions::default();
     let command = CreateWithPolicy { group: g(), start, options, policy: ordered() };
     let answer =
         world.apply(&Command::Group { topic: name("t"), command: command.request().unwrap() });
@@ -361,7 +372,8 @@ proptest! {
     #[test]
     fn records_of_a_key_are_delivered_in_order(steps in steps(), seed in any::<u64>()) {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (mut queue, mut scan) = (Queue::new(&[1; 1_100]), None);
+        let mut queue = Queue::new(&[1; 1_100]);
+        let mut scan = None;
         for step in steps {
             match step {
                 Step::Append(count, keys) => {

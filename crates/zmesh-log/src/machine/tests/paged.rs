@@ -56,7 +56,8 @@ fn resident(world: &World) -> usize {
 #[test]
 fn paged_topic_is_small_and_reads_as_before() {
     let mut world = filled(TopicOptions::default(), 4_000);
-    let (records, view) = (all(&world, "t", 9_000), world.view("t"));
+    let records = all(&world, "t", 9_000);
+    let view = world.view("t");
     page_all(&mut world);
     world.compact();
     assert!(resident(&world) < RESIDENT_MAX, "{} points", resident(&world));
@@ -74,7 +75,8 @@ fn paged_topic_is_small_and_reads_as_before() {
 #[test]
 fn retention_is_as_precise_as_without_paging() {
     let options = TopicOptions { bytes: Some(40_000), ..TopicOptions::default() };
-    let (mut paged, mut plain) = (filled(options, 0), filled(options, 0));
+    let mut paged = filled(options, 0);
+    let mut plain = filled(options, 0);
     // Sometimes retention reaches a page before it is paged in.
     for offsets in [0..2_500, 2_500..2_600, 2_600..4_300, 4_300..4_500, 4_500..5_300] {
         fill(&mut plain, offsets.clone());
@@ -98,7 +100,8 @@ fn retention_is_as_precise_as_without_paging() {
 #[test]
 fn paged_topic_is_relocated() {
     let mut world = filled(TopicOptions::default(), 3_000);
-    let (records, end) = (all(&world, "t", 9_000), world.log.next);
+    let records = all(&world, "t", 9_000);
+    let end = world.log.next;
     page_all(&mut world);
     let sweep = Query::Sweep { topic: name("t"), id: world.view("t").id, until: u64::MAX };
     while world.machine.log_floor() < Some(end) {

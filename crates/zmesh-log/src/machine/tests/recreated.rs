@@ -10,7 +10,8 @@ impl World {
 }
 
 fn set_cursor(offset: u64) -> Command {
-    let (topic, cursor) = (name("a"), name("reader"));
+    let topic = name("a");
+    let cursor = name("reader");
     Command::SetCursor { topic, cursor, expected: Expected::Any, offset }
 }
 

@@ -224,7 +224,8 @@ fn commands_are_unknown_without_the_clock() {
 /// The source has appended one of two overdue records when the mirror is promoted.
 #[test]
 fn promoted_mirror_appends_exactly_what_its_source_has_not() {
-    let (mut source, mut target) = (World::with_clock(), World::with_clock());
+    let mut source = World::with_clock();
+    let mut target = World::with_clock();
     source.schedule("t", 1, &["a"]);
     source.schedule("t", 5, &["b"]);
     let list = ListScheduled { topic: valid("t"), after: 0, limit: 9, with_records: true };

@@ -21,7 +21,8 @@ pub(super) async fn maintain(node: Node, mut tables: watch::Receiver<Arc<PolicyT
     let mut opened = BTreeMap::new();
     while tables.changed().await.is_ok() {
         let table = Arc::clone(&tables.borrow_and_update());
-        let (records, holders) = (&table.ledger.cluster_keys, key_holders(&table.definition));
+        let records = &table.ledger.cluster_keys;
+        let holders = key_holders(&table.definition);
         let readable = records.iter().filter(|it| it.sealed.contains_key(&own.public()));
         if !readable.clone().map(|it| &it.public).all(|key| opened.contains_key(key))
             || readable.clone().count() != opened.len()

@@ -28,7 +28,8 @@ pub(super) async fn append_changes(log: &Log, journal: &[PolicyChange]) -> Resul
 async fn latest_changes(topic: &Topic, view: &TopicView) -> Result<Vec<PolicyChange>, log::Error> {
     const PAGE_RECORDS: u32 = 256;
     let limits = log::ReadLimits { records: PAGE_RECORDS, ..log::ReadLimits::default() };
-    let (mut found, mut end) = (Vec::new(), view.next);
+    let mut found = Vec::new();
+    let mut end = view.next;
     while found.is_empty() && end > view.first {
         let start = end.saturating_sub(PAGE_RECORDS.into()).max(view.first);
         let mut from = start;

@@ -33,7 +33,8 @@ pub struct Changes {
 
 impl Changes {
     pub(super) fn new(follower: &Arc<DocumentFollower>) -> Self {
-        let (updates, number) = (follower.updates(), follower.with_holder(Holder::last));
+        let updates = follower.updates();
+        let number = follower.with_holder(Holder::last);
         let waiting = Pending::default();
         Self {
             follower: Arc::clone(follower),
@@ -82,14 +83,16 @@ impl Changes {
         loop {
             // Any later update wakes this task, so none is missed.
             self.updates.mark_unchanged();
-            let (number, with_own) = (&mut self.number, self.with_own);
+            let number = &mut self.number;
+            let with_own = self.with_own;
             if let Some(change) =
                 self.follower.with_holder(|holder| holder.next_after(number, with_own))
             {
                 return Poll::Ready(change);
             }
             self.follower.check_running()?;
-            let (mut updates, node) = (self.updates.clone(), self.follower.node());
+            let mut updates = self.updates.clone();
+            let node = self.follower.node();
             let changed = async move { drop(updates.changed().await) };
             ready!(self.waiting.poll(cx, || node.until(Phase::Stopped, changed)));
         }

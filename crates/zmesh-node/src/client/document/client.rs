@@ -149,7 +149,8 @@ impl Documents {
     /// Dropping the future has no effect.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let heads = KeyRange::prefix(format!("{}{prefix}", record::HEADS));
-        let (mut pages, mut found) = (self.kv.list(heads).pages(), Vec::new());
+        let mut pages = self.kv.list(heads).pages();
+        let mut found = Vec::new();
         while let Some(page) = pages.next().await? {
             found.extend(page.entries.iter().map(|entry| {
                 let document = String::from_utf8_lossy(&entry.key[record::HEADS.len()..]);
@@ -285,7 +286,8 @@ impl Edit {
     }
 
     async fn run(self) -> Result<u64, Error> {
-        let (patch, on) = (self.patch?, self.on);
+        let patch = self.patch?;
+        let on = self.on;
         self.follower.commit(|holder| holder.draft(&patch, on)).await
     }
 }

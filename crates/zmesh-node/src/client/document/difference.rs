@@ -96,9 +96,11 @@ impl Differ<'_> {
     fn arrays(&mut self, before: &[Value], after: &[Value]) {
         let equal = |(one, other): &(&Value, &Value)| is_same(one, other);
         let start = before.iter().zip(after).take_while(equal).count();
-        let (old, new) = (&before[start..], &after[start..]);
+        let old = &before[start..];
+        let new = &after[start..];
         let end = old.iter().rev().zip(new.iter().rev()).take_while(equal).count();
-        let (old, new) = (&old[..old.len() - end], &new[..new.len() - end]);
+        let old = &old[..old.len() - end];
+        let new = &new[..new.len() - end];
         let common = old.len().min(new.len());
         for (number, (old, new)) in old.iter().zip(new).enumerate() {
             self.path.push_back(start + number);
@@ -121,7 +123,8 @@ impl Differ<'_> {
     }
 
     fn add(&mut self, value: &Value) {
-        let (path, value) = (self.path.clone(), value.clone());
+        let path = self.path.clone();
+        let value = value.clone();
         self.found.push(PatchOperation::Add(AddOperation { path, value }));
     }
 
@@ -131,7 +134,8 @@ impl Differ<'_> {
     }
 
     fn replace(&mut self, value: &Value) {
-        let (path, value) = (self.path.clone(), value.clone());
+        let path = self.path.clone();
+        let value = value.clone();
         self.found.push(PatchOperation::Replace(ReplaceOperation { path, value }));
     }
 }

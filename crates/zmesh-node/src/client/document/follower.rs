@@ -120,7 +120,8 @@ impl DocumentFollower {
         mut draft: impl FnMut(&Holder) -> Result<Option<DraftChange>, Error>,
     ) -> Result<u64, Error> {
         self.check_running()?;
-        let (shared, clock) = (&self.shared, self.node().clock());
+        let shared = &self.shared;
+        let clock = self.node().clock();
         let within = shared.kv.operation_timeout();
         let busy = || Error::Busy { within };
         let deadline = clock.now() + within;
@@ -166,7 +167,9 @@ impl SharedDocument {
     async fn load(&self) -> Result<(), Error> {
         let kv = self.kv.pinned().await?;
         let mut pages = kv.list(record::changes(self.state.lock().holder.name())).pages();
-        let (mut revision, mut entries, mut bytes) = (0, Vec::new(), 0);
+        let mut revision = 0;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while let Some(page) = pages.next().await? {
             bytes += page.entries.iter().map(|entry| entry.value.len()).sum::<usize>();
             if bytes > LOADED_BYTES_MAX {
@@ -200,7 +203,9 @@ impl SharedDocument {
 
     /// Writes a change. Returns the new version, or `None` if another writer won.
     async fn write(&self, draft: DraftChange) -> Result<Option<u64>, Error> {
-        let (kv, version, on) = (self.state.lock().kv.clone(), draft.version, draft.on);
+        let kv = self.state.lock().kv.clone();
+        let version = draft.version;
+        let on = draft.on;
         let settled = match Txn::from((&kv, draft.transaction.clone())).await {
             Err(error) if is_another_cluster(&error) => {
                 self.load().await?;

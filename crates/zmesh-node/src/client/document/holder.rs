@@ -369,7 +369,8 @@ impl Holder {
         let mut later = (*number + 1..).zip(self.recent.range(kept..));
         let (next, recent) = later.find(|(_, recent)| with_own || !recent.is_own)?;
         *number = next;
-        let (version, from) = (recent.version, recent.from.clone());
+        let version = recent.version;
+        let from = recent.from.clone();
         Some(Ok(Change { version, from, patch: to_json(&recent.patch) }))
     }
 
@@ -402,7 +403,9 @@ impl Holder {
         let present = self.view.version;
         let is_next = version == present + 1 && life == self.incarnation && self.damage.is_none();
         if document.is_none() && self.damage.is_some() {
-            (self.view.version, self.incarnation, self.last_origin) = (version, life, origin);
+            self.view.version = version;
+            self.incarnation = life;
+            self.last_origin = origin;
             return Ok(());
         }
         if document.is_none() && !is_next {
@@ -414,7 +417,8 @@ impl Holder {
             Some((patch, made.0))
         });
         let is_own = origin == self.origin;
-        (self.incarnation, self.last_origin) = (life, origin);
+        self.incarnation = life;
+        self.last_origin = origin;
         let is_snapshot = document.is_some();
         let (patch, document) = match (made, document) {
             // Prefer the snapshot to the patch's result, so that all copies converge.
@@ -444,9 +448,13 @@ impl Holder {
 
     fn delete(&mut self) {
         let on = self.view.version;
-        (self.view, self.damage) = (View { version: 0, value: Arc::default() }, None);
-        (self.snapshot_version, self.since_snapshot, self.incarnation) = (0, (0, 0), String::new());
-        let (patch, places) = (replacing(Value::Null), Places::everything());
+        self.view = View { version: 0, value: Arc::default() };
+        self.damage = None;
+        self.snapshot_version = 0;
+        self.since_snapshot = (0, 0);
+        self.incarnation = String::new();
+        let patch = replacing(Value::Null);
+        let places = Places::everything();
         let from = String::new();
         self.push(RecentChange { on, version: 0, from, is_own: false, patch, places, bytes: 0 });
     }

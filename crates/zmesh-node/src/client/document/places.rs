@@ -161,7 +161,8 @@ mod tests {
     }
 
     fn conflict_path(own: &Value, other: &Value) -> Option<String> {
-        let (own, other) = (places(own.clone()), places(other.clone()));
+        let own = places(own.clone());
+        let other = places(other.clone());
         own.conflict(&other).map(|place| place.path().to_owned())
     }
 

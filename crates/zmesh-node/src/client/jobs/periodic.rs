@@ -155,7 +155,9 @@ impl Periodic {
 
     async fn run(self) -> Result<bool, Error> {
         let Self { jobs, name, timing, record, skips_overlap } = self;
-        let (Jobs { kv, topic }, id, record) = (&jobs, jobs.schedule_id(&name)?, record?);
+        let Jobs { kv, topic } = &jobs;
+        let id = jobs.schedule_id(&name)?;
+        let record = record?;
         kv.require(Feature::JobControl).await?;
         let mistake = kv.query(&CheckTiming { timing: timing.clone() }).await?;
         if let Some(mistake) = mistake.filter(|it| !it.is_empty()) {
@@ -203,7 +205,8 @@ impl StoredSchedule {
 }
 
 async fn list(kv: &Kv, prefix: Bytes, with_records: bool) -> Result<Vec<PeriodicStatus>, Error> {
-    let (mut all, mut next) = (Vec::new(), Some(Bytes::new()));
+    let mut all = Vec::new();
+    let mut next = Some(Bytes::new());
     while let Some(from) = next {
         let query = ListSchedules { prefix: prefix.clone(), from, changed_after: 0, with_records };
         let page = kv.query(&query).await?.unwrap_or_default();
@@ -214,8 +217,8 @@ async fn list(kv: &Kv, prefix: Bytes, with_records: bool) -> Result<Vec<Periodic
 }
 
 fn status(ListedSchedule { schedule, next, .. }: ListedSchedule) -> PeriodicStatus {
-    let (record, ScheduleProgress { runs, missed, skipped, .. }) =
-        (schedule.decoded(), schedule.progress);
+    let record = schedule.decoded();
+    let ScheduleProgress { runs, missed, skipped, .. } = schedule.progress;
     let StoredSchedule { id: ScheduleId { topic, name }, timing, skips_overlap, .. } = schedule;
     PeriodicStatus { topic, name, timing, skips_overlap, next, runs, missed, skipped, record }
 }

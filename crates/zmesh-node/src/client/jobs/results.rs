@@ -104,7 +104,8 @@ impl Enqueue {
 
     async fn run(self) -> Result<JobHandle, Error> {
         let Self { jobs, record, keep, once } = self;
-        let (mut record, log) = (record?, jobs.topic.log());
+        let mut record = record?;
+        let log = jobs.topic.log();
         let keep = u64::try_from(keep.as_millis()).ok().filter(|it| KEEP_RANGE.contains(it));
         let keep = keep.ok_or_else(|| Error::invalid("a result is kept for a second to a year"))?;
         let random = || u128::from(log.node.unique_id()) << 64 | u128::from(log.node.unique_id());
@@ -194,7 +195,8 @@ impl JobHandle {
 
     /// Waits until the store has the result.
     async fn stored(&self) -> Result<Bytes, Error> {
-        let (kv, range) = (&self.jobs.kv, KeyRange::key(self.key()));
+        let kv = &self.jobs.kv;
+        let range = KeyRange::key(self.key());
         loop {
             let found = async {
                 let mut page = kv.list(range.clone()).await?;
@@ -235,7 +237,8 @@ impl JobHandle {
     async fn check(&self) -> Result<Option<Bytes>, Error> {
         let get = async || Ok::<_, Error>(self.jobs.kv.get(self.key()).await?.map(|it| it.value));
         // In this order, because a result is stored before the log learns of its acknowledgement.
-        let (state, result) = (self.state().await, get().await?);
+        let state = self.state().await;
+        let result = get().await?;
         if result.as_ref().is_some_and(|it| !is_empty_result(it)) {
             return Ok(result);
         }

@@ -34,7 +34,8 @@ impl WorkerBuilder {
         let typed = move |mut job: Job| {
             let shared = Arc::clone(&shared);
             async move {
-                let ((jobs, handler), payload) = (&*shared, job.decode()?);
+                let (jobs, handler) = &*shared;
+                let payload = job.decode()?;
                 if result_key(&job).is_none() {
                     return handler(job, payload).await.map(drop);
                 }
@@ -46,9 +47,11 @@ impl WorkerBuilder {
                     Err(error) => return Ok(delivery.bury_with(unstored(&error)).await?),
                 };
                 // The next handler need not wait for the commit. A drain waits for the delivery.
-                let (node, jobs) = (&jobs.topic.log().node, jobs.clone());
+                let node = &jobs.topic.log().node;
+                let jobs = jobs.clone();
                 node.spawn_task(async move {
-                    let (topic, offset) = (jobs.topic.name(), delivery.offset);
+                    let topic = jobs.topic.name();
+                    let offset = delivery.offset;
                     if let Err(error) = jobs.complete(delivery, result).await {
                         tracing::warn!(topic, offset, %error, "cannot store the result of a job");
                     }

@@ -138,7 +138,8 @@ impl Kv {
     }
 
     fn with(client: Client) -> Self {
-        let (command, query) = (StoreCommand::is_mergeable, StoreQuery::is_mergeable);
+        let command = StoreCommand::is_mergeable;
+        let query = StoreQuery::is_mergeable;
         Self::of_client(client.merging(crate::replica::Mergeable { command, query }))
     }
 

@@ -316,7 +316,8 @@ impl StoreCommand {
     /// The feature of a command, without decoding its fields.
     #[inline]
     pub fn feature(bytes: &[u8]) -> Option<Feature> {
-        let (first, mut rows) = (bytes.first()?, Self::ROWS.iter());
+        let first = bytes.first()?;
+        let mut rows = Self::ROWS.iter();
         let row = rows.find(|(opcode, ..)| opcode[0] == *first && bytes.starts_with(opcode));
         row.map(|(_, _, feature)| *feature)
     }

@@ -194,7 +194,8 @@ impl Log {
         after: &str,
         limit: u16,
     ) -> Result<Vec<(String, TopicView)>, Error> {
-        let (prefix, after) = (Bytes::from(prefix.to_owned()), Bytes::from(after.to_owned()));
+        let prefix = Bytes::from(prefix.to_owned());
+        let after = Bytes::from(after.to_owned());
         let limit = limit.clamp(1, super::PAGE_ROWS_MAX);
         let query = ListTopics { prefix: prefix.try_into()?, after: after.try_into()?, limit };
         let mut all = Vec::new();

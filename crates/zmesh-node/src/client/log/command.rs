@@ -336,7 +336,8 @@ impl Wire for Append {
 
     fn read(input: &mut Bytes) -> Result<Self, InvalidCommand> {
         let topic = <ValidName as Encoding<Bytes>>::read(input)?;
-        let (flags, expected) = (input.u8()?, input.u64()?);
+        let flags = input.u8()?;
+        let expected = input.u64()?;
         let expects = flags & EXPECTS != 0;
         if flags & !(EXPECTS | MUST_EXIST) != 0 || (!expects && expected != 0) {
             return Err(InvalidCommand::Damaged);

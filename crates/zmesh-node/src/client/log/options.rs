@@ -142,7 +142,9 @@ impl TopicOptions {
     #[doc(hidden)]
     pub fn take(input: &mut Bytes) -> Result<Self, InvalidOptions> {
         let mut limit = || input.try_get_u64_le().map_err(|_| InvalidOptions);
-        let (age, bytes, records) = (limit()?, limit()?, limit()?);
+        let age = limit()?;
+        let bytes = limit()?;
+        let records = limit()?;
         let some = |limit: u64| (limit > 0).then_some(limit);
         let record_bytes_max = input.try_get_u32_le().map_err(|_| InvalidOptions)?;
         let options = Self {
@@ -172,7 +174,8 @@ impl Compaction {
         }
         let dirty_percent = input.try_get_u8().map_err(|_| InvalidOptions)?;
         let mut time = || input.try_get_u64_le().map_err(|_| InvalidOptions);
-        let (after, tombstones_for) = (time()?, time()?);
+        let after = time()?;
+        let tombstones_for = time()?;
         if (dirty_percent, after, tombstones_for) == (0, 0, 0) {
             return Ok(None);
         }

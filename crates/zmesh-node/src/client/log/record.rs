@@ -141,7 +141,8 @@ impl WithHeaders {
 
     fn put(&self, out: &mut BytesMut) {
         let Record { key, value } = &self.record;
-        let (key, headers) = (key.as_deref().unwrap_or_default(), self.headers.as_bytes());
+        let key = key.as_deref().unwrap_or_default();
+        let headers = self.headers.as_bytes();
         let has_headers = if headers.is_empty() { 0 } else { HAS_HEADERS };
         out.put_u16_le(u16::try_from(key.len()).expect("the key was checked") | has_headers);
         out.put_u32_le(u32::try_from(value.len()).expect("the value was checked"));
@@ -247,7 +248,8 @@ pub fn skim(
     level: u32,
     mut visit: impl FnMut(&[u8]),
 ) -> Option<(usize, bool)> {
-    let (mut rest, mut any_has_headers) = (bytes, false);
+    let mut rest = bytes;
+    let mut any_has_headers = false;
     for _ in 0..count {
         let (mut header, remainder) = rest.split_at_checked(RECORD_HEADER_BYTES)?;
         let (key_bytes, has_headers) = key_bytes(header.get_u16_le(), level);

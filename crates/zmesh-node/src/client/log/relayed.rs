@@ -167,7 +167,8 @@ impl TopicOptions {
     #[doc(hidden)]
     pub fn admit(&self, records: &Bytes, count: u32, level: u32) -> Result<(), Refusal> {
         let limit = u64::from(self.record_bytes_max);
-        let (mut largest, mut all_have_keys) = (0, true);
+        let mut largest = 0;
+        let mut all_have_keys = true;
         record::walk(records, count, level, |found| {
             largest = largest.max(found.bytes() as u64);
             all_have_keys &= found.record.key.is_some();

@@ -76,7 +76,8 @@ impl Admin {
     /// Whether `node`, which is this node or a peer, has a data directory for the service, either
     /// as a member or waiting to be added.
     pub fn runs(&self, node: &NodeId) -> bool {
-        let (label, mut runs) = (labels::raft_id_label(&self.service), false);
+        let label = labels::raft_id_label(&self.service);
+        let mut runs = false;
         self.node.for_each_node(|id, labels| runs |= id == node && labels.contains_key(&label));
         runs
     }
@@ -156,7 +157,8 @@ impl Admin {
                 // The acknowledgement level was in the lost response, so report the lowest
                 // possible.
                 let level = AckLevel::QuorumUnsynced;
-                let (index, term) = (roster.commit, roster.term);
+                let index = roster.commit;
+                let term = roster.term;
                 Ok(Applied { index, term, level, response: Bytes::new() })
             }
             other => other,
@@ -272,7 +274,8 @@ impl Admin {
     /// The cluster that the replicas announce. If they differ, one that has a leader.
     fn cluster(&self) -> Option<Uuid> {
         let role = labels::role_label(&self.service);
-        let (cluster, mut announced) = (labels::cluster_label(&self.service), Vec::new());
+        let cluster = labels::cluster_label(&self.service);
+        let mut announced = Vec::new();
         self.node.for_each_node(|_, labels| {
             let leads = labels.get(&role).is_some_and(|role| role == "leader");
             announced.extend(labels.get(&cluster).and_then(|id| Some((leads, id.parse().ok()?))));

@@ -76,7 +76,8 @@ async fn changing_presence<T>(
 pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -> F) -> F::Output {
     let may_leave = may_caller_leave();
     let (mut presence, departure) = may_leave.then(oneshot::channel).unzip();
-    let (mut result, mut is_first) = (pin!(submit(departure)), true);
+    let mut result = pin!(submit(departure));
+    let mut is_first = true;
     poll_fn(|cx| {
         if has_caller_left() {
             drop(presence.take());

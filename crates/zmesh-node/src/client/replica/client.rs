@@ -232,7 +232,8 @@ impl Client {
     /// use zmesh::replica::session::IdempotencyKey;
     ///
     /// // The account is debited once, even if the job is started twice.
-    /// let (name, content) = (0x5fd1_94a8_c0de_0e77_3b1c_8d2f_6a90_4e15, 0x91b3_77fe_20c5_48aa);
+    /// let name = 0x5fd1_94a8_c0de_0e77_3b1c_8d2f_6a90_4e15;
+    /// let content = 0x91b3_77fe_20c5_48aa;
     /// client.once(IdempotencyKey::new(name, content)).command("take 10".into()).await?;
     /// # Ok(()) }
     /// ```
@@ -325,7 +326,8 @@ impl Client {
 
     fn known(&self) -> Option<ClusterInfo> {
         if let Some(replica) = &self.local {
-            let (level, applied) = (replica.agreed_level(), replica.announced_applied());
+            let level = replica.agreed_level();
+            let applied = replica.announced_applied();
             return Some(ClusterInfo {
                 cluster: replica.cluster()?,
                 level,

@@ -192,7 +192,8 @@ impl From<RequestError> for ClientError {
         if let RequestError::Handler { code, message, .. } = error {
             return Self::answered(code, message);
         }
-        let (code, message) = (error.code(), error.to_string());
+        let code = error.code();
+        let message = error.to_string();
         match error.effect() {
             Effect::None => Self::Refused { code, message },
             Effect::Unknown => Self::Unknown { code, message, command: None },

@@ -85,7 +85,8 @@ impl Locators {
     }
 
     pub(super) fn get(&self, service: &str, cluster: Option<Uuid>) -> Arc<Locator> {
-        let (group, mut all) = ((service.into(), cluster), self.all.lock());
+        let group = (service.into(), cluster);
+        let mut all = self.all.lock();
         if let Some(locator) = all.get(&group) {
             return Arc::clone(locator);
         }
@@ -183,7 +184,8 @@ impl Locator {
 
     /// Steps the selector until the locator is idle or the node stops.
     async fn watch(self: Arc<Self>, node: Node) {
-        let (mut probes, mut used) = (Probes::new(), None);
+        let mut probes = Probes::new();
+        let mut used = None;
         loop {
             let probed = tokio::select! {
                 biased;
@@ -210,7 +212,8 @@ impl Locator {
     /// Runs one step of the selector. Returns whether the locator is in use.
     fn step(&self, node: &Node, probed: Option<(NodeId, Probed)>, probes: &mut Probes) -> bool {
         let mut state = self.state.lock();
-        let (is_in_use, now) = (self.observe(node, &mut state), node.clock().now());
+        let is_in_use = self.observe(node, &mut state);
+        let now = node.clock().now();
         state.selector.hear_of(self.term.load(Ordering::Relaxed));
         if let Some((replica, result)) = probed {
             state.selector.probed(now, &replica, result);

@@ -89,7 +89,8 @@ impl Attempts {
         let span = Span::request(&options.subject, &mut body.headers);
         let limit = inherited.unwrap_or(Duration::MAX);
         let timeout = options.timeout.or(inherited).unwrap_or_else(|| node.request_timeout());
-        let (timeout, began) = (timeout.min(limit), node.clock().now());
+        let timeout = timeout.min(limit);
+        let began = node.clock().now();
         let deadline = began + if options.is_stream { limit } else { timeout };
         Ok(Self {
             service: Service::of(&node),
@@ -113,14 +114,16 @@ impl Attempts {
 
     fn try_send_to(&mut self, needs_handler: bool) -> Result<SendAttempt, RequestError> {
         // Half of the time is left for the server.
-        let (halfway, end) = (self.began + self.timeout / 2, self.began + self.timeout);
+        let halfway = self.began + self.timeout / 2;
+        let end = self.began + self.timeout;
         loop {
             let now = self.node.clock().now();
             if now >= end && !self.tried.is_empty() {
                 return Err(self.exhausted());
             }
             let Options { subject, except, .. } = &self.options;
-            let (except, tried) = (except.as_deref(), &self.tried);
+            let except = except.as_deref();
+            let tried = &self.tried;
             let query = Query { subject, except, tried, needs_handler };
             let server = match self.service.find(&self.node, now, query, now < halfway) {
                 FoundServer::Server(server) => server,
@@ -142,7 +145,8 @@ impl Attempts {
                 offer,
                 stream: inbox.as_ref().map_or(0, StreamInbox::id),
             });
-            let (to, left) = (&server.node, self.deadline - now);
+            let to = &server.node;
+            let left = self.deadline - now;
             match self.node.attempt(to, addressee, &self.options.subject, &self.body, left) {
                 Ok(request) => return Ok(SendAttempt::Now(Flight { server, request, inbox })),
                 Err(error) => self.failed(&server, error)?,

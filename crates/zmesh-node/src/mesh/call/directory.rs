@@ -130,7 +130,8 @@ pub(super) enum Unapplied {
 
 impl Directory {
     pub(super) fn new(own: NodeId, seed: u64) -> Self {
-        let (nodes, restricted) = (BTreeMap::new(), BTreeMap::new());
+        let nodes = BTreeMap::new();
+        let restricted = BTreeMap::new();
         Self { own, seed, nodes, restricted, index: Index::default(), servers: 0, turns: 0 }
     }
 
@@ -176,7 +177,8 @@ impl Directory {
     /// Records that a node did not answer a call.
     pub(super) fn suspect(&mut self, node: &NodeId) {
         if let Some(known) = self.nodes.get_mut(node).filter(|_| *node != self.own) {
-            (known.is_suspect, known.is_stale) = (true, true);
+            known.is_suspect = true;
+            known.is_stale = true;
         }
     }
 

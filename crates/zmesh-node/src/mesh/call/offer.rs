@@ -190,9 +190,11 @@ fn addressed(handler: impl Fn(Call) -> Answering + Send + Sync + 'static) -> Han
             Some(middleware) => {
                 // An outcome has no place for headers, or for the absence of a reply.
                 let headers = Arc::new(Mutex::new(Some(Default::default())));
-                let (handler, kept) = (Arc::clone(&handler), Arc::clone(&headers));
+                let handler = Arc::clone(&handler);
+                let kept = Arc::clone(&headers);
                 let inner: HandlerFn = Arc::new(move |call| {
-                    let (answering, kept) = (handler(call), Arc::clone(&kept));
+                    let answering = handler(call);
+                    let kept = Arc::clone(&kept);
                     Box::pin(async move {
                         let answer = answering.await?;
                         *kept.lock() = answer.as_ref().map(|answer| answer.headers.clone());

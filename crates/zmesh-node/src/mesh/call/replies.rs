@@ -44,7 +44,9 @@ impl<R> Replies<R> {
         decode: DecodeReply<R>,
     ) -> Result<Self, RequestError> {
         let flight = attempts.send().await.inspect_err(|error| attempts.span.failed(error))?;
-        let (batch, has_begun, is_complete) = (Bytes::new(), false, false);
+        let batch = Bytes::new();
+        let has_begun = false;
+        let is_complete = false;
         let stream =
             Some(Box::new(ReplyStream { attempts, flight, batch, has_begun, is_complete }));
         Ok(Self { stream, waiting: Pending::default(), has_ended: false, decode })
@@ -115,7 +117,8 @@ impl ReplyStream {
             let peer = self.flight.server.node.clone();
             match part.unwrap_or(Err(RequestError::Timeout { peer, after })) {
                 Ok(StreamPart::Batch(batch)) => {
-                    (self.batch, self.has_begun) = (batch, true);
+                    self.batch = batch;
+                    self.has_begun = true;
                     return self.read();
                 }
                 Ok(StreamPart::Last(reply)) => {

@@ -97,7 +97,8 @@ where
     Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
 {
     let (queue, mut queued) = mpsc::unbounded_channel();
-    let (errors, capacity) = (queue.clone(), Arc::new(Semaphore::new(BATCH_BYTES as usize)));
+    let errors = queue.clone();
+    let capacity = Arc::new(Semaphore::new(BATCH_BYTES as usize));
     let handling = start(Sender { queue, capacity, payload_bytes_max, replies: PhantomData });
     let producing = async move {
         if let Err(error) = handling.await {

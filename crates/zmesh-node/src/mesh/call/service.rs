@@ -107,7 +107,8 @@ impl Service {
             follows_since: None,
             has_task: false,
         };
-        let (changed, work) = (Notify::new(), Notify::new());
+        let changed = Notify::new();
+        let work = Notify::new();
         Self { state: Mutex::new(state), inboxes: Inboxes::default(), changed, work }
     }
 
@@ -194,7 +195,8 @@ impl Service {
         let mut state = self.state.lock();
         if state.follows_since.is_none() {
             let now = node.clock().now();
-            (state.follows_since, state.seen) = (Some(now), None);
+            state.follows_since = Some(now);
+            state.seen = None;
             self.wake(node, &mut state);
             state.refresh(node, now);
         }
@@ -210,7 +212,8 @@ impl Service {
         let watch = WatchServers { watcher: node.incarnation(), origin, known }.encode();
         let response =
             node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
-        let (service, clock) = (Arc::clone(self), node.clock());
+        let service = Arc::clone(self);
+        let clock = node.clock();
         node.spawn_task(async move {
             let update = response.await.map(wire::decode_update);
             let directory = &mut service.state.lock().directory;
@@ -226,8 +229,8 @@ impl Service {
     }
 
     fn accept_update(&self, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
-        let (from, update) =
-            (call.peer.id(), wire::decode_update(call.payload).map_err(malformed)?);
+        let from = call.peer.id();
+        let update = wire::decode_update(call.payload).map_err(malformed)?;
         let mut state = self.state.lock();
         state.refresh(node, node.clock().now());
         match applied(from, state.directory.apply(from, update)) {
@@ -243,7 +246,8 @@ impl Service {
 
     /// Waits until the watchers have the current revision, or have been silent for too long.
     pub(super) async fn announced(&self, node: &Node) {
-        let (revision, began) = (node.served_revision(), node.clock().now());
+        let revision = node.served_revision();
+        let began = node.clock().now();
         self.wait(node, |state| state.watchers.awaited_until(revision, began)).await;
     }
 
@@ -266,7 +270,8 @@ impl Service {
         let update = wire::encode_update(&node.served_since(known));
         let response =
             node.system_request(&to, UPDATE, update).timeout(EXCHANGE_TIMEOUT).into_future();
-        let (service, clock) = (Arc::clone(self), node.clock());
+        let service = Arc::clone(self);
+        let clock = node.clock();
         node.spawn_task(async move {
             let has = response.await.ok().and_then(|mut reply| reply.u64().ok());
             // A watcher that makes no progress must not be updated in a tight loop.
@@ -296,7 +301,8 @@ impl Service {
             self.work.notify_one();
         } else {
             let task = WakeOnDrop(Arc::clone(self));
-            let (own, events) = (node.weak().itself(), node.events());
+            let own = node.weak().itself();
+            let events = node.events();
             node.spawn_task(async move {
                 task.0.run(own, events).await;
                 drop(task);
@@ -341,7 +347,8 @@ impl Service {
 
     /// Sends the requests that are due, and returns the next wake-up time.
     fn step(self: &Arc<Self>, node: &Node) -> Option<Time> {
-        let (now, revision) = (node.clock().now(), node.served_revision());
+        let now = node.clock().now();
+        let revision = node.served_revision();
         let mut state = self.state.lock();
         state.refresh(node, now);
         let State { directory, watchers, reachable, .. } = &mut *state;

@@ -40,7 +40,8 @@ impl WatchServers {
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (watcher, origin) = (Incarnation(input.u64()?), Incarnation(input.u64()?));
+        let watcher = Incarnation(input.u64()?);
+        let origin = Incarnation(input.u64()?);
         Ok(Self { watcher, origin, known: input.u64()? })
     }
 }
@@ -71,7 +72,9 @@ pub(super) fn decode_update(mut input: Bytes) -> Result<ServerUpdate, Malformed>
         base: input.u64()?,
         revision: input.u64()?,
         added: input.list(|input| {
-            let (id, flags, pattern) = (input.u64()?, input.u8()?, input.text()?);
+            let id = input.u64()?;
+            let flags = input.u8()?;
+            let pattern = input.text()?;
             if pattern.starts_with('_') || Pattern::new(&pattern).is_err() {
                 return Err(Malformed);
             }
@@ -170,7 +173,8 @@ mod tests {
     #[test]
     fn bytes_are_those_of_the_document() {
         let document = include_str!("../../../../../docs/internals/calls.md");
-        let (origin, hi) = (Incarnation(0x1122), Bytes::from_static(b"\xa2hi"));
+        let origin = Incarnation(0x1122);
+        let hi = Bytes::from_static(b"\xa2hi");
         let watch = WatchServers { watcher: Incarnation(0x3344), origin, known: 1 };
         let call = Addressee { incarnation: origin, offer: 2, stream: 7 }.encode("a.b", &hi);
         let headers = Headers::from_pairs([("k", "v")]).unwrap();

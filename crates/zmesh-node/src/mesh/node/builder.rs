@@ -407,7 +407,8 @@ impl Builder {
             shared.with(|core, now| core.connect(now, seed))?;
         }
         tracing::info!(%node, %incarnation, address = address.as_ref().map(tracing::field::display), "node started");
-        let (attached, memory) = (Arc::default(), Arc::new(memory));
+        let attached = Arc::default();
+        let memory = Arc::new(memory);
         let own_keys = Arc::new(OwnKeys::new(self.keys.clone(), address));
         let handle = |weak| Handle {
             shared: Arc::clone(&shared),

@@ -167,9 +167,12 @@ impl Dispatcher {
                 return self.deliver_addressed(delivery);
             }
             if let Some(subject) = flow_controlled_subject(&delivery) {
-                let (shared, dropped) = (Arc::clone(&self.shared), AtomicBool::new(false));
+                let shared = Arc::clone(&self.shared);
+                let dropped = AtomicBool::new(false);
                 receipt = Some(Arc::new(TickAck { shared, reply_to, dropped }));
-                (delivery.subject, delivery.request, verb) = (subject, RequestId::NONE, Verb::Tick);
+                delivery.subject = subject;
+                delivery.request = RequestId::NONE;
+                verb = Verb::Tick;
                 delivery.deadline = None;
             }
         } else if verb == Verb::Request && self.shared.refuses(&delivery.peer) {
@@ -201,7 +204,8 @@ impl Dispatcher {
         let call = Call::new(&self.node, verb, delivery);
         while !self.found.is_empty() {
             let Handler { call: handler, order, .. } = self.found.remove(0);
-            let (call, middleware) = (call.clone(), middleware.clone());
+            let call = call.clone();
+            let middleware = middleware.clone();
             let receipt = receipt.clone();
             self.submit(
                 order,
@@ -248,7 +252,9 @@ impl Dispatcher {
     /// Checks that a sender may call a subject, and charges its rate quota.
     #[inline]
     fn admit(&mut self, sender: &Principal, subject: &Subject) -> Result<(), HandlerError> {
-        let (guard, rights, subject) = (&self.shared.guard, sender.rights(), subject.as_bytes());
+        let guard = &self.shared.guard;
+        let rights = sender.rights();
+        let subject = subject.as_bytes();
         let charge = || Ok(guard.charge(rights, &[(access::Verb::Call, subject)])?);
         if rights.is_unrestricted() {
             return charge();
@@ -301,7 +307,8 @@ impl Dispatcher {
 
     fn forbidden(&mut self, reply_to: ReplyTo, delivery: &Inbound) {
         let Inbound { peer, sender, subject, .. } = delivery;
-        let (role, subject) = (sender.role(), subject.as_str());
+        let role = sender.role();
+        let subject = subject.as_str();
         tracing::debug!(%peer, %role, subject, "refused a message that the sender's role does not permit");
         self.shared.with(|core, _| core.counters_mut().reject("role"));
         if reply_to.request != RequestId::NONE {
@@ -337,7 +344,8 @@ impl Dispatcher {
             return queue.leave();
         }
         let bytes = job.held_bytes();
-        let (reply_to, is_system) = (job.reply_to, job.is_system());
+        let reply_to = job.reply_to;
+        let is_system = job.is_system();
         let subject = (order.queue == SHARED_QUEUE).then(|| job.call.peer.subject.clone());
         let mut future = job.start(&self.shared, self.ended.take());
         // A future that is not ready is polled again by its own task.
@@ -439,7 +447,8 @@ impl BusyQueues {
         message: QueuedJob,
     ) -> Option<QueuedJob> {
         let job = &message.job;
-        let (peer, subject) = (job.call.peer.node.clone(), job.call.peer.subject.clone());
+        let peer = job.call.peer.node.clone();
+        let subject = job.call.peer.subject.clone();
         let is_watched = order.queue == SHARED_QUEUE && !job.is_system();
         let waiting = QueuedMessage {
             subject: subject.clone(),

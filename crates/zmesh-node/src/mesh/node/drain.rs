@@ -65,9 +65,11 @@ impl Node {
     /// # }
     /// ```
     pub async fn drain(&self, limit: Duration) -> usize {
-        let (shared, lifecycle) = (&self.handle.shared, &self.handle.shared.lifecycle);
+        let shared = &self.handle.shared;
+        let lifecycle = &self.handle.shared.lifecycle;
         let deadline = shared.clock.now() + limit;
-        let (guards, mut overdue) = (lifecycle.tally(Item::Guard), None);
+        let guards = lifecycle.tally(Item::Guard);
+        let mut overdue = None;
         let steps = async {
             self.stop_intake().await;
             lifecycle.advance(Phase::Leaving);

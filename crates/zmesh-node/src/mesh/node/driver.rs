@@ -241,7 +241,8 @@ impl Driver {
         }
         let now = self.shared.clock.now();
         self.dispatcher.answer(&mut state.core, now);
-        let (mut sent, mut bytes) = (0, 0);
+        let mut sent = 0;
+        let mut bytes = 0;
         while sent < SENDS_PER_TURN {
             let Some(outbound) = state.core.poll_send(now) else { break };
             let result = self.transport.send(outbound.route, &outbound.frame);
@@ -324,7 +325,8 @@ impl Driver {
     /// Sends the last frames and closes the transport while the runtime shuts down. This blocks,
     /// because the process may exit as soon as it returns.
     fn close_blocking(&mut self, unsent: Vec<(Route, Bytes)>) {
-        let (start, began) = (self.shared.clock.now(), now());
+        let start = self.shared.clock.now();
+        let began = now();
         let is_over = self.closing.is_some() && self.end.is_some_and(|end| end <= start);
         // Transports need the runtime's context, and only sockets have to be waited for.
         if is_over || Handle::try_current().is_err() || !self.transport.has_sockets() {

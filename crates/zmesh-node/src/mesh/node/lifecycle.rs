@@ -241,7 +241,8 @@ impl Node {
         future: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
         // Boxed, because an async block would store the future twice.
-        let (reached, future) = (self.handle.shared.lifecycle.reached(phase), Box::pin(future));
+        let reached = self.handle.shared.lifecycle.reached(phase);
+        let future = Box::pin(future);
         async move {
             tokio::select! {
                 biased;

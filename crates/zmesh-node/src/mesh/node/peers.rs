@@ -232,7 +232,8 @@ impl Peers {
             Route::Upstream(link) => peer.upstream = Some((link, info.incarnation)),
         }
         peer.address = info.address.or_else(|| peer.address.take());
-        (peer.labels, peer.labels_of) = (info.labels, info.incarnation);
+        peer.labels = info.labels;
+        peer.labels_of = info.incarnation;
     }
 
     /// Removes a link that has left, and returns the peer's incarnation on that link.
@@ -252,7 +253,8 @@ impl Peers {
             (true, _) => {}
             (false, None) => drop(self.peers.remove(node)),
             (false, Some(remote)) => {
-                (peer.labels, peer.labels_of) = (remote.labels.clone(), remote.incarnation);
+                peer.labels = remote.labels.clone();
+                peer.labels_of = remote.incarnation;
                 peer.address = None;
             }
         }
@@ -301,7 +303,8 @@ impl Peers {
         if is_new || !is_same {
             self.revision += 1;
         }
-        (peer.labels, peer.labels_of) = (labels.clone(), incarnation);
+        peer.labels = labels.clone();
+        peer.labels_of = incarnation;
         match (is_new, is_same) {
             (true, _) => RemoteChange::Appeared { labels },
             (false, false) => RemoteChange::Relabeled { labels },

@@ -53,7 +53,8 @@ impl Principal {
 
     /// The sender of a message from `identities`, which is empty for a trusted node without a name.
     pub(super) fn new(origin: MessageOrigin, identities: Vec<Identity>, policy: &Policy) -> Self {
-        let (mut role, mut all) = (Role::Peer, Vec::new());
+        let mut role = Role::Peer;
+        let mut all = Vec::new();
         for identity in identities {
             role = role.min(identity.role());
             // An administrator could do anything that it says that somebody else asked for.

@@ -526,7 +526,8 @@ fn split_conditions(text: &str) -> Vec<String> {
     let mut conditions = vec![String::new()];
     let mut rest = text;
     while let Some(at) = rest.find(',') {
-        let (before, after) = (&rest[..at], &rest[at + 1..]);
+        let before = &rest[..at];
+        let after = &rest[at + 1..];
         let condition = conditions.last_mut().expect("the list begins with one condition");
         match before.strip_suffix('\\') {
             Some(before) => {
@@ -554,7 +555,8 @@ fn parse_condition(text: &str) -> Result<Filter, InvalidFilter> {
         _ => {}
     }
     let name_end = text.find(|c| "=!<>~*".contains(c)).unwrap_or(text.len());
-    let (name, rest) = (text[..name_end].trim(), &text[name_end..]);
+    let name = text[..name_end].trim();
+    let rest = &text[name_end..];
     if let (true, Some(missing)) = (name.is_empty(), rest.strip_prefix('!')) {
         return match missing.trim() {
             "" => Err(error("no label is named")),

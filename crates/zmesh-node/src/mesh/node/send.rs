@@ -218,7 +218,8 @@ impl Node {
     ) -> Result<NodeId, TickError> {
         let shared = &self.handle.shared;
         let with_self = shared.counts(filter, Some(choice), Verb::Tick, subject);
-        let (mut tried, mut refused) = (Vec::new(), TickError::NoNodesMatchFilter);
+        let mut tried = Vec::new();
+        let mut refused = TickError::NoNodesMatchFilter;
         let choose = |tried: &[NodeId]| {
             shared.with(|core, now| core.choose(now, filter, subject, choice, tried, with_self))
         };

@@ -58,7 +58,8 @@ impl Span {
         if !is_tracing_enabled() {
             return Self::default();
         }
-        let (subject, headers) = (call.peer.subject(), call.peer.headers());
+        let subject = call.peer.subject();
+        let headers = call.peer.headers();
         if subject.starts_with('_') && !Self::is_wanted(headers) {
             return Self::default();
         }
@@ -180,7 +181,8 @@ mod context {
 
     pub(super) fn extract_parent(span: &tracing::Span, headers: &Headers) {
         if headers.get(super::TRACEPARENT).is_some() {
-            let (propagator, nothing) = (TraceContextPropagator::new(), Context::new());
+            let propagator = TraceContextPropagator::new();
+            let nothing = Context::new();
             let parent = propagator.extract_with_context(&nothing, &From(headers));
             // This fails only if spans are not exported, and then the parent does not matter.
             let _ignored = span.set_parent(parent);

@@ -222,7 +222,8 @@ impl Service {
     fn join(self: &Arc<Self>, node: &Node, hub: NodeId) {
         let address = self.address.clone().filter(|_| self.settings.joined_max > 0);
         let request = node.system_request(&hub, JOIN, Join { address }.encode()).into_future();
-        let (service, own) = (Arc::clone(self), node.bare());
+        let service = Arc::clone(self);
+        let own = node.bare();
         node.spawn_task(async move {
             let answer = match request.await {
                 Ok(bytes) => JoinReply::decode(bytes).ok(),
@@ -243,7 +244,8 @@ impl Service {
     /// A hub of an earlier release would go on using the link, so that is closed instead.
     fn leave(self: &Arc<Self>, node: &Node, hub: &NodeId, address: Address) {
         let request = node.system_request(hub, LEAVE, Bytes::new()).into_future();
-        let (service, own) = (Arc::clone(self), node.bare());
+        let service = Arc::clone(self);
+        let own = node.bare();
         node.spawn_task(async move {
             let has_failed = request.await.is_err();
             if has_failed && matches!(service.uplink(), Some(Uplink::StandingBy { .. })) {
@@ -332,7 +334,8 @@ impl Service {
             let message = format!("announce the label {UPLINK_LABEL} to this node first");
             return Err(HandlerError::refused(message));
         };
-        let (incarnation, labels) = (*incarnation, Arc::clone(labels));
+        let incarnation = *incarnation;
+        let labels = Arc::clone(labels);
         let candidate =
             Candidate { node: requester, labels: &labels, up: false, down: true, in_flight: 0 };
         let is_new =

@@ -170,7 +170,8 @@ impl State {
 
     pub(super) fn take_neighbours(&mut self) {
         let neighbours = self.linked.iter().filter_map(|link| {
-            let (side, labels) = (self.side(link)?, Arc::clone(&link.labels));
+            let side = self.side(link)?;
+            let labels = Arc::clone(&link.labels);
             Some((link.node.clone(), Neighbour { incarnation: link.incarnation, side, labels }))
         });
         let neighbours = neighbours.collect();

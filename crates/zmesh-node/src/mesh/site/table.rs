@@ -201,7 +201,8 @@ impl RouteTable {
                     known.neighbour = neighbour;
                 }
                 None => {
-                    let (offers, stale) = (BTreeMap::new(), BTreeSet::new());
+                    let offers = BTreeMap::new();
+                    let stale = BTreeSet::new();
                     let offering = Offering {
                         neighbour,
                         offers,
@@ -242,7 +243,8 @@ impl RouteTable {
             offering.seen.began = page.last;
         }
         offering.seen.revision = page.revision;
-        let (mut changed, mut left_out) = (Vec::new(), 0);
+        let mut changed = Vec::new();
+        let mut left_out = 0;
         for (node, offer) in page.nodes {
             offering.stale.remove(&node);
             let is_new = !offering.offers.contains_key(&node);
@@ -490,7 +492,8 @@ impl RouteTable {
             let pairs = paths.iter().filter(|path| path.len() == 2 && path[0] != *last);
             paths.extend(Vec::from_iter(pairs.map(|path| vec![path[0].clone(), last.clone()])));
         }
-        let (mut paths, pair) = (Vec::from_iter(paths), format!("{} {node}", self.own));
+        let mut paths = Vec::from_iter(paths);
+        let pair = format!("{} {node}", self.own);
         paths.sort_by_cached_key(|path| {
             let weights = Vec::from_iter(path.iter().map(|it| sticky_weight(pair.as_bytes(), it)));
             (path.iter().any(|relay| self.draining.contains(relay)), path.len(), weights)

@@ -314,7 +314,8 @@ impl Uplinks {
     /// Leaves the hub to another route, and checks after `wait` that there is one.
     fn stand_by(&mut self, now: Time, hub: NodeId, wait: Duration) {
         self.state = State::StandingBy { hub, until: Some(now + wait) };
-        (self.hang_up_at, self.outage) = (Some(now + SURPLUS_LINGER), None);
+        self.hang_up_at = Some(now + SURPLUS_LINGER);
+        self.outage = None;
     }
 
     /// Starts over with a hub that was lost. A connection that went silent may never recover, so
@@ -367,7 +368,8 @@ impl Uplinks {
         if hub != from {
             return Vec::new();
         }
-        let (hub, address) = (hub.clone(), self.address().clone());
+        let hub = hub.clone();
+        let address = self.address().clone();
         let was_joined = matches!(self.state, State::Joined { .. });
         let Some(JoinReply { refusal, hubs }) = answer else {
             // A hub that we have already joined may just be slow. If the hub is really lost, its
@@ -416,7 +418,8 @@ impl Uplinks {
         if self.refusals < self.hubs().count() {
             return self.next(now, false);
         }
-        (self.refusals, self.at) = (0, 0);
+        self.refusals = 0;
+        self.at = 0;
         self.state = State::Resting { until: now + BACKOFF.mul_f64(1.0 + self.rng.f64()) };
         vec![UplinkAction::HangUp(address)]
     }

@@ -142,7 +142,9 @@ impl RoutePage {
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (is_full, revision, last) = (input.flag()?, input.u64()?, input.u64()?);
+        let is_full = input.flag()?;
+        let revision = input.u64()?;
+        let last = input.u64()?;
         let nodes = input.list(|input| {
             let node = name(input)?;
             Ok((node, if input.flag()? { Some(offer(input)?) } else { None }))

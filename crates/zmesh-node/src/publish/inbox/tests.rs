@@ -181,7 +181,10 @@ proptest::proptest! {
     ) {
         let policies = [OnSlow::DropOldest, OnSlow::KeepLatest, OnSlow::Block(Duration::from_secs(1))];
         let mut inbox = Inbox::new(policies[policy], 4, usize::MAX);
-        let (mut now, mut seen, mut missing, mut last) = (0, 0, 0, 0);
+        let mut now = 0;
+        let mut seen = 0;
+        let mut missing = 0;
+        let mut last = 0;
         let mut take = |inbox: &mut Inbox| {
             while let Some(item) = inbox.take() {
                 match item {

@@ -52,7 +52,8 @@ impl BurstAudience {
         batches: Vec<NodeBatch>,
         relayed_for: Option<NodeId>,
     ) {
-        (self.batches, self.relayed_for) = (batches, relayed_for);
+        self.batches = batches;
+        self.relayed_for = relayed_for;
     }
 
     /// The number of linked subscriptions.
@@ -71,8 +72,11 @@ impl Publisher {
         subject: &Subject,
         batches: &[NodeBatch],
     ) -> Option<BurstAudience> {
-        let (mut served, mut linked, mut disconnected) = (0, 0, Vec::new());
-        let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
+        let mut served = 0;
+        let mut linked = 0;
+        let mut disconnected = Vec::new();
+        let mut messages_left = BURST_MESSAGES_MAX;
+        let mut bytes_left = usize::MAX;
         let mut has_prefixes = false;
         for key in self.index.matching(subject.as_str()) {
             let peer = self.peers.get(&key.0)?;
@@ -102,7 +106,9 @@ impl Publisher {
         }
         let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == served;
         let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
-        let (from, subject, sizes) = (from.clone(), subject.clone(), Vec::new());
+        let from = from.clone();
+        let subject = subject.clone();
+        let sizes = Vec::new();
         (is_all && is_apart).then_some(BurstAudience {
             from,
             subject,
@@ -137,7 +143,8 @@ impl Publisher {
 
     /// Counts the messages of a burst that has ended.
     pub(in crate::publish) fn count(&mut self, audience: BurstAudience) {
-        let (messages, bytes) = (audience.sizes.len() as u64, audience.sizes.iter().sum::<usize>());
+        let messages = audience.sizes.len() as u64;
+        let bytes = audience.sizes.iter().sum::<usize>();
         // The first message was counted when its offer was created.
         self.totals.published += messages - 1;
         self.totals.dropped += (messages - 1) * audience.disconnected.len() as u64;
@@ -148,7 +155,8 @@ impl Publisher {
             }
         }
         // The copy has no spare capacity, which the buffers would not count.
-        let (from, tail) = (audience.relayed_for, Bytes::copy_from_slice(&audience.tail));
+        let from = audience.relayed_for;
+        let tail = Bytes::copy_from_slice(&audience.tail);
         let content =
             TickContent { subject: BURST, from, tail, messages, ..TickContent::default() };
         let share = self.replay_share();

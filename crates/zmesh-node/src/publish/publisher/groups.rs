@@ -50,7 +50,8 @@ impl Publisher {
     pub(super) fn claim_losses(&mut self, node: &NodeId, id: u64) {
         let member = self.subscription_mut(node, id).filter(|member| !member.group.is_empty());
         let Some(member) = member else { return };
-        let (pattern, group) = (member.pattern.clone(), member.group.clone());
+        let pattern = member.pattern.clone();
+        let group = member.group.clone();
         let mut claimed = 0;
         for (other, id) in self.index.with_pattern(&pattern) {
             let peer = self.peers.get_mut(other).filter(|peer| peer.disconnected.is_some());

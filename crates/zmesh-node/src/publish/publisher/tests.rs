@@ -241,7 +241,8 @@ fn member(group: &str, pattern: &str) -> Wanted {
 
 #[test]
 fn each_queue_group_balances_by_itself() {
-    let (x, y) = (member("g", "x"), member("h", "y"));
+    let x = member("g", "x");
+    let y = member("h", "y");
     let mut publisher = publisher(&[("a", x.clone()), ("b", x), ("c", y.clone()), ("d", y)]);
     for subject in ["x", "y"].repeat(10) {
         publish(&mut publisher, secs(0), subject);
@@ -313,8 +314,8 @@ fn invalid_interest_is_refused_as_a_whole() {
 #[test]
 fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
     for (linked, until) in [(0, 16), (60, 61)] {
-        let (mut publisher, gateway) =
-            (Publisher::new(1), LinkedNode { subscribes: 16, ..link(1) });
+        let mut publisher = Publisher::new(1);
+        let gateway = LinkedNode { subscribes: 16, ..link(1) };
         publisher.linked(secs(linked), &[(node("gateway"), gateway)].into());
         assert_eq!(publisher.expects_until(secs(linked)), Some(secs(until)));
     }

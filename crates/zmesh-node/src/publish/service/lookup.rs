@@ -16,7 +16,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn look_up(node: Node, silent: NodeId, link: LinkedNode) {
     let found = ask_relay(&node, &silent, link).await;
     let service = Service::of(&node);
-    let (mut publishing, now) = (service.publishing.lock(), service.clock.now());
+    let mut publishing = service.publishing.lock();
+    let now = service.clock.now();
     service.refresh(&node, now, &mut publishing);
     let Publishing { table, links, .. } = &mut *publishing;
     let current = links.nodes.get(&silent);

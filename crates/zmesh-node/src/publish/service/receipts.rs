@@ -44,7 +44,8 @@ impl Service {
         of: ReceiptsOf,
         limit: Duration,
     ) -> Vec<NodeId> {
-        let (mut missing, mut tasks) = (BTreeSet::new(), JoinSet::new());
+        let mut missing = BTreeSet::new();
+        let mut tasks = JoinSet::new();
         for receipt in self.awaited_receipts() {
             missing.insert(receipt.node.clone());
             let collected = node.internal(collect(node.weak().itself(), receipt, of));
@@ -90,7 +91,8 @@ impl Service {
 
 /// Returns the receipt's node once it is settled, or `None` if waiting is of no use.
 async fn collect(node: Node, receipt: AwaitedReceipt, of: ReceiptsOf) -> Option<NodeId> {
-    let (service, mut delay) = (Service::of(&node), RETRY_DELAY_MIN);
+    let service = Service::of(&node);
+    let mut delay = RETRY_DELAY_MIN;
     loop {
         match service.inspect(&node, |table| table.receipt_state(&receipt)) {
             ReceiptState::Settled => return Some(receipt.node),

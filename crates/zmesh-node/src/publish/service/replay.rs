@@ -37,7 +37,8 @@ impl Service {
 async fn finish_replay(node: Node) {
     let service = Service::of(&node);
     let step = || {
-        let (mut publishing, now) = (service.publishing.lock(), service.clock.now());
+        let mut publishing = service.publishing.lock();
+        let now = service.clock.now();
         service.refresh(&node, now, &mut publishing);
         let next = service.replay(&node, now, &mut publishing);
         publishing.has_replay_task = next.is_some();

@@ -318,7 +318,8 @@ impl Service {
             });
         }
         let mut subscribing = self.subscribing.lock();
-        let (wakes_at, woken) = (subscribing.table.poll_timeout(), subscribing.table.take_woken());
+        let wakes_at = subscribing.table.poll_timeout();
+        let woken = subscribing.table.take_woken();
         subscribing.wakes_at = wakes_at;
         self.release(subscribing, &woken);
         self.progressed.notify_waiters();

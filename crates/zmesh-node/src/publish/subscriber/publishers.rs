@@ -121,8 +121,10 @@ impl Subscriber {
             None => self.publishers.range_mut::<NodeId, _>(..),
         };
         for (_, publisher) in publishers {
-            (publisher.known, publisher.has_rejoined) = (0, publisher.is_updating);
-            (publisher.unanswered, publisher.retry_at) = (None, None);
+            publisher.known = 0;
+            publisher.has_rejoined = publisher.is_updating;
+            publisher.unanswered = None;
+            publisher.retry_at = None;
         }
     }
 
@@ -240,15 +242,19 @@ impl Subscriber {
             .find(|(_, publisher)| publisher.due(revision).is_some_and(|due| due <= now))?;
         publisher.is_updating = true;
         publisher.unanswered.get_or_insert(now);
-        (publisher.retry_at, publisher.report_at) = (None, None);
+        publisher.retry_at = None;
+        publisher.report_at = None;
         let mut reports = std::mem::take(&mut publisher.reports);
-        let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
+        let node = node.clone();
+        let incarnation = publisher.incarnation;
+        let known = publisher.known;
         let interest = Interest {
             losses: publisher.losses,
             ..self.interest(incarnation, known, &mut reports)
         };
         if let Some(publisher) = self.publishers.get_mut(&node).filter(|_| !reports.is_empty()) {
-            (publisher.reports, publisher.report_at) = (reports, Some(now));
+            publisher.reports = reports;
+            publisher.report_at = Some(now);
         }
         Some(InterestUpdate { node, incarnation, interest })
     }
@@ -302,7 +308,8 @@ impl Subscriber {
             Ok(Answer::Known(counts, continuity)) => {
                 let has_rejoined = std::mem::take(&mut publisher.has_rejoined);
                 publisher.known = if has_rejoined { 0 } else { update.interest.revision };
-                (publisher.refusal, publisher.unanswered) = (None, None);
+                publisher.refusal = None;
+                publisher.unanswered = None;
                 let has_returned = self.departed.returned.is_some_and(|at| now < at + REJOIN_TIME);
                 let has_counted = counts.iter().any(|(_, it)| *it != SentCounts::default());
                 if has_returned && publisher.epoch.is_none() && continuity.is_some() && !has_counted
@@ -335,7 +342,8 @@ impl Subscriber {
         let epoch = continuity.map(|it| it.epoch);
         let had_forgotten = publisher.epoch.is_some() && publisher.epoch != epoch;
         let confirmed = publisher.confirmed;
-        (publisher.epoch, publisher.confirmed) = (epoch, confirmed.max(update.interest.revision));
+        publisher.epoch = epoch;
+        publisher.confirmed = confirmed.max(update.interest.revision);
         // A publisher that does not report its idle time may have published at any time.
         let Some(idle) = continuity.map_or(Some(Duration::ZERO), |it| it.idle) else { return };
         let mut affected = BTreeSet::new();

@@ -30,7 +30,8 @@ fn options(pattern: &str) -> Options {
 }
 
 fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, LinkedNode> {
-    let (incarnation, distance) = (Incarnation(incarnation), Distance::default());
+    let incarnation = Incarnation(incarnation);
+    let distance = Distance::default();
     [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
 }
 
@@ -179,7 +180,8 @@ fn timers_visit_only_subscriptions_that_miss_a_message() {
 #[test]
 fn missing_messages_are_awaited_until_a_returned_publisher_has_answered() {
     for (delay, is_whole) in [(3, true), (12, false)] {
-        let (mut subscriber, screening) = (subscriber(), Screening::default());
+        let mut subscriber = subscriber();
+        let screening = Screening::default();
         let id = subscriber.subscribe(options("a")).unwrap();
         confirm_next(&mut subscriber, secs(0));
         subscriber.joined(None);

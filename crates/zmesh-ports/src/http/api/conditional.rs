@@ -50,7 +50,8 @@ impl Guarded {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (mut guess, mut step) = (self.first_guess, FIRST_ATTEMPT_STEP);
+        let mut guess = self.first_guess;
+        let mut step = FIRST_ATTEMPT_STEP;
         loop {
             let conditions = self.preconditions.conditions(&self.key, guess);
             let result = write(self.step(step), conditions).await;

@@ -50,7 +50,8 @@ pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body
 }
 
 async fn create(request: &Request, group: &Group) -> Result<(), HttpProblem> {
-    let (start, options) = (start(request)?, options(request, GroupOptions::default())?);
+    let start = start(request)?;
+    let options = options(request, GroupOptions::default())?;
     let policy = policy(request, GroupPolicy::default())?;
     Ok(group.create_with(start.unwrap_or_default(), options, policy).await?)
 }
@@ -59,7 +60,8 @@ async fn create(request: &Request, group: &Group) -> Result<(), HttpProblem> {
 async fn change(request: &Request, group: &Group) -> Result<(), HttpProblem> {
     let before = (group.status().await?.options, group.policy_status().await?.policy);
     let after = (options(request, before.0)?, policy(request, before.1)?);
-    let (start, parameters) = (start(request)?, request.query()?);
+    let start = start(request)?;
+    let parameters = request.query()?;
     let pauses = parameters.get("paused")?.map(|_| parameters.flag("paused")).transpose()?;
     if after != before {
         group.configure(after.0, after.1).await?;
@@ -90,7 +92,8 @@ fn options(request: &Request, mut options: GroupOptions) -> Result<GroupOptions,
     let parameters = request.query()?;
     if let Some(timeout) = parameters.duration("timeout")? {
         // An HTTP consumer sends no heartbeats while it processes a record.
-        (options.ack_timeout, options.session_timeout) = (timeout, timeout);
+        options.ack_timeout = timeout;
+        options.session_timeout = timeout;
     }
     options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
     let invalid =

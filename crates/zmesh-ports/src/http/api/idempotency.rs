@@ -31,7 +31,8 @@ pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, HttpProbl
             .next("generate a key for each write, such as a UUID"));
     }
     let header = |name| request.headers.get(name).map_or(&b""[..], |value| value.as_bytes());
-    let (method, uri) = (request.method.as_str().as_bytes(), request.uri.path_and_query());
+    let method = request.method.as_str().as_bytes();
+    let uri = request.uri.path_and_query();
     let uri = uri.map_or(&b""[..], |uri| uri.as_str().as_bytes());
     let [if_match, if_none_match, kind] = [IF_MATCH, IF_NONE_MATCH, CONTENT_TYPE].map(header);
     // The trace context is left out, because a retry is a new span. Without message headers, the
@@ -39,7 +40,8 @@ pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, HttpProbl
     let own = request.message_headers()?;
     let parts = [method, uri, if_match, if_none_match, kind, &request.body, own.as_bytes()];
     let content = hash(&parts[..parts.len() - usize::from(own.is_empty())]);
-    let (token, identity) = (request.credentials.token(), request.credentials.identity().name());
+    let token = request.credentials.token();
+    let identity = request.credentials.identity().name();
     let name = |parts: &[&[u8]]| u128::from_le_bytes(hash(parts));
     let of_token = IdempotencyKey::new(name(&[token, key]), u64::from_le_bytes(content));
     // The clients without a token are one identity.

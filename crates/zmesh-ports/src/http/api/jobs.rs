@@ -72,7 +72,8 @@ pub(super) async fn periodic(
     topic: &str,
     name: &str,
 ) -> Result<Response<Body>, HttpProblem> {
-    let (jobs, name) = (named(mesh, topic)?, decode_text(name)?);
+    let jobs = named(mesh, topic)?;
+    let name = decode_text(name)?;
     let missing =
         || HttpProblem::new(ErrorCode::NotFound, Effect::None, format!("no periodic job {name}"));
     if request.is_read() {

@@ -63,7 +63,8 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let (page, attributes) = list.with_attributes().await?;
     let next = page.next.as_ref().map(|next| {
         let at = Revision { cluster: mesh.kv.client().cluster(), number: page.revision };
-        let (prefix, next) = (quoted(&prefix), quoted(next));
+        let prefix = quoted(&prefix);
+        let next = quoted(next);
         format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
     });
     let key = |writer: &mut Writer<'_>, (found, attributes): (&Entry, _)| {
@@ -140,7 +141,8 @@ async fn put(
     key: &Bytes,
 ) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let (ttl, lease) = (parameters.duration("ttl")?, leases::parameter(&parameters)?);
+    let ttl = parameters.duration("ttl")?;
+    let lease = leases::parameter(&parameters)?;
     if ttl.is_some() && lease.is_some() {
         return Err(HttpProblem::invalid("specify a ttl or a lease, not both"));
     }

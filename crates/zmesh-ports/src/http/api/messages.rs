@@ -51,7 +51,8 @@ pub(super) async fn call(
     request: &Request,
     subject: &str,
 ) -> Result<Response<Body>, HttpProblem> {
-    let (parameters, subject) = (request.query()?, decode_text(subject)?);
+    let parameters = request.query()?;
+    let subject = decode_text(subject)?;
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let mut call = match input::payload(request)? {
         HttpPayload::Json(value) => node.call::<_, ()>(&subject, &value).undecoded(),
@@ -74,7 +75,8 @@ pub(super) async fn request(
     subject: &str,
 ) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
+    let to = Recipient::of(&parameters)?;
+    let subject = decode_text(subject)?;
     let timeout = parameters.wait("timeout")?;
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let call = match (to, input::payload(request)?) {
@@ -140,7 +142,8 @@ pub(super) fn tick(
     subject: &str,
 ) -> Result<Response<Body>, HttpProblem> {
     let to = Recipient::of(&request.query()?)?;
-    let (subject, payload) = (&decode_text(subject)?, input::payload(request)?);
+    let subject = &decode_text(subject)?;
+    let payload = input::payload(request)?;
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let sent = match (to, payload) {
         (Recipient::All(filter), HttpPayload::Json(it)) => node.tick_all(&filter, subject, &it),

@@ -20,7 +20,8 @@ use crate::port::credentials::is_visible;
 pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.attend();
     mesh.monitor.survey_nodes().await;
-    let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
+    let now = mesh.node.clock().now();
+    let rights = request.credentials.rights();
     let state = mesh.monitor.state();
     let fields = json!({
         "node": mesh.node.id(), "figures": state.roster.totals(),
@@ -44,7 +45,8 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
 pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.attend();
     mesh.monitor.survey_topics().await;
-    let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
+    let now = mesh.node.clock().now();
+    let rights = request.credentials.rights();
     let state = mesh.monitor.state();
     let age = milliseconds(now - state.lags.surveyed);
     let fields = json!({ "is_cut": state.lags.is_cut, "age_ms": age });

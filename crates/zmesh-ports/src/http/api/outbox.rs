@@ -44,7 +44,8 @@ pub(super) async fn feed(
 
 /// Lists the topics for which something waits.
 pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
-    let (topics, scheduled) = (mesh.kv.outbox().await?, mesh.kv.scheduled_counts().await?);
+    let topics = mesh.kv.outbox().await?;
+    let scheduled = mesh.kv.scheduled_counts().await?;
     Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "scheduled": scheduled })))
 }
 

@@ -16,7 +16,8 @@ use crate::keys::Role;
 /// others, so a restricted caller sees none of it.
 pub(super) fn describe(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     request.credentials.rights().check_unrestricted(Verb::Manage, "the access policy")?;
-    let (policy, now_ms) = (mesh.node.access().policy(), mesh.node.wall().unix_ms());
+    let policy = mesh.node.access().policy();
+    let now_ms = mesh.node.wall().unix_ms();
     let definition = policy.definition();
     let seconds_left = |until: Option<SystemTime>| {
         Some(
@@ -27,7 +28,8 @@ pub(super) fn describe(mesh: &Mesh, request: &Request) -> Result<Response<Body>,
                 .saturating_sub(now_ms / 1_000),
         )
     };
-    let (mut identities, mut tokens) = (Vec::new(), Vec::new());
+    let mut identities = Vec::new();
+    let mut tokens = Vec::new();
     for token in policy.join_tokens() {
         let identity = token
             .name

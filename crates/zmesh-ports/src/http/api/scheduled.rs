@@ -73,8 +73,10 @@ pub(super) async fn list(
     request: &Request,
     name: &str,
 ) -> Result<Response<Body>, HttpProblem> {
-    let (topic, parameters) = (mesh.log.topic(decode_text(name)?), request.query()?);
-    let (after, records) = (parameters.parsed("after")?.unwrap_or(0), parameters.flag("records")?);
+    let topic = mesh.log.topic(decode_text(name)?);
+    let parameters = request.query()?;
+    let after = parameters.parsed("after")?.unwrap_or(0);
+    let records = parameters.flag("records")?;
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
     let page = if records {
         topic.scheduled_with_records(after, limit).await?
@@ -82,7 +84,8 @@ pub(super) async fn list(
         topic.scheduled(after, limit).await?
     };
     let next = page.last().map(|last| {
-        let (name, after) = (topic.name(), last.id);
+        let name = topic.name();
+        let after = last.id;
         let query = format!("after={after}&limit={limit}&records={records}");
         request.link(&format!("/v1/topics/{name}/scheduled?{query}"))
     });

@@ -33,7 +33,8 @@ pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Bo
         let node = mesh.own.node.clone();
         queries.spawn(async move { (overview(&node, &peer, PEER_TIMEOUT).await, peer) });
     }
-    let (mut nodes, mut silent) = (vec![own], Vec::new());
+    let mut nodes = vec![own];
+    let mut silent = Vec::new();
     for (status, peer) in queries.join_all().await {
         match status {
             Ok(status) => nodes.push(status.seen_with(&rights)),
@@ -44,7 +45,8 @@ pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Bo
     }
     nodes.sort_by(|one, other| one.status.node.cmp(&other.status.node));
     silent.sort();
-    let (store, reachable) = (usage(mesh, &silent).await, mesh.node.reachable());
+    let store = usage(mesh, &silent).await;
+    let reachable = mesh.node.reachable();
     let all = json!({ "nodes": nodes, "silent": silent, "reachable": reachable, "store": store });
     Ok(response::json(StatusCode::OK, &all))
 }

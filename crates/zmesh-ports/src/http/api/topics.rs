@@ -77,7 +77,8 @@ pub(super) async fn queue(
     request: &Request,
     name: &str,
 ) -> Result<Response<Body>, HttpProblem> {
-    let (topic, plain) = (mesh.log.topic(decode_text(name)?), QueueOptions::default());
+    let topic = mesh.log.topic(decode_text(name)?);
+    let plain = QueueOptions::default();
     let status = if request.is_read() {
         topic.queue_status().await?
     } else if request.method == Method::DELETE {

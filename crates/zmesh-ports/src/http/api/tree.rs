@@ -30,7 +30,9 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let limit = parameters.parsed("limit")?.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX);
     let all = KeyRange::prefix(prefix.clone());
     let mut from = Some(parameters.bytes("from").unwrap_or_default().max(prefix.clone()));
-    let (mut rows, mut reads, mut bytes) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut reads = 0;
+    let mut bytes = 0;
     while rows.len() < limit && reads < ROWS_MAX && bytes < VALUE_BYTES_MAX {
         from = from.filter(|from| all.contains(from));
         let Some(start) = &from else { break };
@@ -43,7 +45,8 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
         from = add_rows(&mut rows, limit, prefix.len(), &entries, page.next.clone());
     }
     let next = from.filter(|from| all.contains(from)).map(|from| {
-        let (prefix, from) = (quoted(&prefix), quoted(&from));
+        let prefix = quoted(&prefix);
+        let from = quoted(&from);
         request.link(&format!("/v1/tree?prefix={prefix}&from={from}&limit={limit}"))
     });
     Ok(response::written(&mesh.replies, |writer| {

@@ -43,7 +43,8 @@ pub(super) async fn watch(
     let resumed = last_event_id(request).map(str::parse::<Revision>).transpose();
     let resumed =
         resumed.map_err(|error| HttpProblem::invalid(format!("Last-Event-ID: {error}")))?;
-    let (range, credentials) = (keys.range(), request.credentials.clone());
+    let range = keys.range();
+    let credentials = request.credentials.clone();
     covers(&credentials, &range)?;
     let after = match resumed.or(after) {
         // Reading any key at that revision checks that its history has not been compacted.
@@ -54,7 +55,8 @@ pub(super) async fn watch(
     // Reject overlong keys before they reach the shared feed.
     Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
-    let (catching_up, replies) = (Arc::clone(&mesh.catching_up), mesh.replies.clone());
+    let catching_up = Arc::clone(&mesh.catching_up);
+    let replies = mesh.replies.clone();
     let watch = ClientWatch {
         kv,
         credentials,
@@ -82,7 +84,8 @@ fn covers(
 impl ClientWatch {
     async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
         // A client that disconnects before the first change resumes from this id.
-        let (mut text, mut policy) = (self.position(), self.access.changes());
+        let mut text = self.position();
+        let mut policy = self.access.changes();
         while out.put(text).await {
             let changed = async {
                 tokio::select! {

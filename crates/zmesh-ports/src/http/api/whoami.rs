@@ -11,7 +11,8 @@ use crate::http::response::{self, Body};
 /// Describes the caller. A missing right is an answer here, so it is not audited as a denial.
 pub(super) fn describe(request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let (identity, rights) = (request.credentials.identity(), request.credentials.rights());
+    let identity = request.credentials.identity();
+    let rights = request.credentials.rights();
     let verbs = [
         ("key", Verb::Read),
         ("key", Verb::Write),

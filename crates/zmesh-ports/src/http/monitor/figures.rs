@@ -28,7 +28,8 @@ pub(super) fn of(report: &Overview, before: &Overview) -> NamedFigures {
         return figures;
     }
     let rate = |now: u64, before: u64| Some(now.saturating_sub(before) as f64 / seconds);
-    let (now, old) = (&report.status, &before.status);
+    let now = &report.status;
+    let old = &before.status;
     put("received", rate(now.received, old.received));
     put("sent", rate(now.sent, old.sent));
     put("errors", rate(report.handler_errors, before.handler_errors));
@@ -72,7 +73,8 @@ fn quantile(buckets: &[f64], quantile: f64) -> Option<f64> {
         if rank <= *count {
             return Some(lower + (upper - lower) * rank / count);
         }
-        (rank, lower) = (rank - count, upper);
+        rank = rank - count;
+        lower = upper;
     }
     Some(lower)
 }
@@ -85,7 +87,8 @@ mod tests {
     fn quantiles_are_interpolated_within_their_bucket() {
         let mut buckets = [0.0; LIMITS.len() + 1];
         assert_eq!(quantile(&buckets, 0.99), None);
-        (buckets[11], buckets[12]) = (90.0, 10.0);
+        buckets[11] = 90.0;
+        buckets[12] = 10.0;
         assert!((quantile(&buckets, 0.99).unwrap() - 0.475).abs() < 1e-9);
         buckets[LIMITS.len()] = 100.0;
         assert_eq!(quantile(&buckets, 0.99), Some(10.0));

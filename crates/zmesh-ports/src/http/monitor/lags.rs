@@ -54,7 +54,8 @@ pub(super) struct GroupLag {
 impl Lags {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, found: Consumers) {
-        (self.is_cut, self.surveyed) = (found.is_cut, now);
+        self.is_cut = found.is_cut;
+        self.surveyed = now;
         self.unattended = found.unattended;
         self.counts.clear();
         self.topics.clear();

@@ -90,7 +90,8 @@ impl NodeRoster {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, sightings: Vec<Sighting>) {
         for known in self.nodes.values_mut() {
-            (known.presence, known.figures) = (Presence::Gone, NamedFigures::new());
+            known.presence = Presence::Gone;
+            known.figures = NamedFigures::new();
         }
         for sighting in sightings {
             self.entry(&sighting.node).update(now, sighting);
@@ -202,7 +203,9 @@ impl RosterNode {
     }
 
     fn update(&mut self, now: Time, Sighting { labels, via, answer, .. }: Sighting) {
-        (self.backup, self.labels, self.via) = (backup::BackupState::of(&labels), labels, via);
+        self.backup = backup::BackupState::of(&labels);
+        self.labels = labels;
+        self.via = via;
         self.status = match answer {
             Answer::Report(report) => {
                 self.relayed = report.remote.iter().filter(|it| !it.is_in_other_site()).count();
@@ -214,7 +217,8 @@ impl RosterNode {
             }
             Answer::Unavailable => None,
         };
-        (self.presence, self.seen) = (Presence::Up, Some(now));
+        self.presence = Presence::Up;
+        self.seen = Some(now);
         let Some(report) = &self.status else { return };
         // A restart resets the counters.
         self.earlier.retain(|it| it.status.incarnation == report.status.incarnation);

@@ -46,7 +46,8 @@ impl Surveyor {
         let mut peers = own.status.peers.clone();
         peers.retain(|peer| !peer.labels.contains_key(VISITOR_LABEL));
         peers.sort_by_key(|peer| (!peer.labels.contains_key(MEMBER_LABEL), peer.address.is_none()));
-        let (mut queries, mut found) = (JoinSet::new(), Vec::new());
+        let mut queries = JoinSet::new();
+        let mut found = Vec::new();
         let linked = peers
             .into_iter()
             .map(|it| (it.is_in_other_site().then(|| it.node.clone()), it.node, it.labels));
@@ -66,7 +67,8 @@ impl Surveyor {
         }
         found.truncate(LISTED_MAX - queries.len());
         found.extend(queries.join_all().await);
-        let (node, labels) = (own.status.node.clone(), own.status.labels.clone());
+        let node = own.status.node.clone();
+        let labels = own.status.labels.clone();
         found.push(Sighting { node, labels, via: None, answer: Answer::Report(Box::new(own)) });
         found
     }

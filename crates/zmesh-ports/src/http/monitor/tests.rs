@@ -53,7 +53,8 @@ fn healthy(step: u64) -> World {
 
 fn sighting(status: &Value) -> Sighting {
     let report: crate::status::Overview = serde_json::from_str(&status.to_string()).unwrap();
-    let (node, labels) = (report.status.node.clone(), report.status.labels.clone());
+    let node = report.status.node.clone();
+    let labels = report.status.labels.clone();
     Sighting { node, labels, via: None, answer: Answer::Report(Box::new(report)) }
 }
 
@@ -75,7 +76,8 @@ fn consumers(
         members: 0,
         counts: Counts { skipped: *skipped, ..Counts::default() },
     };
-    let (topics, groups) = (vec![("t".to_owned(), view)], vec![("t".to_owned(), group)]);
+    let topics = vec![("t".to_owned(), view)];
+    let groups = vec![("t".to_owned(), group)];
     let unattended = vec![("t".to_owned(), "g".to_owned(), *unattended)];
     crate::http::consumers::Consumers { topics, groups, unattended, ..Default::default() }
 }
@@ -92,8 +94,8 @@ fn warnings(fault: Fault) -> Vec<Value> {
         fault(&mut world, step);
         state.roster.update(at(step), vec![sighting(&world.status)]);
         state.lags.update(at(step), consumers(&world));
-        let (has_stopped, behind) =
-            (world.has_mirror_stopped, Duration::from_secs(world.seconds_behind));
+        let has_stopped = world.has_mirror_stopped;
+        let behind = Duration::from_secs(world.seconds_behind);
         let mirror = conditions::MirrorFact { has_stopped, silent: behind, behind: Some(behind) };
         state.mirrors = vec![mirror];
         state.check(at(step), 1_600);
@@ -173,7 +175,8 @@ fn a_warning_is_pending_until_its_rule_would_fire() {
 fn a_dead_member_stays_listed_until_it_is_removed_and_a_service_for_an_hour() {
     let named = |name: &str, served: &[&str]| {
         let mut status = healthy(0).status;
-        (status["node"], status["served"]) = (json!(name), json!(served));
+        status["node"] = json!(name);
+        status["served"] = json!(served);
         status["replica"] = Value::Null;
         sighting(&status)
     };

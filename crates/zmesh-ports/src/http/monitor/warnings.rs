@@ -37,7 +37,8 @@ impl Warnings {
             .iter()
             .filter(|((_, labels), _)| labels.get("topic").is_none_or(|topic| is_visible(topic)));
         let warnings = visible.map(|((at, labels), (since, finding))| {
-            let (rule, seconds) = (&RULES[*at], (now - *since).as_secs());
+            let rule = &RULES[*at];
+            let seconds = (now - *since).as_secs();
             json!({
                 "alert": rule.alert, "severity": rule.severity, "labels": labels,
                 "summary": rule.summarize(finding), "detail": finding.detail, "next": rule.next,

@@ -43,7 +43,8 @@ impl SessionHub {
         table.choose_among(to.subject, |client| to.outbox(outboxes, client).is_some(), found);
         // A stopping port waits for no acknowledgement, because any other port can take it.
         let subject = if to.topic.is_none() { to.subject } else { b"" };
-        let (counted, mut count) = (Message { subject, ..Message::default() }, 0);
+        let counted = Message { subject, ..Message::default() };
+        let mut count = 0;
         outboxes.with_frames(
             message,
             &counted,

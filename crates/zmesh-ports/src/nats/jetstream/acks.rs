@@ -38,10 +38,14 @@ impl<'a> AckSubject<'a> {
     /// Parses the words after `$JS.ACK.`.
     pub(super) fn parse(words: &'a str) -> Option<Self> {
         let mut words = words.split('.');
-        let (stream, consumer) = (words.next()?, words.next()?);
+        let stream = words.next()?;
+        let consumer = words.next()?;
         let mut next = || words.next()?.parse::<u64>().ok();
-        let (tries, sequence, number, time, _pending) =
-            (next()?, next()?, next()?, next()?, next()?);
+        let tries = next()?;
+        let sequence = next()?;
+        let number = next()?;
+        let time = next()?;
+        let _pending = next()?;
         let delivery =
             AckedDelivery { offset: sequence.checked_sub(1)?, number, tries, tag: time % TAGS };
         words.next().is_none().then_some(Self { stream, consumer, delivery })
@@ -58,7 +62,8 @@ impl AckedDelivery {
 /// Returns the reply subject of a delivery.
 pub(super) fn subject(stream: &str, consumer: &str, id: u64, taken: &TakenRecord) -> String {
     let TakenRecord { offset, time, delivery, tries, waiting } = *taken;
-    let (sequence, tag) = (offset.saturating_add(1), tag(id));
+    let sequence = offset.saturating_add(1);
+    let tag = tag(id);
     format!("$JS.ACK.{stream}.{consumer}.{tries}.{sequence}.{delivery}.{time}{tag:06}.{waiting}")
 }
 

@@ -58,7 +58,8 @@ impl StreamAdvisory {
         stream: &str,
         consumer: Option<&str>,
     ) {
-        let (Self { event, schema, mut fields }, router) = (self, &appender.router);
+        let Self { event, schema, mut fields } = self;
+        let router = &appender.router;
         fields["type"] = format!("io.nats.jetstream.advisory.v1.{schema}").into();
         fields["id"] = format!("{:016X}", router.node.unique_id()).into();
         fields["timestamp"] = times::format(router.node.wall().unix_ms()).into();

@@ -96,7 +96,8 @@ impl StreamAppender {
         identity: Option<Identity>,
         captured: CapturedMessage,
     ) {
-        let (mut queues, topic) = (self.queues.lock(), &captured.stream.topic);
+        let mut queues = self.queues.lock();
+        let topic = &captured.stream.topic;
         let queue = queues.entry((Bytes::clone(topic), identity)).or_insert_with_key(|key| {
             tokio::spawn(Arc::clone(self).drain(key.clone(), log.topic(topic.clone())));
             VecDeque::new()
@@ -160,7 +161,8 @@ impl StreamAppender {
         stream: &KnownStream,
         batch: &[CapturedMessage],
     ) -> Vec<StoreResult> {
-        let (now, mut records) = (self.router.node.wall().unix_ms(), Vec::new());
+        let now = self.router.node.wall().unix_ms();
+        let mut records = Vec::new();
         let prepare = |it: &CapturedMessage| {
             reject(it.is_fast_batch(), 10205, "batch publish is disabled")?;
             publication::prepare(&stream.config, &it.message, now).map(|it| records.push(it))

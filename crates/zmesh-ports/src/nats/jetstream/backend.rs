@@ -150,7 +150,8 @@ impl StreamTopic {
         offsets: Vec<u64>,
         bytes_max: u32,
     ) -> ApiResult<(usize, Vec<Batch>)> {
-        let (count, mut failures) = (offsets.len(), 0);
+        let count = offsets.len();
+        let mut failures = 0;
         let query = ReadOffsets { topic: self.name.clone(), id, bytes_max, offsets };
         let mut page = wait(&self.client, query.clone()).await;
         loop {

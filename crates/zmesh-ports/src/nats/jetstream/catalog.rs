@@ -156,7 +156,8 @@ impl StreamCatalog {
 
     /// Learns all changes that were complete before the call. Concurrent calls share the work.
     pub(super) async fn refresh(&self, raft_group: usize) -> ApiResult<()> {
-        let (part, client) = (&self.parts[raft_group], &self.clients()[raft_group]);
+        let part = &self.parts[raft_group];
+        let client = &self.clients()[raft_group];
         let earlier = part.started.load(Ordering::Relaxed);
         let mut version = part.version.lock().await;
         if part.completed.load(Ordering::Relaxed) <= earlier {
@@ -220,12 +221,14 @@ impl StreamCatalog {
 
     async fn follow(self: Arc<Self>, raft_group: usize) {
         let client = self.clients()[raft_group].clone().with_timeout(POLL_TIMEOUT);
-        let (mut known, mut pause) = (None, RETRY_MIN);
+        let mut known = None;
+        let mut pause = RETRY_MIN;
         loop {
             if is_available(&client) {
                 match self.next_version(&client, raft_group, known).await {
                     Ok(version) => {
-                        (known, pause) = (Some(version), RETRY_MIN);
+                        known = Some(version);
+                        pause = RETRY_MIN;
                         continue;
                     }
                     Err(error) if error.is_temporary() => {}

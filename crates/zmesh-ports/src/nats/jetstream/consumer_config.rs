@@ -124,8 +124,8 @@ enum ReplayPolicy {
 impl ConsumerConfig {
     /// Returns the configuration of a consumer group.
     pub(super) fn of(group: &str, definition: &GroupDefinition) -> Self {
-        let (GroupDefinition { options, terms, .. }, name) =
-            (definition, names::from_native(group.as_bytes()));
+        let GroupDefinition { options, terms, .. } = definition;
+        let name = names::from_native(group.as_bytes());
         let noted = json::parse(&terms.note).ok().filter(|_| !terms.note.is_empty());
         let mut config = noted.unwrap_or_else(|| Self::native(&name, definition));
         let noted = config.options();
@@ -149,7 +149,8 @@ impl ConsumerConfig {
 
     /// Returns the definition. What only native clients can set stays as in `old`.
     pub(super) fn definition(&self, old: Option<&GroupDefinition>) -> GroupDefinition {
-        let (mut options, terms) = (self.options(), self.terms());
+        let mut options = self.options();
+        let terms = self.terms();
         if let Some(old) = old {
             options.session_timeout = old.options.session_timeout;
             options.member_pending_max = old.options.member_pending_max;

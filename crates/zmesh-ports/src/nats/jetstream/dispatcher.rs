@@ -227,7 +227,8 @@ impl ConsumerDispatcher {
             let unwanted = std::mem::take(&mut self.unwanted);
             self.deliver_all(&unwanted).await?;
         }
-        let (now, keepalive) = (self.clock.now(), self.next_keepalive());
+        let now = self.clock.now();
+        let keepalive = self.next_keepalive();
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
         let was_used = outlet.is_used();
         outlet.tend(&self.identity, now, &mut self.holds);
@@ -239,13 +240,14 @@ impl ConsumerDispatcher {
         self.may_have_more |= outlet.is_used() && !was_used;
         self.unwanted.extend(self.relay.iter_mut().flat_map(|it| it.tend(outlet.bound)));
         let has_backlog = self.relay.as_ref().is_some_and(PushRelay::has_backlog);
-        let (id, mut demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
+        let id = outlet.id;
+        let mut demand = outlet.demand(now).filter(|_| !has_backlog);
         let has_returned = self.turns.returned > 0 && !outlet.config.is_push();
         match demand.as_mut().filter(|_| has_returned || outlet.awaits_news()) {
             Some(RecordDemand { records, .. }) => {
                 let is_ack = |it: &&ReceivedAck| it.verdict() == Some(OffsetVerdict::Ack);
-                let (workers, finished) =
-                    (outlet.workers(), self.acks.iter().filter(is_ack).count());
+                let workers = outlet.workers();
+                let finished = self.acks.iter().filter(is_ack).count();
                 if !self.turns.may_refill(finished, workers, now) {
                     *records = self.turns.allowance(*records, workers, self.may_have_more, now);
                 }
@@ -309,7 +311,8 @@ impl ConsumerDispatcher {
         let released = self.unwanted.drain(..).rev().map(|it| (it.offset, OffsetVerdict::Release));
         let verdicts = Vec::from_iter(released.chain(self.acks.iter().filter_map(verdict)));
         let settled = verdicts.iter().filter(|it| it.1 != OffsetVerdict::Extend).count();
-        let (topic, group) = (self.topic.name.clone(), self.group.clone());
+        let topic = self.topic.name.clone();
+        let group = self.group.clone();
         let in_use =
             self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
         let command = ExchangeRecords { topic, group, id, verdicts, demand: demand.or(in_use) };
@@ -327,7 +330,8 @@ impl ConsumerDispatcher {
             self.is_stale = true;
             return Ok(());
         };
-        (self.seen.exchanges, self.poll) = (taken.exchanges, None);
+        self.seen.exchanges = taken.exchanges;
+        self.poll = None;
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
         self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken, self.clock.now());
         if let Some(ack_wait) = self.outlet.as_ref().and_then(|it| it.ack_wait) {
@@ -347,8 +351,9 @@ impl ConsumerDispatcher {
         &mut self,
         command: ExchangeRecords,
     ) -> Result<Option<TakenRecords>, log::Error> {
-        let (readiness, topic, clock) =
-            (Arc::clone(&self.readiness), self.topic.clone(), self.clock);
+        let readiness = Arc::clone(&self.readiness);
+        let topic = self.topic.clone();
+        let clock = self.clock;
         let mut committed = pin!(async {
             let _turn = readiness.turn(&topic).await;
             (clock.now(), request::command(&topic.client.with_timeout(OUTAGE_MAX), command).await)
@@ -371,7 +376,8 @@ impl ConsumerDispatcher {
         let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_mut()) else {
             return Ok(false);
         };
-        let (records, room) = (relay.ready(self.clock.now()), outlet.demand(self.clock.now()));
+        let records = relay.ready(self.clock.now());
+        let room = outlet.demand(self.clock.now());
         let Some(room) = room.filter(|_| !records.is_empty()) else { return Ok(false) };
         let handled = self.deliver(&records, room.bytes.try_into().unwrap_or(PAGE_BYTES)).await?;
         self.relay.iter_mut().for_each(|it| it.finish(&records[..handled]));
@@ -424,7 +430,8 @@ impl ConsumerDispatcher {
 
     /// Waits until a round may have something to do.
     async fn wait(&mut self) {
-        let (now, keepalive) = (self.clock.now(), self.next_keepalive());
+        let now = self.clock.now();
+        let keepalive = self.next_keepalive();
         let Some(outlet) = &self.outlet else { return };
         let gap_ends = self.relay.as_ref().and_then(|it| it.gap_ends);
         let deadlines = [outlet.deadline(now), gap_ends, keepalive, self.turns.begins];
@@ -471,7 +478,9 @@ impl ConsumerDispatcher {
         }
         self.unwanted.clear();
         self.turns = PullTurns::default();
-        (self.relay, self.poll, self.may_have_more) = (None, None, true);
+        self.relay = None;
+        self.poll = None;
+        self.may_have_more = true;
     }
 
     fn fail(&mut self, error: &ApiError) {

@@ -61,8 +61,8 @@ impl ConsumerDispatchers {
         let queue =
             running.entry(key()).or_default().entry(identity.clone()).or_insert_with(|| {
                 let (queue, inputs) = mpsc::unbounded_channel();
-                let (appender, topic) =
-                    (Arc::clone(&self.appender), log.on_behalf_of(identity).topic(topic.clone()));
+                let appender = Arc::clone(&self.appender);
+                let topic = log.on_behalf_of(identity).topic(topic.clone());
                 let dispatcher = ConsumerDispatcher::new(
                     appender,
                     Arc::clone(&self.reads),
@@ -108,11 +108,14 @@ impl ConsumerDispatchers {
     pub(super) async fn bind_subscribers(self: &Arc<Self>) {
         let StreamAppender { router, catalog, .. } = &*self.appender;
         let mut changes = catalog.changes();
-        let (clock, mut known) = (router.node.clock(), BTreeMap::<_, Vec<Identity>>::new());
+        let clock = router.node.clock();
+        let mut known = BTreeMap::<_, Vec<Identity>>::new();
         let mut next_restart = clock.now();
         loop {
-            let (streams, began) = (catalog.select(|it| !it.pushed.is_empty()), clock.now());
-            let (mut earlier, restarts) = (std::mem::take(&mut known), next_restart <= began);
+            let streams = catalog.select(|it| !it.pushed.is_empty());
+            let began = clock.now();
+            let mut earlier = std::mem::take(&mut known);
+            let restarts = next_restart <= began;
             if restarts {
                 let steps =
                     RESTART_INTERVAL_STEP * u32::try_from(earlier.len()).unwrap_or(u32::MAX);

@@ -35,8 +35,8 @@ struct DueRound<'a> {
 pub(super) async fn run(router: &Router, catalog: &StreamCatalog, log: &StreamLog) {
     let mut changes = catalog.changes();
     loop {
-        let (streams, mut has_stored) =
-            (catalog.select(|it| it.has_work && !it.config.sealed), false);
+        let streams = catalog.select(|it| it.has_work && !it.config.sealed);
+        let mut has_stored = false;
         for stream in &streams {
             let topic = log.topic(stream.topic.clone());
             let mut round =

@@ -18,7 +18,8 @@ const STREAM: &[u8] =
 
 /// Parses a message as every kind of request. Panics if something changes on its way through the log.
 pub(in crate::nats) fn fuzz(message: &Message<'_>) {
-    let (payload, mut path) = (message.payload, ApiPath { stream: "s", consumer: "c", rest: "" });
+    let payload = message.payload;
+    let mut path = ApiPath { stream: "s", consumer: "c", rest: "" };
     if let Some(ApiRoute::Call(_, named)) = ApiRoute::parse(message.subject) {
         path = named;
     }
@@ -34,10 +35,8 @@ pub(in crate::nats) fn fuzz(message: &Message<'_>) {
     if let Ok(config) =
         ConsumerRequest::parse(path, false, payload).and_then(|it| it.resolve(&stream, 1))
     {
-        let (group, definition) = (
-            names::to_native(&config.name).expect("the name was checked"),
-            config.definition(None),
-        );
+        let group = names::to_native(&config.name).expect("the name was checked");
+        let definition = config.definition(None);
         // With a subject index, any number of records may be pending.
         let pending_max = definition.options.pending_max.min(PENDING_MAX);
         assert_eq!(GroupOptions { pending_max, ..definition.options }.check(), Ok(()));

@@ -162,7 +162,8 @@ fn first_due(stream: &StreamConfig, message: &StreamMessage, now: u64) -> ApiRes
         NO_TTL.when(!stream.allow_msg_ttl)?;
     }
     let is_valid = |subject: &str| is_other_subject(subject, message) && stream.overlaps(subject);
-    let (target, source) = (message.header(schedule::TARGET), message.header(schedule::SOURCE));
+    let target = message.header(schedule::TARGET);
+    let source = message.header(schedule::SOURCE);
     reject(!target.is_some_and(is_valid), 10190, "message schedules target is invalid")?;
     reject(
         source == target || !source.is_none_or(is_valid),

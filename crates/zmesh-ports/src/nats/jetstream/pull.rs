@@ -78,7 +78,8 @@ impl PullRequest {
     pub(super) fn receive(&mut self, bytes: usize, now: Time) {
         self.messages = self.messages.saturating_sub(1);
         self.bytes = self.bytes.map(|it| it.saturating_sub(bytes as u64));
-        (self.has_received, self.last_heartbeat) = (true, now);
+        self.has_received = true;
+        self.last_heartbeat = now;
     }
 
     /// Returns whether a heartbeat is to be sent now.

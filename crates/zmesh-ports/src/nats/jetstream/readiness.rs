@@ -66,7 +66,8 @@ impl ConsumerReadiness {
         topic: &ValidName,
         seen: SeenConsumer,
     ) -> oneshot::Receiver<u64> {
-        let ((sender, receiver), mut streams) = (oneshot::channel(), self.streams.lock());
+        let (sender, receiver) = oneshot::channel();
+        let mut streams = self.streams.lock();
         let is_current = seen.is_current(self.catalog.get(topic).as_deref());
         let Some(log) = self.catalog.log().filter(|_| is_current) else { return receiver };
         let AwaitedStream { ready, waiters } =
@@ -87,8 +88,11 @@ impl ConsumerReadiness {
     }
 
     async fn follow(self: Arc<Self>, topic: StreamTopic) {
-        let (client, name) = (topic.client.with_timeout(POLL_TIMEOUT), topic.name);
-        let (mut changes, mut known, mut checked) = (self.catalog.changes(), 0, None);
+        let client = topic.client.with_timeout(POLL_TIMEOUT);
+        let name = topic.name;
+        let mut changes = self.catalog.changes();
+        let mut known = 0;
+        let mut checked = None;
         changes.mark_changed();
         loop {
             let mut poll = pin!(backend::wait(&client, ListReady { topic: name.clone(), known }));

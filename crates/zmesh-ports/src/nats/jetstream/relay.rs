@@ -80,7 +80,8 @@ impl PushRelay {
         let is_queue = self.mailbox.is_queue();
         let follows =
             |last: u64, it: &TakenRecord| is_queue || it.delivery.saturating_sub(1) <= last;
-        let (mut ready, gap_ends) = (Vec::<TakenRecord>::new(), self.gap_ends.take());
+        let mut ready = Vec::<TakenRecord>::new();
+        let gap_ends = self.gap_ends.take();
         for (record, _) in self.backlog.values().take(BATCH_MAX) {
             match ready.last() {
                 Some(it) if !follows(it.delivery, record) => break,

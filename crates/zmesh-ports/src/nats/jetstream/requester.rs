@@ -69,8 +69,8 @@ impl StreamRequester {
         if self.reply.is_empty() {
             return;
         }
-        let (router, message) =
-            (&self.user.router, Message { subject: &self.reply, reply: b"", headers, payload });
+        let router = &self.user.router;
+        let message = Message { subject: &self.reply, reply: b"", headers, payload };
         if self.user.rights.is_unrestricted() {
             let _undeliverable =
                 router.publish(&message, Audience::All, router.reach(&self.reply)).await;

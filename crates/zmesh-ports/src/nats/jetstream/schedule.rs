@@ -29,7 +29,8 @@ pub(super) enum MessageSchedule {
 
 impl MessageSchedule {
     pub(super) fn of(message: &StreamMessage) -> ApiResult<Self> {
-        let (pattern, zone) = (message.header(PATTERN).ok_or(INVALID)?, message.header(ZONE));
+        let pattern = message.header(PATTERN).ok_or(INVALID)?;
+        let zone = message.header(ZONE);
         ApiError::fixed(400, 10223, "message schedules time zone is invalid")
             .when(zone.is_some_and(|it| jiff::tz::TimeZone::get(it).is_err()))?;
         let timing = match (pattern.split_once(' '), zone) {

@@ -56,7 +56,8 @@ impl JetStream {
         let reads =
             Arc::new(StreamReads::new(router.node.budget(), payload_max.max(PAGE_BYTES as usize)));
         let calls = Arc::new(StreamReads::of_calls(router.node.budget()));
-        let (catalog, started) = (Arc::new(StreamCatalog::new(log)), router.node.clock().now());
+        let catalog = Arc::new(StreamCatalog::new(log));
+        let started = router.node.clock().now();
         let appender = Arc::new(StreamAppender::new(router, Arc::clone(&catalog)));
         let dispatchers = Arc::new(ConsumerDispatchers::new(Arc::clone(&appender)));
         Self { catalog, appender, dispatchers, reads, calls, started }
@@ -127,8 +128,8 @@ impl JetStream {
         identity: Identity,
         rights: Rights,
     ) -> Option<Arc<StreamUser>> {
-        let (router, log) =
-            (Arc::clone(&self.appender.router), self.catalog.log()?.on_behalf_of(&identity));
+        let router = Arc::clone(&self.appender.router);
+        let log = self.catalog.log()?.on_behalf_of(&identity);
         Some(Arc::new(StreamUser { router, client, identity, rights, log }))
     }
 
@@ -150,8 +151,8 @@ impl JetStream {
                 else {
                     return requester.no_responders(message.subject);
                 };
-                let (dispatchers, user) =
-                    (Arc::clone(&self.dispatchers), Arc::clone(&requester.user));
+                let dispatchers = Arc::clone(&self.dispatchers);
+                let user = Arc::clone(&requester.user);
                 ConsumerAddress { dispatchers, user, topic, group }
                     .take(route, message, requester, workload);
             }
@@ -172,10 +173,12 @@ impl JetStream {
         requester: StreamRequester,
         workload: &mut ClientWorkload,
     ) {
-        let (turn, request) =
-            (workload.ticket_in_turn(requester.memory.bytes()), StreamMessage::copy_of(message));
-        let (appender, dispatchers) = (Arc::clone(&self.appender), Arc::clone(&self.dispatchers));
-        let (reads, calls) = (Arc::clone(&self.reads), Arc::clone(&self.calls));
+        let turn = workload.ticket_in_turn(requester.memory.bytes());
+        let request = StreamMessage::copy_of(message);
+        let appender = Arc::clone(&self.appender);
+        let dispatchers = Arc::clone(&self.dispatchers);
+        let reads = Arc::clone(&self.reads);
+        let calls = Arc::clone(&self.calls);
         let task = async move {
             let call = ApiCall {
                 appender: &appender,

@@ -198,8 +198,11 @@ impl StreamConfig {
             "message schedules can not be disabled",
         )?;
         if self.sealed {
-            (self.max_age, self.discard) = (0, StreamDiscard::New);
-            (self.deny_delete, self.deny_purge, self.allow_rollup_hdrs) = (true, true, false);
+            self.max_age = 0;
+            self.discard = StreamDiscard::New;
+            self.deny_delete = true;
+            self.deny_purge = true;
+            self.allow_rollup_hdrs = false;
         }
         Ok(self)
     }
@@ -312,7 +315,8 @@ impl StreamConfig {
     }
 
     fn check_limits(&self) -> ApiResult<()> {
-        let (age, window) = (self.max_age, self.duplicate_window);
+        let age = self.max_age;
+        let window = self.duplicate_window;
         forbid(age < 0, "max age can not be negative")?;
         forbid((1..AGE_MIN).contains(&age), "max age needs to be >= 100ms")?;
         forbid(window < 0, "duplicates window can not be negative")?;
@@ -349,7 +353,8 @@ impl StreamConfig {
         if (has_markers || self.allow_msg_schedules) && !self.allow_rollup_hdrs {
             let feature = if has_markers { "subject delete marker" } else { "message scheduling" };
             forbid(is_pedantic, &format!("{feature} cannot be set if roll-ups are disabled"))?;
-            (self.allow_rollup_hdrs, self.deny_purge) = (true, false);
+            self.allow_rollup_hdrs = true;
+            self.deny_purge = false;
         }
         Ok(())
     }

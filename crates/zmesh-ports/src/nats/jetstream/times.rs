@@ -81,7 +81,8 @@ pub(super) fn parse_duration(mut text: &str) -> Option<Duration> {
             _ => return None,
         };
         let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        (total, text) = (total.checked_add(part).filter(|it| nanos(*it) < i64::MAX)?, rest);
+        total = total.checked_add(part).filter(|it| nanos(*it) < i64::MAX)?;
+        text = rest;
         if text.is_empty() {
             return Some(total);
         }

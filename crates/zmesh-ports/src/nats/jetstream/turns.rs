@@ -69,7 +69,8 @@ impl PullTurns {
     /// Notes how many exchanges the consumer has had, apart from one of its own that it has yet to conclude.
     pub(super) fn observe(&mut self, exchanges: u64) {
         if exchanges > self.exchanges {
-            (self.exchanges, self.shared_takes) = (exchanges, SOLE_TAKES);
+            self.exchanges = exchanges;
+            self.shared_takes = SOLE_TAKES;
         }
     }
 
@@ -132,7 +133,8 @@ impl PullTurns {
         if !has_asked && taken.has_more {
             return;
         }
-        let (count, has_waited) = (taken.records.len(), self.begins.take().is_some());
+        let count = taken.records.len();
+        let has_waited = self.begins.take().is_some();
         if count > 0 {
             let refill_ends = self.refill_ends;
             let is_at_limit = taken.waiting > 0 && !taken.has_more;
@@ -193,7 +195,8 @@ mod tests {
 
         /// Appends records. Returns how many each port takes, and the milliseconds until the last.
         fn append(&mut self, mut left: u32) -> (Vec<u32>, u32) {
-            let (mut shares, mut waited) = (vec![0; self.ports.len()], 0);
+            let mut shares = vec![0; self.ports.len()];
+            let mut waited = 0;
             let mut has_news = vec![true; shares.len()];
             self.ports.iter_mut().for_each(|it| it.observe(self.exchanges));
             while has_news.contains(&true) {
@@ -217,7 +220,8 @@ mod tests {
     #[test]
     fn single_records_go_round() {
         for ports in 2..=5 {
-            let (mut race, mut totals) = (Race::new(ports), vec![0; ports]);
+            let mut race = Race::new(ports);
+            let mut totals = vec![0; ports];
             for _ in 0..ports * 10 {
                 totals.iter_mut().zip(race.append(1).0).for_each(|(total, it)| *total += it);
             }

@@ -79,7 +79,8 @@ impl ClientWorkload {
 
     /// Waits until the session may read on. It waits for more than it will read, so a backlog shrinks.
     pub(in crate::nats) fn relieved(&self, budget: &Budget) -> impl Future<Output = ()> + use<> {
-        let (gauge, budget) = (Arc::clone(&self.gauge), budget.clone());
+        let gauge = Arc::clone(&self.gauge);
+        let budget = budget.clone();
         let target = gauge.bytes().saturating_sub(2 * WINDOW_BYTES).max(WINDOW_BYTES);
         async move {
             while gauge.bytes() > target || !gauge.may_grow(&budget) {
@@ -151,7 +152,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn backlog_grows_in_a_stall_and_shrinks_with_progress() {
-        let (mut workload, budget) = (ClientWorkload::default(), Budget::new(1 << 30));
+        let mut workload = ClientWorkload::default();
+        let budget = Budget::new(1 << 30);
         let mut tickets = Vec::new();
         fill(&mut workload, &budget, &mut tickets);
         assert_eq!(tickets.len(), 3);
@@ -175,7 +177,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_connections_leave_a_part_of_the_budget() {
-        let (budget, mut held) = (Budget::new(100 << 20), Vec::new());
+        let budget = Budget::new(100 << 20);
+        let mut held = Vec::new();
         for _ in 0..100 {
             let mut workload = ClientWorkload::default();
             while !workload.is_full(&budget)

@@ -54,7 +54,8 @@ impl PortMailbox {
     /// Sets the number of members at this port, as far as the node's limit of subscriptions allows.
     /// What is in transit for a former member still arrives.
     pub(in crate::nats) fn set_members(&mut self, members: usize) {
-        let (router, MailboxAddress { subject, group }) = (&self.router, &self.address);
+        let router = &self.router;
+        let MailboxAddress { subject, group } = &self.address;
         let group = self.is_queue().then_some(group.as_str());
         let members = if self.is_queue() { members } else { members.min(1) };
         let mut state = router.state.lock();

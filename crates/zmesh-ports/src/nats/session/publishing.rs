@@ -19,7 +19,8 @@ use crate::port::charge;
 
 impl Session<'_> {
     pub(super) async fn publish(&mut self, message: &Message<'_>) -> Option<Pause> {
-        let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
+        let router = &self.port.router;
+        let Message { subject, reply, .. } = *message;
         self.acknowledge();
         let destination = self.port.jetstream.destination(subject);
         // A stopping port does not wait for a pull request, but ends it.
@@ -53,7 +54,8 @@ impl Session<'_> {
         reach: Destinations,
         wants_status: bool,
     ) -> Option<HubOutcome> {
-        let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
+        let router = &self.port.router;
+        let Message { subject, reply, .. } = *message;
         let audience =
             if self.options.echo { Audience::All } else { Audience::Except(self.client) };
         let recipients = self.admit(message);
@@ -125,7 +127,8 @@ impl Session<'_> {
         message: &Message<'_>,
         is_only_recipient: bool,
     ) {
-        let (jetstream, bytes) = (&self.port.jetstream, destination.memory_of(message));
+        let jetstream = &self.port.jetstream;
+        let bytes = destination.memory_of(message);
         let mut reserved = self.caller.budget().try_reserve(bytes, Priority::Request);
         // Publishers that waited for memory with their input buffers could block each other. The charge
         // of that buffer covers one copy, so the session keeps it until the message is stored.

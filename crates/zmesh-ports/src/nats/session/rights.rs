@@ -68,7 +68,9 @@ impl Session<'_> {
         self.rights = credentials.rights();
         self.stream_user = None;
         self.port.router.resubscribed.notify_one();
-        let (router, client, rights) = (&self.port.router, self.client, &self.rights);
+        let router = &self.port.router;
+        let client = self.client;
+        let rights = &self.rights;
         let interests: Vec<(InterestId, Box<[u8]>, _)> = router.with(|hub| {
             if let Some(outbox) = hub.outboxes.get(client) {
                 outbox.identity = Some(credentials.identity().clone());
@@ -107,7 +109,8 @@ impl Session<'_> {
 
     /// Offers an interest to callers if this subscriber may serve it.
     pub(super) fn offer(&self, id: InterestId, pattern: &[u8]) -> Result<(), Problem> {
-        let (router, pattern) = (&self.port.router, escape_pattern(pattern));
+        let router = &self.port.router;
+        let pattern = escape_pattern(pattern);
         if !self.rights.allows(Verb::Serve, &pattern) {
             router.withdraw_member(id);
             return Ok(());

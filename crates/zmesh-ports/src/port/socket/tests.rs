@@ -105,7 +105,8 @@ async fn backpressure_lasts_until_the_request_times_out() {
     let (caller, mut stream, _client) = connect();
     caller.authenticate(Credential::Nothing).unwrap();
     let _others = caller.budget().try_reserve(2 * MIB, Priority::Request).unwrap();
-    let (mut socket, started) = (Socket::new(&mut stream, &caller), Instant::now());
+    let mut socket = Socket::new(&mut stream, &caller);
+    let started = Instant::now();
     socket.input().extend_from_slice(b"x");
     assert_eq!(code(socket.fill_with_backpressure(MIB).await), ErrorCode::InvalidPayload);
     assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
@@ -115,7 +116,8 @@ async fn backpressure_lasts_until_the_request_times_out() {
 async fn a_large_buffer_goes_to_a_waiting_client_between_two_requests() {
     let (caller, ..) = connect();
     caller.authenticate(Credential::Nothing).unwrap();
-    let (mut busy, mut waiting) = (Input::default(), Input::default());
+    let mut busy = Input::default();
+    let mut waiting = Input::default();
     busy.fit(&caller, MIB).await.unwrap();
     busy.end_request();
     assert_eq!(tokio::join!(waiting.fit(&caller, MIB), busy.fit(&caller, MIB)).0, Ok(()));
@@ -125,7 +127,8 @@ async fn a_large_buffer_goes_to_a_waiting_client_between_two_requests() {
 async fn replies_arrive_in_order_and_one_that_does_not_fit_leaves_no_trace() {
     let (caller, mut stream, mut client) = connect();
     caller.authenticate(Credential::Nothing).unwrap();
-    let (mut socket, mut expected) = (Socket::new(&mut stream, &caller), BytesMut::new());
+    let mut socket = Socket::new(&mut stream, &caller);
+    let mut expected = BytesMut::new();
     for (byte, size) in (0..).zip([10, 4_000, MIB, 100, 30_000, 30_000, 5 * MIB, 70_000, 0]) {
         let value = Bytes::from(vec![byte; size]);
         let encode = |out: &mut dyn Sink| {
@@ -175,7 +178,8 @@ async fn a_slow_request_holds_only_the_memory_of_what_has_arrived() {
 #[tokio::test(start_paused = true)]
 async fn slow_requests_take_turns_instead_of_filling_the_budget_halfway() {
     const SIZE: usize = 300_000;
-    let (gate, mut requests) = (gate(), JoinSet::new());
+    let gate = gate();
+    let mut requests = JoinSet::new();
     for _ in 0..60 {
         let (caller, mut stream, mut client) = connect_to(&gate);
         caller.authenticate(Credential::Nothing).unwrap();
@@ -200,7 +204,8 @@ async fn slow_requests_take_turns_instead_of_filling_the_budget_halfway() {
 async fn stall(delay: impl Future<Output = ()>) -> Duration {
     let (caller, mut stream, mut client) = connect();
     caller.authenticate(Credential::Nothing).unwrap();
-    let (mut socket, started) = (Socket::new(&mut stream, &caller), Instant::now());
+    let mut socket = Socket::new(&mut stream, &caller);
+    let started = Instant::now();
     let stalled = async { while socket.fill_with_backpressure(MIB).await.is_ok() {} };
     let other = async {
         client.write_all(&vec![1; MIB / 2]).await.unwrap();

@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn messages_keep_the_order_of_their_port_and_of_their_commits() {
         for seed in 0..300 {
-            let (mut rng, mut commits) = (fastrand::Rng::with_seed(seed), Vec::new());
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut commits = Vec::new();
             let mut links = [(); 3].map(|()| VecDeque::new());
             for number in 0..40 {
                 let port = rng.usize(..3);
@@ -161,12 +162,15 @@ mod tests {
                 let is_committed = commits.last() == Some(&(port, number));
                 links[port].push_back((number, is_committed.then_some(commits.len() as u64)));
             }
-            let (mut order, mut feed, mut got) = (MessageOrder::default(), Feed::default(), vec![]);
+            let mut order = MessageOrder::default();
+            let mut feed = Feed::default();
+            let mut got = vec![];
             while got.len() < 40 {
                 let port = rng.usize(..4);
                 if let Some((number, revision)) = links.get_mut(port).and_then(VecDeque::pop_front)
                 {
-                    let (message, arrived) = ((port, number), Time::ZERO);
+                    let message = (port, number);
+                    let arrived = Time::ZERO;
                     let from = NodeId::new(&format!("n{port}")).unwrap();
                     order.push(from, HeldMessage { message, revision, arrived, bytes: 1 });
                 } else {
@@ -188,7 +192,8 @@ mod tests {
 
     #[test]
     fn committed_message_whose_port_has_failed_is_delivered_after_the_timeout() {
-        let (mut order, feed) = (MessageOrder::<()>::default(), Feed { position: 1, taken: 0 });
+        let mut order = MessageOrder::<()>::default();
+        let feed = Feed { position: 1, taken: 0 };
         assert_eq!(order.step(Time::ZERO, &feed), OrderStep::Wait(Some(Time::ZERO + TIMEOUT)));
         assert_eq!(order.step(Time::ZERO + TIMEOUT, &feed), OrderStep::Committed);
     }

@@ -57,10 +57,12 @@ fn counted<'a>(args: &mut Args<'a>) -> Answer<&'a [Bytes]> {
 
 /// The source, and the last target of `STORE`.
 fn of_sort<'a>(args: &mut Args<'a>) -> Answer<Vec<&'a Bytes>> {
-    let (source, mut target) = (args.word()?, None);
+    let source = args.word()?;
+    let mut target = None;
     while !args.is_empty() {
         // Skips one word: the argument of `BY` or `GET`, or anything else.
-        let (option, word) = (args.option(&["BY", "GET", "STORE"]), args.word()?);
+        let option = args.option(&["BY", "GET", "STORE"]);
+        let word = args.word()?;
         if option == Some("STORE") {
             target = Some(word);
         }

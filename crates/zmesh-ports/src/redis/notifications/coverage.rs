@@ -42,7 +42,8 @@ impl FeedCoverage {
     /// Returns whether the feed may deliver a revision that it has read.
     pub(super) fn admits(&mut self, revision: u64) -> bool {
         let is_open = revision > self.position;
-        (self.is_live, self.admitted) = (true, if is_open { revision } else { self.admitted });
+        self.is_live = true;
+        self.admitted = if is_open { revision } else { self.admitted };
         is_open
     }
 
@@ -62,7 +63,8 @@ impl FeedCoverage {
         if self.gaps.len() > GAPS_MAX {
             self.gaps.pop_front();
         }
-        (self.position, self.is_live) = (revision, false);
+        self.position = revision;
+        self.is_live = false;
     }
 
     /// Decides about a copy, unless it should wait for the feed.
@@ -84,8 +86,11 @@ mod tests {
     #[test]
     fn each_revision_is_delivered_exactly_once() {
         for seed in 0..500 {
-            let (mut rng, mut coverage) = (fastrand::Rng::with_seed(seed), FeedCoverage::default());
-            let (mut copies, mut delivered, mut read) = (Vec::from_iter(1..=30), Vec::new(), None);
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut coverage = FeedCoverage::default();
+            let mut copies = Vec::from_iter(1..=30);
+            let mut delivered = Vec::new();
+            let mut read = None;
             rng.shuffle(&mut copies);
             while let Some(&copy) = copies.last() {
                 match (rng.u8(..10), &mut read) {

@@ -110,8 +110,8 @@ mod tests {
     }
 
     fn hear(election: &mut PrimaryElection, port: u16, since_ms: u64, is_named: bool, now: Time) {
-        let (address, (machine, run_id)) =
-            (PortAddress { host: "host".to_owned(), port }, Default::default());
+        let address = PortAddress { host: "host".to_owned(), port };
+        let (machine, run_id) = Default::default();
         let candidacy =
             Candidacy { address, since_ms, machine, has_named_itself: is_named, run_id };
         election.hear(&node(port), candidacy, now);
@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn primary_changes_when_it_is_silent_and_not_when_it_returns() {
-        let (mut election, later) = (PrimaryElection::default(), Time::ZERO + SILENCE_MAX * 2);
+        let mut election = PrimaryElection::default();
+        let later = Time::ZERO + SILENCE_MAX * 2;
         (1..=3).for_each(|port| hear(&mut election, port, port.into(), false, Time::ZERO));
         assert_eq!(moves(&mut election, Time::ZERO), []);
         (2..=3).for_each(|port| hear(&mut election, port, port.into(), false, later));

@@ -30,8 +30,8 @@ impl Session<'_> {
         blocked: &Blocked,
     ) -> Result<Option<Answer>, MustClose> {
         self.socket.flush().await?;
-        let (port, mut batch) =
-            (Arc::clone(&self.port), self.batch_of(vec![blocked.words.clone()]));
+        let port = Arc::clone(&self.port);
+        let mut batch = self.batch_of(vec![blocked.words.clone()]);
         let memory = memory_of(&blocked.words) + blocked.keys.len() * waiters::KEY_BYTES;
         let _charge = match self.socket.park(memory) {
             Ok(charge) => charge,
@@ -42,7 +42,8 @@ impl Session<'_> {
         let (unblock, mut unblocked) = oneshot::channel();
         port.clients.lock().get(self.id).unblock = Some(unblock);
         let mut expired = pin!(sleep(Duration::from_millis(blocked.millis)));
-        let (mut ahead, mut turn) = (None, pin!(sleep(TURN_TIMEOUT)));
+        let mut ahead = None;
+        let mut turn = pin!(sleep(TURN_TIMEOUT));
         let mut changes = self.caller.changes();
         loop {
             tokio::select! {
@@ -59,7 +60,8 @@ impl Session<'_> {
                 error = port.waiters.failed() => return Ok(Some(Err(error))),
             }
             // After a change of the policy, the query tells whether the client may still wait.
-            let (has_new_rights, has_change) = (changes.take(), waiter.has_change());
+            let has_new_rights = changes.take();
+            let has_change = waiter.has_change();
             if has_new_rights {
                 self.check_rights()?;
             } else if !has_change {

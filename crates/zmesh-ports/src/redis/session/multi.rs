@@ -21,7 +21,8 @@ impl Session<'_> {
     pub(super) async fn watch(&mut self, words: &[Bytes]) -> Answer {
         let mut words = self.state.transaction.keep(self.caller, words)?;
         words[0] = "_watch".into();
-        let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
+        let store = &self.port.store;
+        let mut batch = self.batch_of(vec![words]);
         let transaction = &mut self.state.transaction;
         // If `WATCH` fails, fail the transaction too: a pipelining client sends `EXEC` before it
         // sees the error.
@@ -46,7 +47,8 @@ impl Session<'_> {
     pub(super) async fn exec(&mut self) -> Answer {
         let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
         let mut transaction = std::mem::take(&mut self.state.transaction);
-        let (watched, cluster) = (std::mem::take(&mut transaction.watched), transaction.cluster);
+        let watched = std::mem::take(&mut transaction.watched);
+        let cluster = transaction.cluster;
         require(
             !transaction.has_failed,
             "EXECABORT Transaction discarded because of previous errors.",
@@ -83,7 +85,8 @@ impl Session<'_> {
                 self.port.store.cursors.remember(&outcome.numbered)
             }
         }
-        let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
+        let mut stored = outcome.replies.into_iter();
+        let mut replies = Vec::new();
         for request in &queued {
             let reply = is_stored(request).then(|| stored.next()).flatten();
             replies.push(match request.executor {

@@ -24,7 +24,8 @@ impl Session<'_> {
                 }
             }
         }
-        let (mut confirmations, mut result) = (Vec::new(), Ok(()));
+        let mut confirmations = Vec::new();
+        let mut result = Ok(());
         for name in &names {
             let channels = &mut self.state.channels;
             if command.ends_with("unsubscribe") {

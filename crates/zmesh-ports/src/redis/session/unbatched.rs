@@ -18,7 +18,8 @@ use crate::port::problem::Problem;
 impl Session<'_> {
     /// Runs a command that is not batched.
     pub(super) async fn run(&mut self, request: &Request) -> Result<Answer, MustClose> {
-        let (name, args) = (request.name, &mut Args::new(&request.words));
+        let name = request.name;
+        let args = &mut Args::new(&request.words);
         Ok(match name {
             "xread" | "xreadgroup" => {
                 self.socket.flush().await?;
@@ -67,7 +68,8 @@ impl Session<'_> {
     }
 
     pub(super) async fn answer(&mut self, name: &str, words: &[Bytes]) -> Answer {
-        let (port, args) = (&Arc::clone(&self.port), &mut Args::new(words));
+        let port = &Arc::clone(&self.port);
+        let args = &mut Args::new(words);
         match name {
             "acl" => self.acl(args),
             "client" if args.flag("REPLY") => {

@@ -75,7 +75,8 @@ impl Session<'_> {
     }
 
     pub(super) fn hello(&mut self, args: &mut Args<'_>) -> Answer {
-        let (version, mut name) = (args.optional(Args::integer)?, None);
+        let version = args.optional(Args::integer)?;
+        let mut name = None;
         require(matches!(version, None | Some(2 | 3)), "NOPROTO unsupported protocol version")?;
         while let Some(option) = args.option(&["AUTH", "SETNAME"]) {
             match option {

@@ -27,7 +27,9 @@ pub(super) async fn run(
     batch: &RedisBatch,
     has_script: bool,
 ) -> Result<Applied, Problem> {
-    let (id, seed, whole) = (batch.seed, batch.seed, batch.encode());
+    let id = batch.seed;
+    let seed = batch.seed;
+    let whole = batch.encode();
     for (offset, part) in (0..).step_by(PART_BYTES).zip(whole.chunks(PART_BYTES)) {
         let part = SpoolPart { id, offset, bytes: whole.slice_ref(part) };
         // The batch has not run, whatever became of this part.

@@ -30,7 +30,8 @@ impl StreamEntries {
         caller: &Caller,
         page: impl Iterator<Item = (Reply, usize)>,
     ) -> Result<(), Problem> {
-        let (mut runs, mut encoded) = (Vec::new(), BytesMut::new());
+        let mut runs = Vec::new();
+        let mut encoded = BytesMut::new();
         for (entry, borrowed) in page {
             self.count += 1;
             if borrowed > SMALL_BYTES_MAX {

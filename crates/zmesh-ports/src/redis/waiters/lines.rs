@@ -139,7 +139,9 @@ impl WaitLines {
 
     /// Applies the announcement of another port.
     pub(super) fn receive(&mut self, from: NodeId, mut input: Bytes) -> Result<(), Malformed> {
-        let (name, index, asks) = ((input.value()?, input.value()?), input.u64()?, input.flag()?);
+        let name = (input.value()?, input.value()?);
+        let index = input.u64()?;
+        let asks = input.flag()?;
         let Some(line) = self.all.get_mut(&name) else { return Ok(()) };
         match index {
             0 => line.remote.remove(&from),
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn client_defers_to_an_older_one_of_another_port_until_it_leaves() {
-        let (mut one, mut other) = (WaitLines::default(), WaitLines::default());
+        let mut one = WaitLines::default();
+        let mut other = WaitLines::default();
         one.join(&JOBS, at(5), &Arc::default());
         deliver(&mut one, "one", &mut other);
         other.join(&JOBS, at(7), &Arc::default());

@@ -209,7 +209,9 @@ mod tests {
             let command_bytes = if is_long { 4 } else { 2 };
             let bytes: Vec<u8> =
                 requests.iter().flat_map(|request| encode(request, command_bytes)).collect();
-            let (mut decoder, mut input, mut found) = (Decoder::default(), BytesMut::new(), vec![]);
+            let mut decoder = Decoder::default();
+            let mut input = BytesMut::new();
+            let mut found = vec![];
             for piece in bytes.chunks(piece) {
                 input.extend_from_slice(piece);
                 loop {
@@ -229,7 +231,8 @@ mod tests {
         /// Arbitrary input is decoded, rejected, or waits for at most the maximum request size.
         #[test]
         fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..60)) {
-            let (mut decoder, mut input) = (Decoder::default(), BytesMut::from(&bytes[..]));
+            let mut decoder = Decoder::default();
+            let mut input = BytesMut::from(&bytes[..]);
             loop {
                 match decoder.decode(&mut input) {
                     Ok(Decoded::Request(_)) => {}

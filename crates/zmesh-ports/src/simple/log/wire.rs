@@ -249,7 +249,8 @@ mod tests {
             piece in prop_oneof![Just(1_usize), 1..40_usize],
         ) {
             let bytes: Vec<u8> = requests.iter().flat_map(encode).collect();
-            let (mut input, mut found) = (BytesMut::new(), vec![]);
+            let mut input = BytesMut::new();
+            let mut found = vec![];
             for piece in bytes.chunks(piece) {
                 input.extend_from_slice(piece);
                 while let Decoded::Request(request) = Decoder.decode(&mut input).unwrap() {

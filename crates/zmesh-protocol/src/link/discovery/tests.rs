@@ -127,7 +127,8 @@ impl Mesh {
                 assert_ne!(from, to, "a node dialed itself");
                 assert!(self.links.insert((from, to)), "{from} dialed {to} twice");
                 self.dials += 1;
-                let (up, down) = (peer(&Self::name(to)), peer(&Self::name(from)));
+                let up = peer(&Self::name(to));
+                let down = peer(&Self::name(from));
                 self.nodes[to].handle(now, Input::Joined { dialed: None, peer: down });
                 let dialed = Some(dialed);
                 self.nodes[from].handle(now, Input::Joined { dialed, peer: up });
@@ -207,7 +208,8 @@ fn node_does_not_dial_itself() {
     let mut node = discovery();
     feed(&mut node, 0.0, known(&[("me", "elsewhere"), ("other", "me")]));
     assert_eq!(run(&mut node, 100.0), []);
-    let (own, alias) = (address("me"), address("alias"));
+    let own = address("me");
+    let alias = address("alias");
     assert_eq!(feed(&mut node, 100.0, Input::AddSeed { address: own }), [""; 0]);
     let outputs = feed(&mut node, 100.0, Input::AddSeed { address: alias.clone() });
     assert_eq!(outputs, ["dial inproc://alias"]);
@@ -318,7 +320,8 @@ fn unchanged_gossip_is_sent_in_parts() {
     }
     for old in rounds.chunks(9) {
         assert_eq!(old[0].1, Part { number: 0, of: 1 }, "changes go to all peers");
-        let (first, rest) = (old[0].0, &old[1..]);
+        let first = old[0].0;
+        let rest = &old[1..];
         for number in 0..PARTS_MAX {
             let gossip = rest.iter().filter(|(_, part)| *part == Part { number, of: PARTS_MAX });
             let times: Vec<Time> =

@@ -76,7 +76,8 @@ fn refusal(outputs: &[Output]) -> Option<RefuseReason> {
 
 /// Runs the timer until `end`; returns the times of all checks, and what they changed.
 fn run(listener: &mut Listener, end: f64) -> (Vec<Time>, Vec<(Time, String)>) {
-    let (mut checks, mut log) = (Vec::new(), Vec::new());
+    let mut checks = Vec::new();
+    let mut log = Vec::new();
     while let Some(at) = listener.poll_timeout().filter(|at| *at <= secs(end)) {
         listener.handle(at, Input::Timeout);
         checks.push(at);
@@ -103,7 +104,8 @@ fn silent_client_leaves_at_the_timeout_and_once() {
 fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     let mut listener = listener();
     let beta = PeerInfo::from(identity("beta", 2).greeting());
-    let (route, node) = (route(2, 1), id("beta"));
+    let route = route(2, 1);
+    let node = id("beta");
     assert_eq!(
         hello(&mut listener, 0.0, "beta", (2, 1)),
         [
@@ -228,7 +230,8 @@ fn restarted_node_has_its_name_back_within_six_seconds() {
         let rng = fastrand::Rng::with_seed(seed);
         let ours = Arc::new(identity("beta", 3));
         let mut dialer = dialer::Dialer::new(ours, Heartbeat::balanced(), rng);
-        let (mut now, mut input) = (secs(0.1), dialer::Input::Ready);
+        let mut now = secs(0.1);
+        let mut input = dialer::Input::Ready;
         while dialer.listener().is_none() {
             dialer.handle(now, input);
             while let Some(output) = dialer.poll_output() {
@@ -294,7 +297,8 @@ fn handshakes_are_refused_for_stated_reasons() {
     assert!(listener.is_empty());
     assert_eq!(refusal(&hello(&mut listener, 0.0, "beta", (2, 1))), None);
     let outputs = hello(&mut listener, 0.0, "gamma", (3, 1));
-    let (node, reason) = (id("gamma"), RefuseReason::Capacity);
+    let node = id("gamma");
+    let reason = RefuseReason::Capacity;
     assert_eq!(outputs[0], Output::Event(ListenerEvent::ClientRefused { node, reason }));
     assert_eq!(refusal(&outputs), Some(reason));
     // A full listener still accepts a new connection from a joined peer.

@@ -128,7 +128,8 @@ fn messages_of_a_lost_frame_are_returned_individually() {
     let mut queues = SendQueues::default();
     queues.open(route(1));
     for number in 1..=3 {
-        let (message, request) = (Bytes::from(vec![0; 10]), RequestId(number));
+        let message = Bytes::from(vec![0; 10]);
+        let request = RequestId(number);
         queues.push(route(1), Queued { message, request, kind: Kind::Request });
     }
     let outbound = queues.next_frame().unwrap();

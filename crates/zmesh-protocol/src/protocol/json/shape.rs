@@ -32,14 +32,16 @@ impl Shape {
     /// Measures `text`. Returns `None` as soon as it has more than `elements_max` elements.
     pub fn of(text: &[u8], elements_max: usize) -> Option<Self> {
         let mut shape = Self { bytes: text.len(), ..Self::default() };
-        let (mut at, mut values) = (0, 0);
+        let mut at = 0;
+        let mut values = 0;
         while let Some(first) = text.get(at) {
             match first {
                 b':' => shape.keys += 1,
                 // `true`, `false` and `null` each contain exactly one of these letters.
                 b'{' | b'[' | b'"' | b'-' | b'0'..=b'9' | b't' | b'f' | b'n' => {
                     // The outermost value is not an element.
-                    (shape.elements, values) = (values, values + 1);
+                    shape.elements = values;
+                    values = values + 1;
                     shape.objects += usize::from(*first == b'{');
                     if shape.elements > elements_max {
                         return None;

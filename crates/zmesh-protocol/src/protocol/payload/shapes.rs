@@ -364,7 +364,8 @@ fn wide_numbers_of_flattened_fields_are_refused_by_the_sender() {
         #[serde(flatten)]
         rest: T,
     }
-    let (price, items) = (u128::MAX, vec![Total { total: 1 << 70 }]);
+    let price = u128::MAX;
+    let items = vec![Total { total: 1 << 70 }];
     refused(&Order { price, items: items.clone(), rest: Total { total: 1 } }, "128-bit number");
     let rest: BTreeMap<String, i128> = [("a".to_owned(), 1)].into();
     refused(&Order { price, items: items.clone(), rest }, "128-bit number");

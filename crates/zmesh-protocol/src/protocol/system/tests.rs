@@ -88,7 +88,8 @@ fn limits_hold_on_both_sides() {
     assert!(matches!(decoded(&labels(LABELS_MAX + 1)), Err(SystemError::Labels { count: 65 })));
 
     let text = |bytes| "x".repeat(bytes);
-    let (most, over) = (text(LABEL_BYTES_MAX), text(LABEL_BYTES_MAX + 1));
+    let most = text(LABEL_BYTES_MAX);
+    let over = text(LABEL_BYTES_MAX + 1);
     assert!(decoded(&with_labels(Labels::from([(most.clone(), most.clone())]))).is_ok());
     for label in [(over.clone(), most.clone()), (most, over)] {
         let refused = decoded(&with_labels(Labels::from([label])));

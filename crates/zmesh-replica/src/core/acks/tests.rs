@@ -135,7 +135,9 @@ proptest! {
         steps in proptest::collection::vec((1_u64..4_000, 0_u64..5, 0_u64..8, any::<bool>()), 1..60),
     ) {
         let mut tracker = tracker();
-        let (mut ms, mut last, mut matched) = (0, 0, 0);
+        let mut ms = 0;
+        let mut last = 0;
+        let mut matched = 0;
         // Each observation time, with the leader's last index.
         let mut moments = Vec::new();
         for (step, (passed, written, taken, is_active)) in steps.into_iter().enumerate() {

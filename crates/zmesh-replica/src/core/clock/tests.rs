@@ -98,7 +98,8 @@ fn disagreement_picks_the_clock_nearest_to_the_log() {
 
 #[test]
 fn slightly_slow_clock_is_preferred_to_one_that_is_far_ahead() {
-    let (mut clock, walls) = (ClusterClock::default(), [NOON, NOON + HOUR]);
+    let mut clock = ClusterClock::default();
+    let walls = [NOON, NOON + HOUR];
     observe(&mut clock, 0, &walls, NOON + 2_300);
     let stamp = observe(&mut clock, 2_000, &walls.map(|wall| wall + 2_000), NOON + 2_300);
     assert_eq!(stamp.unwrap().time, NOON + 2_300);

@@ -70,7 +70,8 @@ impl SlowDiskDetector {
 
     /// Drops all measurements, because another replica is the leader.
     pub(super) fn follow(&mut self) {
-        (self.sample, self.late) = (None, 0);
+        self.sample = None;
+        self.late = 0;
     }
 
     pub(super) fn is_slow(&self, now: Time) -> bool {

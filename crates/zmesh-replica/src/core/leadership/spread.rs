@@ -56,7 +56,8 @@ impl LeaderSpread {
             ExponentialBackoff { first: wait, longest: wait.saturating_mul(WAIT_FACTOR_MAX) };
         let count = self.known.len();
         self.known.retain(|node, _| voters.contains(node));
-        let (mut has_changed, mut has_restarted) = (self.known.len() < count, false);
+        let mut has_changed = self.known.len() < count;
+        let mut has_restarted = false;
         for (node, incarnation) in candidates {
             let former = self.known.insert(node.clone(), *incarnation);
             has_changed |= former.is_none();

@@ -269,7 +269,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.proposals.preparing.pause_end =
                 Some(now + now.saturating_since(started) / PAUSE_DIVISOR);
         }
-        let (mut operations, mut entries, mut parts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut operations = Vec::new();
+        let mut entries = Vec::new();
+        let mut parts = Vec::new();
         for (operation, attempt) in attempted.into_iter().zip(attempts) {
             match attempt {
                 Attempt::Interrupted => self.proposals.preparing.slow.push_back(operation),
@@ -301,11 +303,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Fails the commands whose deadline has passed, and abandons those that have been run.
     pub(super) fn expire_unprepared(&mut self) {
-        let (now, preparing) = (self.now, &mut self.proposals.preparing);
+        let now = self.now;
+        let preparing = &mut self.proposals.preparing;
         // Otherwise the next round waits for a commit.
         let is_busy = preparing.round.is_some() || preparing.is_paused(now);
         let error = if is_busy { ReplicaError::ScriptsRunning } else { ReplicaError::NoQuorum };
-        let (mut late, mut tickets) = (Vec::new(), Vec::new());
+        let mut late = Vec::new();
+        let mut tickets = Vec::new();
         for queue in [PreparationQueue::Fresh, PreparationQueue::Slow, PreparationQueue::Stale] {
             let ends = |it: &OpenOperation<T>| {
                 it.deadline <= now && (queue == PreparationQueue::Fresh || it.ticket.is_none())
@@ -369,7 +373,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let preparer = self.machine.preparer(time, self.options.command_bytes_max);
             let is_alone =
                 operations.len() == 1 && self.proposals.preparing.slow.is_empty() && !is_paused;
-            let (is_trial, started) = (queue == PreparationQueue::Fresh && !is_alone, self.now);
+            let is_trial = queue == PreparationQueue::Fresh && !is_alone;
+            let started = self.now;
             self.proposals.preparing.work = Some(Preparation { preparer, commands, is_trial });
             self.proposals.preparing.round = Some(PreparationRound {
                 operations,
@@ -386,7 +391,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Takes the next commands. A retry waits for the original, and then needs no preparation.
     fn choose_round(&mut self, queue: PreparationQueue) -> Vec<OpenOperation<T>> {
         let most = if queue == PreparationQueue::Slow { 1 } else { ROUND_MAX };
-        let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
+        let mut chosen = Vec::new();
+        let mut ids = BTreeSet::new();
         for operation in std::mem::take(self.proposals.preparing.queue(queue)) {
             if chosen.len() == most
                 || operation.is_abandoned()
@@ -410,7 +416,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.proposals.bytes -= operation.size;
         self.has_more = true;
         let Some(ticket) = operation.ticket else { return };
-        let (index, term) = (self.applier.index(), self.consensus.term());
+        let index = self.applier.index();
+        let term = self.consensus.term();
         let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
         let applied = Applied { index, term, level, response };
         self.acknowledge(applied, operation.acks, operation.deadline, ticket);

@@ -56,7 +56,8 @@ pub(super) struct Evaluated {
 impl Responses {
     pub(super) fn begin_turn(&mut self) {
         self.remembered.clear();
-        (self.built_bytes, self.time) = (0, Duration::ZERO);
+        self.built_bytes = 0;
+        self.time = Duration::ZERO;
     }
 
     pub(super) fn renew_time(&mut self) {
@@ -114,7 +115,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(super) fn evaluate(&mut self, query: &Bytes, now: Option<u64>) -> Evaluated {
         let under = Circumstances { applied: self.applier.index(), now, is_blocking: false };
         self.reads.responses.recall(query, under).unwrap_or_else(|| {
-            let (past, began) = (LogReader { now, ..self.past() }, self.stopwatch.read());
+            let past = LogReader { now, ..self.past() };
+            let began = self.stopwatch.read();
             let built = (self.machine.query(query, &past), past.depends_on_now.get());
             self.reads.responses.time += self.stopwatch.read() - began;
             self.reads.responses.keep(query, under, built)

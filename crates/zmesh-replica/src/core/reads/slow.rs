@@ -123,7 +123,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.has_more = true;
             return None;
         };
-        let (query, now) = (read.bytes.clone(), self.time_of(&read));
+        let query = read.bytes.clone();
+        let now = self.time_of(&read);
         self.reads.slow.running = Some((read, is_linearizable));
         Some(SlowRead { fork, query, applied: self.applier.index(), now })
     }

@@ -344,7 +344,10 @@ mod tests {
         fn low_water_mark_and_fallback_are_always_covered(
             steps in prop::collection::vec((1u64..100, prop::option::of(0u64..100)), 1..200),
         ) {
-            let (mut retention, mut now, mut low_water, mut compacted) = (Retention::default(), 1, 2, 1);
+            let mut retention = Retention::default();
+            let mut now = 1;
+            let mut low_water = 2;
+            let mut compacted = 1;
             for (entries, rise) in steps {
                 now += entries;
                 let before = retention.points().last();

@@ -127,7 +127,8 @@ impl PeerFrame {
     /// [`WireError`]: it is not a valid frame, or not for this replica.
     pub(crate) fn decode(bytes: &Bytes, expected: Envelope) -> Result<Self, WireError> {
         let mut input = bytes.clone();
-        let (version, kind) = (input.try_get_u8()?, input.try_get_u8()?);
+        let version = input.try_get_u8()?;
+        let kind = input.try_get_u8()?;
         if version != VERSION {
             return Err(WireError::UnknownVersion { version });
         }
@@ -135,18 +136,21 @@ impl PeerFrame {
             return Err(WireError::Reserved);
         }
         let cluster = Uuid::from_u128(input.try_get_u128()?);
-        let (from, to) = (input.try_get_u64_le()?, input.try_get_u64_le()?);
+        let from = input.try_get_u64_le()?;
+        let to = input.try_get_u64_le()?;
         if (Envelope { cluster, from, to }) != expected {
             return Err(WireError::WrongEnvelope);
         }
         let point = Point { index: input.try_get_u64_le()?, term: input.try_get_u64_le()? };
         let content = match kind {
             1 => {
-                let (offset, bytes) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
+                let offset = input.try_get_u64_le()?;
+                let bytes = input.try_get_u32_le()?;
                 FrameContent::Ask { offset, bytes }
             }
             2 => {
-                let (offset, sum) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
+                let offset = input.try_get_u64_le()?;
+                let sum = input.try_get_u32_le()?;
                 let data = input.split_off(0);
                 if crc32c::crc32c(&data) != sum {
                     return Err(WireError::MalformedSnapshot);
@@ -161,7 +165,8 @@ impl PeerFrame {
                 _ => return Err(WireError::Reserved),
             },
             5 | 6 => {
-                let (hash, bytes) = (input.try_get_u64_le()?, input.try_get_u64_le()?);
+                let hash = input.try_get_u64_le()?;
+                let bytes = input.try_get_u64_le()?;
                 let format = if kind == 6 { input.try_get_u32_le()? } else { 0 };
                 FrameContent::Hash { hash, bytes, format }
             }
@@ -227,7 +232,8 @@ mod tests {
         ];
         let envelope = Envelope { cluster: Uuid::from_u128(7), from: 2, to: 1 };
         for (content, kind, rest) in cases {
-            let (frame, expected) = (frame(content), [head(kind), rest].concat());
+            let frame = frame(content);
+            let expected = [head(kind), rest].concat();
             let bytes = frame.encode();
             assert_eq!(bytes, expected);
             assert_eq!(crate::consensus::wire::sender(&bytes), Some(2));

@@ -68,7 +68,8 @@ fn written(receiver: &mut Transfers) -> Vec<u64> {
 /// the end.
 #[test]
 fn body_arrives_in_chunks_with_few_in_flight() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     sender.offered(2, snapshot(1_050), at(0));
     receiver.take_offer(offer(1, 1_050), at(0));
     let mut offsets = Vec::new();
@@ -91,7 +92,8 @@ fn body_arrives_in_chunks_with_few_in_flight() {
 /// Only the lost chunk is requested again.
 #[test]
 fn lost_chunk_is_requested_again() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     sender.offered(2, snapshot(300), at(0));
     receiver.take_offer(offer(1, 300), at(0));
     deliver(&mut receiver, &mut sender, at(0), &[]);
@@ -114,7 +116,9 @@ fn lost_chunk_is_requested_again() {
 /// The same file from a new leader resumes the transfer; a different file restarts it.
 #[test]
 fn same_file_from_a_new_leader_resumes_and_another_file_restarts() {
-    let (mut old, mut new, mut receiver) = (side(1), side(3), side(2));
+    let mut old = side(1);
+    let mut new = side(3);
+    let mut receiver = side(2);
     old.offered(2, snapshot(600), at(0));
     receiver.take_offer(offer(1, 600), at(0));
     deliver(&mut receiver, &mut old, at(0), &[]);
@@ -142,7 +146,8 @@ fn same_file_from_a_new_leader_resumes_and_another_file_restarts() {
 /// send again.
 #[test]
 fn sender_times_out_a_silent_receiver_but_not_a_verifying_one() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     sender.offered(2, snapshot(100), at(0));
     receiver.take_offer(offer(1, 100), at(0));
     deliver(&mut receiver, &mut sender, at(0), &[]);
@@ -162,7 +167,8 @@ fn sender_times_out_a_silent_receiver_but_not_a_verifying_one() {
 /// Corruption at either end is reported, so that a new snapshot is taken.
 #[test]
 fn corruption_is_reported_to_both_sides() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     for at_sender in [true, false] {
         sender.offered(2, snapshot(100), at(0));
         receiver.take_offer(offer(1, 100), at(0));
@@ -189,7 +195,8 @@ fn corruption_is_reported_to_both_sides() {
 /// A receiver must not keep requesting a snapshot that no longer exists.
 #[test]
 fn missing_snapshot_ends_the_transfer() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     receiver.take_offer(offer(1, 100), at(0));
     deliver(&mut receiver, &mut sender, at(0), &[]);
     deliver(&mut sender, &mut receiver, at(0), &[]);
@@ -200,7 +207,8 @@ fn missing_snapshot_ends_the_transfer() {
 /// reported to the leader.
 #[test]
 fn out_of_range_request_is_answered_without_reporting_corruption() {
-    let (mut sender, mut receiver) = (side(1), side(2));
+    let mut sender = side(1);
+    let mut receiver = side(2);
     sender.offered(2, snapshot(1_050), at(0));
     for (offset, bytes) in [(1_050, 100), (u64::MAX, 100), (0, 0)] {
         receiver.send(1, snapshot(1_050).point, FrameContent::Ask { offset, bytes });

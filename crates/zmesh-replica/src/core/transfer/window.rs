@@ -102,7 +102,8 @@ impl RequestWindow {
                 self.probes.pop_front();
             }
             self.probes.push_back(self.probe_count);
-            (self.probe_count, self.probed) = (self.probe_count + 1, now);
+            self.probe_count = self.probe_count + 1;
+            self.probed = now;
         }
         requests
     }
@@ -174,7 +175,8 @@ mod tests {
     /// Transfers a file with this delay each way. The link is down for the given milliseconds.
     fn transfer(bytes_per_second: u64, delay: Duration, outage: std::ops::Range<u64>) -> LinkUse {
         let mut window = RequestWindow::new(TOTAL, 256 * 1024);
-        let (mut arrivals, mut idle_from) = (VecDeque::<(Time, ChunkRequest)>::new(), Time::ZERO);
+        let mut arrivals = VecDeque::<(Time, ChunkRequest)>::new();
+        let mut idle_from = Time::ZERO;
         let mut cost = LinkUse { sent: 0, seconds: 0.0, queue_max: Duration::ZERO };
         for millis in 1..200_000 {
             let now = Time::from_start(Duration::from_millis(millis));

@@ -38,7 +38,9 @@ fn scrubber(store: &Store) -> Scrubber {
 
 /// Runs a full pass, and returns the intact bytes and all steps that reported a problem.
 fn pass(store: &Store, bytes_max: usize) -> (u64, Vec<ScrubStep>) {
-    let (mut scrubber, mut bytes, mut others) = (scrubber(store), 0, Vec::new());
+    let mut scrubber = scrubber(store);
+    let mut bytes = 0;
+    let mut others = Vec::new();
     loop {
         match scrubber.step(bytes_max) {
             ScrubStep::Read(more) => bytes += more,

@@ -280,7 +280,9 @@ impl FileReader {
             return Err(self.corrupt(self.offset, "it was not read to its end"));
         };
         sums.end();
-        let (point, membership, bytes) = (self.point, self.membership, self.offset);
+        let point = self.point;
+        let membership = self.membership;
+        let bytes = self.offset;
         Ok((Snapshot { point, membership, bytes, checksum }, sums))
     }
 
@@ -300,7 +302,8 @@ impl FileReader {
         }
         self.chunks += 1;
         self.body_bytes += data.len() as u64;
-        (self.chunk, self.consumed) = (data, 0);
+        self.chunk = data;
+        self.consumed = 0;
         Ok(())
     }
 
@@ -316,7 +319,9 @@ impl FileReader {
         if self.file.len().map_err(SnapshotError::io("read", &self.path))? != self.offset {
             return Err(self.corrupt(self.offset, "there are bytes after its trailer"));
         }
-        (self.chunk, self.consumed, self.ended) = (Vec::new(), 0, Some(checksum));
+        self.chunk = Vec::new();
+        self.consumed = 0;
+        self.ended = Some(checksum);
         Ok(())
     }
 

@@ -35,7 +35,8 @@ fn read(files: &SnapshotFiles, index: u64) -> io::Result<Vec<u8>> {
 /// The file format must stay readable by every later version.
 #[test]
 fn file_format_is_stable() {
-    let (disk, point) = (MemoryDisk::new(), Point { index: 40, term: 3 });
+    let disk = MemoryDisk::new();
+    let point = Point { index: 40, term: 3 };
     let files = files(&disk);
     write(&files, 40, b"abc".to_vec()).unwrap();
     let path = files.final_path(point);
@@ -169,7 +170,8 @@ fn full_disk_costs_only_the_new_snapshot() {
 /// A received file is accepted only if it matches the offer exactly.
 #[test]
 fn received_file_that_is_not_the_offered_one_is_refused() {
-    let (here, there) = (MemoryDisk::new(), MemoryDisk::new());
+    let here = MemoryDisk::new();
+    let there = MemoryDisk::new();
     let offered = write(&files(&there), 40, body(500)).unwrap();
     let sent = files(&there);
     sent.load(40).unwrap();

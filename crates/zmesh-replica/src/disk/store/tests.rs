@@ -46,7 +46,8 @@ fn commit_index_never_covers_entries_that_are_about_to_be_replaced() {
             disk.heal();
             disk.crash(&mut fastrand::Rng::with_seed(before), keep);
             let store = Store::open(shared(), dir, options()).unwrap().unwrap();
-            let (commit, log) = (store.hard_state().commit, store.log());
+            let commit = store.hard_state().commit;
+            let log = store.log();
             for index in 4..=commit {
                 assert_eq!(log.term(index), Some(2), "{operation:?} {before}: commit {commit}");
             }
@@ -62,7 +63,8 @@ fn commit_index_never_covers_entries_that_are_about_to_be_replaced() {
 fn lone_store(disk: &MemoryDisk) -> Store {
     let member = Member { raft_id: 7, node: "a".parse().unwrap(), voter: true };
     let bootstrap = Bootstrap::new(vec![member]).unwrap();
-    let (shared, node) = (Arc::new(disk.clone()), "a".parse().unwrap());
+    let shared = Arc::new(disk.clone());
+    let node = "a".parse().unwrap();
     Store::create(shared, Path::new("/data"), options(), node, 7, &bootstrap).unwrap()
 }
 
@@ -82,7 +84,8 @@ fn interrupted_creation_is_redone_for_another_cluster() {
     let faults = || operations.into_iter().flat_map(|it| (0..16).map(move |before| (it, before)));
     let mut incomplete = 0;
     for (seed, (first, second)) in (0..).zip(faults().flat_map(|a| faults().map(move |b| (a, b)))) {
-        let (disk, mut rng) = (MemoryDisk::new(), fastrand::Rng::with_seed(seed));
+        let disk = MemoryDisk::new();
+        let mut rng = fastrand::Rng::with_seed(seed);
         let create = |bootstrap: &Bootstrap| {
             let node = "a".parse().unwrap();
             Store::create(Arc::new(disk.clone()), dir, options(), node, 7, bootstrap)

@@ -56,7 +56,8 @@ impl Replicated {
     /// Applies what a leader would propose once the commands up to an index are too old for a retry.
     fn settle(&mut self, settled: u64) {
         let mut horizon = Horizon::default();
-        (horizon.level, horizon.settled) = (FEATURE_LEVEL, settled);
+        horizon.level = FEATURE_LEVEL;
+        horizon.settled = settled;
         self.apply(&self.sessions.expire(&horizon).unwrap());
         assert_eq!(self.sessions.expire(&horizon), None);
     }
@@ -79,7 +80,8 @@ impl Replicated {
     /// Applies what a leader with little memory would propose.
     fn expire(&mut self, expired: u64, is_memory_short: bool) {
         let mut horizon = Horizon::default();
-        (horizon.level, horizon.expired) = (FEATURE_LEVEL, expired);
+        horizon.level = FEATURE_LEVEL;
+        horizon.expired = expired;
         horizon.is_memory_short = is_memory_short;
         while let Some(command) = self.sessions.expire(&horizon) {
             self.apply(&command);
@@ -203,9 +205,11 @@ fn key_with_an_alias_repeats_a_command_that_had_either_name() {
         if is_retained_first {
             replica.expire(0, false);
         }
-        let (released, current) = (replica.keyed(1, 1), replica.aliased(2, 20, 1));
+        let released = replica.keyed(1, 1);
+        let current = replica.aliased(2, 20, 1);
         replica.expire(0, false);
-        let (image, mut restored) = (image_bytes(replica.sessions.snapshot()), Replicated::new());
+        let image = image_bytes(replica.sessions.snapshot());
+        let mut restored = Replicated::new();
         restored.sessions.restore(&mut &image[..]).unwrap();
         assert_eq!(restored.sessions, replica.sessions);
         assert_eq!(restored.sessions.responses.bytes(), replica.sessions.responses.bytes());

@@ -46,7 +46,8 @@ pub(super) struct Cut {
 impl Cut {
     /// Reads a cut that the members hold, through its clients.
     pub(super) async fn of_held(kv: &Kv, log: &Log) -> Result<(Self, PinnedView), ExportError> {
-        let (usage, topics) = (kv.usage().await?, list(log).await?);
+        let usage = kv.usage().await?;
+        let topics = list(log).await?;
         let revision = Revision { cluster: kv.client().cluster(), number: usage.state.revision };
         let view = PinnedView::of_history(kv, revision, usage.time);
         let names = topics.iter().map(|(name, _)| name.clone()).collect();
@@ -87,12 +88,14 @@ impl Cut {
         queues: &Arc<DumpedQueues>,
     ) -> Result<Option<Self>, kv::Error> {
         // If the store has no id even after the listing, the topics have nothing from it.
-        let (listed, source) = (list(log).await?, source_of(kv).await?);
+        let listed = list(log).await?;
+        let source = source_of(kv).await?;
         let Some(mut topics) = ends(log, listed, source, view.revision.number).await? else {
             return Ok(None);
         };
         let indexes = DumpedIndexes::find(log, topics.keys().cloned().collect()).await?;
-        let (standby, earlier) = (Standby::read(view).await?, BTreeMap::from_iter(earlier));
+        let standby = Standby::read(view).await?;
+        let earlier = BTreeMap::from_iter(earlier);
         for (name, (topic, _)) in &mut topics {
             // A mirrored topic was not ahead of the keys before the pin, but may be by now.
             if let Some(end) = standby.end_of(name) {
@@ -119,7 +122,8 @@ impl Cut {
         let mut processed = Vec::from_iter(copied.runs);
         processed.extend(view.processed().await?);
         let is_complete = groups.add_processed(log, processed).await?;
-        let (kv, queues) = (kv.clone(), Arc::clone(queues));
+        let kv = kv.clone();
+        let queues = Arc::clone(queues);
         Ok(is_complete.then_some(Self {
             kv,
             source,
@@ -170,7 +174,8 @@ async fn ends(
         let topic = log.topic(name.clone());
         async move { Ok::<_, kv::Error>((name, topic.intake_at(source, revision).await?)) }
     };
-    let (inspections, mut ends) = (Vec::from_iter(listed.map(inspect)), BTreeMap::new());
+    let inspections = Vec::from_iter(listed.map(inspect));
+    let mut ends = BTreeMap::new();
     for (name, intake) in concurrently(inspections).await? {
         let Some(intake) = intake else { return Ok(None) };
         ends.extend(intake.view.map(|view| (name, (view, intake.through))));
@@ -183,7 +188,8 @@ fn flatten(error: kv::Error) -> ExportError {
 }
 
 async fn list(log: &Log) -> Result<Vec<(String, TopicView)>, log::Error> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let topics = log.topics("", &after, PAGE_ROWS_MAX).await?;
         let Some((last, _)) = topics.last() else { return Ok(all) };

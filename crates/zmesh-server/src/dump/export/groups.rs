@@ -70,8 +70,10 @@ impl DumpedGroups {
                     } else {
                         None
                     };
-                    let (topic, is_paused) = (name.clone(), paused.contains(&position.name));
-                    let (processed, terms) = (Vec::new(), terms.remove(&position.name));
+                    let topic = name.clone();
+                    let is_paused = paused.contains(&position.name);
+                    let processed = Vec::new();
+                    let terms = terms.remove(&position.name);
                     groups.push((
                         lineage,
                         DumpedGroup {

@@ -36,11 +36,13 @@ pub(super) struct OutboxExport<'a> {
 impl<'a> OutboxExport<'a> {
     /// Returns `None` if there are neither feeds nor waiting records.
     pub(super) async fn read(view: &PinnedView, cut: &'a Cut) -> Result<Option<Self>, ExportError> {
-        let (mut feeds, mut rows) = (Vec::new(), view.rows([KeyRange::prefix(FEEDS)]));
+        let mut feeds = Vec::new();
+        let mut rows = view.rows([KeyRange::prefix(FEEDS)]);
         while let Some(mut row) = rows.next().await? {
             feeds.extend(Feed::read(&mut row.value).ok());
         }
-        let (mut lanes, mut rest) = (BTreeSet::new(), KeyRange::prefix(QUEUES));
+        let mut lanes = BTreeSet::new();
+        let mut rest = KeyRange::prefix(QUEUES);
         while let Some(row) = view.rows([rest.clone()]).next().await? {
             let Some((lane, _)) = entry_of(&row.key) else {
                 rest.start = KeyRange::key(row.key).end;
@@ -51,8 +53,8 @@ impl<'a> OutboxExport<'a> {
                 lanes.insert(lane);
             }
         }
-        let (mut waiting, mut placed) =
-            (delayed(view, cut.source.unwrap_or(0)).await?, BTreeMap::new());
+        let mut waiting = delayed(view, cut.source.unwrap_or(0)).await?;
+        let mut placed = BTreeMap::new();
         for topic in cut.standby.held_topics(view).await? {
             let end = cut.topics.get(&topic).map_or(0, |(view, _)| view.next);
             let tail = cut.standby.tail(view, &topic, end).await?;
@@ -88,8 +90,8 @@ impl<'a> OutboxExport<'a> {
         for lane in &self.lanes {
             let mut rows = self.view.rows([entry_rows(lane, self.cut.mark(&lane.topic))]);
             while let Some(row) = rows.next().await? {
-                let (origin, sequence) =
-                    (self.cut.source.unwrap_or(0), entry_of(&row.key).map(|it| it.1));
+                let origin = self.cut.source.unwrap_or(0);
+                let sequence = entry_of(&row.key).map(|it| it.1);
                 let parcel =
                     LaneEntry::from_bytes(row.value).ok().and_then(|it| it.parcel().cloned());
                 if let Some((sequence, parcel)) = sequence.zip(parcel) {
@@ -102,7 +104,8 @@ impl<'a> OutboxExport<'a> {
         }
         for feed in self.feeds {
             let Feed { name, topic, prefix, record_bytes_max, copying, .. } = feed;
-            let (prefix, copying) = (Blob::of(&prefix), copying.as_deref().map(Blob::of));
+            let prefix = Blob::of(&prefix);
+            let copying = copying.as_deref().map(Blob::of);
             writer.line(&Line::Feed(FeedLine {
                 name,
                 topic,
@@ -145,7 +148,8 @@ impl<'a> OutboxExport<'a> {
 
 /// The records that transactions have scheduled, in the order of their commits.
 async fn delayed(view: &PinnedView, origin: u64) -> Result<Vec<WaitingEntry>, ExportError> {
-    let (mut rows, mut all) = (view.rows([KeyRange::prefix(DELAYED)]), Vec::new());
+    let mut rows = view.rows([KeyRange::prefix(DELAYED)]);
+    let mut all = Vec::new();
     while let Some(row) = rows.next().await? {
         if let Some(((_, sequence), entry)) =
             delayed_of(&row.key).zip(LaneEntry::from_bytes(row.value).ok())
@@ -164,7 +168,8 @@ async fn delayed(view: &PinnedView, origin: u64) -> Result<Vec<WaitingEntry>, Ex
 }
 
 fn periodic_line(schedule: StoredSchedule) -> Option<Line> {
-    let (record, skip_overlap) = (record_line(schedule.decoded()?), schedule.skips_overlap);
+    let record = record_line(schedule.decoded()?);
+    let skip_overlap = schedule.skips_overlap;
     let StoredSchedule { id: ScheduleId { topic, name }, timing, progress, .. } = schedule;
     Some(Line::Periodic(
         PeriodicLine { topic, name, timing, skip_overlap, record, progress }.into(),
@@ -172,6 +177,7 @@ fn periodic_line(schedule: StoredSchedule) -> Option<Line> {
 }
 
 fn record_line(it: WithHeaders) -> RecordLine {
-    let (key, value) = (it.record.key.as_deref().map(Blob::of), Blob::of(&it.record.value));
+    let key = it.record.key.as_deref().map(Blob::of);
+    let value = Blob::of(&it.record.value);
     RecordLine { key, value, headers: it.headers }
 }

@@ -46,10 +46,12 @@ impl DumpedQueues {
         let lines = self.lines;
         let held =
             lines.values().filter(|it| it.until_consumed).map(|it| log.topic(it.topic.clone()));
-        let (held, node) = (Vec::from_iter(held), kv.client().node());
+        let held = Vec::from_iter(held);
+        let node = kv.client().node();
         let name = format!("dump-{:016x}", node.unique_id());
         hold_all(&held, &name, HOLD_DURATION).await;
-        let (topics, holder) = (held.clone(), name.clone());
+        let topics = held.clone();
+        let holder = name.clone();
         let mut renewal = JoinSet::new();
         renewal.spawn(async move {
             loop {
@@ -73,7 +75,8 @@ impl DumpedQueues {
     pub(super) fn line(&self, topic: &str, options: &mut TopicOptions) -> Option<Line> {
         let mut line = self.lines.get(topic)?.clone();
         if line.until_consumed || line.rejects_when_full {
-            (line.bytes, line.records) = (options.bytes.take(), options.records.take());
+            line.bytes = options.bytes.take();
+            line.records = options.records.take();
         }
         Some(Line::Queue(line))
     }
@@ -92,7 +95,9 @@ async fn read(topic: Topic) -> Result<Option<QueueLine>, kv::Error> {
     };
     let QueueOptions { until_consumed, rejects_when_full, .. } = status.options;
     let is_needed = until_consumed || rejects_when_full || !deleted_groups.is_empty();
-    let (topic, bytes, records) = (topic.name().to_owned(), None, None);
+    let topic = topic.name().to_owned();
+    let bytes = None;
+    let records = None;
     Ok(is_needed.then_some(QueueLine {
         topic,
         until_consumed,

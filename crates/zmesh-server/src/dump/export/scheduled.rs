@@ -41,8 +41,10 @@ pub(super) async fn write<W: Write>(
     held: &BTreeSet<u64>,
     writer: &mut Writer<W>,
 ) -> Result<u64, ExportError> {
-    let (last_id, mut pending) = (listing.next_id - 1, BTreeMap::new());
-    let (mut written, mut removed) = (0, 0);
+    let last_id = listing.next_id - 1;
+    let mut pending = BTreeMap::new();
+    let mut written = 0;
+    let mut removed = 0;
     loop {
         let keep = |Stored { timestamp, record, .. }: Stored, headers: &Headers| {
             if let Some(id) = id_in(headers).filter(|id| *id > written) {
@@ -55,7 +57,8 @@ pub(super) async fn write<W: Write>(
             let record = record::first(&item.records).map_err(log::Error::from)?;
             pending.insert(item.base, (item.timestamp, record));
         }
-        (written, end) = (listing.through().min(last_id), listing.end);
+        written = listing.through().min(last_id);
+        end = listing.end;
         let later = pending.split_off(&(written + 1));
         pending.retain(|id, _| !held.contains(id));
         for (id, (due, record)) in std::mem::replace(&mut pending, later) {

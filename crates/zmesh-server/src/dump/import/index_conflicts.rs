@@ -132,7 +132,8 @@ fn check_indexed(
     present: &SubjectStatus,
     dumped: &DumpedIndex,
 ) -> Result<(), ImportError> {
-    let (own, new) = (&present.options, &dumped.options);
+    let own = &present.options;
+    let new = &dumped.options;
     if !dumped.extends(present.next) || (present.next, own) == (dumped.next, new) {
         return Ok(());
     }
@@ -145,7 +146,8 @@ fn check_indexed(
 
 fn refuse(topic: &Topic, has_conflict: bool, reason: &str) -> Result<(), ImportError> {
     if has_conflict {
-        let (topic, reason) = (topic.name().to_owned(), reason.to_owned());
+        let topic = topic.name().to_owned();
+        let reason = reason.to_owned();
         return Err(ImportError::IndexDiffers { topic, reason });
     }
     Ok(())

@@ -77,8 +77,11 @@ pub(super) async fn check<R: BufRead>(
     if crate::mirror::is_standby(kv).await? {
         return Err(ImportError::Mirrored { what: "the whole cluster".to_owned() });
     }
-    let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
-    let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
+    let state = usage.state;
+    let mirrored = mirrored_prefixes(kv).await?;
+    let mut pieces = WholeKeys::new(open()?);
+    let mut needs = Needs::default();
+    let mut topic = None;
     let mut indexes = PresentIndexes::default();
     needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
     while let Some(piece) = pieces.next()? {
@@ -201,7 +204,8 @@ async fn is_mirror(topic: &Topic) -> Result<bool, log::Error> {
 }
 
 async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {
-    let (mut pages, mut all) = (kv.list(KeyRange::prefix(MARKS)).keys_only().pages(), Vec::new());
+    let mut pages = kv.list(KeyRange::prefix(MARKS)).keys_only().pages();
+    let mut all = Vec::new();
     while let Some(page) = pages.next().await? {
         all.extend(page.entries.iter().map(|mark| mark.key.slice(MARKS.len()..)));
     }
@@ -210,7 +214,8 @@ async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {
 
 async fn replaced<R: BufRead>(kv: &Kv, mut pieces: WholeKeys<R>) -> Result<Replaced, ImportError> {
     let (view, pin) = PinnedView::pinned(kv).await?;
-    let (mut replaced, mut names) = (Replaced::default(), BTreeMap::new());
+    let mut replaced = Replaced::default();
+    let mut names = BTreeMap::new();
     while let Some(piece) = pieces.next()? {
         names.extend(piece.key().map(|key| (key.clone(), KeyRows::default())));
         if names.len() == NAMES_MAX {

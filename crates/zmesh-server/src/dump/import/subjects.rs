@@ -93,7 +93,8 @@ impl RestoredIndex {
     /// Writes the remaining records and returns their number. The topic then ends no earlier than it
     /// did in the dump.
     pub(super) async fn end_records(&mut self) -> Result<u64, ImportError> {
-        let (written, next) = (self.flush().await?, self.dumped.next);
+        let written = self.flush().await?;
+        let next = self.dumped.next;
         if !std::mem::replace(&mut self.has_ended, true) && self.dumped.extends(self.end) {
             self.stage().await?;
         }
@@ -113,8 +114,8 @@ impl RestoredIndex {
     pub(super) async fn complete(&self) -> Result<(), Error> {
         let staging = self.dumped.staging();
         if self.topic.subject_status().await?.options == staging {
-            let (options, record_bytes_max) =
-                (self.topic.view().await?.options, self.record_bytes_max);
+            let options = self.topic.view().await?.options;
+            let record_bytes_max = self.record_bytes_max;
             self.topic.configure(TopicOptions { record_bytes_max, ..options }).await?;
             self.define(self.dumped.options.clone(), Some(staging)).await?;
         }
@@ -163,7 +164,8 @@ impl RestoredIndex {
     /// Marks the topic, and returns its state. Only the mark stops applications, so it checks what they
     /// have done before that.
     async fn lock(&mut self) -> Result<SubjectStatus, ImportError> {
-        let (before, mut end) = (index_of(&self.topic).await?, self.end);
+        let before = index_of(&self.topic).await?;
+        let mut end = self.end;
         if before.is_none() {
             match self.define(self.dumped.staging(), None).await {
                 Ok(()) => end = self.dumped.first,
@@ -173,8 +175,8 @@ impl RestoredIndex {
             }
         }
         target::mark(&self.topic).store(0).await?;
-        let (present, groups) =
-            (self.topic.subject_status().await?, std::mem::take(&mut self.groups));
+        let present = self.topic.subject_status().await?;
+        let groups = std::mem::take(&mut self.groups);
         let checked =
             IndexConflicts::recheck(&self.topic, &present, end, &self.dumped, groups).await;
         // The topic of an interrupted restore has only some of its records.

@@ -153,7 +153,8 @@ impl Restored {
 
     /// Makes it a topic with a subject index, whose records come with their offsets.
     pub(super) fn set_index(&mut self, index: DumpedIndex, groups: GroupFilters) {
-        let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
+        let topic = self.topic.clone();
+        let record_bytes_max = self.options.record_bytes_max;
         self.index =
             Some(RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max, groups));
     }
@@ -301,8 +302,8 @@ impl Restored {
         let count = items.len() as u64;
         self.scheduled_bytes = 0;
         if count > 0 {
-            let (topic, id) =
-                (self.topic.name_bytes().try_into().map_err(log::Error::InvalidCommand)?, self.id);
+            let topic = self.topic.name_bytes().try_into().map_err(log::Error::InvalidCommand)?;
+            let id = self.id;
             let ids = BTreeSet::from_iter(items.iter().map(|item| item.base));
             let copy = ScheduleCommand::Copy(CopyScheduled { topic, id, mirror_end: None, items });
             if self.topic.change_schedule(&copy).await? > 0 {

@@ -68,7 +68,8 @@ impl Present {
         }
         // A restore renumbers a list, so the elements are compared as it would write them.
         let mut builder = CollectionBuilder::new(name.clone(), header.kind, None);
-        let (mut elements, mut sum) = (view.elements(key), 0);
+        let mut elements = view.elements(key);
+        let mut sum = 0;
         while let Some(element) = elements.next().await? {
             let pieces = line_of(header, &element).and_then(|line| builder.add(line).ok());
             sum = pieces.into_iter().flatten().fold(sum, add);

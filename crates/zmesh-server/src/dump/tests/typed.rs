@@ -41,12 +41,15 @@ fn pieces(dump: &[u8]) -> Vec<Piece> {
 
 /// The element lines that a dump of these pieces would have, with the length of each collection.
 fn element_lines(pieces: &[Piece]) -> Vec<String> {
-    let (mut lines, mut elements) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut elements = Vec::new();
     for piece in pieces {
         if let Piece::Element(element) = piece {
             elements.push(element);
         } else if let Piece::Collection { shape, .. } = piece {
-            let (kind, length, head) = (shape.kind, shape.length.try_into().unwrap(), shape.head);
+            let kind = shape.kind;
+            let length = shape.length.try_into().unwrap();
+            let head = shape.head;
             let header = layout::Header { kind, length, head, ..Default::default() };
             let found = elements.drain(..).filter_map(|element| line_of(&header, element));
             lines.extend(found.map(|line| serde_json::to_string(&line).unwrap()));
@@ -69,7 +72,8 @@ fn copying_all_items_keeps_types_and_expiry() {
     let copy = written(&read(&original).unwrap());
     let counts = |dump: &[u8]| Reader::new(dump).unwrap().check(&mut |_| {}).unwrap().keys;
     assert_eq!((counts(&original), counts(&copy)), (6, 6));
-    let (before, after) = (pieces(&original), pieces(&copy));
+    let before = pieces(&original);
+    let after = pieces(&copy);
     let expiry = Piece::Expiry { key: "token".into(), expires_at: 1_767_225_600_000 };
     assert!(after.contains(&expiry) && after.len() == before.len() + 1);
     assert!(before[1..].iter().all(|piece| after.contains(piece)), "{after:?}");

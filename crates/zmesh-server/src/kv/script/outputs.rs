@@ -46,10 +46,13 @@ impl Script {
     pub async fn run(&self, kv: &Kv, log: &Log) -> Result<Outcome, Error> {
         let txn = Txn::of_edit(kv, self.edit());
         if !self.has_outputs() {
-            let (settled, processed, offsets) = (txn.await?, Vec::new(), Vec::new());
+            let settled = txn.await?;
+            let processed = Vec::new();
+            let offsets = Vec::new();
             return Ok(Outcome { settled, was_processed: false, processed, offsets });
         }
-        let (mut txn, mut deliveries) = (OutboxTxn::from(txn), Vec::new());
+        let mut txn = OutboxTxn::from(txn);
+        let mut deliveries = Vec::new();
         for (is_then, actions) in [(true, &self.then), (false, &self.otherwise)] {
             for output in actions.iter().filter_map(|action| action.output.as_ref()) {
                 txn = output.add_to(txn, is_then, log);
@@ -64,7 +67,9 @@ impl Script {
         let processed = processed
             .map(|&(topic, group, receipt)| receipt.path(&log.topic(topic).group(group)))
             .collect();
-        let (revision, unmet, results) = (committed.revision, committed.unmet, committed.results);
+        let revision = committed.revision;
+        let unmet = committed.unmet;
+        let results = committed.results;
         let settled = Settled { revision, unmet, results };
         Ok(Outcome { settled, was_processed: committed.was_processed, processed, offsets })
     }
@@ -140,7 +145,8 @@ impl Output {
     fn add_to(&self, txn: OutboxTxn, is_then: bool, log: &Log) -> OutboxTxn {
         match self {
             Self::Append { topic, must_exist, record, when } => {
-                let (topic, record) = (log.topic(topic), record.clone());
+                let topic = log.topic(topic);
+                let record = record.clone();
                 let topic = if *must_exist { topic.existing() } else { topic };
                 match *when {
                     None if is_then => txn.then_append(&topic, record),

@@ -165,7 +165,8 @@ mod tests {
     use crate::kv::layout::member_part;
 
     fn row(value: impl Into<Bytes>) -> Option<Option<Entry>> {
-        let (key, value) = (Bytes::new(), value.into());
+        let key = Bytes::new();
+        let value = value.into();
         Some(Some(Entry { key, value, revision: 1, created: 1, version: 1, lease: None }))
     }
 

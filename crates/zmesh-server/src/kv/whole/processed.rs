@@ -36,7 +36,8 @@ impl PinnedView {
     }
 
     async fn first_processed(&self, rows_max: usize) -> Result<(ProcessedRuns, bool), Error> {
-        let (mut all, mut rows) = (ProcessedRuns::new(), self.rows([KeyRange::prefix(PROCESSED)]));
+        let mut all = ProcessedRuns::new();
+        let mut rows = self.rows([KeyRange::prefix(PROCESSED)]);
         for _ in 0..rows_max {
             let Some(row) = rows.next().await? else { break };
             add(&mut all, &row.key, &row.value);

@@ -106,7 +106,8 @@ impl PinnedView {
     }
 
     pub(crate) fn keys(&self, range: &KeyRange) -> Keys {
-        let (strings, headers) = (self.rows(string_rows(range)), self.headers(range));
+        let strings = self.rows(string_rows(range));
+        let headers = self.headers(range);
         Keys { strings, headers, ahead: VecDeque::new(), reads_elements: true, has_shadowed: false }
     }
 
@@ -170,7 +171,8 @@ impl PinnedView {
 
     /// Reads the first page of each collection, concurrently.
     pub(crate) async fn read_ahead(&self, keys: Vec<&mut Key>) -> Result<(), Error> {
-        let (mut reads, mut places) = (Vec::new(), Vec::new());
+        let mut reads = Vec::new();
+        let mut places = Vec::new();
         for key in keys {
             if let KeyContent::Collection { header, first } = &mut key.value {
                 let list = self.list(element_rows(header)).bytes_max(AHEAD_BYTES_MAX);
@@ -205,7 +207,8 @@ impl PinnedView {
         if let KeyContent::String(value) = &key.value {
             return Ok(string_cost(key.name.len(), value.len(), key.expires_at.is_some()));
         }
-        let (mut elements, mut cost) = (self.elements(key), ElementsCost::default());
+        let mut elements = self.elements(key);
+        let mut cost = ElementsCost::default();
         while let Some(element) = elements.next().await? {
             cost.add(&element);
         }
@@ -254,7 +257,8 @@ impl PinnedView {
         if let Some(trims) = self.trims.get() {
             return Ok(trims);
         }
-        let (mut rows, mut trims) = (self.rows([KeyRange::prefix(TRIMS)]), Trims::default());
+        let mut rows = self.rows([KeyRange::prefix(TRIMS)]);
+        let mut trims = Trims::default();
         while let Some(row) = rows.next().await? {
             if let Row::Trim { id, start } = Row::of(&row.key) {
                 trims.insert(id, start, &row.value);
@@ -315,8 +319,8 @@ impl Keys {
                 && self.headers.page.front().is_some_and(is_collection);
             // The header of a shadowed string is left for the next call.
             let header = header.filter(|_| !is_shadowed);
-            let (string, header) =
-                (take(string, &mut self.strings), take(header, &mut self.headers));
+            let string = take(string, &mut self.strings);
+            let header = take(header, &mut self.headers);
             // The header of a staged collection has a reserved name.
             if name.is_empty() {
                 tracing::warn!("the Redis key with the empty name is not copied: RENAME it first");
@@ -399,7 +403,8 @@ fn element_rows(header: &Header) -> KeyRange {
 pub(crate) async fn concurrently<T: Send + 'static>(
     operations: Vec<impl Future<Output = Result<T, Error>> + Send + 'static>,
 ) -> Result<Vec<T>, Error> {
-    let (mut waiting, mut running) = (operations.into_iter().enumerate(), JoinSet::new());
+    let mut waiting = operations.into_iter().enumerate();
+    let mut running = JoinSet::new();
     let mut results = BTreeMap::new();
     loop {
         for (number, operation) in waiting.by_ref().take(CONCURRENCY - running.len()) {

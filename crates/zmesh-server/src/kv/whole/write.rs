@@ -90,7 +90,8 @@ impl Writer {
     /// Like [`push`](Self::push), for a key that is already counted.
     pub(crate) async fn amend(&mut self, steps: Vec<Step>) -> Result<(), Error> {
         let bytes: usize = steps.iter().map(size).sum();
-        let (count, total) = (self.steps.len() + steps.len() + MARK_STEPS, self.bytes + bytes);
+        let count = self.steps.len() + steps.len() + MARK_STEPS;
+        let total = self.bytes + bytes;
         let fits = if self.has_large_edits() {
             count <= LARGE_STEPS_MAX && total + count * STEP_BYTES <= LARGE_EDIT_BYTES_MAX
         } else {
@@ -117,7 +118,8 @@ impl Writer {
 
     /// Applies the steps that were pushed, and the mark even if there are none.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        let (mut edit, pending) = (KvEdit::default(), take(&mut self.pending));
+        let mut edit = KvEdit::default();
+        let pending = take(&mut self.pending);
         self.bytes = 0;
         if let Some(EditMark { key, revision, value }) = &self.mark {
             edit.conditions.push(Condition::revision(key.clone(), *revision));
@@ -156,7 +158,8 @@ impl Writer {
             KeyContent::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
             KeyContent::Collection { header, .. } => self.shape_of(header).await?,
         };
-        let (mut elements, mut staged) = (view.elements(key), self.new_collection());
+        let mut elements = view.elements(key);
+        let mut staged = self.new_collection();
         while let Some(element) = elements.next().await? {
             self.stage(&mut staged, element).await?;
         }
@@ -201,7 +204,9 @@ impl Writer {
 
     /// After an error, drops the steps that were not applied and frees what was staged.
     pub(crate) async fn abandon(&mut self) {
-        (self.steps, self.bytes, self.pending) = (Vec::new(), 0, 0);
+        self.steps = Vec::new();
+        self.bytes = 0;
+        self.pending = 0;
         let kv = self.kv.clone().with_timeout(DISCARD_TIMEOUT);
         for id in take(&mut self.staged) {
             if kv.txn().then_step(Step::Discard { id }).await.is_err() {
@@ -237,7 +242,8 @@ impl Staged {
 
     fn take(&mut self) -> Step {
         self.bytes = 0;
-        let (is_first, elements) = (take(&mut self.is_first), take(&mut self.elements));
+        let is_first = take(&mut self.is_first);
+        let elements = take(&mut self.elements);
         Step::Stage { id: self.id, is_first, elements }
     }
 }

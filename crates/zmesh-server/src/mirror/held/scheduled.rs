@@ -45,8 +45,8 @@ impl JobTopic<'_> {
             let mut writes = Vec::new();
             for (stored, headers) in page.records.into_iter().zip(headers) {
                 if id_in(&headers).is_some() {
-                    let (offset, record) =
-                        (stored.offset.into(), stored.record.with_headers(headers));
+                    let offset = stored.offset.into();
+                    let record = stored.record.with_headers(headers);
                     let key =
                         HeldKind::Scheduled.key(self.source.name(), self.cluster, offset, offset);
                     let parcel = Parcel::new(self.source.name_bytes(), false, &[record]);

@@ -22,8 +22,8 @@ pub(in crate::mirror) async fn tail(
     revisions: &BTreeMap<Uuid, u64>,
     end: u64,
 ) -> Result<HeldTail, Error> {
-    let (mut rows, mut released) =
-        (view.rows([KeyRange::prefix(HeldKind::Released.prefix())]), BTreeSet::new());
+    let mut rows = view.rows([KeyRange::prefix(HeldKind::Released.prefix())]);
+    let mut released = BTreeSet::new();
     while let Some(row) = rows.next().await? {
         released.extend(is_released(&row.key, revisions).then_some(row.value));
     }
@@ -61,7 +61,8 @@ pub(in crate::mirror) async fn topics(view: &PinnedView) -> Result<BTreeSet<Stri
 
 /// Deletes the entries that a copy which ends at `end` has. The last placements that say so stay.
 pub(in crate::mirror) async fn trim(store: &Kv, topic: &str, end: u64) -> Result<(), Error> {
-    let (mut lanes, mut placed) = (BTreeMap::<Uuid, HeldLane>::new(), Vec::new());
+    let mut lanes = BTreeMap::<Uuid, HeldLane>::new();
+    let mut placed = Vec::new();
     for entry in entries_of(store, HeldKind::Placements.of_topic(topic)).await? {
         let Some(name) = HeldName::parse(&entry.key) else { continue };
         lanes.entry(name.cluster).or_default().add(&name, entry.value);
@@ -129,8 +130,8 @@ pub(in crate::mirror) fn note(topic: &str, cluster: Uuid, placements: &Placement
 
 /// The keys with a prefix.
 pub(in crate::mirror) async fn names(store: &Kv, prefix: String) -> Result<Vec<Bytes>, Error> {
-    let (mut pages, mut names) =
-        (store.list(KeyRange::prefix(prefix)).keys_only().pages(), Vec::new());
+    let mut pages = store.list(KeyRange::prefix(prefix)).keys_only().pages();
+    let mut names = Vec::new();
     while let Some(page) = pages.next().await? {
         names.extend(page.entries.into_iter().map(|entry| entry.key));
     }

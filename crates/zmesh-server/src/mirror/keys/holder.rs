@@ -72,7 +72,8 @@ impl<'a> OutboxHolder<'a> {
 
     /// Forgets the position, because the keys are compared anew.
     pub(super) fn reset(&mut self, notes: &mut OutboxCheckpoint) {
-        (self.through, notes.held_after) = (None, None);
+        self.through = None;
+        notes.held_after = None;
         self.chunks.clear();
     }
 
@@ -94,9 +95,11 @@ impl<'a> OutboxHolder<'a> {
         notes: &mut OutboxCheckpoint,
         writer: &mut Writer,
     ) -> Result<(), Error> {
-        let (topics, was_held) = (self.mirrored_topics().await?, notes.held_after.is_some());
+        let topics = self.mirrored_topics().await?;
+        let was_held = notes.held_after.is_some();
         let has_more_topics = !topics.is_subset(&self.topics) || is_chained != self.is_chained;
-        (self.topics, self.is_chained) = (topics, is_chained);
+        self.topics = topics;
+        self.is_chained = is_chained;
         let state = self.target.state().await?;
         let needed = FREE_BYTES_MIN.min(state.limits.bytes_max / 10) * if was_held { 1 } else { 2 };
         let has_space = state.limits.bytes_max.saturating_sub(state.bytes) >= needed;
@@ -182,7 +185,8 @@ impl<'a> OutboxHolder<'a> {
         for range in self.ranges() {
             let mut rows = view.rows([range]);
             while let Some(row) = rows.next().await? {
-                let (key, revision) = (row.key.clone(), row.revision);
+                let key = row.key.clone();
+                let revision = row.revision;
                 let event = Event { revision, key, entry: Some(row), previous: None };
                 self.take(event, &mut consumed, writer).await?.map(|key| stale.remove(&key));
             }
@@ -257,10 +261,8 @@ impl<'a> OutboxHolder<'a> {
         // A job that was processed must get the same offset here, or it would run again.
         for name in consumed {
             let Some(id) = self.store_id.filter(|_| self.wants(&name)) else { continue };
-            let (topic, after) = (
-                target::topic(&self.mirror.source, &name),
-                self.placed.get(&name).copied().unwrap_or(0),
-            );
+            let topic = target::topic(&self.mirror.source, &name);
+            let after = self.placed.get(&name).copied().unwrap_or(0);
             if let Some(found) =
                 store::placements(&topic, id, after).await?.filter(|it| it.through > after)
             {
@@ -289,10 +291,8 @@ impl<'a> OutboxHolder<'a> {
         if self.mirror.cluster.is_some() {
             return Ok(BTreeSet::new());
         }
-        let (all, cluster) = (
-            status::entries_of(self.target, checkpoint::PREFIXES[1]).await?,
-            self.cluster().to_string(),
-        );
+        let all = status::entries_of(self.target, checkpoint::PREFIXES[1]).await?;
+        let cluster = self.cluster().to_string();
         let topic = |entry: &crate::kv::Entry| {
             let notes = MirrorCheckpoint::of(&entry.value).outbox;
             let is_related =
@@ -319,7 +319,8 @@ impl<'a> OutboxHolder<'a> {
 }
 
 fn changes(range: KeyRange, after: u64) -> EventQuery {
-    let (limit, bytes_max) = (PAGE_LIMIT_MAX, PAGE_BYTES_MAX);
+    let limit = PAGE_LIMIT_MAX;
+    let bytes_max = PAGE_BYTES_MAX;
     EventQuery { range, from: Position::after(after), limit, bytes_max, wants_previous: true }
 }
 

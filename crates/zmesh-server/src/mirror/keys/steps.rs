@@ -126,8 +126,8 @@ impl KeyTracker {
             let Some(key) = key else { continue };
             let change = window.change(key, event);
             if change.rows.header.is_none() {
-                (change.rows.header, change.patch) =
-                    (Some(stream.cloned()), Some(Patch::default()));
+                change.rows.header = Some(stream.cloned());
+                change.patch = Some(Patch::default());
             }
             if let Some(patch) = &mut change.patch {
                 let rows = if is_trim { &mut patch.trims } else { &mut patch.elements };
@@ -185,7 +185,9 @@ impl ChangeWindow {
     }
 
     fn merge(&mut self, next: Self) {
-        (self.up_to, self.is_merged, self.has_trims) = (next.up_to, true, next.has_trims);
+        self.up_to = next.up_to;
+        self.is_merged = true;
+        self.has_trims = next.has_trims;
         self.bytes += next.bytes;
         for (key, mut change) in next.changes {
             if let Some(MirroredChange { rows, patch }) = self.changes.remove(&key) {
@@ -279,7 +281,8 @@ mod tests {
                 revision += more;
                 event(revision, vec![key].into(), value.map(|bytes| vec![b'v'; bytes].into()))
             }).collect();
-            let (mut source, mut target) = (BTreeMap::new(), BTreeMap::new());
+            let mut source = BTreeMap::new();
+            let mut target = BTreeMap::new();
             let mut seen = events.iter().peekable();
             for window in KeyTracker::new(KeyRange::all()).windows(&events) {
                 prop_assert!(!window.is_merged || window.changes.len() <= KEYS_MAX);

@@ -14,8 +14,8 @@ use crate::mirror::all_keys;
 
 /// The reports at `now`, on the standby's clock.
 pub(super) fn reports(state: &StandbyState, topics: &[TopicPosition], now: u64) -> Vec<Report> {
-    let (note, silent) =
-        (StandbyNote::of(&state.note), Duration::from_millis(now.abs_diff(state.heard)));
+    let note = StandbyNote::of(&state.note);
+    let silent = Duration::from_millis(now.abs_diff(state.heard));
     let state = if silent > SILENT_MAX || note.is_rewound {
         State::NoContact
     } else if note.is_catching_up || !note.is_whole {

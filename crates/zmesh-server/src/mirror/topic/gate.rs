@@ -120,8 +120,8 @@ impl<'a> KeysGate<'a> {
 
     pub(super) fn note(&self, notes: &mut OutboxCheckpoint) {
         let GateState { placed, unguarded_through, .. } = *self.known.lock();
-        (notes.has_placements, notes.unguarded_through) =
-            (placed.is_some(), Some(unguarded_through));
+        notes.has_placements = placed.is_some();
+        notes.unguarded_through = Some(unguarded_through);
     }
 
     /// Whether the target may hold entries for the topic.
@@ -177,7 +177,8 @@ impl<'a> KeysGate<'a> {
             }
         }
         let GateState { cluster, store_id, placed, .. } = *self.known.lock();
-        let (id, after) = (store_id.unwrap_or(0), placed.unwrap_or(0));
+        let id = store_id.unwrap_or(0);
+        let after = placed.unwrap_or(0);
         let Some(found) =
             store::placements(self.topic, id, if is_held { after } else { u128::MAX }).await?
         else {
@@ -198,10 +199,11 @@ impl<'a> KeysGate<'a> {
         let is_chained =
             self.source.list(kv::KeyRange::key(checkpoint::key(&what))).keys_only().await?;
         let has_jobs = outbox::has_jobs(&self.source, Some(what.name())).await?;
-        let (revision, is_chained) = (is_chained.revision, !is_chained.entries.is_empty());
+        let revision = is_chained.revision;
+        let is_chained = !is_chained.entries.is_empty();
         let mut known = self.known.lock();
-        (known.cluster, known.is_chained) =
-            (self.source.client().cluster().or(known.cluster), is_chained);
+        known.cluster = self.source.client().cluster().or(known.cluster);
+        known.is_chained = is_chained;
         Ok(if has_jobs || is_chained { revision } else { 0 })
     }
 

@@ -94,7 +94,8 @@ impl Positions {
                 None if status.dead == 0 => Vec::new(),
                 None => dead_letters(source, &status.name).await?,
             };
-            let (name, options) = (status.name.clone(), status.options);
+            let name = status.name.clone();
+            let options = status.options;
             let alive = status.in_flight + status.available + status.delayed;
             let limit = options.dead_max as usize + options.pending_max as usize;
             let position = GroupPosition {
@@ -190,8 +191,8 @@ impl PositionSender {
         }
         self.deleted.clone_from(&positions.deleted);
         if queue != positions.queue || has_moved && queue.until_consumed {
-            let (name, options) =
-                (topic.name_bytes().try_into().map_err(Error::from)?, positions.queue);
+            let name = topic.name_bytes().try_into().map_err(Error::from)?;
+            let options = positions.queue;
             let configure = ConfigureQueue { topic: name, must_exist: true, options };
             request::command(&*topic.client().await?, configure).await?;
         }
@@ -205,7 +206,8 @@ fn has_positions(action: &MirrorAction) -> bool {
 }
 
 async fn dead_letters(source: &Topic, name: &str) -> Result<Vec<DeadLetter>, Error> {
-    let (group, mut all) = (source.group(name), Vec::<DeadLetter>::new());
+    let group = source.group(name);
+    let mut all = Vec::<DeadLetter>::new();
     loop {
         match group.dead_letters(all.last().map_or(0, |last| last.offset + 1)).await {
             Ok(page) if !page.is_empty() => all.extend(page),

@@ -49,16 +49,19 @@ impl<'a> TopicReporter<'a> {
     }
 
     pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
-        let (copy, has_controls) = (self.copy, self.check_controls().await?);
+        let copy = self.copy;
+        let has_controls = self.check_controls().await?;
         // A topic can get an index whenever it is empty.
         start::check_unindexed(copy.mirror, &copy.source).await?;
         self.positions.update(&copy.source).await?;
         self.follow_queue().await?;
         let revision = copy.gate.observe().await?;
         self.relayed.read().await;
-        let (schedule, copied) = (ScheduleVersion::of(&copy.source).await?, copy.next());
+        let schedule = ScheduleVersion::of(&copy.source).await?;
+        let copied = copy.next();
         // Read last, which proves that the positions belong to the same topic.
-        let (view, told) = (copy.source_view().await?, copy.mirror.now());
+        let view = copy.source_view().await?;
+        let told = copy.mirror.now();
         if view.next < copied {
             start::record_rewound(copy.mirror, copy.store).await?;
             return Err(copy.mirror.rewound());
@@ -66,8 +69,8 @@ impl<'a> TopicReporter<'a> {
         copy.end.store(view.next, Ordering::Relaxed);
         let lacks_scheduled = !copy.copied_schedule.borrow().includes(schedule);
         copy.schedule.send_replace(schedule);
-        let (next, interval) =
-            (copy.next(), copy.mirror.stretch(POLL_INTERVAL).max(REPORT_INTERVAL));
+        let next = copy.next();
+        let interval = copy.mirror.stretch(POLL_INTERVAL).max(REPORT_INTERVAL);
         let mut latest = MirrorCheckpoint {
             position: Some(copy.origin.at(next).to_string()),
             end: view.next,
@@ -120,8 +123,8 @@ impl<'a> TopicReporter<'a> {
     /// Keeps both topics from dropping records that a promotion may need, if the source is a queue.
     async fn follow_queue(&mut self) -> Result<(), MirrorError> {
         let TopicMirror { mirror, source, target, store, .. } = self.copy;
-        let (QueueOptions { until_consumed, rejects_when_full, .. }, now) =
-            (self.positions.queue, mirror.now());
+        let QueueOptions { until_consumed, rejects_when_full, .. } = self.positions.queue;
+        let now = mirror.now();
         if rejects_when_full && self.held.is_none() {
             let options = target.queue_status().await?.options.rejects_when_full(true);
             target.clone().existing().configure_queue(options).await?;

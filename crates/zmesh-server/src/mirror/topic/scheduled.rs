@@ -92,7 +92,9 @@ impl ScheduleFollower {
         let Listing { next_id, cancelled, more, items, .. } = page;
         self.copied = Some(items.last().map_or(copied, |last| last.base));
         if !items.is_empty() {
-            let (topic, id, mirror_end) = (target.0.name_bytes().try_into()?, target.1, Some(end));
+            let topic = target.0.name_bytes().try_into()?;
+            let id = target.1;
+            let mirror_end = Some(end);
             target
                 .0
                 .change_schedule(&ScheduleCommand::Copy(CopyScheduled {
@@ -142,7 +144,8 @@ impl ScheduleComparison {
         while self.absent.front().is_some_and(|(until, _)| *until <= end)
             && let Some((_, ids)) = self.absent.pop_front()
         {
-            let (topic, mirror) = (target.0.name_bytes().try_into()?, target.1);
+            let topic = target.0.name_bytes().try_into()?;
+            let mirror = target.1;
             target
                 .0
                 .change_schedule(&ScheduleCommand::Cancel(CancelScheduled { topic, mirror, ids }))

@@ -74,7 +74,9 @@ pub(super) async fn start(
     };
     // The topic comes first: a checkpoint of the new source must never describe the old records.
     let position = Some(origin.at(view.first).to_string());
-    let (end, told, is_catching_up) = (view.next, mirror.now(), view.first < view.next);
+    let end = view.next;
+    let told = mirror.now();
+    let is_catching_up = view.first < view.next;
     let lacks_scheduled = source.scheduled_count().await? > 0;
     let checkpoint = MirrorCheckpoint {
         position,

@@ -41,7 +41,8 @@ impl Tombstones {
         let what = What::Topic(copy.name().to_owned());
         // Records below the source's first offset were removed by retention, not by a tombstone.
         let mut alive = HashMap::new();
-        let (mut pages, mut is_partial) = (target::RecordPages::new(copy, view.first..next), false);
+        let mut pages = target::RecordPages::new(copy, view.first..next);
+        let mut is_partial = false;
         while let Some(page) = pages.next().await? {
             for (offset, key, is_tombstone) in keyed(&page.records) {
                 if is_tombstone {
@@ -53,7 +54,8 @@ impl Tombstones {
                 }
             }
         }
-        let (mut pages, mut first) = (target::RecordPages::new(source, view.first..view.next), 0);
+        let mut pages = target::RecordPages::new(source, view.first..view.next);
+        let mut first = 0;
         while let Some(page) = pages.next().await? {
             first = page.first;
             for (offset, key, is_tombstone) in keyed(&page.records) {
@@ -72,7 +74,8 @@ impl Tombstones {
         found.dropped = alive.into_iter().filter(|(_, at)| *at >= first).map(|it| it.0).collect();
         found.dropped.sort_unstable();
         if let Some(key) = found.dropped.first() {
-            let (keys, example) = (found.dropped.len(), String::from_utf8_lossy(key));
+            let keys = found.dropped.len();
+            let example = String::from_utf8_lossy(key);
             tracing::warn!(
                 %what, keys, %example,
                 "the source dropped tombstones before they were copied; deleting their keys"

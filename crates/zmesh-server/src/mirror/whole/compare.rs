@@ -53,7 +53,8 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     if source_id == store.pinned().await?.client().cluster() {
         return Err(MirrorError::SameCluster(crate::mirror::all_keys()));
     }
-    let (standby, mut aligned) = (CopyMember::choose(target, 0).await.map_err(of_member)?, None);
+    let standby = CopyMember::choose(target, 0).await.map_err(of_member)?;
+    let mut aligned = None;
     // When each member of the source was first asked, on its own clock.
     let mut began = BTreeMap::new();
     for _ in 0..ATTEMPTS {
@@ -89,7 +90,8 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     };
     let has_same_groups = one.info.cut.groups.len() == other.info.cut.groups.len();
     let (one, other) = tokio::join!(read(one), read(other));
-    let (one, other) = (one.map_err(of_member)?, other.map_err(of_member)?);
+    let one = one.map_err(of_member)?;
+    let other = other.map_err(of_member)?;
     let parts = one.keys().chain(other.keys()).filter(|part| has_same_groups || *part != LOG_KEYS);
     let parts = BTreeSet::from_iter(parts);
     let differing = parts.iter().filter(|part| one.get(**part) != other.get(**part));

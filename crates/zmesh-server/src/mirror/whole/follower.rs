@@ -261,9 +261,11 @@ impl StandbyRun {
     /// Commits what has been received, with the note.
     async fn commit(&mut self) -> Result<(), MirrorError> {
         self.stage().await?;
-        let (run, cut) = (self.run, self.cut);
+        let run = self.run;
+        let cut = self.cut;
         self.commit_store(cut, Bytes::new()).await?;
-        (self.committed, self.cut) = (cut, cut + 1);
+        self.committed = cut;
+        self.cut = cut + 1;
         let staged = self.queues.iter_mut().map(|queue| std::mem::take(&mut queue.is_staged));
         let staged = Vec::from_iter(
             staged.enumerate().filter(|(group, is_staged)| *is_staged && *group > 0),
@@ -288,7 +290,8 @@ impl StandbyRun {
     fn age_note(&mut self) {
         let elapsed = self.clock.now().saturating_since(self.noted).as_millis();
         self.note.lag_ms += u64::try_from(elapsed).unwrap_or(0);
-        (self.noted, self.note.revisions) = (self.clock.now(), self.note.revisions.max(1));
+        self.noted = self.clock.now();
+        self.note.revisions = self.note.revisions.max(1);
     }
 
     async fn commit_store(&mut self, cut: u64, memo: Bytes) -> Result<(), MirrorError> {
@@ -302,18 +305,22 @@ impl StandbyRun {
 
     /// Stages the queued parts: those of one Raft group in order, and the groups side by side.
     async fn stage(&mut self) -> Result<(), MirrorError> {
-        let (groups, run, cut) = (&self.groups, self.run, self.cut);
+        let groups = &self.groups;
+        let run = self.run;
+        let cut = self.cut;
         let staging = self.queues.iter_mut().enumerate().map(|(group, queue)| async move {
             queue.bytes = 0;
             for QueuedPart { keys, changes, .. } in std::mem::take(&mut queue.parts) {
-                let (part, changes) = (queue.next_part, changes.freeze());
+                let part = queue.next_part;
+                let changes = changes.freeze();
                 let verdict = groups
                     .submit(group, &CopyCommand::Stage { run, part, cut, keys, changes })
                     .await?;
                 if verdict != CopyVerdict::Done {
                     return Ok(verdict);
                 }
-                (queue.next_part, queue.is_staged) = (part + 1, true);
+                queue.next_part = part + 1;
+                queue.is_staged = true;
             }
             Ok::<_, MirrorError>(CopyVerdict::Done)
         });
@@ -349,7 +356,8 @@ impl GroupQueue {
 
     /// Adds changes of the idempotency keys, to the last part if that keeps their order.
     fn push_keys(&mut self, changes: KeyChanges) {
-        (self.bytes, self.kept) = (self.bytes + changes.size(), changes.kept);
+        self.bytes = self.bytes + changes.size();
+        self.kept = changes.kept;
         let fits = |it: &QueuedPart| {
             let keys = it.keys.as_ref();
             it.changes.len() + keys.map_or(0, Wire::size) <= ENTRY_BYTES
@@ -360,7 +368,8 @@ impl GroupQueue {
         }
         let keys = self.parts.last_mut().expect("there is one").keys.get_or_insert_default();
         keys.added.extend(changes.added);
-        (keys.replaces, keys.kept) = (keys.replaces || changes.replaces, changes.kept);
+        keys.replaces = keys.replaces || changes.replaces;
+        keys.kept = changes.kept;
     }
 }
 

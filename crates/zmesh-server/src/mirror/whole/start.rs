@@ -89,7 +89,8 @@ impl<'a> WholeMirror<'a> {
 
     /// Copies until an error occurs, unless no run begins.
     pub(in crate::mirror) async fn attempt(&mut self) -> Result<NoRun, MirrorError> {
-        let (groups, state) = (StandbyGroups::of(self.target).await?, state_of(&self.store).await?);
+        let groups = StandbyGroups::of(self.target).await?;
+        let state = state_of(&self.store).await?;
         let now = status::time_of(&self.store).await?;
         let is_following = state.phase == StandbyPhase::Following;
         self.has_seen_standby |= is_following;
@@ -350,7 +351,8 @@ impl<'a> WholeMirror<'a> {
                 return Err(MirrorError::Overtaken);
             }
         }
-        (self.replaces, self.has_seen_standby) = (false, true);
+        self.replaces = false;
+        self.has_seen_standby = true;
         let states = groups.states().await?;
         Ok(StandbyRun::new(self.target, groups, &states, stored))
     }
@@ -367,8 +369,8 @@ impl<'a> WholeMirror<'a> {
         } else {
             BTreeMap::new()
         };
-        let (origins, mut topics) =
-            (adoptable(&mirrors, source), follower.groups.positions().await?);
+        let origins = adoptable(&mirrors, source);
+        let mut topics = follower.groups.positions().await?;
         for TopicPosition { topic, origin, .. } in topics.iter_mut().filter(|it| it.is_legacy) {
             *origin = origins.get(&*String::from_utf8_lossy(topic)).copied().unwrap_or(0);
         }

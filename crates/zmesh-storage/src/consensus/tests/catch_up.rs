@@ -33,7 +33,8 @@ fn write(group: &mut Group, leader: u64, command: Bytes) {
 
 /// Writes until the follower has the backlog. Returns the most bytes that it got during one write.
 fn catch_up(group: &mut Group, (leader, behind): (u64, u64), command: &Bytes) -> usize {
-    let (wanted, mut most) = (group.at(leader).consensus.commit(), 0);
+    let wanted = group.at(leader).consensus.commit();
+    let mut most = 0;
     for _ in 0..400 {
         if group.at(behind).consensus.last_index() >= wanted {
             return most;

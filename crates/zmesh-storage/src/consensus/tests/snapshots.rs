@@ -86,7 +86,9 @@ fn member_installs_a_joint_membership_that_omits_it() {
     let snapshot = Snapshot { point, membership: membership.clone(), bytes: 100, checksum: 7 };
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);
-    (message.from, message.to, message.term) = (2, 9, 4);
+    message.from = 2;
+    message.to = 9;
+    message.term = 4;
     message.set_snapshot(snapshot.to_raft());
     replica.step(message).unwrap();
     let offer = replica.consensus.take_offer().unwrap();
@@ -162,7 +164,9 @@ fn election_right_after_a_snapshot_does_no_harm() {
     let snapshot = Snapshot { point, membership, bytes: 100, checksum: 7 };
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);
-    (message.from, message.to, message.term) = (2, 1, 4);
+    message.from = 2;
+    message.to = 1;
+    message.term = 4;
     message.set_snapshot(snapshot.to_raft());
     replica.step(message).unwrap();
     let offer = replica.consensus.take_offer().unwrap();
@@ -194,7 +198,9 @@ fn impossible_snapshots_are_rejected_by_validation() {
         let snapshot = Snapshot { point, membership, bytes: 100, checksum: 7 };
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
-        (message.from, message.to, message.term) = (2, 1, 4);
+        message.from = 2;
+        message.to = 1;
+        message.term = 4;
         message.set_snapshot(snapshot.to_raft());
         assert!(matches!(replica.step(message), Err(Refusal::Impossible { .. })), "{what}");
         assert!(replica.consensus.take_offer().is_none(), "{what}");

@@ -11,7 +11,9 @@ fn impossible_messages_are_refused_and_counted() {
     let message = |kind, term| {
         let mut message = Message::default();
         message.set_msg_type(kind);
-        (message.from, message.to, message.term) = (2, 1, term);
+        message.from = 2;
+        message.to = 1;
+        message.term = term;
         message
     };
     let mut beyond = message(MessageType::MsgHeartbeat, 1);
@@ -21,12 +23,15 @@ fn impossible_messages_are_refused_and_counted() {
     let mut gap = message(MessageType::MsgAppend, 1);
     gap.index = 1_000_000;
     let mut falling = message(MessageType::MsgAppend, 2);
-    (falling.index, falling.log_term) = (1, 1);
+    falling.index = 1;
+    falling.log_term = 1;
     let mut entry = Entry::default();
-    (entry.index, entry.term) = (2, 3);
+    entry.index = 2;
+    entry.term = 3;
     falling.set_entries(vec![entry].into());
     let mut end = message(MessageType::MsgAppend, 1);
-    (end.index, end.log_term) = (u64::MAX, 1);
+    end.index = u64::MAX;
+    end.log_term = 1;
     let refused = [beyond, term_jump, local, gap, falling, end];
     let count = refused.len() as u64;
     for message in refused {
@@ -52,14 +57,20 @@ fn leader_rejects_acknowledgements_beyond_its_log() {
     let last = group.at(1).consensus.last_index();
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppendResponse);
-    (message.from, message.to, message.term) = (2, 1, term);
+    message.from = 2;
+    message.to = 1;
+    message.term = term;
     message.index = last + 1;
     assert!(group.at(1).step(message.clone()).is_err());
-    (message.index, message.reject, message.reject_hint) = (last, true, last + 1);
+    message.index = last;
+    message.reject = true;
+    message.reject_hint = last + 1;
     assert!(group.at(1).step(message).is_err());
     let mut usurper = Message::default();
     usurper.set_msg_type(MessageType::MsgHeartbeat);
-    (usurper.from, usurper.to, usurper.term) = (2, 1, term);
+    usurper.from = 2;
+    usurper.to = 1;
+    usurper.term = term;
     assert!(group.at(1).step(usurper).is_err());
     assert_eq!(group.at(1).consensus.role(), Role::Leader);
 }
@@ -70,7 +81,9 @@ fn frame_from_a_non_member_is_rejected() {
     let mut replica = replica(1, 3, 1);
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgHeartbeat);
-    (message.from, message.to, message.term) = (9, 1, 1);
+    message.from = 9;
+    message.to = 1;
+    message.term = 1;
     assert_eq!(replica.step(message.clone()), Err(Refusal::NotMember { from: 9 }));
     assert_eq!(replica.consensus.refusals().not_member, 1);
     replica.consensus.admit(9);
@@ -98,9 +111,15 @@ fn hostile() -> impl Strategy<Value = Hostile> {
         let mut message = Message::default();
         message.set_msg_type(wire::kind_from_number(kind).unwrap());
         let [term, log_term, index, commit, commit_term, hint] = numbers;
-        (message.from, message.to, message.term, message.reject) = (from, 1, term, reject);
-        (message.log_term, message.index, message.commit) = (log_term, index, commit);
-        (message.commit_term, message.reject_hint) = (commit_term, hint);
+        message.from = from;
+        message.to = 1;
+        message.term = term;
+        message.reject = reject;
+        message.log_term = log_term;
+        message.index = index;
+        message.commit = commit;
+        message.commit_term = commit_term;
+        message.reject_hint = hint;
         if transfer {
             message.context = Bytes::from_static(b"CampaignTransfer");
         }

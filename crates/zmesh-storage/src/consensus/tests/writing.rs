@@ -16,7 +16,9 @@ fn single(raft_id: u64, members: Vec<Member>) -> Replica {
         now: Time::ZERO,
     };
     let consensus = Consensus::new(setup).unwrap();
-    let (applied, reads, installed) = (Vec::new(), Vec::new(), Vec::new());
+    let applied = Vec::new();
+    let reads = Vec::new();
+    let installed = Vec::new();
     Replica { consensus, log, applied, reads, installed }
 }
 
@@ -93,7 +95,8 @@ fn single_voter_announces_a_term_only_once_it_is_on_disk() {
 fn vote_waits_for_term_and_vote_and_not_for_entries() {
     let mut group = Group::new(3, 3);
     let leader = group.elect();
-    let (voter, candidate) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let voter = leader % 3 + 1;
+    let candidate = (leader + 1) % 3 + 1;
     group.at(leader).consensus.propose(vec![Bytes::from_static(b"x")]).unwrap();
     group.at(leader).drain();
     for (to, frame) in group.at(leader).consensus.take_frames() {
@@ -108,8 +111,11 @@ fn vote_waits_for_term_and_vote_and_not_for_entries() {
     let mut vote = Message::default();
     vote.set_msg_type(MessageType::MsgRequestVote);
     vote.context = Bytes::from_static(b"CampaignTransfer");
-    (vote.from, vote.to, vote.term) = (candidate, voter, term + 1);
-    (vote.index, vote.log_term) = (last, term);
+    vote.from = candidate;
+    vote.to = voter;
+    vote.term = term + 1;
+    vote.index = last;
+    vote.log_term = term;
     group.at(voter).step(vote).unwrap();
     let consensus = &mut group.at(voter).consensus;
     let persist = consensus.poll().unwrap().persist.expect("a vote is written");

@@ -10,12 +10,17 @@ const ENVELOPE: Envelope = Envelope { cluster: Uuid::from_u128(7), from: 2, to: 
 fn append() -> Message {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgAppend);
-    (message.from, message.to) = (2, 1);
-    (message.term, message.log_term, message.index, message.commit) = (5, 4, 9, 8);
+    message.from = 2;
+    message.to = 1;
+    message.term = 5;
+    message.log_term = 4;
+    message.index = 9;
+    message.commit = 8;
     let entry = |index, kind, data: &'static [u8]| {
         entry_from_log(wal::Entry { term: 5, index, kind, data: Bytes::from_static(data) })
     };
-    let (normal, change) = (wal::EntryKind::Normal, wal::EntryKind::Membership);
+    let normal = wal::EntryKind::Normal;
+    let change = wal::EntryKind::Membership;
     message.set_entries(vec![entry(10, normal, b"set"), entry(11, change, b"add")].into());
     message
 }
@@ -68,7 +73,9 @@ fn snapshot_message_has_these_bytes() {
     let snapshot = snapshot(40, 4);
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgSnapshot);
-    (message.from, message.to, message.term) = (2, 1, 5);
+    message.from = 2;
+    message.to = 1;
+    message.term = 5;
     message.set_snapshot(snapshot.to_raft());
     let mut expected = vec![10, 0, 0, 0, 0, 0, 0, 0];
     for number in [5u64, 4, 40, 0, 0, 0] {
@@ -92,7 +99,9 @@ fn snapshot_message_has_these_bytes() {
 fn transfer_survives_the_round_trip() {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgRequestVote);
-    (message.from, message.to, message.term) = (2, 1, 5);
+    message.from = 2;
+    message.to = 1;
+    message.term = 5;
     message.context = Bytes::from_static(TRANSFER_CONTEXT);
     let frame = encode_one(std::slice::from_ref(&message));
     assert_eq!(decode(&frame, ENVELOPE).unwrap(), [message]);
@@ -124,7 +133,8 @@ fn local_only_kinds_are_not_encoded() {
 #[test]
 fn level_entry_has_a_separate_wire_kind() {
     let mut message = append();
-    let (kind, data) = (wal::EntryKind::Membership, membership::encode_level(2));
+    let kind = wal::EntryKind::Membership;
+    let data = membership::encode_level(2);
     message.set_entries(vec![entry_from_log(wal::Entry { term: 5, index: 10, kind, data })].into());
     let frame = encode_one(std::slice::from_ref(&message));
     let kind_at = FRAME_HEADER_BYTES + MESSAGE_HEADER_BYTES + 12;

@@ -167,8 +167,10 @@ impl<K: SortKey, T> SortedEntries<K, T> {
 
     fn reindex(&mut self) {
         let Some((first, last)) = self.list.first().zip(self.list.last()) else { return };
-        let (first, last) = (first.0.sort_bytes(), last.0.sort_bytes());
-        let (first, last) = (first.as_ref(), last.as_ref());
+        let first = first.0.sort_bytes();
+        let last = last.0.sort_bytes();
+        let first = first.as_ref();
+        let last = last.as_ref();
         let shared = first.iter().zip(last).take(PREFIX_BYTES_MAX).take_while(|(a, b)| a == b);
         self.prefix_len = shared.count();
         self.prefix[..self.prefix_len].copy_from_slice(&first[..self.prefix_len]);
@@ -219,7 +221,8 @@ impl<K: Clone, T: Clone> Clone for SortedEntries<K, T> {
 
 impl<K, T> Default for SortedEntries<K, T> {
     fn default() -> Self {
-        let (prefix, heads) = ([0; PREFIX_BYTES_MAX], [u32::MAX; FULL]);
+        let prefix = [0; PREFIX_BYTES_MAX];
+        let heads = [u32::MAX; FULL];
         Self { list: Vec::new(), prefix, prefix_len: 0, heads }
     }
 }

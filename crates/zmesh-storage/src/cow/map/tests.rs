@@ -67,7 +67,9 @@ fn compare<K: Clone + fmt::Debug + SortKey>(
 /// `key_of` makes keys. Returns the greatest depth.
 fn exercise<K: Clone + fmt::Debug + SortKey>(seed: u64, count: u64, key_of: fn(u64) -> K) -> usize {
     let mut rng = Rng::with_seed(seed);
-    let (mut map, mut model, mut clones) = (Map::default(), BTreeMap::new(), Vec::new());
+    let mut map = Map::default();
+    let mut model = BTreeMap::new();
+    let mut clones = Vec::new();
     for inserts in [9, 5, 0, 0, 9, 1] {
         let order = rng.usize(..3);
         for step in 0..count {

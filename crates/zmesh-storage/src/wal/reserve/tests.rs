@@ -45,7 +45,8 @@ fn reserve_is_withheld_from_other_programs_until_it_is_needed_and_then_grows_bac
 #[test]
 fn program_that_keeps_filling_the_disk_gets_nothing_from_snapshots() {
     let plain = plain();
-    let (disk, other) = (reserving(plain.clone()), create(&plain, "other"));
+    let disk = reserving(plain.clone());
+    let other = create(&plain, "other");
     let fill = || other.allocate(other.len().unwrap() + free(&plain)).unwrap();
     create(&disk, "0").allocate(MIB).unwrap();
     for number in 1..20 {

@@ -42,7 +42,8 @@ fn put_bit(value: &mut Vec<u8>, at: usize, is_set: bool) {
 }
 
 fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, at) = (args.word()?, offset(args.word()?, 1)?);
+    let key = args.word()?;
+    let at = offset(args.word()?, 1)?;
     if let Some(string) = db.chunked(key) {
         return Ok(bit(&db.read_chunks(&string, at / 8..at / 8 + 1), at % 8).into());
     }
@@ -50,7 +51,8 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, at) = (args.word()?, offset(args.word()?, 1)?);
+    let key = args.word()?;
+    let at = offset(args.word()?, 1)?;
     let new = args.option(&["0", "1"]).ok_or("ERR bit is not an integer or out of range")?;
     // Of a string with chunks, only one byte is read.
     let chunked = db.chunked(key);
@@ -95,7 +97,8 @@ fn masks(bits: &Range<usize>) -> impl Iterator<Item = (usize, u8)> {
 }
 
 fn count(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, bounds) = (args.word()?, bounds(args)?);
+    let key = args.word()?;
+    let bounds = bounds(args)?;
     let value = db.string(key)?.unwrap_or_default();
     let bits = bounds(value.len());
     Ok(masks(&bits)
@@ -105,7 +108,8 @@ fn count(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, wanted) = (args.word()?, args.integer()?);
+    let key = args.word()?;
+    let wanted = args.integer()?;
     require(matches!(wanted, 0 | 1), "ERR The bit argument must be 1 or 0.")?;
     if db.draft.supports(Feature::ExtendedRedis) && args.len() > 2 {
         // Redis checks the unit before the range.
@@ -113,7 +117,8 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         unit.words(2)?;
         unit.option(&["BYTE", "BIT"]).ok_or(Error::SYNTAX)?;
     }
-    let (has_end, bounds) = (args.len() > 1, bounds(args)?);
+    let has_end = args.len() > 1;
+    let bounds = bounds(args)?;
     let Some(value) = db.string(key)? else { return Ok((-wanted).into()) };
     let bits = bounds(value.len());
     let found = masks(&bits).find_map(|(at, mask)| {
@@ -127,7 +132,8 @@ fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let name = args.option(&["AND", "OR", "XOR", "NOT"]).ok_or(Error::SYNTAX)?;
-    let (target, first) = (args.word()?, args.word()?);
+    let target = args.word()?;
+    let first = args.word()?;
     require(
         name != "NOT" || args.is_empty(),
         "ERR BITOP NOT must be called with a single source key.",
@@ -203,7 +209,9 @@ impl BitField {
 fn fields(db: &mut Db<'_>, args: &mut Args<'_>, may_write: bool) -> Answer {
     let key = args.word()?;
     let mut value = db.string(key)?.unwrap_or_default().to_vec();
-    let (mut overflow, mut has_written, mut results) = ("WRAP", false, Vec::new());
+    let mut overflow = "WRAP";
+    let mut has_written = false;
+    let mut results = Vec::new();
     while let Some(name) = args.option(&["GET", "SET", "INCRBY", "OVERFLOW"]) {
         if name == "OVERFLOW" {
             overflow = args

@@ -35,7 +35,8 @@ fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn move_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, target) = (args.word()?, database(args)?);
+    let key = args.word()?;
+    let target = database(args)?;
     require(target != db.draft.database, SAME_KEY)?;
     let source = db.find(key).filter(|_| db.within(target, |db| db.find(key).is_none()));
     Ok(source.map(|source| relocate(db, source, target, key)).is_some().into())
@@ -46,7 +47,8 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let mut numbers = args.clone();
     numbers.integer().map_err(|_| "ERR invalid first DB index")?;
     numbers.integer().map_err(|_| "ERR invalid second DB index")?;
-    let (first, second) = (database(args)?, database(args)?);
+    let first = database(args)?;
+    let second = database(args)?;
     if first == second {
         return Ok(OK);
     }
@@ -93,14 +95,16 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     };
     db.draft.restriction = restriction;
     if has_more {
-        (db.end, db.flushed) = (BatchEnd::Again, only);
+        db.end = BatchEnd::Again;
+        db.flushed = only;
     }
     Ok(OK)
 }
 
 /// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
 fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
-    let (threshold, mut keys) = (purge::threshold(db.draft.store), Vec::new());
+    let threshold = purge::threshold(db.draft.store);
+    let mut keys = Vec::new();
     for database in only.map_or(0..DATABASE_COUNT, |only| only..only + 1) {
         let most = (threshold - keys.len()).saturating_add(1);
         db.within(database, |db| keys.extend(unprotected(db).take(most).map(|it| (database, it))));
@@ -116,7 +120,8 @@ fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
 
 /// The lines of `INFO keyspace`.
 fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
-    let (index, mut lines) = (db.draft.index, String::new());
+    let index = db.draft.index;
+    let mut lines = String::new();
     let mut tallies = index.databases;
     for (expiry, key) in index.timers.due_keys(db.now) {
         if let Some((database, _)) = split_key(key) {
@@ -134,7 +139,8 @@ fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
                 tally
             };
             let mean = tally.expiries.checked_div(tally.expiring as u128).unwrap_or(0);
-            let (expires, ttl) = (tally.expiring, mean.saturating_sub(db.now.into()));
+            let expires = tally.expiring;
+            let ttl = mean.saturating_sub(db.now.into());
             lines += &format!("db{database}:keys={keys},expires={expires},avg_ttl={ttl}\n");
         }
     }

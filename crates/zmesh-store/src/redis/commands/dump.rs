@@ -51,7 +51,8 @@ fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::RdbStream> {
 }
 
 fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::RdbGroup> {
-    let (group, clock) = (StreamGroup::existing(db, key, &name)?, db.reading.time);
+    let group = StreamGroup::existing(db, key, &name)?;
+    let clock = db.reading.time;
     let consumers = group.consumers(db).map(|(name, times)| {
         let [seen, active] = numbers(times).map(|time| clock.to_wall(time));
         rdb::RdbConsumer { name: db.copy(name), seen, active: (active > 0).then_some(active) }
@@ -67,8 +68,11 @@ fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::RdbGro
 }
 
 fn restore(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, ttl, payload) = (args.word()?, args.integer()?, args.word()?);
-    let (mut replaces, mut origin) = (false, db.now);
+    let key = args.word()?;
+    let ttl = args.integer()?;
+    let payload = args.word()?;
+    let mut replaces = false;
+    let mut origin = db.now;
     while let Some(name) = args.option(&["ABSTTL", "FREQ", "IDLETIME", "REPLACE"]) {
         match name {
             "ABSTTL" => origin = db.reading.time.to_log(0),
@@ -128,7 +132,8 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
 }
 
 fn import_group(db: &mut Db<'_>, key: &Bytes, saved: rdb::RdbGroup) -> Answer<()> {
-    let (group, clock) = (StreamGroup::named(db, key, &saved.name)?, db.reading.time);
+    let group = StreamGroup::named(db, key, &saved.name)?;
+    let clock = db.reading.time;
     group.set_last(db, saved.last, saved.read);
     for rdb::RdbConsumer { name, seen, active } in saved.consumers {
         let active = active.map_or(0, |time| clock.to_log(time));

@@ -49,7 +49,8 @@ pub(super) fn parse_expiry(
 }
 
 fn expire(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
-    let (key, new) = (args.word()?, parse_expiry(db, args, form, i64::MIN)?);
+    let key = args.word()?;
+    let new = parse_expiry(db, args, form, i64::MIN)?;
     let conditions: BTreeSet<_> =
         std::iter::from_fn(|| args.option(&["NX", "XX", "GT", "LT"])).collect();
     if let Ok(other) = args.word() {

@@ -120,7 +120,8 @@ impl StreamGroup {
             let extent = self.stream.extent(db);
             read = self.read(db);
             for &id in ids {
-                (last, read) = (id, extent.advance(last, read, id));
+                read = extent.advance(last, read, id);
+                last = id;
             }
         }
         self.set_last(db, end, read);
@@ -231,10 +232,12 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         return help(args, USAGE);
     }
     let action = args.option(&["CREATE", "SETID", "DESTROY", "CREATECONSUMER", "DELCONSUMER"]);
-    let (action, key, name) =
-        (action.ok_or_else(|| args.unknown_subcommand())?, args.word()?, args.word()?);
+    let action = action.ok_or_else(|| args.unknown_subcommand())?;
+    let key = args.word()?;
+    let name = args.word()?;
     let argument = if action == "DESTROY" { name } else { args.word()? };
-    let (mut creates, mut read) = (false, None);
+    let mut creates = false;
+    let mut read = None;
     while let Some(option) = args.option(&["MKSTREAM", "ENTRIESREAD"]) {
         creates |= option == "MKSTREAM" && action == "CREATE";
         if option == "ENTRIESREAD" {
@@ -285,9 +288,11 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let reading = Reading::read(args)?;
-    let ((name, consumer), mut found) = (reading.group.ok_or(Error::SYNTAX)?, Vec::new());
+    let (name, consumer) = reading.group.ok_or(Error::SYNTAX)?;
+    let mut found = Vec::new();
     for (key, id) in reading.keys.iter().zip(reading.ids) {
-        let (group, wants_new) = (StreamGroup::existing(db, key, name)?, id == ">");
+        let group = StreamGroup::existing(db, key, name)?;
+        let wants_new = id == ">";
         let given: Vec<PendingEntry> = if wants_new {
             let last = group.last(db).unwrap_or_default();
             let ids = group.stream.after(db, last, &reading);
@@ -318,12 +323,16 @@ fn acknowledge(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (group, consumer, idle) =
-        (StreamGroup::existing(db, args.word()?, args.word()?)?, args.word()?, natural(args)?);
+    let group = StreamGroup::existing(db, args.word()?, args.word()?)?;
+    let consumer = args.word()?;
+    let idle = natural(args)?;
     let mut ids: Vec<Id> =
         args.clone().rest().iter().map_while(|word| Id::parse(word).ok()).collect();
     args.words(ids.len())?;
-    let (mut time, mut deliveries, mut forces, mut only_ids) = (db.now, None, false, false);
+    let mut time = db.now;
+    let mut deliveries = None;
+    let mut forces = false;
+    let mut only_ids = false;
     while let Some(name) = args.option(&["IDLE", "TIME", "RETRYCOUNT", "FORCE", "JUSTID", "LASTID"])
     {
         match name {
@@ -360,8 +369,13 @@ fn claim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, name, consumer, idle) = (args.word()?, args.word()?, args.word()?, natural(args)?);
-    let (from, mut count, mut only_ids) = (Id::bound(args.word()?, false)?, 100, false);
+    let key = args.word()?;
+    let name = args.word()?;
+    let consumer = args.word()?;
+    let idle = natural(args)?;
+    let from = Id::bound(args.word()?, false)?;
+    let mut count = 100;
+    let mut only_ids = false;
     while let Some(name) = args.option(&["COUNT", "JUSTID"]) {
         match name {
             "COUNT" => {
@@ -380,7 +394,9 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let group = StreamGroup::existing(db, key, name)?;
     let candidates: Vec<PendingEntry> =
         group.pending(db, &from.to(Id::MAX)).take(count * 10 + 1).collect();
-    let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), Id::MIN);
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
+    let mut next = Id::MIN;
     for (number, pending) in candidates.iter().enumerate() {
         if number == count * 10 || claimed.len() + deleted.len() == count {
             next = pending.id;
@@ -415,7 +431,8 @@ fn pending(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     }
     let idle = if args.flag("IDLE") { natural(args)? } else { 0 };
     let range = Id::bound(args.word()?, false)?.to(Id::bound(args.word()?, true)?);
-    let (count, consumer) = (args.integer()?.try_into().unwrap_or(0), args.optional(Args::word)?);
+    let count = args.integer()?.try_into().unwrap_or(0);
+    let consumer = args.optional(Args::word)?;
     args.end()?;
     let found = group
         .pending(db, &range)

@@ -62,7 +62,8 @@ fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, pairs) = (args.word()?, args.pairs()?);
+    let key = args.word()?;
+    let pairs = args.pairs()?;
     let mut hash = db.open(key, Kind::Hash)?;
     let new =
         pairs.iter().filter(|[field, value]| members::put(db, &mut hash, field, value)).count();
@@ -79,7 +80,8 @@ fn get_and_delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(args.flag("FIELDS"), "ERR syntax error")?;
     let error = "ERR numfields should be greater than 0 and match the provided number of fields";
     require(args.integer()?.try_into() == Ok(args.len()), error)?;
-    let (fields, mut seen) = (args.rest(), BTreeSet::new());
+    let fields = args.rest();
+    let mut seen = BTreeSet::new();
     let old = Reply::array(
         fields.iter().map(|it| members::get(db, &hash, it).filter(|_| seen.insert(it))),
     );
@@ -88,7 +90,9 @@ fn get_and_delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut hash, field, delta) = (open(db, args)?, args.word()?, args.integer()?);
+    let mut hash = open(db, args)?;
+    let field = args.word()?;
+    let delta = args.integer()?;
     let old = members::get(db, &hash, field).map_or(Ok(0), integer);
     let sum = strings::sum(old.map_err(|_| "ERR hash value is not an integer")?, delta)?;
     members::put(db, &mut hash, field, sum.to_string().as_bytes());
@@ -97,7 +101,9 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn add_float(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut hash, field, delta) = (open(db, args)?, args.word()?, float(args.word()?)?);
+    let mut hash = open(db, args)?;
+    let field = args.word()?;
+    let delta = float(args.word()?)?;
     require(delta.is_finite(), "ERR value is NaN or Infinity")?;
     let old = members::get(db, &hash, field).map_or(Ok(0.0), float);
     let sum = strings::decimal_sum(old.map_err(|_| "ERR hash value is not a float")?, delta)?;

@@ -84,7 +84,8 @@ impl Sketch {
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur(element);
         let rank = (hash >> INDEX_BITS | 1 << (RANK_MAX - 1)).trailing_zeros() + 1;
-        let ([rank, ..], [low, high, ..]) = (rank.to_le_bytes(), hash.to_le_bytes());
+        let [rank, ..] = rank.to_le_bytes();
+        let [low, high, ..] = hash.to_le_bytes();
         let register = &mut self.0[usize::from(u16::from_le_bytes([low, high])) % REGISTERS];
         let is_greater = rank > *register;
         *register = rank.max(*register);
@@ -127,7 +128,8 @@ impl Sketch {
     #[allow(clippy::cast_possible_truncation, reason = "only corrupt registers saturate the cast")]
     fn estimate(&self) -> u64 {
         const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
-        let (all, mut counts) = (REGISTERS as f64, [0.0; 64]);
+        let all = REGISTERS as f64;
+        let mut counts = [0.0; 64];
         self.0.iter().for_each(|rank| counts[usize::from(*rank)] += 1.0);
         let saturated = all * tau((all - counts[RANK_MAX]) / all);
         let sum = counts[1..RANK_MAX].iter().rfold(saturated, |sum, count| (sum + count) * 0.5);
@@ -140,14 +142,16 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut sum, mut weight) = (x, 1.0);
+    let mut sum = x;
+    let mut weight = 1.0;
     loop {
         x *= x;
         let next = sum + x * weight;
         if next == sum {
             return sum;
         }
-        (sum, weight) = (next, 2.0 * weight);
+        sum = next;
+        weight = 2.0 * weight;
     }
 }
 
@@ -156,14 +160,16 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 {
         return 0.0;
     }
-    let (mut sum, mut weight) = (1.0 - x, 0.5);
+    let mut sum = 1.0 - x;
+    let mut weight = 0.5;
     loop {
         x = x.sqrt();
         let next = sum - (1.0 - x) * (1.0 - x) * weight;
         if next == sum {
             return sum / 3.0;
         }
-        (sum, weight) = (next, 0.5 * weight);
+        sum = next;
+        weight = 0.5 * weight;
     }
 }
 
@@ -194,7 +200,8 @@ fn union(db: &mut Db<'_>, keys: &[Bytes]) -> Answer<Sketch> {
 fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;
     let found = Sketch::load(db, key)?;
-    let (mut has_changed, mut sketch) = (found.is_none(), found.unwrap_or_else(Sketch::new));
+    let mut has_changed = found.is_none();
+    let mut sketch = found.unwrap_or_else(Sketch::new);
     args.rest().iter().for_each(|element| has_changed |= sketch.add(element));
     if has_changed {
         db.draft.put(key, &sketch.encode());
@@ -203,7 +210,8 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn merge(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (target, union) = (args.clone().word()?, union(db, args.rest())?);
+    let target = args.clone().word()?;
+    let union = union(db, args.rest())?;
     db.draft.put(target, &union.encode());
     Ok(OK)
 }

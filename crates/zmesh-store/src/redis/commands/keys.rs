@@ -56,7 +56,8 @@ fn exists(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
-    let (from, to) = (args.word()?, args.word()?);
+    let from = args.word()?;
+    let to = args.word()?;
     let object = db.find(from).ok_or(Error::NO_KEY)?;
     if from == to || !replaces && db.find(to).is_some() {
         return Ok(false.into());
@@ -87,7 +88,9 @@ pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &B
 }
 
 fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (from, to, mut replaces) = (args.word()?, args.word()?, false);
+    let from = args.word()?;
+    let to = args.word()?;
+    let mut replaces = false;
     let mut target = db.draft.database;
     while let Some(name) = args.option(&["REPLACE", "DB"]) {
         match name {
@@ -118,7 +121,9 @@ fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     }
     db.within(database, |db| db.delete(to));
     let mut target = db.empty(to, source.kind);
-    (target.length, target.head, target.gaps) = (source.length, source.head, source.gaps);
+    target.length = source.length;
+    target.head = source.head;
+    target.gaps = source.gaps;
     let mut rest = KeyRange::all();
     loop {
         let elements = db.elements(source.element(&[]), &rest, false).take(COPY_STEP);

@@ -53,7 +53,8 @@ pub(super) fn flush_step(db: &mut Db<'_>) -> bool {
 /// A `SCAN` that takes the key to resume from. The Redis port translates the
 /// client's cursor to that key.
 pub(super) fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (from, scan) = (args.word()?, ScanOptions::read(args, "TYPE")?);
+    let from = args.word()?;
+    let scan = ScanOptions::read(args, "TYPE")?;
     let mut range = KeyRange::prefix(scan.glob.prefix());
     range.start = range.start.max(from.clone());
     let mut keys = db.keys(&range);

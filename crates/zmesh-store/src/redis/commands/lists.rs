@@ -212,7 +212,8 @@ fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide, creates: bool) -> 
 }
 
 fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide) -> Answer {
-    let (key, count) = (args.word()?, args.optional(Args::count)?);
+    let key = args.word()?;
+    let count = args.optional(Args::count)?;
     args.end().map_err(|_| args.wrong_number())?;
     let Some(mut list) = db.existing(key, Kind::List)? else {
         return Ok(count.map(|_| Reply::NullArray).into());
@@ -235,7 +236,8 @@ fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> An
 /// Runs `LMOVE`, `RPOPLPUSH` and their blocking forms. The arguments are
 /// `source target [side side] [timeout]`.
 fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (source, target) = (args.word()?, args.word()?);
+    let source = args.word()?;
+    let target = args.word()?;
     let (from, to) =
         if args.len() > 1 { (ListSide::read(args)?, ListSide::read(args)?) } else { (Right, Left) };
     let timeout = args.optional(Args::timeout)?;
@@ -254,7 +256,8 @@ fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (list, at) = (open(db, args)?, args.integer()?);
+    let list = open(db, args)?;
+    let at = args.integer()?;
     Ok(positions(at, at, list.length)
         .next()
         .and_then(|at| db.get_element(&list, &ElementName::of(&number(db, &list, at))))
@@ -269,8 +272,8 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut list, at) =
-        (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
+    let mut list = db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?;
+    let at = args.integer()?;
     let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
     let name = number(db, &list, at);
     db.put_element(&mut list, &ElementName::of(&name), args.word()?);
@@ -296,12 +299,14 @@ fn edit(
 }
 
 fn insert(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, place) = (args.word()?, args.option(&["BEFORE", "AFTER"]).ok_or(Error::SYNTAX)?);
+    let key = args.word()?;
+    let place = args.option(&["BEFORE", "AFTER"]).ok_or(Error::SYNTAX)?;
     let Some(mut list) = db.existing(key, Kind::List)? else { return Ok(false.into()) };
     let Some(at) = find(db, &list, args.word()?, Left, usize::MAX).next() else {
         return Ok(Reply::Integer(-1));
     };
-    let (at, value) = (at + usize::from(place == "AFTER"), args.word()?);
+    let at = at + usize::from(place == "AFTER");
+    let value = args.word()?;
     edit(db, &mut list, at..at, |none| none.push(value.clone()));
     Ok(list.length.into())
 }
@@ -312,7 +317,9 @@ fn limit(count: u64) -> usize {
 }
 
 fn remove(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut list, count, value) = (open(db, args)?, args.integer()?, args.word()?);
+    let mut list = open(db, args)?;
+    let count = args.integer()?;
+    let value = args.word()?;
     let found = find(db, &list, value, ListSide::right_if(count < 0), usize::MAX);
     let found: Vec<usize> = found.take(limit(count.unsigned_abs())).collect();
     let Some((&first, &last)) = found.first().zip(found.last()) else { return Ok(0_u64.into()) };
@@ -375,8 +382,11 @@ fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usiz
 }
 
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (list, value) = (open(db, args)?, args.word()?);
-    let (mut rank, mut count, mut max) = (1, None, 0);
+    let list = open(db, args)?;
+    let value = args.word()?;
+    let mut rank = 1;
+    let mut count = None;
+    let mut max = 0;
     while let Some(name) = args.option(&["RANK", "COUNT", "MAXLEN"]) {
         match name {
             "RANK" => rank = args.integer()?,

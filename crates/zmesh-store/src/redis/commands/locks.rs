@@ -24,7 +24,9 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Acquires all of the locks or none.
 fn acquire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (keys, token, until) = (args.keys()?, args.word()?, parse_expiry(db, args, "PX", 1)?);
+    let keys = args.keys()?;
+    let token = args.word()?;
+    let until = parse_expiry(db, args, "PX", 1)?;
     if keys.iter().any(|key| db.find(key).is_some()) {
         return Ok(false.into());
     }
@@ -50,8 +52,9 @@ fn release_or_gone(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 /// Resets the expiry of all of the locks or none.
 fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (keys, token, until) =
-        (args.keys()?, args.word()?, parse_expiry(db, args, "PX", i64::MIN)?);
+    let keys = args.keys()?;
+    let token = args.word()?;
+    let until = parse_expiry(db, args, "PX", i64::MIN)?;
     for key in keys {
         if db.string(key)? != Some(token) {
             return Ok(false.into());

@@ -99,9 +99,11 @@ pub(super) fn sample(db: &Db<'_>, object: &Object, count: i64) -> Answer<Vec<(By
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let is_loaded = object.length <= FEW || wanted > object.length / 4;
     let mut pool = if is_loaded { all(db, object) } else { Vec::new() };
-    let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut chosen = Vec::new();
+    let mut seen = BTreeSet::new();
     while chosen.len() < wanted && !(is_loaded && pool.is_empty()) {
-        let (at, hash) = (db.random_below(pool.len()), (db.random() >> 32) as u32);
+        let at = db.random_below(pool.len());
+        let hash = (db.random() >> 32) as u32;
         let (member, value) = match (is_loaded, count < 0) {
             (true, true) => pool[at],
             (true, false) => pool.swap_remove(at),
@@ -133,7 +135,9 @@ pub(super) fn random(
     with: &[&'static str],
     value: fn(Bytes) -> Reply,
 ) -> Answer {
-    let (key, count, with) = (args.word()?, args.optional(Args::integer)?, args.option(with));
+    let key = args.word()?;
+    let count = args.optional(Args::integer)?;
+    let with = args.option(with);
     args.end()?;
     let object = db.open(key, kind)?;
     let mut chosen = sample(db, &object, count.unwrap_or(1))?.into_iter();
@@ -181,9 +185,14 @@ pub(super) fn scan(
     without: &'static str,
     value: fn(Bytes) -> Option<Reply>,
 ) -> Answer {
-    let (key, cursor) = (args.word()?, parsed(args.word()?).ok_or("ERR invalid cursor")?);
-    let (object, scan) = (db.open(key, kind)?, ScanOptions::read(args, without)?);
-    let (mut found, mut last, mut next, mut bytes) = (BTreeMap::new(), None, 0, 0);
+    let key = args.word()?;
+    let cursor = parsed(args.word()?).ok_or("ERR invalid cursor")?;
+    let object = db.open(key, kind)?;
+    let scan = ScanOptions::read(args, without)?;
+    let mut found = BTreeMap::new();
+    let mut last = None;
+    let mut next = 0;
+    let mut bytes = 0;
     for (number, (hash, member, value)) in from(db, &object, cursor).enumerate() {
         let is_enough = number >= scan.count && object.length > FEW || bytes > VALUE_BYTES_MAX / 8;
         // A cursor cannot point between members with the same hash.

@@ -28,7 +28,8 @@ impl<'a> Pop<'a> {
     /// Reads `[timeout] number key... end [COUNT count]`. `ends` holds the two keywords allowed for
     /// `end`: first the one for the front of the collection, then the one for the back.
     pub(super) fn many(args: &mut Args<'a>, blocks: bool, ends: [&'static str; 2]) -> Answer<Self> {
-        let (timeout, keys) = (blocks.then(|| args.timeout()).transpose()?, args.keys()?);
+        let timeout = blocks.then(|| args.timeout()).transpose()?;
+        let keys = args.keys()?;
         let is_last = args.option(&ends).ok_or(Error::SYNTAX)? == ends[1];
         let count = if args.flag("COUNT") {
             args.at_least(1, "ERR count should be greater than 0")?

@@ -143,7 +143,8 @@ impl RdbValue {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let (mut out, mut version) = (Vec::new(), REDIS_5_VERSION);
+        let mut out = Vec::new();
+        let mut version = REDIS_5_VERSION;
         match self {
             Self::Hash(fields) => {
                 out.push(HASH);

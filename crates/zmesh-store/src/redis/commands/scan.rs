@@ -33,10 +33,8 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     {
         return Ok(Reply::pair("0", all));
     }
-    let (order, from) = (
-        &db.draft.index.scan_order,
-        ScanPlace { database: db.draft.database, cursor: cursor.max(1) },
-    );
+    let order = &db.draft.index.scan_order;
+    let from = ScanPlace { database: db.draft.database, cursor: cursor.max(1) };
     // The reply to a replicated command must not depend on the replica's progress with the index.
     if !order.build(db.draft.store, if db.is_query { INDEXED_MAX } else { usize::MAX }) {
         return Ok(Reply::pair(from.cursor.to_string(), Reply::Array(Vec::new())));

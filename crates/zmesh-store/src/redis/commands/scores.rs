@@ -76,7 +76,8 @@ pub(super) fn replace(
     if !db.draft.supports(Feature::LargeRedis) {
         return put(db, set, member, score);
     }
-    let (id, score) = (set.id.to_be_bytes(), sortable(score).to_be_bytes());
+    let id = set.id.to_be_bytes();
+    let score = sortable(score).to_be_bytes();
     if let Some(old) = old.filter(|_| !set.is_packed).map(|old| sortable(old).to_be_bytes()) {
         with_name([ELEMENTS, &id, b"s", &old, member], |row| db.draft.clear(row));
     }
@@ -197,7 +198,8 @@ impl ScoreRange {
     }
 
     pub(super) fn of<'a>(&self, db: &'a Db<'_>, set: &Object) -> Vec<(&'a [u8], f64)> {
-        let (mut range, mut skip) = (self.range.clone(), self.skip);
+        let mut range = self.range.clone();
+        let mut skip = self.skip;
         if has_positions(db, set) && skip > 0 {
             let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
             let first = KeyRange::key(Bytes::copy_from_slice(first));
@@ -221,7 +223,8 @@ impl ScoreRange {
         if !has_positions(db, set) {
             return self.of(db, set).len();
         }
-        let (rows, max) = (entries(set, &self.range), self.skip.saturating_add(self.count));
+        let rows = entries(set, &self.range);
+        let max = self.skip.saturating_add(self.count);
         db.draft.count(&rows, self.is_reverse, max).saturating_sub(self.skip)
     }
 
@@ -232,7 +235,8 @@ impl ScoreRange {
             return None;
         }
         let count = Some(self.len(db, set)).filter(|count| db.trims(*count))?;
-        let (first, last) = (self.part(db, set, 0)?, self.part(db, set, count - 1)?);
+        let first = self.part(db, set, 0)?;
+        let last = self.part(db, set, count - 1)?;
         let [low, high] = [first.min(last), first.max(last)].map(<[u8]>::to_vec);
         db.trim(set, &low, &high, count);
         Some(count)
@@ -240,7 +244,8 @@ impl ScoreRange {
 
     /// The part in the index of the selected member that is read after `at` others.
     fn part<'a>(&self, db: &'a Db<'_>, set: &Object, at: usize) -> Option<&'a [u8]> {
-        let (rows, skip) = (entries(set, &self.range), self.skip.saturating_add(at));
+        let rows = entries(set, &self.range);
+        let skip = self.skip.saturating_add(at);
         db.draft.nth(&rows, self.is_reverse, skip)?.get(PART_START..)
     }
 }

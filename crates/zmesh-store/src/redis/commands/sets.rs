@@ -100,7 +100,8 @@ fn has_each(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<bool>> {
 
 fn move_member(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let Some(from) = db.existing(args.word()?, Kind::Set)? else { return Ok(false.into()) };
-    let (to, member) = (open(db, args)?, args.words(1)?);
+    let to = open(db, args)?;
+    let member = args.words(1)?;
     let has = members::get(db, &from, &member[0]).is_some();
     if has && from.key != to.key {
         members::change_each(db, from, member, members::remove);
@@ -110,7 +111,8 @@ fn move_member(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn pop(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (set, count) = (open(db, args)?, args.optional(Args::count)?);
+    let set = open(db, args)?;
+    let count = args.optional(Args::count)?;
     args.end()?;
     let chosen = members::sample(db, &set, count.unwrap_or(1).try_into().unwrap_or(i64::MAX))?;
     let mut chosen: Vec<Bytes> = chosen.into_iter().map(|(member, _)| member).collect();
@@ -128,7 +130,8 @@ fn list(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
 }
 
 fn store(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
-    let (key, sets) = (args.word()?, open_all(db, args.rest())?);
+    let key = args.word()?;
+    let sets = open_all(db, args.rest())?;
     let result = Vec::from_iter(how.of(db, &sets).into_iter().map(|member| db.owned(member)));
     db.delete(key);
     let set = db.empty(key, Kind::Set);

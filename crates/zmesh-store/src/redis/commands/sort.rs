@@ -46,7 +46,8 @@ impl<'a> SortPattern<'a> {
         let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
             return Self::Constant;
         };
-        let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
+        let prefix = &pattern[..star];
+        let rest = &pattern[star + 1..];
         // A trailing `->` is part of the key.
         match rest.windows(3).position(|it| it.starts_with(b"->")) {
             Some(at) => Self::Key { prefix, suffix: &rest[..at], field: Some(&rest[at + 2..]) },
@@ -127,8 +128,8 @@ impl<'a> SortOptions<'a> {
 type SortKeys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
 
 pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<SortKeys<'a>> {
-    let (key, SortOptions { by, gets, target, .. }) =
-        (args.word()?, SortOptions::read(args, true)?);
+    let key = args.word()?;
+    let SortOptions { by, gets, target, .. } = SortOptions::read(args, true)?;
     let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {
         SortPattern::Constant | SortPattern::Element => None,
         SortPattern::Key { prefix, .. } => Some(prefix),
@@ -151,7 +152,8 @@ fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
 }
 
 fn sort(db: &mut Db<'_>, args: &mut Args<'_>, may_store: bool) -> Answer {
-    let (key, options) = (args.word()?, SortOptions::read(args, may_store)?);
+    let key = args.word()?;
+    let options = SortOptions::read(args, may_store)?;
     let sorted = elements(db, key).and_then(|elements| options.sorted(db, elements))?;
     let mut values = Vec::new();
     for element in sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX)) {

@@ -141,7 +141,9 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, increments: bool) -> Answer {
     require(exclusive < 2, "ERR GT, LT, and/or NX options at the same time are not compatible")?;
     require(!adds || pairs.len() == 1, "ERR INCR option supports a single increment-element pair")?;
     let mut set = db.open(key, Kind::SortedSet)?;
-    let (mut added, mut changed, mut last) = (0_usize, 0, None);
+    let mut added = 0_usize;
+    let mut changed = 0;
+    let mut last = None;
     for [score, member] in pairs {
         let member = ElementName::of(member);
         let old = db.get_element(&set, &member).map(scores::decode);
@@ -153,7 +155,8 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, increments: bool) -> Answer {
         last = Some(new);
         if old != last {
             scores::replace(db, &mut set, &member, old, new);
-            (added, changed) = (added + usize::from(old.is_none()), changed + 1);
+            added = added + usize::from(old.is_none());
+            changed = changed + 1;
         }
     }
     if changed > 0 {
@@ -168,7 +171,9 @@ fn score_each(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<Option<f64>>> 
 }
 
 fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
-    let (set, member, with_score) = (open(db, args)?, args.word()?, args.flag("WITHSCORE"));
+    let set = open(db, args)?;
+    let member = args.word()?;
+    let with_score = args.flag("WITHSCORE");
     args.end()?;
     let Some(score) = scores::get(db, &set, member) else {
         return Ok(with_score.then_some(Reply::NullArray).into());
@@ -178,7 +183,8 @@ fn rank(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
 }
 
 fn count(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
-    let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
+    let set = open(db, args)?;
+    let ends = [args.word()?, args.word()?];
     Ok(ScoreRange::between(db, &set, by, ends, false)?.len(db, &set).into())
 }
 
@@ -188,9 +194,11 @@ fn range<'a, 'd>(
     args: &mut Args<'_>,
     fixed: Option<(By, bool)>,
 ) -> Answer<FoundMembers<'a, 'd>> {
-    let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
-    let ((mut by, mut is_reverse), mut limit, mut with_scores) =
-        (fixed.unwrap_or((By::Rank, false)), None, false);
+    let set = open(db, args)?;
+    let ends = [args.word()?, args.word()?];
+    let (mut by, mut is_reverse) = fixed.unwrap_or((By::Rank, false));
+    let mut limit = None;
+    let mut with_scores = false;
     while let Some(name) = args.option(&["WITHSCORES", "LIMIT", "REV", "BYSCORE", "BYLEX"]) {
         match name {
             "WITHSCORES" => with_scores = true,
@@ -237,7 +245,8 @@ fn remove_range(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
 }
 
 fn pop(db: &mut Db<'_>, args: &mut Args<'_>, is_last: bool) -> Answer {
-    let (key, count) = (args.word()?, args.optional(Args::count)?);
+    let key = args.word()?;
+    let count = args.optional(Args::count)?;
     args.end()?;
     let set = db.open(key, Kind::SortedSet)?;
     let taken = take(db, set, &ScoreRange::first(count.unwrap_or(1), is_last));
@@ -273,7 +282,9 @@ fn combine<'a, 'd>(
     how: Combination,
 ) -> Answer<FoundMembers<'a, 'd>> {
     let sets = sources(db, args)?;
-    let (mut weights, mut aggregate, mut with_scores) = (vec![1.0; sets.len()], "SUM", false);
+    let mut weights = vec![1.0; sets.len()];
+    let mut aggregate = "SUM";
+    let mut with_scores = false;
     while let Some(name) = args.option(&["WITHSCORES", "WEIGHTS", "AGGREGATE"]) {
         match name {
             "WITHSCORES" => with_scores = true,

@@ -102,7 +102,8 @@ pub(super) fn packed(numbers: &[u64], rest: &[u8]) -> Bytes {
 /// Reads the arguments `from to [COUNT count]` of `XRANGE` or `XREVRANGE`. Returns the lowest id,
 /// the highest id and the count.
 pub fn interval(args: &mut Args<'_>, is_reverse: bool) -> Answer<(Id, Id, usize)> {
-    let (from, to) = (Id::bound(args.word()?, is_reverse)?, Id::bound(args.word()?, !is_reverse)?);
+    let from = Id::bound(args.word()?, is_reverse)?;
+    let to = Id::bound(args.word()?, !is_reverse)?;
     let count =
         if args.flag("COUNT") { args.integer()?.try_into().unwrap_or(0) } else { usize::MAX };
     args.end().map(|()| if is_reverse { (to, from, count) } else { (from, to, count) })

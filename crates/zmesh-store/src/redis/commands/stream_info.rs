@@ -139,8 +139,8 @@ fn list_group(db: &Db<'_>, group: &StreamGroup, count: usize) -> Reply {
     let all: Vec<PendingEntry> = group.pending(db, &KeyRange::all()).collect();
     let owned = group.pending_by_consumer(db);
     let consumers = group.consumers(db).map(|(name, times)| {
-        let ([seen, active], ids) =
-            (numbers(times), owned.get(name).map_or(&[][..], Vec::as_slice));
+        let [seen, active] = numbers(times);
+        let ids = owned.get(name).map_or(&[][..], Vec::as_slice);
         let pending = ids.iter().take(count).flat_map(|id| group.pending(db, &id.to(*id)));
         Reply::map([
             ("name", name.into()),

@@ -217,12 +217,15 @@ impl StreamTrim {
 }
 
 fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), StreamTrim::read(args)?);
-    let (must_exist, id, fields) =
-        (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
+    let key = args.word()?;
+    let must_exist = args.flag("NOMKSTREAM");
+    let trim = StreamTrim::read(args)?;
+    let must_exist = must_exist | args.flag("NOMKSTREAM");
+    let id = args.word()?;
+    let fields = args.pairs()?;
     let mut stream = RedisStream::open(db, key)?;
-    (stream.last, stream.added) =
-        (stream.next_id(id, db.reading.time.to_wall(db.now))?, stream.added.saturating_add(1));
+    stream.last = stream.next_id(id, db.reading.time.to_wall(db.now))?;
+    stream.added = stream.added.saturating_add(1);
     if must_exist && db.find(key).is_none() {
         return Ok(Reply::Null);
     }
@@ -233,11 +236,13 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut stream, mut deleted) = (RedisStream::open(db, args.word()?)?, 0_usize);
+    let mut stream = RedisStream::open(db, args.word()?)?;
+    let mut deleted = 0_usize;
     for word in args.rest() {
         let id = Id::parse(word)?;
         if stream.remove(db, id) {
-            (stream.last_deleted, deleted) = (stream.last_deleted.max(id), deleted + 1);
+            stream.last_deleted = stream.last_deleted.max(id);
+            deleted = deleted + 1;
         }
     }
     if deleted > 0 {
@@ -247,8 +252,8 @@ fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut stream, trim) =
-        (RedisStream::open(db, args.word()?)?, StreamTrim::read(args)?.ok_or(Error::SYNTAX)?);
+    let mut stream = RedisStream::open(db, args.word()?)?;
+    let trim = StreamTrim::read(args)?.ok_or(Error::SYNTAX)?;
     args.end()?;
     let trimmed = trim.apply(db, &mut stream);
     if trimmed > 0 {
@@ -258,7 +263,10 @@ fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set_id(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, last, mut added, mut deleted) = (args.word()?, Id::parse(args.word()?)?, None, None);
+    let key = args.word()?;
+    let last = Id::parse(args.word()?)?;
+    let mut added = None;
+    let mut deleted = None;
     while let Some(name) = args.option(&["ENTRIESADDED", "MAXDELETEDID"]) {
         match name {
             "ENTRIESADDED" => {
@@ -275,24 +283,24 @@ fn set_id(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         Some(last) >= top,
         "ERR The ID specified in XSETID is smaller than the target stream top item",
     )?;
-    let (added, last_deleted) =
-        (added.unwrap_or(stream.added), deleted.unwrap_or(stream.last_deleted));
+    let added = added.unwrap_or(stream.added);
+    let last_deleted = deleted.unwrap_or(stream.last_deleted);
     require(added >= stream.object.length as u64, "ERR entries_added is smaller than the stream")?;
     RedisStream { last, added, last_deleted, ..stream }.save(db);
     Ok(OK)
 }
 
 fn range(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
-    let (stream, (first, last, count)) =
-        (RedisStream::open(db, args.word()?)?, interval(args, is_reverse)?);
+    let stream = RedisStream::open(db, args.word()?)?;
+    let (first, last, count) = interval(args, is_reverse)?;
     Ok(stream.entries(db, stream.ids(db, &first.to(last), is_reverse).take(count)))
 }
 
 fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let reading = Reading::read(args)?;
     // Resolve `$` now, so that a retry starts at the same id.
-    let (mut found, mut again) =
-        (Vec::new(), args.all[..args.all.len() - reading.ids.len()].to_vec());
+    let mut found = Vec::new();
+    let mut again = args.all[..args.all.len() - reading.ids.len()].to_vec();
     for (key, id) in reading.keys.iter().zip(reading.ids) {
         let stream = RedisStream::open(db, key)?;
         let after = match &id[..] {

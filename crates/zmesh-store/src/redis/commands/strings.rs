@@ -57,7 +57,9 @@ fn length(db: &mut Db<'_>, key: &Bytes) -> Answer {
 }
 
 fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, first, last) = (args.word()?, args.integer()?, args.integer()?);
+    let key = args.word()?;
+    let first = args.integer()?;
+    let last = args.integer()?;
     if let Some(string) = db.chunked(key) {
         return Ok(Reply::Bulk(db.read_chunks(&string, part(first, last, string.length)).into()));
     }
@@ -76,9 +78,13 @@ pub(super) fn part(first: i64, last: i64, length: usize) -> Range<usize> {
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, value) = (args.word()?, args.word()?);
-    let (mut condition, mut expected, mut form, mut until, mut wants_old) =
-        (None, None, None, None, false);
+    let key = args.word()?;
+    let value = args.word()?;
+    let mut condition = None;
+    let mut expected = None;
+    let mut form = None;
+    let mut until = None;
+    let mut wants_old = false;
     let once =
         |given: &mut Option<_>, name| require(*given.get_or_insert(name) == name, Error::SYNTAX);
     while !args.is_empty() {
@@ -113,7 +119,8 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set_for(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
-    let (key, until) = (args.word()?, parse_expiry(db, args, form, 1)?);
+    let key = args.word()?;
+    let until = parse_expiry(db, args, form, 1)?;
     db.set(key, args.word()?, Some(until));
     Ok(OK)
 }
@@ -174,7 +181,8 @@ fn get_and_expire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (key, at) = (args.word()?, args.at_least(0, "ERR offset is out of range")?);
+    let key = args.word()?;
+    let at = args.at_least(0, "ERR offset is out of range")?;
     match &args.word()?[..] {
         [] => length(db, key),
         bytes => splice(db, key, Some(at), bytes),

@@ -29,11 +29,14 @@ fn common(left: &[u8], right: &[u8]) -> Vec<[usize; 2]> {
             };
         }
     }
-    let (mut row, mut column, mut found) = (left.len(), right.len(), Vec::new());
+    let mut row = left.len();
+    let mut column = right.len();
+    let mut found = Vec::new();
     while row > 0 && column > 0 {
         let at = row * width + column;
         if left[row - 1] == right[column - 1] {
-            (row, column) = (row - 1, column - 1);
+            row = row - 1;
+            column = column - 1;
             found.push([row, column]);
         } else if lengths[at - width] > lengths[at - 1] {
             row -= 1;
@@ -50,8 +53,12 @@ fn string(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<u8>> {
 }
 
 fn run(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (left, right) = (string(db, args.word()?)?, string(db, args.word()?)?);
-    let (mut wants_ranges, mut wants_length, mut has_lengths, mut least) = (false, false, false, 0);
+    let left = string(db, args.word()?)?;
+    let right = string(db, args.word()?)?;
+    let mut wants_ranges = false;
+    let mut wants_length = false;
+    let mut has_lengths = false;
+    let mut least = 0;
     while let Some(name) = args.option(&["IDX", "LEN", "MINMATCHLEN", "WITHMATCHLEN"]) {
         match name {
             "IDX" => wants_ranges = true,

@@ -36,7 +36,8 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         library.set(name, lua.create_function(shift)?)?;
     }
     let to_hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
-        let (digits, text) = (digits.map_or(8, bits), format!("{:08x}", bits(number)));
+        let digits = digits.map_or(8, bits);
+        let text = format!("{:08x}", bits(number));
         let text = &text[8 - digits.unsigned_abs().min(8) as usize..];
         Ok(if digits < 0 { text.to_ascii_uppercase() } else { text.to_owned() })
     };

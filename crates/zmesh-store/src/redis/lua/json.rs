@@ -82,7 +82,8 @@ fn settings_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, CjsonSettings>> {
 
 fn decode(lua: &Lua, text: LuaString) -> mlua::Result<Value> {
     limits::check(lua)?;
-    let (text, depth_left) = (text.as_bytes(), settings_of(lua)?.decode_depth);
+    let text = text.as_bytes();
+    let depth_left = settings_of(lua)?.decode_depth;
     let mut parser = serde_json::Deserializer::from_slice(&text);
     let value = CjsonDecoder { lua, depth_left }.deserialize(&mut parser);
     value.and_then(|value| parser.end().map(|()| value)).or_else(raise)

@@ -74,7 +74,8 @@ fn unpack(
     count: usize,
     offset: usize,
 ) -> mlua::Result<(f64, MultiValue)> {
-    let (packed, mut values) = (packed.as_bytes(), MultiValue::new());
+    let packed = packed.as_bytes();
+    let mut values = MultiValue::new();
     let Some(input) = packed.get(offset..) else {
         return raise(format!("Start offset {offset} greater than input length {}.", packed.len()));
     };

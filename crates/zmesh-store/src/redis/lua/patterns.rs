@@ -39,7 +39,8 @@ pub(super) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
 
 /// `string.find` or `string.match`.
 fn search(lua: &Lua, arguments: Arguments, is_find: bool) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (arguments.0.as_bytes(), arguments.1.as_bytes());
+    let text = arguments.0.as_bytes();
+    let pattern = arguments.1.as_bytes();
     let distance = |init: i64| usize::try_from(init.unsigned_abs()).unwrap_or(usize::MAX);
     let first = match arguments.2.unwrap_or(1) {
         init @ ..0 => text.len().saturating_sub(distance(init)),
@@ -118,7 +119,8 @@ impl PatternMatcher<'_> {
                 }
             };
             let Some(end) = end else { return Ok(None) };
-            (at, item) = (end, next);
+            at = end;
+            item = next;
         }
     }
 

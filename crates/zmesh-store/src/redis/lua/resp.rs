@@ -18,7 +18,8 @@ pub(super) fn command(
     if count == 0 {
         return Ok(Err("ERR Please specify at least one argument for this call"));
     }
-    let (mut words, mut bytes) = (Vec::with_capacity(count), 0);
+    let mut words = Vec::with_capacity(count);
+    let mut bytes = 0;
     for position in 1..=count {
         let value: Value = arguments.raw_get(position)?;
         let word: Bytes = match (value.as_string(), number(&value)) {
@@ -60,7 +61,8 @@ pub(super) fn to_lua(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
             Ok(Value::Table(array))
         }
         (b'%' | b'~', Some(count)) => {
-            let (table, is_map) = (lua.create_table()?, *kind == b'%');
+            let table = lua.create_table()?;
+            let is_map = *kind == b'%';
             for _ in 0..count {
                 let key = to_lua(lua, input)?;
                 table.raw_set(

@@ -96,7 +96,8 @@ impl<'a> StructFormat<'a> {
 
 #[expect(clippy::cast_possible_truncation, reason = "the format chooses the width")]
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> mlua::Result<LuaString> {
-    let (format, mut out) = (format.as_bytes(), Vec::new());
+    let format = format.as_bytes();
+    let mut out = Vec::new();
     let mut format = StructFormat::new(&format);
     while let Some(StructField { kind, size, padding }) = format.next(out.len())? {
         limits::check_size(lua, out.len())?;
@@ -125,7 +126,8 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> mlua::Resul
 }
 
 fn size(_: &Lua, format: LuaString) -> mlua::Result<usize> {
-    let (format, mut total) = (format.as_bytes(), 0_usize);
+    let format = format.as_bytes();
+    let mut total = 0_usize;
     let mut format = StructFormat::new(&format);
     while let Some(StructField { kind, size, padding }) = format.next(total)? {
         if size == 0 && matches!(kind, b'c' | b's') {
@@ -140,7 +142,9 @@ fn unpack(
     lua: &Lua,
     (format, data, start): (LuaString, LuaString, Option<usize>),
 ) -> mlua::Result<MultiValue> {
-    let (format, data, mut values) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
+    let format = format.as_bytes();
+    let data = data.as_bytes();
+    let mut values = MultiValue::new();
     let mut format = StructFormat::new(&format);
     let Some(mut at) = start.unwrap_or(1).checked_sub(1) else {
         return raise("offset must be 1 or greater");

@@ -34,7 +34,9 @@ impl KvMachine {
             limited: Arc::clone(&self.limited),
             ..Self::default()
         };
-        let (mut started, mut bytes, mut last) = (None::<Instant>, 0, None::<Drafted>);
+        let mut started = None::<Instant>;
+        let mut bytes = 0;
+        let mut last = None::<Drafted>;
         Box::new(move |command, is_trial| {
             let is_over =
                 bytes > ROUND_BYTES || started.is_some_and(|it| it.elapsed() > ROUND_TIME);
@@ -71,7 +73,8 @@ impl KvMachine {
                 return Some(Attempt::Interrupted);
             };
             let prepared = batch.encode_after(&[envelope, RunPrepared::OPCODE].concat());
-            (last, bytes) = (Some(drafted), bytes + prepared.len());
+            last = Some(drafted);
+            bytes = bytes + prepared.len();
             Some(Attempt::Prepared(prepared))
         })
     }
@@ -123,7 +126,8 @@ impl KvMachine {
     }
 
     fn commit_copy(&mut self, drafted: Drafted) {
-        let (mode, Self { store, index, .. }) = (self.commit_mode(), self);
+        let mode = self.commit_mode();
+        let Self { store, index, .. } = self;
         store
             .commit(store.revision + 1, drafted.changes.iter(), mode, |event| index.changed(event));
         store.trim();

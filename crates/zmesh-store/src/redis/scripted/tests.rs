@@ -110,7 +110,8 @@ fn killed_script_fails_at_every_later_leader() {
 
 #[test]
 fn kill_ends_no_other_script_and_reports_one_that_was_not_killed() {
-    let (mut leader, mut found) = (World::new(), 0);
+    let mut leader = World::new();
+    let mut found = 0;
     leader.prepare_endless(1, |script| {
         found = script;
         leader.machine.interrupt_preparer();
@@ -129,8 +130,8 @@ fn kill_ends_no_other_script_and_reports_one_that_was_not_killed() {
 fn stale_script_changes_nothing_and_its_retry_applies_once() {
     let mut world = World::new();
     world.apply(&Submission::Open { idle: std::time::Duration::from_secs(60) }.encode());
-    let (id, command) =
-        (CommandId { session: world.index, serial: 1 }, scripted(&["eval", COUNT, "0"]));
+    let id = CommandId { session: world.index, serial: 1 };
+    let command = scripted(&["eval", COUNT, "0"]);
     let submission = Submission::Numbered { id, lowest: 1, command }.encode();
     let stale = world.prepare(&submission);
     world.run(&["set", "n", "10"]);

@@ -124,8 +124,8 @@ impl ScriptRecorder {
         if self.is_interrupted {
             return INTERRUPTED.into();
         }
-        let (session, bytes_left) =
-            (ScriptCalls::begin(db), self.bytes_max.saturating_sub(self.bytes));
+        let session = ScriptCalls::begin(db);
+        let bytes_left = self.bytes_max.saturating_sub(self.bytes);
         let too_large = if self.allows_spooling { TOO_LARGE_TO_SPOOL } else { TOO_LARGE };
         let (record, was_limited) = Default::default();
         let mut recording = Recording { db, session, record, bytes_left, too_large, was_limited };
@@ -174,7 +174,8 @@ impl ScriptRecorder {
 
 impl Recording<'_, '_> {
     fn run(&mut self, recorder: &ScriptRecorder, args: &mut Args<'_>) -> Answer<Bytes> {
-        let (command, interpreter) = (args.name(), &recorder.interpreter);
+        let command = args.name();
+        let interpreter = &recorder.interpreter;
         if command == "script" {
             let source = &args.all[2];
             let name = name_of(source);
@@ -184,7 +185,8 @@ impl Recording<'_, '_> {
             }
             return Ok(encoded(&name.into(), false));
         }
-        let (script, count) = (args.word()?, args.integer()?);
+        let script = args.word()?;
+        let count = args.integer()?;
         let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
         let keys = (args.words(count))
             .map_err(|_| "ERR Number of keys can't be greater than number of args")?;
@@ -240,14 +242,16 @@ impl Recording<'_, '_> {
 
     /// Undoes a step if it fails.
     fn atomically<T>(&mut self, step: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<T> {
-        let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed.clone());
+        let savepoint = self.db.draft.savepoint();
+        let seed = self.db.seed.clone();
         let bytes_left = self.bytes_left;
         step(self).inspect_err(|_| {
             let limit = self.db.draft.limit().or_else(|| self.db.draft.exhausted());
             self.was_limited |= matches!(limit, Some(DraftLimit::Memory | DraftLimit::Work));
             self.db.draft.restore(savepoint);
             (self.record.count, self.record.calls) = Default::default();
-            (self.db.seed, self.bytes_left) = (seed, bytes_left);
+            self.db.seed = seed;
+            self.bytes_left = bytes_left;
         })
     }
 

@@ -29,11 +29,12 @@ pub(crate) fn read_chunks<'a>(
     read: impl Fn(&[u8]) -> Option<&'a [u8]>,
 ) -> Vec<u8> {
     let end = range.end.min(header.length).min(VALUE_BYTES_MAX);
-    let (start, mut value) =
-        (range.start.min(end), Vec::with_capacity(end.saturating_sub(range.start)));
+    let start = range.start.min(end);
+    let mut value = Vec::with_capacity(end.saturating_sub(range.start));
     while start + value.len() < end {
         let at = start + value.len();
-        let (skipped, chunk) = (at % CHUNK_BYTES, read(&chunk_row(header.id, at / CHUNK_BYTES)));
+        let skipped = at % CHUNK_BYTES;
+        let chunk = read(&chunk_row(header.id, at / CHUNK_BYTES));
         let length = value.len() + (CHUNK_BYTES - skipped).min(end - at);
         value.extend_from_slice(chunk.and_then(|it| it.get(skipped..)).unwrap_or_default());
         value.resize(length, 0);

@@ -55,7 +55,8 @@ impl<'a> Pack<'a> {
         kind: Kind,
         elements: impl Iterator<Item = (&'e [u8], &'e [u8])>,
     ) -> Option<Bytes> {
-        let (mut entries, mut bytes) = (Vec::new(), 1);
+        let mut entries = Vec::new();
+        let mut bytes = 1;
         for (part, value) in elements {
             match (kind, part) {
                 (Kind::SortedSet, [b's', ..]) => continue,
@@ -88,7 +89,8 @@ impl<'a> Pack<'a> {
 
     /// Encodes the pack with an entry set or removed, unless that is too large.
     pub(crate) fn with(self, name: &[u8], value: Option<&[u8]>) -> Option<Bytes> {
-        let (mut from, mut after) = (self.entries, self.entries);
+        let mut from = self.entries;
+        let mut after = self.entries;
         while let Some((other, _)) = read_entry(&mut after).filter(|it| it.0 <= name) {
             if other == name {
                 return self.spliced(from, after, name, value);

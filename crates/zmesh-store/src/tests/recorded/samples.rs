@@ -43,7 +43,8 @@ pub(super) fn commands() -> Vec<Bytes> {
 }
 
 fn native_commands() -> Vec<Bytes> {
-    let (field, comparison) = (Field::Version, Comparison::Greater);
+    let field = Field::Version;
+    let comparison = Comparison::Greater;
     let conditions = vec![
         Condition::exists(K),
         Condition::absent("x"),
@@ -81,8 +82,10 @@ fn native_commands() -> Vec<Bytes> {
 fn edits() -> Vec<Bytes> {
     let edit = |then| bytes(ApplyEdit { edit: KvEdit { then, ..KvEdit::default() } });
     let expire = |expiry| Step::Expire { key: K, expiry };
-    let (key, shape) = (Bytes::from("h"), CollectionShape { kind: Kind::Hash, length: 1, head: 0 });
-    let (elements, trims) = (vec![(K, Some(V)), (V, None)], vec![("a".into(), "b".into())]);
+    let key = Bytes::from("h");
+    let shape = CollectionShape { kind: Kind::Hash, length: 1, head: 0 };
+    let elements = vec![(K, Some(V)), (V, None)];
+    let trims = vec![("a".into(), "b".into())];
     vec![
         bytes(ApplyEdit {
             edit: KvEdit {
@@ -107,8 +110,8 @@ fn edits() -> Vec<Bytes> {
 fn outbox_commands() -> Vec<Bytes> {
     let outputs = [Output { parcels: vec![parcel()], jobs: vec![job()] }, Output::default()];
     let edit = KvEdit { then: vec![Step::Operation(Operation::set("o", V))], ..KvEdit::default() };
-    let (runs, acks) =
-        (vec![Run { epoch: 1, offsets: 8..9 }], Lane { topic: TOPIC, is_acks: true });
+    let runs = vec![Run { epoch: 1, offsets: 8..9 }];
+    let acks = Lane { topic: TOPIC, is_acks: true };
     vec![
         bytes(TransactOutbox { source: 5, checked: 6, edit, outputs }),
         bytes(CheckFeed { feed: feed() }),
@@ -136,7 +139,8 @@ fn batches() -> Vec<Bytes> {
 pub(super) fn commands_of_level_6() -> Vec<Bytes> {
     use crate::kv::command::schedules::{ScheduleId, ScheduleProgress, StoredSchedule, Timing};
     let id = || ScheduleId { topic: "t".to_owned(), name: "nightly".to_owned() };
-    let (timing, progress) = (Timing::cron("0 3 * * *", "UTC"), ScheduleProgress::default());
+    let timing = Timing::cron("0 3 * * *", "UTC");
+    let progress = ScheduleProgress::default();
     let schedule = StoredSchedule {
         id: id(),
         timing,
@@ -209,9 +213,12 @@ pub(super) fn queries_of_level_5() -> Vec<Bytes> {
 
 /// Commands that exceed a limit, or two.
 pub(super) fn excessive_commands() -> Vec<Bytes> {
-    let (key, value) = (vec![b'k'; KEY_BYTES_MAX + 1], vec![0; VALUE_BYTES_MAX + 1]);
-    let (long, large) = ([&[1, 16], &key[..]].concat(), [&[1, 0, 128, 0], &value[..]].concat());
-    let (get, parcel) = (&[5, 1, 0, b'k'], [&[1, b't', 0][..], &[0; 8]].concat());
+    let key = vec![b'k'; KEY_BYTES_MAX + 1];
+    let value = vec![0; VALUE_BYTES_MAX + 1];
+    let long = [&[1, 16], &key[..]].concat();
+    let large = [&[1, 0, 128, 0], &value[..]].concat();
+    let get = &[5, 1, 0, b'k'];
+    let parcel = [&[1, b't', 0][..], &[0; 8]].concat();
     let all: [&[&[u8]]; _] = [
         &[&[1, 1, 16, 0, 0], &key],
         &[&[1, 0, 0, 0, 0], &value],
@@ -232,7 +239,8 @@ pub(super) fn excessive_commands() -> Vec<Bytes> {
 }
 
 pub(super) fn queries() -> Vec<Bytes> {
-    let (range, from) = (KeyRange::between("a", "z"), Position { revision: 2, ordinal: 0 });
+    let range = KeyRange::between("a", "z");
+    let from = Position { revision: 2, ordinal: 0 };
     let events = EventQuery { range, from, limit: 3, bytes_max: 256, wants_previous: true };
     let range = KeyRange::between("a", "z");
     let native = [
@@ -271,16 +279,23 @@ pub(super) fn responses() -> Vec<Bytes> {
     let time = LogTime { now: 1_000, ahead: 2 };
     let annotation = Annotation { position: 1, kind: Kind::Set, expiry: Some(3_000), length: 4 };
     let response = Lookup::Absent { revision: 7 };
-    let (mut usage, mut all) = (Usage::default(), [native_responses(), failures()].concat());
-    (usage.expiring, usage.leases, usage.evicted, usage.expired) = (1, 2, 3, 4);
-    (usage.time, usage.is_full, usage.reserve_bytes) = (time, true, 5);
+    let mut usage = Usage::default();
+    let mut all = [native_responses(), failures()].concat();
+    usage.expiring = 1;
+    usage.leases = 2;
+    usage.evicted = 3;
+    usage.expired = 4;
+    usage.time = time;
+    usage.is_full = true;
+    usage.reserve_bytes = 5;
     all.push(usage.encode());
     usage.ceiling = Some(Ceiling { bytes: 7, is_explicit: false });
     usage.configured_limits = Some(Limits::default());
     all.extend([usage.encode(), Pinned { revision: 7, time }.to_bytes()]);
     all.push(Annotations { time, entries: vec![annotation] }.attach::<GetEntry>(&response));
     // Outcomes of Redis commands: blocked, and failed with a publication and lookups.
-    let (words, number) = (&[1, 0, 0, 0, 1, 0, 0, 0, b'w'][..], &[7, 0, 0, 0, 0, 0, 0, 0][..]);
+    let words = &[1, 0, 0, 0, 1, 0, 0, 0, b'w'][..];
+    let number = &[7, 0, 0, 0, 0, 0, 0, 0][..];
     let blocked = [&[11], words, &words[..4], number, &words[4..], &[5], number, words, words];
     let failed = [&[11], words, &[0, 0, 0, 0, 4], &words[4..], &words[..4], words, number];
     all.extend([blocked.concat().into(), failed.concat().into()]);
@@ -300,7 +315,8 @@ fn native_responses() -> Vec<Bytes> {
         StepResult::Listed(Page::default()),
         StepResult::Set { previous: None },
     ];
-    let (unmet, ttl) = (Some(Unmet { condition: 1, current: 6 }), Duration::from_secs(1));
+    let unmet = Some(Unmet { condition: 1, current: 6 });
+    let ttl = Duration::from_secs(1);
     let responses = [
         Response::Done { revision: 7 },
         Response::Value { revision: 7, value: V },
@@ -340,8 +356,13 @@ fn failures() -> Vec<Bytes> {
 
 fn outbox_responses() -> Vec<Bytes> {
     let mut backlog = Backlog::default();
-    (backlog.records, backlog.acks, backlog.bytes, backlog.oldest_ms) = (1, 2, 3, 4);
-    (backlog.topic, backlog.is_copying, backlog.blocked) = ("t".into(), true, Some("no".into()));
+    backlog.records = 1;
+    backlog.acks = 2;
+    backlog.bytes = 3;
+    backlog.oldest_ms = 4;
+    backlog.topic = "t".into();
+    backlog.is_copying = true;
+    backlog.blocked = Some("no".into());
     let items = [LaneItem::Records(parcel()), LaneItem::Change(parcel()), LaneItem::Ack(job())];
     let entries = items.map(|item| (7, LaneEntry { time: 8, item })).into();
     let settled = Settled { revision: 7, unmet: None, results: Vec::new() };
@@ -363,7 +384,8 @@ fn bytes(row: impl Row<Error = InvalidCommand>) -> Bytes {
 
 /// Puts a restriction before an operation: the keys from `a` to `p` and all topics, with a quota.
 fn restricted(operation: &[u8]) -> Bytes {
-    let (keys, all) = (b"\x01\0\0\0\x01\0\0\0a\x01\0\0\0p", b"\x01\0\0\0\0\0\0\0\0\0\0\0");
+    let keys = b"\x01\0\0\0\x01\0\0\0a\x01\0\0\0p";
+    let all = b"\x01\0\0\0\0\0\0\0\0\0\0\0";
     let quota = [&[1, 0, 0, 0][..], &9_000_u64.to_le_bytes(), keys].concat();
     let own = [&7_u64.to_le_bytes()[..], keys, keys, all, &quota].concat();
     [&[30, u8::try_from(own.len()).unwrap(), 0, 0, 0], &own[..], operation].concat().into()

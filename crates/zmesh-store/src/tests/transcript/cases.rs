@@ -17,7 +17,8 @@ pub(super) enum Line {
 
 /// All lines, with one case for each combination of alternatives.
 pub(super) fn all() -> Vec<Line> {
-    let (mut lines, mut variables) = (Vec::new(), BTreeMap::new());
+    let mut lines = Vec::new();
+    let mut variables = BTreeMap::new();
     for line in include_str!("cases.txt").lines() {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("" | "#", _) => {}

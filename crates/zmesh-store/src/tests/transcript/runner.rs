@@ -81,7 +81,8 @@ impl Runner {
 
     /// Applies one batch, and returns its line.
     fn apply(&mut self, text: &str) -> (String, Counted) {
-        let (batch, before) = (self.batch(text), self.world.machine.store.clone());
+        let batch = self.batch(text);
+        let before = self.world.machine.store.clone();
         let prepared = batch.commands.iter().any(|it| needs_lua(it)).then(|| self.prepare(&batch));
         let entry = prepared.clone().unwrap_or_else(|| batch.encode());
         let (response, counted) = Counted::during(|| self.replicate(&entry));
@@ -173,8 +174,8 @@ fn describe_rows(before: &KeyStore, after: &KeyStore) -> Option<String> {
         ("rows", events.map(|it| it.key()).collect())
     };
     let digest = rows.iter().fold(0, |digest, row| {
-        let (value, numbers) =
-            (after.value(row), after.get(row).map(|it| (it.created, it.version)));
+        let value = after.value(row);
+        let numbers = after.get(row).map(|it| (it.created, it.version));
         let head = format!("{} {:?} {numbers:?}", row.len(), value.map(<[u8]>::len));
         let fields = [head.as_bytes(), *row, value.unwrap_or_default()];
         fields.into_iter().fold(digest, crc32c::crc32c_append)

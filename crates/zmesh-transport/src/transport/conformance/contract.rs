@@ -53,7 +53,8 @@ pub(super) async fn oversized_messages_never_arrive(fixture: &impl Fixture) {
     dialer.dial(LINK, &address, routing_id()).unwrap();
     until(&mut dialer, Event::Ready { link: LINK }).await;
 
-    let (bytes, max) = (9_001, 9_000);
+    let bytes = 9_001;
+    let max = 9_000;
     assert_eq!(
         dialer.send(UP, &Bytes::from(vec![0; bytes])),
         Err(SendError::TooLarge { bytes, max })
@@ -219,7 +220,8 @@ pub(super) async fn hang_up_silences_a_link(fixture: &impl Fixture) {
     dialer.hang_up(LinkId(77));
     assert_eq!(dialer.send(UP, &Bytes::new()), Err(SendError::NotConnected));
 
-    let (link, second) = (LinkId(2), routing_id());
+    let link = LinkId(2);
+    let second = routing_id();
     dialer.dial(link, &address, second).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link });
     dialer.send(Route::Upstream(link), &Bytes::from_static(b"hello")).unwrap();

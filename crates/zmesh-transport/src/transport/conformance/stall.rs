@@ -128,7 +128,8 @@ async fn bursts_between<T: Transport + 'static>(
     let one = tokio::spawn(one.run(rounds, window, Arc::clone(&done)));
     let other = tokio::spawn(other.run(rounds, window, done));
     // Drop neither until both have finished, or the other would see a disconnect.
-    let (one, other) = (one.await.unwrap(), other.await.unwrap());
+    let one = one.await.unwrap();
+    let other = other.await.unwrap();
     assert!(one.answered >= rounds && other.answered >= rounds);
 }
 

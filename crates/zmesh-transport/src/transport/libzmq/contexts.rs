@@ -61,7 +61,8 @@ impl Contexts {
     }
 
     fn add(&mut self, shared: bool) -> (::zmq::Context, ContextLease) {
-        let (context, in_use) = (::zmq::Context::new(), Arc::new(()));
+        let context = ::zmq::Context::new();
+        let in_use = Arc::new(());
         let leased = (context.clone(), ContextLease(Arc::clone(&in_use)));
         self.slots.push(ContextSlot { context, shared, in_use });
         leased

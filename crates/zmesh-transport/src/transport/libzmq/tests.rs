@@ -183,7 +183,8 @@ async fn sending_does_not_lose_the_wake_up_of_an_arrived_message() {
     let mut dialer = ZmqTransport::new(Options::default());
     dialer.dial(LinkId(1), &address, routing_id(1)).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LinkId(1) });
-    let (up, down) = (Route::Upstream(LinkId(1)), Route::Downstream(routing_id(1)));
+    let up = Route::Upstream(LinkId(1));
+    let down = Route::Downstream(routing_id(1));
     let message = Bytes::from_static(b"a");
     dialer.send(up, &message).unwrap();
     next(&mut listener).await;

@@ -248,7 +248,8 @@ impl Core {
         message: &Bytes,
     ) -> Result<(), SendError> {
         let node = self.stations.get_mut(&station).ok_or(SendError::NotConnected)?;
-        let (bytes, max) = (message.len(), node.options.message_bytes_max);
+        let bytes = message.len();
+        let max = node.options.message_bytes_max;
         if bytes > max {
             return Err(SendError::TooLarge { bytes, max });
         }
@@ -371,7 +372,8 @@ impl Core {
     }
 
     fn delay(&mut self) -> Duration {
-        let (least, most) = (self.faults.delay_min, self.faults.delay_max);
+        let least = self.faults.delay_min;
+        let most = self.faults.delay_max;
         least + most.saturating_sub(least).mul_f64(self.rng.f64())
     }
 
@@ -461,7 +463,8 @@ impl Core {
             node.downstream.insert(routing_id, id);
             node.counters.accepted += 1;
         }
-        let (up, down) = (Pipe::default(), Pipe::default());
+        let up = Pipe::default();
+        let down = Pipe::default();
         let connection = Connection { dialer, link, listener, routing_id, up, down };
         self.connections.insert(id, connection);
         self.report(dialer, None, Event::Ready { link });

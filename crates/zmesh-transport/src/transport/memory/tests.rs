@@ -45,7 +45,8 @@ fn number(number: u8) -> Bytes {
 async fn delayed_messages_take_their_time_and_stay_in_order() {
     let network = Network::new(1);
     let (mut listener, mut dialer) = pair(&network).await;
-    let (delay_min, delay_max) = (Duration::from_millis(10), Duration::from_millis(50));
+    let delay_min = Duration::from_millis(10);
+    let delay_max = Duration::from_millis(50);
     network.set_faults(Faults { delay_min, delay_max, ..Faults::default() });
     let start = tokio::time::Instant::now();
     let sent: Vec<Bytes> = (0..100).map(number).collect();

@@ -299,8 +299,10 @@ impl Connection {
 
     /// Marks the handshake as complete.
     pub(super) fn establish(&mut self, now: Instant) {
-        (self.established, self.suspect) = (true, false);
-        (self.since, self.last_received) = (now, now);
+        self.established = true;
+        self.suspect = false;
+        self.since = now;
+        self.last_received = now;
     }
 
     /// Whether a message is partly received, and more bytes have arrived since the last call.
@@ -457,7 +459,8 @@ impl Connection {
             if let Some(item) = self.codec.decode(&mut self.input)? {
                 // A dialer's link is ready after both handshakes, and each has its own timeout.
                 if item == Item::Established(None) && self.start_tls()? {
-                    (self.since, self.suspect) = (now, false);
+                    self.since = now;
+                    self.suspect = false;
                     continue;
                 }
                 if buffered - self.input.len() > QUEUED_BYTES_MAX {
@@ -470,7 +473,8 @@ impl Connection {
                 Poll::Ready(Ok(bytes)) => {
                     self.read_bytes =
                         bytes.saturating_mul(8).clamp(self.read_bytes, READ_BYTES_MAX);
-                    (self.last_received, self.has_received) = (now, true);
+                    self.last_received = now;
+                    self.has_received = true;
                     // Incoming bytes do not extend the handshake timeout.
                     self.suspect &= !self.established;
                     if let Some(tls) = &mut self.tls {

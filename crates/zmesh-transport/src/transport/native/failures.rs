@@ -84,7 +84,8 @@ mod tests {
     /// unaffected.
     #[test]
     fn address_that_fails_too_often_is_rejected_temporarily() {
-        let (mut failures, start) = (Failures::default(), start());
+        let mut failures = Failures::default();
+        let start = start();
         let [one, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
         let mut accepted = |from_ms: u64, to_ms: u64| {
             let tries = (from_ms..to_ms).step_by(10).filter(|ms| {
@@ -108,7 +109,8 @@ mod tests {
     /// address.
     #[test]
     fn tracked_addresses_are_bounded() {
-        let (mut failures, start) = (Failures::default(), start());
+        let mut failures = Failures::default();
+        let start = start();
         let worst = IpAddr::from([192, 168, 0, 1]);
         (0..FAILURES_MAX).for_each(|_| failures.note(start, worst));
         for number in 0..10_000_u32 {

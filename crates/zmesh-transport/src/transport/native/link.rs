@@ -128,7 +128,9 @@ impl NativeLink {
             match dialing.as_mut().poll(&mut Context::from_waker(&self.waker)) {
                 Poll::Pending => return None,
                 Poll::Ready(Dialed { candidates, connected: Ok(stream), speaks }) => {
-                    (self.dialing, self.candidates, self.speaks) = (None, candidates, speaks);
+                    self.dialing = None;
+                    self.candidates = candidates;
+                    self.speaks = speaks;
                     let name = match self.attempts {
                         0 => self.routing_id,
                         number => self.routing_id.for_connection(number),

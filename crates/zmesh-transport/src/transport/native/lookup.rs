@@ -40,7 +40,8 @@ pub async fn look_up(address: &Address, cluster_key: PublicKey) -> Option<(NodeI
 
 async fn ask(address: SocketAddr, cluster_key: PublicKey) -> io::Result<Bytes> {
     let curve = CurveSession::lookup(cluster_key).map_err(io::Error::other)?;
-    let (mut codec, mut buffer) = (Codec::new(Some(Bytes::new()), Some(curve), 0), BytesMut::new());
+    let mut codec = Codec::new(Some(Bytes::new()), Some(curve), 0);
+    let mut buffer = BytesMut::new();
     codec.put_hello(&mut buffer).map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all_buf(&mut buffer).await?;

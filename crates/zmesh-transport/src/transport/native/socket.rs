@@ -122,7 +122,8 @@ impl PeerStream {
 
     /// Like [`poll_read`](Self::poll_read), without the runtime: no waker is registered.
     pub(super) fn read_now(&self, input: &mut BytesMut) -> Poll<io::Result<usize>> {
-        let (socket, mut buffer) = (self.socket(), [0; 16 * 1024]);
+        let socket = self.socket();
+        let mut buffer = [0; 16 * 1024];
         match (&*socket).read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
             read => Poll::Ready(read.inspect(|bytes| input.extend_from_slice(&buffer[..*bytes]))),
@@ -140,7 +141,8 @@ impl PeerStream {
     /// Discards the available input without the runtime, and returns whether there was any. Returns
     /// `None` if the connection has ended.
     pub(super) fn discard_input(&self) -> Option<bool> {
-        let (socket, mut buffer) = (self.socket(), [0; 16 * 1024]);
+        let socket = self.socket();
+        let mut buffer = [0; 16 * 1024];
         for reads in 0..DISCARDS_MAX {
             match (&*socket).read(&mut buffer) {
                 Ok(1..) => {}

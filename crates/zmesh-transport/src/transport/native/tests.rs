@@ -57,7 +57,8 @@ type Make = fn(Options) -> Box<dyn Transport>;
 
 /// Sends every kind of frame in both directions, then drops the listener.
 async fn exchange(listener: Make, dialer: Make) {
-    let (mut listener, mut dialer) = (listener(Options::default()), dialer(Options::default()));
+    let mut listener = listener(Options::default());
+    let mut dialer = dialer(Options::default());
     let address = listener.bind(&any_port()).unwrap();
     dialer.dial(LINK, &address, name()).unwrap();
     assert_eq!(next(&mut *dialer, &mut *listener).await, Event::Ready { link: LINK });
@@ -85,7 +86,8 @@ async fn abstract_sockets_are_found_by_either() {
         [(native as Make, libzmq as Make), (libzmq, native)].iter().enumerate()
     {
         let address = format!("ipc://@zmesh-test-{}-{number}", std::process::id()).parse().unwrap();
-        let (mut listener, mut dialer) = (listener(Options::default()), dialer(Options::default()));
+        let mut listener = listener(Options::default());
+        let mut dialer = dialer(Options::default());
         listener.bind(&address).unwrap();
         dialer.dial(LINK, &address, name()).unwrap();
         assert_eq!(next(&mut *dialer, &mut *listener).await, Event::Ready { link: LINK });
@@ -106,7 +108,8 @@ async fn native_dials_libzmq() {
 #[tokio::test]
 async fn idle_connections_stay_open() {
     for (listener, dialer) in [(native as Make, libzmq as Make), (libzmq, native)] {
-        let (mut listener, mut dialer) = (listener(Options::default()), dialer(Options::default()));
+        let mut listener = listener(Options::default());
+        let mut dialer = dialer(Options::default());
         let address = listener.bind(&any_port()).unwrap();
         dialer.dial(LINK, &address, name()).unwrap();
         assert_eq!(next(&mut *dialer, &mut *listener).await, Event::Ready { link: LINK });
@@ -194,7 +197,8 @@ async fn silence_is_tolerated_as_configured() {
         let address = listener.bind(&any_port()).unwrap();
         let _stream = falls_silent(&address, b"\x04\x07\x04PING\x00\x64\x00\x01a");
         poll_until(&mut listener, |listener| listener.counters().received == 1).await;
-        let (start, idle) = (now(), listener.idle_timeout);
+        let start = now();
+        let idle = listener.idle_timeout;
         let connection = listener.connections.values_mut().next().unwrap();
         connection.establish(start);
         let closed =
@@ -214,7 +218,8 @@ async fn input_is_delivered_before_a_failed_write_is_reported() {
     stream.set_nodelay(true).unwrap();
     stream.write_all(&b"\x00\x01b".repeat(5)).unwrap();
     drop(stream);
-    let (route, started) = (Route::Downstream(name()), now());
+    let route = Route::Downstream(name());
+    let started = now();
     while listener.send(route, &Bytes::new()) != Err(SendError::NotConnected) {
         assert!(now().duration_since(started) < DEADLINE, "the loss is not reported");
         drop(listener.poll_event(&mut Context::from_waker(Waker::noop())));
@@ -227,7 +232,8 @@ async fn input_is_delivered_before_a_failed_write_is_reported() {
 #[tokio::test]
 async fn silent_peers_get_few_pings() {
     let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
-    let (start, options) = (now(), Options::default());
+    let start = now();
+    let options = Options::default();
     let owner = ConnectionOwner::Link(LINK);
     let role = LocalEnd::Dialer(name());
     let waker = Waker::noop().clone();

@@ -377,7 +377,8 @@ fn seal_in_place(
 
 fn open(with: &SalsaBox, nonce: &Nonce, content: &[u8]) -> Result<Vec<u8>> {
     let (tag, content) = content.split_at_checked(TAG_BYTES).ok_or(Broken)?;
-    let (tag, mut content) = (GenericArray::from_slice(tag), content.to_vec());
+    let tag = GenericArray::from_slice(tag);
+    let mut content = content.to_vec();
     let opened = with.decrypt_in_place_detached(&(*nonce).into(), b"", &mut content, tag);
     opened.map(|()| content).map_err(|_| Broken)
 }

@@ -33,7 +33,8 @@ pub(super) fn compare(
 ) -> Result<Vec<ImportedKey>, Failure> {
     let both = read(source, keys)?.into_iter().zip(read(target, keys)?);
     let compare = |((ttl, contents), (copied_ttl, copied)): (KeyContents, KeyContents)| {
-        let (least, most) = (ttl.min(copied_ttl), ttl.max(copied_ttl));
+        let least = ttl.min(copied_ttl);
+        let most = ttl.max(copied_ttl);
         let difference = match (contents, copied) {
             _ if copied_ttl == MISSING => Some("missing in the target".to_owned()),
             _ if ttl == MISSING => Some("deleted in the source meanwhile".to_owned()),
@@ -58,7 +59,8 @@ pub(super) fn compare(
 fn read(server: &mut RedisServer, keys: &[SourceKey]) -> Result<Vec<KeyContents>, Failure> {
     let reads =
         keys.iter().flat_map(|key| whole(key).into_iter().chain([key.command("PTTL", &[])]));
-    let (mut replies, mut all) = (server.pipeline(reads)?.into_iter(), Vec::new());
+    let mut replies = server.pipeline(reads)?.into_iter();
+    let mut all = Vec::new();
     for key in keys {
         // The size is only an estimate, so a reply may still be refused.
         let reply =

@@ -54,7 +54,9 @@ pub(super) fn id_text(id: u128) -> String {
 }
 
 fn read(server: &mut RedisServer, start: &Cmd, paging: PageStep) -> Result<Vec<Value>, KeyError> {
-    let (mut all, mut position, mut count) = (Vec::new(), Some(0_u128), 16_usize);
+    let mut all = Vec::new();
+    let mut position = Some(0_u128);
+    let mut count = 16_usize;
     while let Some(at) = position {
         let mut command = start.clone();
         match paging {

@@ -103,7 +103,8 @@ fn stream(
 ) -> Result<Vec<Cmd>, KeyError> {
     let add = |entry: Value| Some((id_of(&entry)?, with(to, "XADD", &words_of(entry))));
     let mut entries = BTreeMap::from_iter(entries.into_iter().filter_map(add));
-    let (mut groups, mut deletions) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut deletions = Vec::new();
     for group in items(source.ask(key.command("XINFO GROUPS", &[]))?) {
         let name = field(&group, "name").unwrap_or_default();
         let last = field(&group, "last-delivered-id").unwrap_or_default();

@@ -111,7 +111,8 @@ impl RedisServer {
         commands: impl IntoIterator<Item = Cmd>,
         replies: &mut Vec<Value>,
     ) -> Result<(), Failure> {
-        let (mut packed, mut count) = (Vec::new(), 0);
+        let mut packed = Vec::new();
+        let mut count = 0;
         for command in commands {
             command.write_packed_command(&mut packed);
             count += 1;
@@ -150,7 +151,8 @@ impl RedisServer {
 
     /// The keys of the selected database. A scan may repeat some, but this does not.
     pub(super) fn keys(&mut self) -> Result<Vec<Vec<u8>>, Failure> {
-        let (mut all, mut cursor) = (BTreeSet::new(), 0_u64);
+        let mut all = BTreeSet::new();
+        let mut cursor = 0_u64;
         loop {
             let page: (u64, Vec<Vec<u8>>) =
                 self.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(1_000))?;

@@ -124,7 +124,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 async fn revoke(store: &StoreSession, args: &RevokeArgs, context: &Context) -> Result<(), Failure> {
-    let (kv, id) = (store.kv(), args.lease.id);
+    let kv = store.kv();
+    let id = args.lease.id;
     let find = async {
         let found = kv.leases(id.saturating_sub(1), 1).await?.into_iter().find(|it| it.id == id);
         Ok(found.ok_or(kv::Failure::LeaseUnknown { lease: id })?)
@@ -144,7 +145,8 @@ async fn revoke(store: &StoreSession, args: &RevokeArgs, context: &Context) -> R
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let store = StoreSession::connect(&args.connect).await?;
-    let (mut rows, mut after) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut after = 0;
     let leases = loop {
         let leases = match store.read(store.kv().leases(after, PAGE)).await {
             Ok(leases) => leases,

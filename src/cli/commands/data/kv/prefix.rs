@@ -48,7 +48,8 @@ pub(super) async fn clear(
         store.confirm(review, &loss)?;
     }
     let is_atomic = usage.unix_ms().is_some();
-    let (mut keys, mut first) = (0, None);
+    let mut keys = 0;
+    let mut first = None;
     let revision = loop {
         let kv = store.fenced_kv(fenced).with_acks(acks);
         let mut clear = if is_atomic {

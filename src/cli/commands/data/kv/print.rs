@@ -37,7 +37,8 @@ impl Row {
             value = String::new();
         }
         let lease = found.lease.map_or_else(|| "-".to_owned(), |lease| lease.to_string());
-        let (revision, version) = (found.revision.to_string(), found.version.to_string());
+        let revision = found.revision.to_string();
+        let version = found.version.to_string();
         let kind = attributes.kind.to_string();
         let ttl = attributes.ttl.map_or_else(|| "-".to_owned(), seconds);
         Self { json, cells: [text(&found.key), kind, ttl, revision, version, lease, value] }

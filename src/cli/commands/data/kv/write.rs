@@ -148,7 +148,8 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
     }
     let mut store = StoreSession::connect(&args.connect).await?;
     if args.prefix {
-        let (fenced, acks) = (&args.conditions.fenced, args.acks.unwrap_or_default());
+        let fenced = &args.conditions.fenced;
+        let acks = args.acks.unwrap_or_default();
         let cleared = prefix::clear(&mut store, &key, fenced, acks, &args.review, context).await;
         store.close().await;
         return cleared;

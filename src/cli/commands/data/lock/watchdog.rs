@@ -235,8 +235,10 @@ async fn watch(args: &Args) -> io::Result<()> {
     }
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     let mut input = BufReader::new(pipe::Receiver::from_owned_fd(input)?).lines();
-    let (lock, mut command) = (getppid(), None);
-    let (until, mut renewal) = (Arc::new(LockExpiry::default()), JoinSet::new());
+    let lock = getppid();
+    let mut command = None;
+    let until = Arc::new(LockExpiry::default());
+    let mut renewal = JoinSet::new();
     write_line("");
     loop {
         let line = tokio::select! {

@@ -174,7 +174,8 @@ impl SequentialAppender<'_> {
             };
             let Some(first) = first else { return Ok(()) };
             let ReadAheadRecord { found, _permit } = first?;
-            let (mut batch, mut bytes) = (vec![found], 0);
+            let mut batch = vec![found];
+            let mut bytes = 0;
             while batch.len() < BATCH_RECORDS
                 && let Ok(next) = input.try_recv()
             {
@@ -297,7 +298,9 @@ struct ReadAheadRecord {
 /// Reads standard input on a detached thread, because a blocking read cannot be interrupted.
 fn read_ahead(args: &Args, headers: Headers) -> mpsc::Receiver<Result<ReadAheadRecord, Failure>> {
     let (sender, ahead) = mpsc::channel(BATCH_RECORDS);
-    let (format, key, runtime) = (args.format.clone(), args.key.clone(), Handle::current());
+    let format = args.format.clone();
+    let key = args.key.clone();
+    let runtime = Handle::current();
     let budget = Arc::new(Semaphore::new(READ_AHEAD_BYTES));
     std::thread::spawn(move || {
         let mut reader = InputReader::new(io::stdin().lock(), format, key, headers);

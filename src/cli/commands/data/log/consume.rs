@@ -253,7 +253,8 @@ impl RecordHandler {
     }
 
     async fn fail(&self, delivery: Delivery, status: &str) -> Result<(), GroupError> {
-        let (offset, tries) = (delivery.offset, delivery.tries);
+        let offset = delivery.offset;
+        let tries = delivery.tries;
         tracing::warn!(offset, tries, status, "the command failed");
         // Only the error of the last attempt is kept, and only the others need a delay.
         if let Some(after) = self.retry_after
@@ -335,7 +336,8 @@ type CommandOutcome = Result<Option<Vec<u8>>, String>;
 
 /// Passes a record to a command, and waits for its end.
 async fn finish(mut child: Child, delivery: &Delivery) -> CommandOutcome {
-    let (input, output) = (child.stdin.take(), child.stdout.take());
+    let input = child.stdin.take();
+    let output = child.stdout.take();
     let feeding = async move {
         if let Some(mut input) = input {
             // Not every command reads its input.
@@ -350,8 +352,8 @@ async fn finish(mut child: Child, delivery: &Delivery) -> CommandOutcome {
         tokio::io::copy(&mut output, &mut tokio::io::sink()).await.map(|_| Some(result))
     };
     let (status, (), result) = tokio::join!(child.wait(), feeding, reading);
-    let (result, status) =
-        (result.map_err(|error| error.to_string())?, status.map_err(|error| error.to_string())?);
+    let result = result.map_err(|error| error.to_string())?;
+    let status = status.map_err(|error| error.to_string())?;
     if status.success() { Ok(result) } else { Err(status.to_string()) }
 }
 

@@ -97,7 +97,8 @@ pub(super) async fn last(topic: &Topic, records: u64) -> Result<u64, Error> {
 
 /// Returns the offset after skipping `records` records.
 async fn skip(topic: &Topic, from: u64, records: u64) -> Result<u64, Error> {
-    let (mut next, mut left) = (from, records);
+    let mut next = from;
+    let mut left = records;
     while left > 0 {
         let limits = ReadLimits {
             bytes: PAGE_BYTES,

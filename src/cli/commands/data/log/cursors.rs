@@ -81,7 +81,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let (session, view) = session.check(topic.view()).await?;
             session.change(topic.cursor(args.cursor.clone()).store(args.offset)).await?;
             if args.offset > view.next {
-                let (offset, end) = (args.offset, view.next);
+                let offset = args.offset;
+                let end = view.next;
                 tracing::warn!(offset, end, "the cursor is past the end: it skips future records");
             }
             print_done(&args.cursor, Some(args.offset), context)

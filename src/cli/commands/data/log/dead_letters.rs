@@ -51,7 +51,8 @@ pub(super) enum Settle<'a> {
 
 /// Returns all dead letters with their last failures.
 pub(super) async fn list(group: &Group) -> Result<Vec<Dead>, GroupError> {
-    let (letters, mut failures) = (group.all_dead_letters().await?, BTreeMap::new());
+    let letters = group.all_dead_letters().await?;
+    let mut failures = BTreeMap::new();
     for page in letters.chunks(BATCH_MAX) {
         failures.extend(group.failures(page[0].offset, BATCH_MAX).await?);
     }

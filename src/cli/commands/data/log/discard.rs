@@ -74,7 +74,8 @@ fn offset_or_end(text: &str) -> Result<u64, std::num::ParseIntError> {
 
 /// Replaces the options of a topic.
 pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failure> {
-    let (name, options) = (&args.options.topic, topics::options(&args.options)?);
+    let name = &args.options.topic;
+    let options = topics::options(&args.options)?;
     let session = LogSession::open(&args.options.connect).await?;
     let topic = session.log.topic(name.clone());
     let (session, view) = session.check(topic.view()).await?;
@@ -143,7 +144,8 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
     // Such an offset is a typo or belongs to another topic, and would discard every record.
     if before > view.next {
         session.client.close().await;
-        let (topic, next) = (&args.topic, view.next);
+        let topic = &args.topic;
+        let next = view.next;
         let message = format!("offset {before} is past the end of {topic}, which is {next}");
         return Err(Failure::new(Exit::Refused, message)
             .adding("nothing was changed")

@@ -48,7 +48,8 @@ pub(super) struct GroupOptionArgs {
 impl GroupOptionArgs {
     /// Applies the flags to `base`.
     pub(super) fn options(&self, base: GroupOptions) -> Result<GroupOptions, Failure> {
-        let (counts, valid) = (format!("1 to {PENDING_MAX}"), GroupOptions::default());
+        let counts = format!("1 to {PENDING_MAX}");
+        let valid = GroupOptions::default();
         let limits = [
             (
                 "--ack-timeout",
@@ -132,7 +133,8 @@ pub(super) async fn replace(
 
 async fn redefine(group: &Group, options: GroupOptions, policy: GroupPolicy) -> Result<(), Error> {
     let topic: ValidName = group.topic().name_bytes().try_into()?;
-    let (client, name) = (group.topic().client().await?, Bytes::from(group.name().to_owned()));
+    let client = group.topic().client().await?;
+    let name = Bytes::from(group.name().to_owned());
     let query = ListFiltered { topic: topic.clone(), from: name.clone().try_into()?, limit: 1 };
     let found = request::query(&client, query).await?.pop().filter(|it| it.name == group.name());
     let old = found.ok_or(Refusal::OptionsChanged)?.definition;

@@ -192,7 +192,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
-    let (log, within) = (session.log.clone(), session.client.time_left() / 2);
+    let log = session.log.clone();
+    let within = session.client.time_left() / 2;
     let of_topic = async |name: &str| {
         let topic = log.topic(name);
         rows(&topic, topic.groups().await?, within).await
@@ -295,7 +296,8 @@ async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failur
 async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
     let (session, group) = args.group.open().await?;
     let positions = async {
-        let (start, view) = (args.to.resolve(group.topic()).await?, group.topic().view().await?);
+        let start = args.to.resolve(group.topic()).await?;
+        let view = group.topic().view().await?;
         Ok::<_, GroupError>((start, view, group.status().await?))
     };
     let (session, (start, view, status)) = session.check(positions).await?;
@@ -305,8 +307,8 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
         let message = format!("the offset is past the topic's end, {offset}; nothing was done");
         return Err(Failure::new(Exit::Refused, message).next("to skip all jobs, use --to end"));
     }
-    let (repeated, skipped) =
-        (status.next.saturating_sub(offset), offset.saturating_sub(status.floor));
+    let repeated = status.next.saturating_sub(offset);
+    let skipped = offset.saturating_sub(status.floor);
     let effect = |verb: &str| {
         format!("up to {repeated} jobs {verb} run again, and up to {skipped} {verb} be skipped")
     };
@@ -343,9 +345,11 @@ fn show(
         }
         return context.out.json(&value);
     }
-    let (status, [waiting, running]) = (&row.status, row.ages());
+    let status = &row.status;
+    let [waiting, running] = row.ages();
     let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, .. } = status;
-    let (options, counts) = (&status.options, &status.counts);
+    let options = &status.options;
+    let counts = &status.counts;
     let PolicyStatus { policy, blocked_keys, blocked_records, is_paused, .. } = policy;
     let paused = if *is_paused { " (paused)" } else { "" };
     let Backoff { initial, factor, maximum, jitter, .. } = policy.backoff;

@@ -60,7 +60,8 @@ impl FromStr for Delimiter {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut bytes, mut rest) = (Vec::new(), text);
+        let mut bytes = Vec::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('\\') {
             bytes.extend_from_slice(before.as_bytes());
             let unknown =
@@ -120,7 +121,9 @@ impl<R: BufRead> InputReader<R> {
         headers: Headers,
     ) -> Self {
         let end = format.delimiter.clone().map_or_else(|| vec![b'\n'], |Delimiter(end)| end);
-        let (encoding, returns, line) = (None, Some(false), 0);
+        let encoding = None;
+        let returns = Some(false);
+        let line = 0;
         Self { input, format, key, headers, end, encoding, returns, line }
     }
 
@@ -149,7 +152,8 @@ impl<R: BufRead> InputReader<R> {
             let Some(at) = at else {
                 return Err(self.line_error("it has no key: the key delimiter is missing"));
             };
-            let (key, value) = (bytes[..at].to_vec(), bytes[at + delimiter.len()..].to_vec());
+            let key = bytes[..at].to_vec();
+            let value = bytes[at + delimiter.len()..].to_vec();
             return Ok(Record::with_key(key, value).into());
         }
         Ok(match &self.key {
@@ -323,7 +327,8 @@ mod tests {
         let windows = "gr\u{fc}n\r\n\r\ntwo\u{a0a}\u{a00}\r\nlast";
         let marked = format!("\u{feff}{windows}");
         let units = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
-        let (little, big): (Vec<u8>, Vec<u8>) = (units(u16::to_le_bytes), units(u16::to_be_bytes));
+        let little: Vec<u8> = units(u16::to_le_bytes);
+        let big: Vec<u8> = units(u16::to_be_bytes);
         for saved in [windows.as_bytes(), marked.as_bytes(), &little, &big] {
             assert_eq!(values(saved), clean, "{saved:?}");
         }

@@ -67,7 +67,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     | Command::Release(ReleaseArgs { of: args, .. })
     | Command::Status(args)) = command;
     let mut session = LogSession::open(&args.connect).await?;
-    let (topic, plain) = (session.log.topic(args.topic.clone()), QueueOptions::default());
+    let topic = session.log.topic(args.topic.clone());
+    let plain = QueueOptions::default();
     if let Command::Disable(DisableArgs { consent, .. })
     | Command::Enable(EnableArgs { consent, drop_when_full: true, .. }) = command
     {

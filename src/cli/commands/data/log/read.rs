@@ -258,11 +258,14 @@ impl TopicPrinter {
                 read = self.topic.read_with_headers(next, limits) => read,
             };
             if let (Err(Error::Refused(Refusal::OffsetTooOld { first })), 1..) = (&read, restarts) {
-                (next, end, restarts) = (*first, u64::MAX, restarts - 1);
+                next = *first;
+                end = u64::MAX;
+                restarts = restarts - 1;
                 continue;
             }
             let (page, headers) = read.map_err(|error| self.failed(error))?;
-            (end, restarts) = (end.min(page.end), 0);
+            end = end.min(page.end);
+            restarts = 0;
             let records = page.records.into_iter().zip(headers);
             let records = records.take_while(|(stored, _)| stored.offset < end);
             let records: Vec<_> =

@@ -27,7 +27,8 @@ pub(crate) struct Args {
 /// Prints the result as it is stored.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
-    let (jobs, within) = (session.jobs(&args.topic), session.client.timeout());
+    let jobs = session.jobs(&args.topic);
+    let within = session.client.timeout();
     let result = async { jobs.job(&args.id)?.result_bytes(args.wait.0).await }.await;
     session.client.close().await;
     let result = result.map_err(|error| {

@@ -250,7 +250,8 @@ async fn confirm(session: LogSession, yes: bool, records: u64) -> Result<LogSess
 }
 
 async fn append(args: &SubjectAppendArgs, context: &Context) -> Result<(), Failure> {
-    let (mut headers, mut terms) = (args.headers.headers()?, AppendTerms::default());
+    let mut headers = args.headers.headers()?;
+    let mut terms = AppendTerms::default();
     let ttl = args.ttl.map(|ttl| ttl.0.as_millis().max(1).to_string());
     for (name, value) in [(ID_HEADER, &args.record_id), (TTL_HEADER, &ttl)] {
         let inserted = value.iter().try_for_each(|value| headers.insert(name, value));
@@ -288,7 +289,8 @@ async fn append(args: &SubjectAppendArgs, context: &Context) -> Result<(), Failu
 }
 
 async fn purge(args: &PurgeArgs, context: &Context) -> Result<(), Failure> {
-    let (filter, kept) = (SubjectFilter::new(&args.pattern), args.keep.unwrap_or(0));
+    let filter = SubjectFilter::new(&args.pattern);
+    let kept = args.keep.unwrap_or(0);
     let range = match (args.offset, args.before) {
         (Some(offset), _) => PurgeRange::At(offset),
         (None, Some(before)) => PurgeRange::Before(before),

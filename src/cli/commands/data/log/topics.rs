@@ -83,7 +83,8 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
         row.view.options.compaction.is_some() || (*number < PAGE.into() && row.records.records > 1)
     };
     for (number, row) in rows.iter().enumerate().filter(may_have_gaps) {
-        let (topic, view) = (log.topic(row.topic.clone()), row.view);
+        let topic = log.topic(row.topic.clone());
+        let view = row.view;
         counting.spawn(async move {
             if view.options.compaction.is_none() {
                 let (status, index) = tokio::join!(
@@ -152,7 +153,9 @@ pub(super) fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
     // Validate each option separately, so that the error can name it.
     let compacted = |compaction| Some(TopicOptions { compaction: Some(compaction), ..defaults });
     let of_compaction = Compaction::default();
-    let (age, bytes, records) = (options.age, options.bytes, options.records);
+    let age = options.age;
+    let bytes = options.bytes;
+    let records = options.records;
     for (option, limits, candidate) in [
         ("--age", "1s to 100 years, in whole seconds", Some(TopicOptions { age, ..defaults })),
         ("--bytes", "1 or more", Some(TopicOptions { bytes, ..defaults })),

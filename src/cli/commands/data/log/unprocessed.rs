@@ -49,7 +49,8 @@ impl Consent {
 /// Describes the unprocessed jobs of a topic below an offset.
 pub(super) async fn below(topic: &Topic, before: u64) -> Result<Vec<String>, GroupError> {
     let counting = async {
-        let (view, groups) = (topic.view().await?, topic.groups().await?);
+        let view = topic.view().await?;
+        let groups = topic.groups().await?;
         let before = before.min(view.next);
         if groups.is_empty() && before > view.first && is_unread_queue(topic, &view).await? {
             return Ok(vec![counted(before - view.first, "unprocessed job")]);
@@ -151,14 +152,17 @@ pub(crate) async fn unattended_remarks(log: &Log, mirrors: &[Report]) -> Vec<Str
 }
 
 async fn unattended(topic: Topic, view: TopicView) -> Result<Vec<String>, GroupError> {
-    let (name, groups, mut remarks) = (topic.name(), topic.groups().await?, Vec::new());
+    let name = topic.name();
+    let groups = topic.groups().await?;
+    let mut remarks = Vec::new();
     if groups.is_empty() && is_unread_queue(&topic, &view).await? {
         let jobs = counted(view.next - view.first, "job");
         remarks.push(format!("warning: queue {name} has {jobs} and no consumer group"));
     }
     // A JetStream client takes records without joining.
     for status in groups.iter().filter(|it| it.lag > 0 && it.members == 0 && it.in_flight == 0) {
-        let (group, jobs) = (&status.name, counted(status.lag, "job"));
+        let group = &status.name;
+        let jobs = counted(status.lag, "job");
         if !topic.group(group).policy_status().await?.is_paused {
             remarks.push(format!(
                 "warning: consumer group {group} of {name} has {jobs} and no consumer"

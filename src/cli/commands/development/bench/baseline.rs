@@ -49,7 +49,8 @@ fn round_trip_us(bytes: usize) -> std::io::Result<f64> {
     });
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
-    let (clock, mut buffer) = (Clock::start(), vec![0; bytes]);
+    let clock = Clock::start();
+    let mut buffer = vec![0; bytes];
     let mut times = Vec::with_capacity(ROUND_TRIPS);
     for _ in 0..ROUND_TRIPS {
         let began = clock.now();

@@ -107,7 +107,8 @@ mod tests {
         assert!(svg.contains("set &lt;64&gt; &amp; more"));
         assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
         for tag in ["g", "text", "svg", "style"] {
-            let (opened, closed) = (format!("<{tag}"), format!("</{tag}>"));
+            let opened = format!("<{tag}");
+            let closed = format!("</{tag}>");
             let opened = svg.matches(&format!("{opened} ")).count()
                 + svg.matches(&format!("{opened}>")).count();
             assert_eq!(opened, svg.matches(&closed).count(), "{tag}");

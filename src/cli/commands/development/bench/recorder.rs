@@ -74,7 +74,8 @@ impl LatencyRecorder {
         self.latencies.saturating_record(nanos);
         self.recent.saturating_record(nanos);
         let last = self.last.get_or_insert(at);
-        (self.gap, *last) = (self.gap.max(at.saturating_sub(*last)), at.max(*last));
+        self.gap = self.gap.max(at.saturating_sub(*last));
+        *last = at.max(*last);
         if let Some(row) = self.row(at) {
             row.done += 1;
             row.longest = row.longest.max(latency);

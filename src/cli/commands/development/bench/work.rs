@@ -221,7 +221,8 @@ impl RunningLoad {
     /// Lets the tasks finish their operations and waits for in-flight messages. Operations that
     /// were scheduled but never started are counted, because they would have been the slowest.
     pub(super) async fn end(&mut self) {
-        let (shared, now) = (Arc::clone(&self.shared), self.shared.elapsed());
+        let shared = Arc::clone(&self.shared);
+        let now = self.shared.elapsed();
         let not_begun = shared.plan.schedule.not_begun(shared.next.load(Ordering::Relaxed), now);
         shared.stops.store(true, Ordering::Relaxed);
         while tokio::time::timeout(DRAIN_TIMEOUT, self.join()).await.is_err() {
@@ -254,7 +255,8 @@ impl RunningLoad {
         for chunk in acknowledged.chunks(64) {
             let reads = chunk.iter().map(|number| {
                 tokio::spawn({
-                    let (kv, key) = (kv.clone(), self.shared.key(*number));
+                    let kv = kv.clone();
+                    let key = self.shared.key(*number);
                     async move { kv.get(key).await }
                 })
             });
@@ -392,9 +394,11 @@ async fn follow(shared: Arc<BenchState>, mut tail: Tail) {
 
 impl BenchTask {
     async fn run(self, mut rng: fastrand::Rng) {
-        let (shared, schedule) = (Arc::clone(&self.shared), self.shared.plan.schedule);
+        let shared = Arc::clone(&self.shared);
+        let schedule = self.shared.plan.schedule;
         while !shared.stops.load(Ordering::Relaxed) {
-            let (number, now) = (shared.next.fetch_add(1, Ordering::Relaxed), shared.elapsed());
+            let number = shared.next.fetch_add(1, Ordering::Relaxed);
+            let now = shared.elapsed();
             let Some(at) = schedule.intended(number, now) else { return };
             let began = match at.checked_sub(now).filter(|wait| !wait.is_zero()) {
                 // On schedule: up to a millisecond of timer delay must not be attributed to the
@@ -421,9 +425,11 @@ impl BenchTask {
         began: Duration,
         rng: &mut fastrand::Rng,
     ) -> Result<(), zmesh::ErrorCode> {
-        let (shared, plan) = (&self.shared, &self.shared.plan);
+        let shared = &self.shared;
+        let plan = &self.shared.plan;
         let payload = shared.payload(began);
-        let (key, percent) = (shared.key(rng.u64(0..plan.keys)), rng.u8(0..100));
+        let key = shared.key(rng.u64(0..plan.keys));
+        let percent = rng.u8(0..100);
         match plan.scenario {
             Scenario::Request => {
                 let reply = self.node.request_raw(&self.peer, ECHO, payload).await;

@@ -209,7 +209,8 @@ impl LoadResults {
         loop {
             while reads.len() < READS_MAX {
                 let Some(key) = keys.next() else { break };
-                let (kv, bytes) = (kv.clone(), self.plan.value_bytes);
+                let kv = kv.clone();
+                let bytes = self.plan.value_bytes;
                 reads.spawn(async move { holds(&kv, &key, bytes).await });
             }
             match reads.join_next().await {

@@ -225,7 +225,8 @@ impl SiteProxy {
             // The loop ends when the `Link` is dropped, which closes the channel.
             while cut.has_changed().is_ok() {
                 let Ok((inbound, _)) = listener.accept().await else { continue };
-                let (host, mut cut) = (host.to_string(), cut.clone());
+                let host = host.to_string();
+                let mut cut = cut.clone();
                 tokio::spawn(async move {
                     let relay = async {
                         let mut inbound = inbound;

@@ -13,7 +13,8 @@ const FAILING: &str = "echo disk on fire >&2; exit 3";
 /// runs the file `serve` in the node's directory.
 fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
     let nodes = u16::try_from(scripts.len()).unwrap();
-    let (cluster, preset) = ("test".to_owned(), Preset::LowLatency);
+    let cluster = "test".to_owned();
+    let preset = Preset::LowLatency;
     let plan = ClusterPlan {
         cluster,
         nodes,

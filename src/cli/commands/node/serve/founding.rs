@@ -40,7 +40,8 @@ impl Founding {
         let Some(dir) = server.admin_token_file().and_then(Path::parent) else { return };
         let node = server.node();
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        let (name, dir) = (node.id(), dir.display());
+        let name = node.id();
+        let dir = dir.display();
         let mut text = format!("created a cluster with the member {name}\n");
         if !self.serve {
             text += &format!("  start it:                 zmesh serve --data-dir {dir}\n");

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn store_beyond_the_memory_of_a_member_is_reported() {
-        let (node, mut resources) = (NodeId::new("n1").unwrap(), ResourceStatus::default());
+        let node = NodeId::new("n1").unwrap();
+        let mut resources = ResourceStatus::default();
         assert!(remarks(&node, Some(&resources)).is_empty());
         resources.store_excess_bytes = 90 * MIB;
         assert!(remarks(&node, Some(&resources)).concat().starts_with("n1 holds 90MiB more"));
@@ -72,8 +73,10 @@ mod tests {
 
     #[test]
     fn advice_for_a_full_disk_names_what_fills_it() {
-        let (node, mut resources) = (NodeId::new("n1").unwrap(), ResourceStatus::default());
-        (resources.disk_spare_bytes, resources.topic_bytes) = (Some(0), 100);
+        let node = NodeId::new("n1").unwrap();
+        let mut resources = ResourceStatus::default();
+        resources.disk_spare_bytes = Some(0);
+        resources.topic_bytes = 100;
         let store = remarks(&node, Some(&resources)).concat();
         assert!(
             store.contains("has under 1MiB of disk") && store.contains("delete keys"),

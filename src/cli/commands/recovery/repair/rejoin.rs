@@ -84,7 +84,8 @@ pub(super) fn run(
         context.out.json(&record)?;
     } else {
         let would = if apply { "" } else { "would " };
-        let (from, to) = (dir.display(), aside.display());
+        let from = dir.display();
+        let to = aside.display();
         context.out.text(&if aside.starts_with(&dir) {
             format!("{would}move the replicas in {from} to {to}, and recreate them")
         } else {
@@ -175,7 +176,8 @@ fn quarantine(
         renamed => renamed.map_err(|error| unchanged("rename", dir, &error))?,
     }
     fs::rename(&new, dir).and_then(|()| disk.sync_dir(parent)).map_err(|error| {
-        let (dir, aside) = (dir.display(), aside.display());
+        let dir = dir.display();
+        let aside = aside.display();
         Failure::new(Exit::Refused, format!("cannot recreate {dir}: {error}"))
             .next(format!("do not start the node: rename {aside} back, and run the command again"))
     })?;
@@ -207,7 +209,9 @@ fn quarantine_within(
     };
     let replaced = replicas.iter().copied().chain([Path::new(GROUPS_FILE)]).try_for_each(replace);
     replaced.and_then(|()| disk.sync_dir(&aside)).and_then(|()| disk.sync_dir(dir)).map_err(|error| {
-        let (dir, aside, new) = (dir.display(), aside.display(), new.display());
+        let dir = dir.display();
+        let aside = aside.display();
+        let new = new.display();
         Failure::new(Exit::Refused, format!("cannot replace the replicas in {dir}: {error}")).next(
             format!("do not start the node: move the old replicas to {aside}, and those in {new} to {dir}"),
         )
@@ -270,8 +274,10 @@ mod tests {
 
     #[test]
     fn replicas_of_a_mount_point_are_quarantined_within_it() {
-        let (mount, disk): (_, Arc<dyn Disk>) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk));
-        let (dir, replicas) = (mount.path(), ["kv", "log0"].map(Path::new));
+        let mount = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let dir = mount.path();
+        let replicas = ["kv", "log0"].map(Path::new);
         for replica in replicas {
             fs::create_dir(dir.join(replica)).unwrap();
             fs::write(dir.join(replica).join("meta"), "damaged").unwrap();

@@ -52,7 +52,8 @@ fn print(stored: &Stored, out: Output) -> Result<(), Failure> {
     if out.is_json() {
         let mut json =
             event.map_or_else(|| json!({ "event": "unknown", "value": raw() }), |it| json!(it));
-        (json["offset"], json["timestamp"]) = (json!(stored.offset), json!(stored.timestamp));
+        json["offset"] = json!(stored.offset);
+        json["timestamp"] = json!(stored.timestamp);
         return out.json(&json);
     }
     let time =

@@ -92,7 +92,8 @@ pub(super) async fn add(
         let failure = Failure::new(Exit::Usage, "an identity cannot be added as revoked");
         return Err(failure.next(format!("zmesh access revoke {}", args.name)));
     }
-    let (policy, mut changes) = (session.read().await?, Vec::new());
+    let policy = session.read().await?;
+    let mut changes = Vec::new();
     let before = policy.identities.get(&args.name).filter(|it| it.role != Role::Revoked).cloned();
     // What is kept must not undo a revocation that was made meanwhile.
     changes.extend(before.is_some().then_some(Change::Expect(policy.revision)));
@@ -155,7 +156,8 @@ pub(super) async fn revoke(
     args: &RevokeIdentityArgs,
     session: &PolicySession<'_>,
 ) -> Result<(), Failure> {
-    let (policy, name) = (session.read().await?, &args.whose);
+    let policy = session.read().await?;
+    let name = &args.whose;
     let change = match name.as_str().parse() {
         Ok(key) => {
             let is_dialed = |peer: PeerView| peer.address.and_then(|it| it.key()) == Some(key);
@@ -196,14 +198,16 @@ async fn warn_of_tokens(before: &Definition, name: &NodeId, session: &PolicySess
         return;
     }
     warn_of_stale_tokens(session.client).await;
-    let (client, timeout) = (session.client, session.client.time_left() / 3);
+    let client = session.client;
+    let timeout = session.client.time_left() / 3;
     let Ok(stored) = stored_policy(&session.access().with_timeout(timeout)).await else { return };
     let status = status::ask(&client.node, &client.peer, timeout).await;
     let has_lookups = !status.is_ok_and(|it| it.build.transport == Kind::Libzmq);
     let tokens =
         stored.definition.join_tokens.iter().filter(|it| it.role != Role::Peer && !it.single_use);
     for token in tokens.filter(|token| !has_lookups || !stored.ledger.outlives_members(token)) {
-        let (id, name) = (token.id(), token.program().0);
+        let id = token.id();
+        let name = token.program().0;
         tracing::warn!(
             "the join token {id} stops working once all members that it names are replaced: renew it \
              with `zmesh access rotate {name} --overlap 7d`"

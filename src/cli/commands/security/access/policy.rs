@@ -70,7 +70,8 @@ pub(super) async fn enforce(args: &Enforce, session: &PolicySession<'_>) -> Resu
 }
 
 pub(super) async fn show(args: &ShowArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let (policy, out) = (session.read().await?, session.context.out);
+    let policy = session.read().await?;
+    let out = session.context.out;
     let Definition { enforced, rules, quotas, .. } = &policy;
     let rules =
         args.rules.then(|| json!({ "enforced": enforced, "rules": rules, "quotas": quotas }));
@@ -86,7 +87,8 @@ pub(super) async fn show(args: &ShowArgs, session: &PolicySession<'_>) -> Result
 }
 
 pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let (file, out) = (PolicyFile::load(&args.file)?, session.context.out);
+    let file = PolicyFile::load(&args.file)?;
+    let out = session.context.out;
     let stored = stored_policy(&session.access()).await.map_err(|error| unread(&error))?;
     let current = &stored.definition;
     if file.fields.contains_key("revision")
@@ -101,7 +103,8 @@ pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(
     let predict =
         |amendment| stored.amended(amendment, session.now).map_err(|it| failed(&it.into()));
     // What has expired is not the file's doing.
-    let (nothing, next) = (Amendment::default(), predict(&amendment)?.definition);
+    let nothing = Amendment::default();
+    let next = predict(&amendment)?.definition;
     let differences = predict(&nothing)?.definition.differences(&next);
     let mut known = next.clone();
     known.rules.clone_from(&current.rules);
@@ -165,8 +168,8 @@ impl PolicyFile {
     /// The changes that make the policy agree with the file. Credentials count only in an edited copy
     /// of the current revision: in any other file, they are an outdated record.
     fn changes(&self, current: &Definition) -> Vec<Change> {
-        let (wanted, has_credentials) =
-            (self.completed(current), self.fields.contains_key("identities"));
+        let wanted = self.completed(current);
+        let has_credentials = self.fields.contains_key("identities");
         if has_credentials && wanted.revision == current.revision {
             return vec![Change::Expect(current.revision), Change::Replace(wanted)];
         }

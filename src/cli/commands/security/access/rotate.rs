@@ -31,14 +31,16 @@ pub(crate) struct RotateArgs {
 
 /// Prints the new join token and then the new bearer token, as far as the identity gets them.
 pub(super) async fn run(args: &RotateArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let (name, out) = (&args.name, session.context.out);
+    let name = &args.name;
+    let out = session.context.out;
     // A join token names the members to which this command is linked.
     session.client.settle().await;
     let account = session.read().await?.identities.remove(name);
     let key_files = account.map_or(0, |it| it.keys.len().saturating_sub(it.temporary_keys.len()));
     let mut rotation = Rotation::default();
     rotation.overlap = args.overlap.as_ref().map(|overlap| overlap.0).unwrap_or_default();
-    (rotation.ttl, rotation.keys) = (args.ttl.map(|ttl| ttl.0), args.key.clone());
+    rotation.ttl = args.ttl.map(|ttl| ttl.0);
+    rotation.keys = args.key.clone();
     let rotated = join::rotate(&args.force.apply(session.access()), name, &rotation).await;
     let Rotated { revision, join_token, bearer_token, .. } =
         rotated.map_err(|error| failed(&error))?;

@@ -115,14 +115,16 @@ impl Rules {
 }
 
 pub(super) async fn grant(args: &GrantArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let (changes, who) = (args.rules.changes(Change::Grant)?, &args.rules.who);
+    let changes = args.rules.changes(Change::Grant)?;
+    let who = &args.rules.who;
     args.force.require_known(who.as_str(), may_exist(&session.read().await?, who))?;
     session.change(changes).await
 }
 
 /// Whether a name is more than a typo. Without identities in the policy, they are all in files.
 pub(super) fn may_exist(policy: &Definition, who: &Who) -> bool {
-    let (name, accounts) = (who.as_str(), || policy.identities.values());
+    let name = who.as_str();
+    let accounts = || policy.identities.values();
     let programs =
         || policy.join_tokens.iter().filter(|it| it.role != Role::Peer).map(|it| it.program().0);
     name.ends_with('*')
@@ -177,7 +179,8 @@ pub(super) async fn check(
     let stored = policy.identity(args.who.as_str());
     let identity = stored.clone().unwrap_or_else(|| Identity::new(args.who.clone(), Role::Client));
     let decision = policy.explain(&identity, args.verb, args.what.as_bytes());
-    let (is_allowed, out) = (!matches!(decision, Decision::Denied(_)), session.context.out);
+    let is_allowed = !matches!(decision, Decision::Denied(_));
+    let out = session.context.out;
     if out.is_json() {
         let rule = if let Decision::Granted(rule) = &decision { Some(rule) } else { None };
         out.json(&json!({

@@ -64,7 +64,8 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 
 async fn issue(args: &Issue, session: &PolicySession<'_>) -> Result<(), Failure> {
     let issued = session.access().issue_token(args.name.clone(), args.expiry.until(session)).await;
-    let (token, out) = (issued.map_err(|error| failed(&error))?, session.context.out);
+    let token = issued.map_err(|error| failed(&error))?;
+    let out = session.context.out;
     let id = TokenHash::of(token.as_bytes()).id();
     if out.is_json() {
         out.json(&json!({ "id": id, "name": args.name, "token": token }))

@@ -112,7 +112,8 @@ fn list_expires_with_all_its_elements() {
 
 #[test]
 fn transaction_must_not_commit_after_create_and_delete() {
-    let (create, delete) = (at(10, Set(0, 100, None), Reply::Ok), at(20, Del(0), Number(1)));
+    let create = at(10, Set(0, 100, None), Reply::Ok);
+    let delete = at(20, Del(0), Number(1));
     let history = |watch, exec| anomaly(&[watch, create.clone(), delete.clone(), exec]);
     assert_eq!(history(watch(25), exec(30, 0)), None);
     assert_eq!(history(watch(0), Operation { outcome: Outcome::Aborted, ..exec(30, 0) }), None);

@@ -10,7 +10,8 @@ impl World {
 
     fn set_filter(&mut self, group: &str, patterns: &[&str]) {
         let replaces = self.groups().describe(group).map(|it| Box::new(it.definition));
-        let (mut definition, start) = (Box::<GroupDefinition>::default(), GroupStart::End);
+        let mut definition = Box::<GroupDefinition>::default();
+        let start = GroupStart::End;
         definition.terms.filter = SubjectFilter::new(patterns);
         self.run(DefineGroup {
             topic: valid("t"),
@@ -56,7 +57,8 @@ fn record_counts_once_and_its_removal_is_noticed_under_another_filter() {
 
 #[test]
 fn long_poll_notices_a_consumer_group_that_is_ready_again() {
-    let (mut world, mut known) = (World::crowded(), 0);
+    let mut world = World::crowded();
+    let mut known = 0;
     let poll = |known| ListReady { topic: valid("t"), known };
     let waits = |world: &World, known| world.machine.must_wait(&poll(known).request().unwrap());
     assert!(waits(&world, known));

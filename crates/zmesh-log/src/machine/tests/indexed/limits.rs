@@ -18,9 +18,11 @@ impl World {
     }
 
     fn add_group(&mut self, group: &str, set: impl FnOnce(&mut GroupDefinition)) {
-        let (mut definition, start) = (Box::default(), GroupStart::Offset(0));
+        let mut definition = Box::default();
+        let start = GroupStart::Offset(0);
         set(&mut definition);
-        let (topic, group) = (valid("t"), valid(group));
+        let topic = valid("t");
+        let group = valid(group);
         let verdict = self.run(DefineGroup { topic, group, start, definition, replaces: None });
         assert!(matches!(verdict, GroupVerdict::Defined(_)), "{verdict:?}");
     }
@@ -28,7 +30,8 @@ impl World {
     fn redefine(&mut self, change: impl FnOnce(&mut SubjectOptions)) -> Option<Refusal> {
         let index = self.machine.topics[&name("t")].subjects.as_ref();
         let replaces = index.map(|it| Box::new(it.head.options.clone()));
-        let (topic, mut options) = (valid("t"), replaces.clone().unwrap_or_default());
+        let topic = valid("t");
+        let mut options = replaces.clone().unwrap_or_default();
         change(&mut options);
         self.refusal(&DefineSubjects {
             topic,
@@ -43,7 +46,8 @@ impl World {
 
     fn schedule_soon(&mut self, values: &[&str]) -> Option<Refusal> {
         self.pass(1);
-        let (Append { count, records, .. }, due) = (append("t", 0, values), Due::After(1));
+        let Append { count, records, .. } = append("t", 0, values);
+        let due = Due::After(1);
         self.refusal(&ScheduleRecords { topic: valid("t"), must_exist: false, due, count, records })
     }
 
@@ -83,7 +87,8 @@ proptest! {
         (options.records, options.subject_records) = (records, subject_records);
         (options.rejects_when_full, options.rejects_when_subject_full) = rejects;
         options.bytes = bytes.map(|it| it * 30);
-        let (mut world, mut oracle) = (World::indexed(&options), World::indexed(&options));
+        let mut world = World::indexed(&options);
+        let mut oracle = World::indexed(&options);
         for batch in batches {
             let batch = Vec::from_iter(batch.iter().map(|it| plain(SUBJECTS[it.0].into(), it.1)));
             let before = oracle.machine.clone();
@@ -113,7 +118,8 @@ proptest! {
 
 #[test]
 fn definition_adopts_all_early_records_or_none() {
-    let (mut world, mut standby) = (World::new(), World::new());
+    let mut world = World::new();
+    let mut standby = World::new();
     let early = [plain("a".into(), 3), plain("b".into(), 5)];
     let id = world.run(native(&early[..1])).id;
     let stray = AppendEach { id: 0, terms: vec![], append: native(&early) };
@@ -121,10 +127,12 @@ fn definition_adopts_all_early_records_or_none() {
     world.run(native(&early[1..]));
     standby.machine.stand_by();
     standby.follow(&world, &LogMachine::new());
-    let (cut, before) = (world.machine.clone(), world.contents());
+    let cut = world.machine.clone();
+    let before = world.contents();
     let define = |known: usize, limit| {
         let mut options = Box::<SubjectOptions>::default();
-        (options.records, options.retention) = (Some(limit), SubjectRetention::Interest);
+        options.records = Some(limit);
+        options.retention = SubjectRetention::Interest;
         let records = early[..known].iter().map(|it| RecordOutline::new(it.0.clone(), 0).unwrap());
         let adopts = Some(TopicOutline { id, first: 0, records: records.collect() }.into());
         DefineSubjects {
@@ -156,8 +164,11 @@ fn definition_adopts_all_early_records_or_none() {
 fn empty_topic_in_use_gets_no_index_that_would_discard_its_work() {
     // Whether the options are refused with a consumer group, and with a scheduled record.
     let check = |change: fn(&mut SubjectOptions), expected: [bool; 2]| {
-        let (mut consumed, mut scheduled) = (World::new(), World::new());
-        let (group, start, (options, policy)) = ("g".to_owned(), Start::First, Default::default());
+        let mut consumed = World::new();
+        let mut scheduled = World::new();
+        let group = "g".to_owned();
+        let start = Start::First;
+        let (options, policy) = Default::default();
         let command = CreateWithPolicy { group, start, options, policy }.request().unwrap();
         consumed.apply_with(&Command::Group { topic: name("t"), command }, &mut effects());
         assert_eq!(scheduled.schedule_soon(&["a", "b"]), None);
@@ -201,7 +212,8 @@ fn topic_has_more_than_1_024_watchers_and_captures() {
 fn memory_limits_the_pending_records_and_a_position_still_fits() {
     let mut world = World::indexed(&SubjectOptions::default());
     world.add_group("g", |it| it.options.pending_max = u32::MAX);
-    let (append, take) = (native(&vec![plain("a".into(), 0); 1_024]), taking("g", 1_024));
+    let append = native(&vec![plain("a".into(), 0); 1_024]);
+    let take = taking("g", 1_024);
     for round in 0..129 {
         world.run(append.clone());
         assert_eq!(world.machine.growth(&take.request().unwrap()).is_some(), round >= 64);
@@ -252,7 +264,8 @@ fn released_record_returns_although_it_needs_no_ack() {
 
 #[test]
 fn cumulative_ack_spares_a_record_that_reached_nobody() {
-    let (release, ack) = ((1, OffsetVerdict::Release), (2, OffsetVerdict::Ack));
+    let release = (1, OffsetVerdict::Release);
+    let ack = (2, OffsetVerdict::Ack);
     for verdicts in [[release, ack], [ack, release]] {
         let mut world = World::indexed(&SubjectOptions::default());
         world.offer(vec![plain("a".into(), 1); 3]);
@@ -290,7 +303,8 @@ fn due_record_is_dismissed_or_cancelled_by_one_append() {
     world.offer(vec![due("junk"), due("schedule")]);
     let mut records = vec![plain("a".into(), 0); 3];
     records[0].1.cause = Some(RecordCause::Unusable { offset: 0 });
-    (records[1].1.cancels, records[2].1.cancels) = (Some(name("junk")), Some(name("schedule")));
+    records[1].1.cancels = Some(name("junk"));
+    records[2].1.cancels = Some(name("schedule"));
     let expected =
         [AppendOutcome::Needless, AppendOutcome::NotCancellable, AppendOutcome::Stored(2)];
     assert_eq!(world.offer(records), expected);
@@ -309,7 +323,8 @@ fn purge_moves_the_ack_floor_of_the_groups_that_it_concerns() {
     }
     world.run(taking("all", 1));
     for (filter, floors) in [(1, [2, 4, 0]), (0, [4; 3])] {
-        let (filter, range) = (filter_of(filter), PurgeRange::Keep(0));
+        let filter = filter_of(filter);
+        let range = PurgeRange::Keep(0);
         world.run(PurgeRecords { topic: valid("t"), filter, range });
         let groups = world.machine.topics[&name("t")].groups.describe_from("");
         let found = Vec::from_iter(groups.map(|it| [it.finished_end, it.delivered_end]));
@@ -328,8 +343,9 @@ fn sealed_topic_refuses_scheduled_records() {
 fn record_is_refused_exactly_if_it_alone_exceeds_the_bytes() {
     for (is_scheduled, rejects) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut options = SubjectOptions::default();
-        (options.bytes, options.record_overhead, options.rejects_when_full) =
-            (Some(200), 30, rejects);
+        options.bytes = Some(200);
+        options.record_overhead = 30;
+        options.rejects_when_full = rejects;
         let mut world = World::indexed(&options);
         let mut write = |bytes: u64| {
             let value = "x".repeat(bytes.try_into().unwrap());
@@ -361,7 +377,8 @@ fn scheduled_record_beyond_a_lowered_limit_displaces_nothing() {
 #[test]
 fn subject_loses_its_excess_when_its_limit_starts_to_replace() {
     let mut options = SubjectOptions::default();
-    (options.subject_records, options.rejects_when_subject_full) = (Some(1), true);
+    options.subject_records = Some(1);
+    options.rejects_when_subject_full = true;
     let mut world = World::indexed(&options);
     assert_eq!(world.schedule_soon(&["a", "b"]), None);
     world.release_due();
@@ -385,7 +402,9 @@ fn stored_records_keep_their_subjects_and_sizes() {
 #[test]
 fn scheduled_records_wait_until_their_bytes_fit() {
     let mut options = SubjectOptions::default();
-    (options.bytes, options.rejects_when_full, options.record_overhead) = (Some(1_000), true, 400);
+    options.bytes = Some(1_000);
+    options.rejects_when_full = true;
+    options.record_overhead = 400;
     let mut world = World::indexed(&options);
     assert_eq!(world.schedule_soon(&["a", "b", "c"]), None);
     let query = NextRelease { turn: 0 }.request().unwrap();

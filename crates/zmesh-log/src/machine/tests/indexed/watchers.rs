@@ -6,11 +6,14 @@ impl World {
     /// A topic with one record per subject, and a bound consumer group.
     fn watched(acks: AckMode, pushes_to: &str) -> Self {
         let mut options = SubjectOptions::default();
-        (options.subject_records, options.allows_rollups) = (Some(1), true);
-        let (mut world, mut definition) =
-            (Self::indexed(&options), Box::<GroupDefinition>::default());
-        (definition.terms.acks, definition.terms.pushes_to) = (acks, name(pushes_to));
-        let (topic, group) = (valid("t"), valid("g"));
+        options.subject_records = Some(1);
+        options.allows_rollups = true;
+        let mut world = Self::indexed(&options);
+        let mut definition = Box::<GroupDefinition>::default();
+        definition.terms.acks = acks;
+        definition.terms.pushes_to = name(pushes_to);
+        let topic = valid("t");
+        let group = valid("g");
         world.run(DefineGroup { topic, group, start: GroupStart::End, definition, replaces: None });
         world.watch(Some(0));
         world
@@ -31,7 +34,8 @@ impl World {
             record_overhead: 0,
             takes_one: true,
         });
-        let (topic, group) = (valid("t"), valid("g"));
+        let topic = valid("t");
+        let group = valid("g");
         let taken = self.run(ExchangeRecords { topic, group, id: 0, verdicts: vec![], demand });
         let offsets = Vec::from_iter(taken.unwrap().records.iter().map(|it| it.offset));
         for offset in &offsets {
@@ -95,7 +99,8 @@ fn watcher_gets_nothing_that_a_purge_covers() {
 
 #[test]
 fn promoted_standby_delivers_no_replaced_record() {
-    let (mut world, mut standby) = (World::watched(AckMode::None, "inbox"), World::new());
+    let mut world = World::watched(AckMode::None, "inbox");
+    let mut standby = World::new();
     world.update("abb");
     standby.machine.stand_by();
     standby.follow(&world, &LogMachine::new());

@@ -68,7 +68,8 @@ impl Store {
 
     /// Writes a draft as a client would. Returns false if another writer won.
     fn write(&mut self, holder: &mut Holder, draft: DraftChange) -> bool {
-        let (on, settled) = (draft.on, self.apply(draft.transaction.clone()));
+        let on = draft.on;
+        let settled = self.apply(draft.transaction.clone());
         if settled.unmet.is_none() {
             holder.apply_committed(draft, settled.revision).unwrap();
             return true;
@@ -105,7 +106,8 @@ fn value(holder: &Holder) -> Value {
 
 #[test]
 fn change_is_delivered_to_others_but_not_to_its_author() {
-    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let mut store = Store::default();
+    let [mut ada, mut bob] = holders();
     assert_eq!(store.change(&mut ada, set("", json!({})), None).unwrap(), 1);
     store.change(&mut ada, set("/a", 1), None).unwrap();
     store.deliver(&mut ada, usize::MAX).unwrap();
@@ -123,7 +125,9 @@ fn change_is_delivered_to_others_but_not_to_its_author() {
 /// Undoing a mirror's replacement brings back a change that another cluster made at this version.
 #[test]
 fn change_that_is_replaced_at_the_same_version_is_noticed() {
-    let (mut east, mut west, [mut ada, mut bob]) = (Store::default(), Store::default(), holders());
+    let mut east = Store::default();
+    let mut west = Store::default();
+    let [mut ada, mut bob] = holders();
     let create = ada.draft(&read(&set("", json!({}))).unwrap(), None).unwrap().unwrap();
     west.apply(create.transaction.clone());
     assert!(east.write(&mut ada, create));
@@ -140,14 +144,16 @@ fn change_that_is_replaced_at_the_same_version_is_noticed() {
 /// The second writer gets a conflict, unless it touches a different part.
 #[test]
 fn second_write_to_the_same_part_conflicts() {
-    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let mut store = Store::default();
+    let [mut ada, mut bob] = holders();
     let on = store.change(&mut ada, set("", json!({ "a": 1, "b": 1, "list": [] })), None).unwrap();
     store.load(&mut bob);
     let theirs = store.change(&mut ada, set("/a", 2), Some(on)).unwrap();
     assert_eq!(store.change(&mut bob, set("/b", 2), Some(on)), Ok(theirs + 1));
     let lost = store.change(&mut bob, set("/a", 3), Some(on)).unwrap_err();
     assert_eq!(lost.effect(), crate::error::Effect::None);
-    let (path, from) = ("/a".to_owned(), "ada".to_owned());
+    let path = "/a".to_owned();
+    let from = "ada".to_owned();
     let conflict = Conflict { path, from, version: theirs, patch: set("/a", 2) };
     assert_eq!(lost, Error::Conflict(Box::new(conflict)));
     for holder in [&mut ada, &mut bob] {
@@ -164,7 +170,8 @@ fn second_write_to_the_same_part_conflicts() {
 /// The store and the copies keep a bounded history, which is enough for late joiners.
 #[test]
 fn old_changes_are_dropped_and_late_joiners_catch_up() {
-    let (mut store, [mut ada, mut slow]) = (Store::default(), holders());
+    let mut store = Store::default();
+    let [mut ada, mut slow] = holders();
     store.change(&mut ada, set("", json!({ "list": [] })), None).unwrap();
     store.load(&mut slow);
     let mut number = slow.last();
@@ -187,7 +194,8 @@ fn old_changes_are_dropped_and_late_joiners_catch_up() {
 
 #[test]
 fn versions_are_not_reused_after_deletion() {
-    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let mut store = Store::default();
+    let [mut ada, mut bob] = holders();
     let first = store.change(&mut ada, set("", 1), None).unwrap();
     store.load(&mut bob);
     store.apply(record::delete("plan"));
@@ -205,7 +213,8 @@ fn versions_are_not_reused_after_deletion() {
 /// recreated.
 #[test]
 fn damage_is_reported_until_the_document_is_recreated() {
-    let (mut store, [mut ada, mut bob]) = (Store::default(), holders());
+    let mut store = Store::default();
+    let [mut ada, mut bob] = holders();
     store.change(&mut ada, set("", json!({})), None).unwrap();
     store.load(&mut bob);
     let mut number = bob.last();

@@ -50,7 +50,8 @@ impl Kv {
     }
 
     async fn usage_from(&self, respondent: Respondent<'_>) -> Result<Usage, Error> {
-        let (usage, state) = (GetUsage {}.request()?, GetState {}.request()?);
+        let usage = GetUsage {}.request()?;
+        let state = GetState {}.request()?;
         let (node, applied) = self.send_either(respondent, usage, state).await?;
         Ok(decode::<GetUsage>(node, applied)?.found)
     }

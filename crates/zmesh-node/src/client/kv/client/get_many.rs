@@ -79,7 +79,8 @@ impl GetMany {
     /// Reads the keys as they were at this revision: a number, or a [`Revision`].
     pub fn at(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
-        (self.kv, self.revision) = (self.kv.of_revision(revision), revision.number);
+        self.kv = self.kv.of_revision(revision);
+        self.revision = revision.number;
         self
     }
 
@@ -87,7 +88,8 @@ impl GetMany {
     /// [`Get::at_least`](super::Get::at_least).
     pub fn at_least(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
-        (self.kv, self.at_least) = (self.kv.of_revision(revision), Some(revision.number));
+        self.kv = self.kv.of_revision(revision);
+        self.at_least = Some(revision.number);
         self
     }
 
@@ -100,7 +102,8 @@ impl GetMany {
     /// Reads whatever this replica has applied, like [`Kv::get_stale`]. It never waits for the
     /// replica to catch up.
     pub fn stale(mut self, replica: &NodeId) -> Self {
-        (self.replica, self.is_stale) = (Some(replica.clone()), true);
+        self.replica = Some(replica.clone());
+        self.is_stale = true;
         self
     }
 
@@ -174,7 +177,8 @@ impl GetMany {
     /// Makes further requests read the state that the first one has read, in the same cluster.
     fn stay_at(&mut self, revision: u64, time: u64) {
         if self.revision == 0 {
-            (self.revision, self.as_of) = (revision, time);
+            self.revision = revision;
+            self.as_of = time;
         }
         self.at_least = self.at_least.map(|least| least.max(self.revision));
         self.kv = self.kv.of_revision(self.revision.into());
@@ -189,7 +193,9 @@ impl GetMany {
     }
 
     async fn read_page(&self, keys: &[Bytes]) -> Result<KeysRead, Error> {
-        let (as_of, at_least, revision) = (self.as_of, self.at_least.unwrap_or(0), self.revision);
+        let as_of = self.as_of;
+        let at_least = self.at_least.unwrap_or(0);
+        let revision = self.revision;
         let query = GetEntries { as_of, at_least, revision, keys: keys.to_vec() }.request()?;
         let (node, applied) = self.kv.send(self.respondent(), query).await?;
         let answer = decode::<GetEntries>(node.clone(), applied)?;

@@ -294,7 +294,8 @@ impl Kv {
         let prefix = format!("{PREFIX}{name}/");
         let key_bytes = prefix.len() + NUMBER_DIGITS;
         let mut pages = self.list(KeyRange::prefix(prefix)).keys_only().pages();
-        let (mut queue, mut revision) = (Vec::new(), 0);
+        let mut queue = Vec::new();
+        let mut revision = 0;
         while let Some(page) = pages.next().await? {
             revision = page.revision;
             // Longer keys belong to other locks whose names extend this one after a slash.

@@ -84,7 +84,8 @@ impl Kv {
         prefix: impl Into<Bytes>,
         topic: &Topic,
     ) -> CreateFeed {
-        let (kv, topic) = (self.clone(), topic.clone());
+        let kv = self.clone();
+        let topic = topic.clone();
         CreateFeed { kv, name: name.into(), prefix: prefix.into(), topic, has_current_keys: false }
     }
 
@@ -168,7 +169,8 @@ impl Kv {
         // Records that are committed from now on must not keep the loop going.
         let revision = revision.min(self.state().await?.revision);
         let command = DiscardRecords { topic: topic.to_owned().into(), revision };
-        let (kv, mut discarded) = (Self { client: self.client.without_key(), ..self.clone() }, 0);
+        let kv = Self { client: self.client.without_key(), ..self.clone() };
+        let mut discarded = 0;
         while let count @ 1.. = kv.command(&command).await?.found.removed {
             discarded += count;
         }
@@ -204,7 +206,8 @@ impl Kv {
         // Records that are scheduled from now on must not keep the loop going.
         let present = self.scheduled_counts().await?.remove(topic).unwrap_or(0);
         let command = DiscardDelayed { topic: topic.to_owned().into() };
-        let (kv, mut discarded) = (Self { client: self.client.without_key(), ..self.clone() }, 0);
+        let kv = Self { client: self.client.without_key(), ..self.clone() };
+        let mut discarded = 0;
         while discarded < present
             && let count @ 1.. = kv.command(&command).await?.found.removed
         {
@@ -218,7 +221,8 @@ impl Kv {
     #[doc(hidden)]
     pub async fn add_processed(&self, group: &GroupId, runs: &[Run]) -> Result<(), Error> {
         for runs in runs.chunks(RUNS_MAX) {
-            let (group, runs) = (group.clone(), runs.to_vec());
+            let group = group.clone();
+            let runs = runs.to_vec();
             self.command(&AddProcessed { group, runs }).await?;
         }
         Ok(())

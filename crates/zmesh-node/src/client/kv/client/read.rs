@@ -86,7 +86,8 @@ impl Get {
     /// Reads the key as it was at this revision: a number, or a [`Revision`].
     pub fn at(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
-        (self.kv, self.revision) = (self.kv.of_revision(revision), revision.number);
+        self.kv = self.kv.of_revision(revision);
+        self.revision = revision.number;
         self
     }
 
@@ -94,7 +95,8 @@ impl Get {
     /// catch up. This gives read-your-writes consistency, but may miss other clients' writes.
     pub fn at_least(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
-        (self.kv, self.at_least) = (self.kv.of_revision(revision), Some(revision.number));
+        self.kv = self.kv.of_revision(revision);
+        self.at_least = Some(revision.number);
         self
     }
 
@@ -168,7 +170,8 @@ impl List {
     /// Lists the keys as they were at this revision: a number, or a [`Revision`].
     pub fn at(mut self, revision: impl Into<Revision>) -> Self {
         let revision = revision.into();
-        (self.kv, self.selection.revision) = (self.kv.of_revision(revision), revision.number);
+        self.kv = self.kv.of_revision(revision);
+        self.selection.revision = revision.number;
         self
     }
 

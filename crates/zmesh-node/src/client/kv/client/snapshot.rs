@@ -35,7 +35,8 @@ impl Kv {
     /// cannot pin it and relies on its history.
     #[doc(hidden)]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
-        let (kv, node) = (self.pinned().await?, self.client.node());
+        let kv = self.pinned().await?;
+        let node = self.client.node();
         let usage = kv.usage().await?;
         let id = node.unique_id();
         let pinned = if usage.time.now > 0 { kv.pin(id).await } else { None };

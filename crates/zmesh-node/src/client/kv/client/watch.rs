@@ -147,7 +147,8 @@ impl WatchFrom {
             }
         };
         let from = Position::after(after);
-        let (limit, bytes_max) = (PAGE_LIMIT_MAX, PAGE_BYTES_MAX);
+        let limit = PAGE_LIMIT_MAX;
+        let bytes_max = PAGE_BYTES_MAX;
         let query = EventQuery { range, from, limit, bytes_max, wants_previous };
         let timeout = kv.timeout.max(WAIT);
         Ok(Watch {
@@ -229,7 +230,8 @@ impl Watch {
     }
 
     fn poll_fetch(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        let (kv, query) = (&self.kv, &self.query);
+        let kv = &self.kv;
+        let query = &self.query;
         let (kv, answer) = ready!(self.in_flight.poll(cx, || fetch(kv.clone(), query.clone())));
         // Keep the pinned handle even if the query failed.
         self.kv = kv;

@@ -99,7 +99,8 @@ macro_rules! conditions {
             /// Requires that the key was last modified at this revision, where 0 means that it does
             /// not exist. Accepts a number or a [`Revision`].
             pub fn if_revision(mut self, revision: impl Into<Revision>) -> Self {
-                let (key, revision) = (self.key.clone(), revision.into());
+                let key = self.key.clone();
+                let revision = revision.into();
                 self.kv = self.kv.of_revision(revision);
                 self.when(Condition::revision(key, revision.number))
             }
@@ -143,7 +144,8 @@ conditions!(Set);
 
 impl Set {
     pub(super) fn new(kv: &Kv, key: Bytes, value: Bytes) -> Self {
-        let (kv, conditions) = (kv.clone(), Vec::new());
+        let kv = kv.clone();
+        let conditions = Vec::new();
         Self { kv, key, value, lease: None, ttl: None, wants_previous: false, conditions }
     }
 

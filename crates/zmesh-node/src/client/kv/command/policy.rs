@@ -157,11 +157,13 @@ impl PolicyTable {
             let more = differences.split_off(DIFFERENCES_MAX).len();
             differences.push(format!("and {more} more"));
         }
-        let (by, differences) = (shortened(by), differences.into_iter().map(shortened).collect());
+        let by = shortened(by);
+        let differences = differences.into_iter().map(shortened).collect();
         if self.journal.len() == JOURNAL_MAX {
             self.journal.pop_front();
         }
-        let (revision, session_changes) = (next.revision, self.ledger.session_changes);
+        let revision = next.revision;
+        let session_changes = self.ledger.session_changes;
         self.journal.push_back(PolicyChange { revision, time, by, differences, session_changes });
     }
 }
@@ -189,7 +191,8 @@ mod tests {
 
     /// The table after it got a token, and then changed while the clocks were past its expiry.
     fn changed_late(level: u32) -> PolicyTable {
-        let (name, mut table) = (|| "shop".parse().unwrap(), PolicyTable::default());
+        let name = || "shop".parse().unwrap();
+        let mut table = PolicyTable::default();
         let token = Token::new(Some(UNIX_EPOCH + Duration::from_millis(EXPIRY)));
         let issue = vec![
             Change::AddIdentity(name(), Account::new(Role::Client)),

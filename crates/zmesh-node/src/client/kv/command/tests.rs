@@ -63,7 +63,8 @@ fn only_a_complete_entries_query_within_the_limits_is_decoded() {
     let bytes = valid.to_bytes();
     assert_eq!(GetEntries::from_bytes(bytes.clone()), Ok(valid));
     assert!((0..bytes.len()).all(|end| GetEntries::from_bytes(bytes.slice(..end)).is_err()));
-    let (unnamed, too_many) = (query(vec![Bytes::new()]), query(vec!["a".into(); KEYS_MAX + 1]));
+    let unnamed = query(vec![Bytes::new()]);
+    let too_many = query(vec!["a".into(); KEYS_MAX + 1]);
     assert_eq!(unnamed.request(), Err(InvalidCommand::Key));
     assert_eq!(too_many.request(), Err(InvalidCommand::TooMany));
     assert!([unnamed, too_many].iter().all(|it| GetEntries::from_bytes(it.to_bytes()).is_err()));

@@ -128,8 +128,10 @@ impl Wire for Usage {
         }
         if input.starts_with(&[COUNTS]) {
             usage.time = Tagged::<COUNTS>::read(input)?;
-            (usage.expiring, usage.leases) = (input.u64()?, input.u64()?);
-            (usage.evicted, usage.expired) = (input.u64()?, input.u64()?);
+            usage.expiring = input.u64()?;
+            usage.leases = input.u64()?;
+            usage.evicted = input.u64()?;
+            usage.expired = input.u64()?;
             usage.reserve_bytes = input.u64()?;
             (usage.is_full, usage.eviction) = (input.flag()?, Eviction::read(input)?);
         }

@@ -122,9 +122,12 @@ impl Batcher {
     /// Takes the next batch. Returns `None` if the queue is empty, which ends the task.
     fn take(&self) -> Option<Vec<QueuedAppend>> {
         let mut state = self.state.lock();
-        let (mut batch, mut records, mut bytes) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut records = 0;
+        let mut bytes = 0;
         while let Some(next) = state.waiting.front() {
-            (records, bytes) = (records + next.records.len(), bytes + next.bytes);
+            records = records + next.records.len();
+            bytes = bytes + next.bytes;
             if !batch.is_empty() && (records > RECORDS_MAX || bytes > BYTES_MAX) {
                 break;
             }

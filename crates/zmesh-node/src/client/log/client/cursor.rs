@@ -50,7 +50,8 @@ impl Topic {
         // Look up the topic's incarnation first, because the response does not include it.
         let (origin, _) = self.lookup(began).await?;
         self.known_topic.set(origin);
-        let (topic, after) = (self.valid_name()?, Bytes::from(after.to_owned()).try_into()?);
+        let topic = self.valid_name()?;
+        let after = Bytes::from(after.to_owned()).try_into()?;
         let client = self.client_of(Some(origin), began).await?;
         let cursors = request::query(&client, ListCursors { topic, after, limit }).await?.rows;
         let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
@@ -75,7 +76,8 @@ impl Cursor {
     ///
     /// Dropping the future has no effect.
     pub async fn load(&self) -> Result<Option<u64>, Error> {
-        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
+        let topic = self.topic.valid_name()?;
+        let cursor = self.name.clone().try_into()?;
         // Look up the topic's incarnation first, because the response does not include it. If the
         // topic is recreated between the two queries, the handle is bound to the old incarnation,
         // so later stores are rejected.
@@ -130,7 +132,8 @@ impl Cursor {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn clear(&self) -> Result<(), Error> {
         let origin = self.origin().await?;
-        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
+        let topic = self.topic.valid_name()?;
+        let cursor = self.name.clone().try_into()?;
         self.topic.command(Some(origin), ClearCursor { topic, cursor }).await
     }
 
@@ -138,7 +141,8 @@ impl Cursor {
         let origin = self.origin().await?;
         let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
         let replicas_check = Feature::TopicIds.is_enabled_at(client.agreed_level());
-        let (topic, cursor) = (self.topic.valid_name()?, self.name.clone().try_into()?);
+        let topic = self.topic.valid_name()?;
+        let cursor = self.name.clone().try_into()?;
         self.topic.command(Some(origin), SetCursor { topic, cursor, expected, offset }).await?;
         if replicas_check {
             Ok(())

@@ -38,7 +38,8 @@ impl Topic {
     ) -> Result<(), Error> {
         let checked = self.check(origin, self.clock().now()).await;
         let Err(Error::Refused(Refusal::TopicRemade { .. })) = checked else { return Ok(()) };
-        let (topic, cursor) = (self.valid_name()?, cursor.clone().try_into()?);
+        let topic = self.valid_name()?;
+        let cursor = cursor.clone().try_into()?;
         let expected = Expected::Offset(offset);
         // A refusal means that the offset was not stored in the new topic.
         self.propose(None, SetCursor { topic, cursor, expected, offset: 0 }.request()?).await?;

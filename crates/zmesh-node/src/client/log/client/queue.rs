@@ -29,7 +29,8 @@ impl Topic {
         if !options.rejects_when_full && self.exceeds_limit().await? {
             return Err(Refusal::TopicFull.into());
         }
-        let (topic, must_exist) = (self.valid_name()?, self.must_exist);
+        let topic = self.valid_name()?;
+        let must_exist = self.must_exist;
         self.command(None, ConfigureQueue { topic, must_exist, options }).await
     }
 

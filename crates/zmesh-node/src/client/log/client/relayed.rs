@@ -47,7 +47,8 @@ impl Topic {
             Some(intake) => intake.check(parcel),
             None => Ok(()),
         };
-        let (intakes, now) = (&self.log.lookups.intakes, self.clock().now());
+        let intakes = &self.log.lookups.intakes;
+        let now = self.clock().now();
         let cached = intakes.lock().get(self.name()).copied();
         if cached.is_some_and(|(at, it)| now.saturating_since(at) < INTAKE_TTL && check(it).is_ok())
         {
@@ -100,8 +101,8 @@ impl Topic {
         may_be_cached: bool,
     ) -> Result<Option<Lineage>, Error> {
         let client = self.client().await?.pinned().await?;
-        let (cluster, lineages) =
-            (client.cluster().unwrap_or_default(), &self.log.lookups.lineages);
+        let cluster = client.cluster().unwrap_or_default();
+        let lineages = &self.log.lookups.lineages;
         let key = (cluster, self.name().to_owned(), group.to_owned(), member);
         let cached = lineages.lock().get(&key).cloned();
         if cached.is_some() && may_be_cached {

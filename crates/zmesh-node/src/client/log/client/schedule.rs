@@ -122,7 +122,8 @@ impl Scheduling {
         let Self { topic, mut records, due, key, acks } = self;
         topic.add_trace(&mut records).await?;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
-        let (records, must_exist) = (record::encode(&records)?, topic.must_exist);
+        let records = record::encode(&records)?;
+        let must_exist = topic.must_exist;
         let add = ScheduleRecords { topic: topic.valid_name()?, must_exist, due, count, records };
         let mut client = topic.schedule_client().await?;
         if let Some(key) = key {

@@ -109,7 +109,8 @@ impl Topic {
     pub async fn subject_counts(&self, filter: SubjectFilter) -> Result<Vec<(Bytes, u64)>, Error> {
         let mut rows = Vec::new();
         loop {
-            let (topic, skip) = (self.valid_name()?, rows.len() as u64);
+            let topic = self.valid_name()?;
+            let skip = rows.len() as u64;
             let query = CountSubjects { topic, filter: filter.clone(), skip, limit: u32::MAX };
             let page = request::query(&*self.client().await?, query).await?;
             rows.extend(page.rows);
@@ -217,10 +218,12 @@ pub async fn define_subjects_as(
     if !topic.gains(Feature::Subjects).await? {
         return Err(Refusal::Outdated.into());
     }
-    let (name, mut patterns) = (topic.valid_name()?, options.captures.clone());
+    let name = topic.valid_name()?;
+    let mut patterns = options.captures.clone();
     let captured = BTreeSet::from_iter(replaces.iter().flat_map(|it| it.captures.clone()));
     patterns.retain(|pattern| !captured.contains(pattern));
-    let (options, replaces) = (Box::new(options), replaces.map(Box::new));
+    let options = Box::new(options);
+    let replaces = replaces.map(Box::new);
     let define = DefineSubjects {
         topic: name.clone(),
         first,
@@ -233,7 +236,8 @@ pub async fn define_subjects_as(
     if patterns.is_empty() {
         return define_or_adopt(topic, define).await;
     }
-    let (clients, began) = (log_clients(&topic.log).await?, topic.clock().now());
+    let clients = log_clients(&topic.log).await?;
+    let began = topic.clock().now();
     let claim = ClaimSubjects { topic: name, token: topic.log.node.random_nonzero(), patterns };
     let deadline = loop {
         match request::command(&clients[0], claim.clone()).await? {

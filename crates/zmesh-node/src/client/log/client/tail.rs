@@ -172,7 +172,8 @@ impl Tail {
     /// A bookmark for the next record, for applications that store their own position. `None` until
     /// the topic has been found.
     pub fn bookmark(&self) -> Option<Bookmark> {
-        let (origin, offset) = (self.source.origin?, self.position?);
+        let origin = self.source.origin?;
+        let offset = self.position?;
         Some(Bookmark { origin, offset })
     }
 
@@ -232,7 +233,8 @@ impl Tail {
                 return Err(Error::TooSlow { records: at.records(), age: at.age(now) });
             }
             OnLag::DropOldest(lag) if lag.is_exceeded(at, now) => {
-                let (offset, time) = (lag.near_enough(self.end), lag.young_enough(now));
+                let offset = lag.near_enough(self.end);
+                let time = lag.young_enough(now);
                 self.seek(offset, time.unwrap_or(0));
             }
             OnLag::Block | OnLag::DropOldest(_) | OnLag::Fail(_) => {}
@@ -275,7 +277,8 @@ impl Tail {
         self.source = source;
         self.position = self.position.or(begin);
         let (records, end) = result?;
-        (self.end, self.page) = (end, records.into());
+        self.end = end;
+        self.page = records.into();
         if let Some((last, _)) = self.page.back() {
             self.fetch(PageStart::Offset(last.offset + 1));
         }

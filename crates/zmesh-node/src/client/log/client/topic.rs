@@ -172,7 +172,8 @@ impl Topic {
     {
         let append = self.encode(records).await?;
         let append = Append { expected: Some(expected), must_exist: self.must_exist, ..append };
-        let (count, command) = (u64::from(append.count), append.request()?);
+        let count = u64::from(append.count);
+        let command = append.request()?;
         let (node, applied) = self.propose(self.known_topic.of(expected), command).await?;
         self.appended(node, applied, count)
     }
@@ -295,7 +296,9 @@ impl Topic {
 
     /// Decodes the result of an applied append of `count` records.
     fn appended(&self, node: NodeId, applied: Applied, count: u64) -> Result<Appended, Error> {
-        let (index, term, level) = (applied.index, applied.term, applied.level);
+        let index = applied.index;
+        let term = applied.term;
+        let level = applied.level;
         let AppendedRange { id, first, .. } = request::decode((node, applied), Append::response)?;
         // An append never rebinds a handle that is already bound to an incarnation.
         if self.known_topic.get().is_none() {

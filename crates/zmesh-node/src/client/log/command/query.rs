@@ -138,7 +138,8 @@ impl Query {
     ///
     /// [`InvalidCommand::Name`]: a name is invalid.
     pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        let (name, prefix) = (<ValidName>::validate, NamePrefix::validate);
+        let name = <ValidName>::validate;
+        let prefix = NamePrefix::validate;
         match self {
             Self::Cursor { topic, cursor } => name(topic).and_then(|()| name(cursor)),
             Self::Cursors { topic, after, .. } => name(topic).and_then(|()| prefix(after)),

@@ -154,12 +154,15 @@ impl Backoff {
     #[doc(hidden)]
     pub fn delay(&self, tries: u32, seed: u64) -> Duration {
         // `powi` may round differently on another platform.
-        let (mut growth, mut square, mut exponent) = (1.0, self.factor, tries.saturating_sub(1));
+        let mut growth = 1.0;
+        let mut square = self.factor;
+        let mut exponent = tries.saturating_sub(1);
         while exponent > 0 {
             if exponent % 2 == 1 {
                 growth = f64::min(growth * square, GROWTH_MAX);
             }
-            (square, exponent) = (f64::min(square * square, GROWTH_MAX), exponent / 2);
+            square = f64::min(square * square, GROWTH_MAX);
+            exponent = exponent / 2;
         }
         // Fibonacci hashing spreads consecutive seeds evenly.
         let share = u32::try_from(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32).unwrap_or(0);

@@ -81,7 +81,8 @@ pub fn matches(pattern: &[u8], subject: &[u8]) -> bool {
 
 /// Whether some subject matches both patterns.
 pub fn overlap(one: &[u8], other: &[u8]) -> bool {
-    let (mut one, mut other) = (words(one), words(other));
+    let mut one = words(one);
+    let mut other = words(other);
     loop {
         match (one.next(), other.next()) {
             (None, None) | (Some(b">"), Some(_)) | (Some(_), Some(b">")) => return true,

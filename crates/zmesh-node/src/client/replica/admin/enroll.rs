@@ -48,7 +48,8 @@ impl Admin {
 
     /// Takes one step, and returns whether the node is a voter.
     async fn next_step(&self) -> Result<bool, ClientError> {
-        let (labels, name) = (self.node.labels(), self.node.id());
+        let labels = self.node.labels();
+        let name = self.node.id();
         // The only member has no other replica to ask.
         if labels.get(&role_label(&self.service)).is_some_and(|role| role == "leader") {
             return Ok(true);

@@ -225,7 +225,8 @@ mod tests {
 
     #[test]
     fn large_command_gets_more_time_and_is_resent_less_often() {
-        let (mut attempts, ms) = (RetryState::numbered().sending(8_000_000), Duration::from_millis);
+        let mut attempts = RetryState::numbered().sending(8_000_000);
+        let ms = Duration::from_millis;
         assert_eq!(attempts.limit(ms(20_000)), ms(4_000));
         assert_eq!(attempts.pause(1.0, ms(20_000)), ms(320));
         assert_eq!(attempts.pause(1.0, ms(1_000)), ms(500), "time is left for the attempt");

@@ -69,12 +69,14 @@ impl LargeReads {
     }
 
     fn note(&self, now: Time, query: &[u8], cluster: Option<Uuid>) {
-        let (mut queries, until) = (self.queries.lock(), now + LARGE_FOR);
+        let mut queries = self.queries.lock();
+        let until = now + LARGE_FOR;
         match queries.iter_mut().find(|it| it.cluster == cluster && *it.bytes == *query) {
             Some(known) => known.until = until,
             None => {
                 queries.truncate(QUERIES_MAX - 1);
-                let (bytes, readers) = (query.into(), Weak::new());
+                let bytes = query.into();
+                let readers = Weak::new();
                 queries.push_front(LargeQuery { bytes, cluster, until, readers });
             }
         }
@@ -96,12 +98,15 @@ impl Client {
     where
         F: Future<Output = Result<ReplicaAnswer, ClientError>>,
     {
-        let (large, is_query) = (&self.shared.large, operation == OperationKind::Query);
+        let large = &self.shared.large;
+        let is_query = operation == OperationKind::Query;
         let may_be_large = is_query && large.has_queries.load(Ordering::Relaxed);
         let readers = may_be_large.then(|| large.readers(self.clock.now(), bytes, cluster));
-        let (readers, mut turn) = (readers.flatten(), None);
+        let readers = readers.flatten();
+        let mut turn = None;
         if let Some(readers) = &readers {
-            let (began, earlier) = (self.clock.now(), readers.requests.load(Ordering::SeqCst));
+            let began = self.clock.now();
+            let earlier = readers.requests.load(Ordering::SeqCst);
             // The reader that has the turn may no longer be polled, so the wait must end early.
             if let Ok(mut last) =
                 Box::pin(tokio::time::timeout(limit / 2, readers.last.lock())).await

@@ -148,7 +148,8 @@ impl MergeableAttempt<'_> {
         {
             return None;
         }
-        let (terms, (caller, result)) = ((client.timeout, cluster), oneshot::channel());
+        let terms = (client.timeout, cluster);
+        let (caller, result) = oneshot::channel();
         let bytes = merged::PART_BYTES + part.len().max(answer_bytes);
         let part = (part.clone(), caller);
         let mut slot = merger.unsent.lock();
@@ -158,7 +159,8 @@ impl MergeableAttempt<'_> {
         match requests {
             Some(mut requests) => match requests.last_mut().filter(|it| it.takes(terms, bytes)) {
                 Some(last) => {
-                    (last.limit, last.bytes) = (last.limit.min(limit), last.bytes + bytes);
+                    last.limit = last.limit.min(limit);
+                    last.bytes = last.bytes + bytes;
                     last.parts.push(part);
                 }
                 None => requests.push(new(part)),

@@ -64,8 +64,8 @@ impl Client {
             route.locator.request(&self.node, to, subject, bytes, Kind::Repeatable, timeout)
         };
         let left = deadline.saturating_since(began);
-        let (subject, term_timeout) =
-            (operation::term_subject(self.name), plan.timeout.min(left / 4));
+        let subject = operation::term_subject(self.name);
+        let term_timeout = plan.timeout.min(left / 4);
         let terms =
             followers.map(|(node, id)| (*id, send(node, &subject, Bytes::new(), term_timeout)));
         let terms: Vec<_> = terms.collect();

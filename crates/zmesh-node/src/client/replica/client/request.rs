@@ -45,9 +45,11 @@ impl Client {
         deadline: Time,
         attempts: &mut RetryState,
     ) -> Result<ReplicaAnswer, ClientError> {
-        let (cluster, until) = (attempts.cluster, self.budget(deadline));
+        let cluster = attempts.cluster;
+        let until = self.budget(deadline);
         let send = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
-        let (bytes, mut mergeable) = (&bytes, self.mergeable(operation, &bytes));
+        let mut mergeable = self.mergeable(operation, &bytes);
+        let bytes = &bytes;
         let attempt = |mut limit| {
             let mergeable = mergeable.take();
             async move {
@@ -118,7 +120,8 @@ impl Client {
         query: Bytes,
         limit: Duration,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let (deadline, own) = (self.clock.now() + limit, self.node.id());
+        let deadline = self.clock.now() + limit;
+        let own = self.node.id();
         let error = match replica.wait(&self.node, query.clone(), limit).await {
             Ok(applied) => return Ok((own.clone(), applied)),
             Err(error) => ClientError::answered(error.code, error.message),
@@ -130,7 +133,8 @@ impl Client {
         }
         let locator = Locators::of(&self.node).get(self.name, replica.cluster());
         let Some(other) = locator.choose(&self.node, Some(own)) else { return Err(error) };
-        let (subject, left) = (OperationKind::Wait.subject(self.name), deadline - self.clock.now());
+        let subject = OperationKind::Wait.subject(self.name);
+        let left = deadline - self.clock.now();
         let answer = locator.request(&self.node, &other, &subject, query, Kind::LongPoll, left);
         answered(other, answer.await?)
     }
@@ -143,7 +147,8 @@ impl Client {
         bytes: Bytes,
         deadline: Time,
     ) -> Result<(NodeId, Applied), ClientError> {
-        let (replica, kind) = (self.choose(route)?, kind_of(operation, &bytes));
+        let replica = self.choose(route)?;
+        let kind = kind_of(operation, &bytes);
         let left = deadline.saturating_since(self.clock.now());
         let answer = {
             let subject = operation.subject(self.name);
@@ -170,7 +175,8 @@ impl Client {
                 Ok(route) => return Ok(route),
                 Err(undecided) => undecided,
             };
-            let (now, until) = (self.clock.now(), until.min(deadline));
+            let now = self.clock.now();
+            let until = until.min(deadline);
             if now >= until {
                 return Err(error.or_shut_out(&self.node));
             }
@@ -318,7 +324,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn last_attempt_has_time_for_a_response() {
-        let (node, clock) = (Node::builder("client").start().unwrap(), Clock::start());
+        let node = Node::builder("client").start().unwrap();
+        let clock = Clock::start();
         for timeout in (1_000..1_200).map(Duration::from_millis) {
             let budget =
                 TimeBudget { node: &node, clock, deadline: clock.now() + timeout, timeout };

@@ -165,7 +165,8 @@ impl SequenceNumber {
     /// Records that the session had no room for the command, which was sent with the mark `lowest`.
     pub(super) fn refused(&self, lowest: u64) -> RefusedCommand<'_> {
         let mut state = self.sequencer.state.lock();
-        (state.held, state.ended) = (state.room().min(self.serial - lowest), 0);
+        state.held = state.room().min(self.serial - lowest);
+        state.ended = 0;
         state.refused += 1;
         RefusedCommand(self)
     }
@@ -229,7 +230,8 @@ mod tests {
     #[tokio::test]
     async fn lowest_is_the_oldest_in_flight_or_lost() {
         let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));
-        let (mut first, second) = (sequencer.next().await, sequencer.next().await);
+        let mut first = sequencer.next().await;
+        let second = sequencer.next().await;
         let mut third = sequencer.next().await;
         assert_eq!(first.id(), CommandId { session: 7, serial: 1 });
         first.settle();
@@ -265,8 +267,8 @@ mod tests {
         let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));
         let [first, second, third] =
             [sequencer.next().await, sequencer.next().await, sequencer.next().await];
-        let (refused, mut context) =
-            (third.refused(second.serial), Context::from_waker(Waker::noop()));
+        let refused = third.refused(second.serial);
+        let mut context = Context::from_waker(Waker::noop());
         let mut oldest = Box::pin(refused.until_it_fits());
         for earlier in [second, first] {
             assert!(oldest.as_mut().poll(&mut context).is_pending());

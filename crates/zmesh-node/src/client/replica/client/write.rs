@@ -46,8 +46,8 @@ impl Client {
         let route = self.current_route().map_err(|undecided| undecided.error)?;
         ClientError::check(self.cluster, route.cluster)?;
         let replica = self.choose(&route)?;
-        let (subject, announced) =
-            (OperationKind::Command.subject(self.name), route.locator.announced());
+        let subject = OperationKind::Command.subject(self.name);
+        let announced = route.locator.announced();
         match self.node.system_tick_if_announced(&replica, &subject, &bytes, announced) {
             Ok(()) => Ok(replica),
             Err(error) => {
@@ -117,7 +117,8 @@ impl Client {
             let ours = self.cluster.unwrap_or(cluster);
             match self.key {
                 Some(key) if Feature::NamedCommands.is_enabled_at(level) => {
-                    let (id, began) = (submission::id_of_key(key), submission::began_of_key(key));
+                    let id = submission::id_of_key(key);
+                    let began = submission::began_of_key(key);
                     let alias = submission::alias_of_key(key)
                         .filter(|_| Feature::KeyAliases.is_enabled_at(level));
                     let name = CommandName { id, alias, cluster: ours, began, is_early: false };
@@ -132,7 +133,8 @@ impl Client {
                 Some(_) => {
                     let message =
                         "a member runs an older zmesh, which does not support idempotency keys";
-                    let (code, message) = (ErrorCode::Refused, message.to_owned());
+                    let code = ErrorCode::Refused;
+                    let message = message.to_owned();
                     return Err(ClientError::Refused { code, message });
                 }
                 // The members may not have agreed on the level yet. They then either agree before
@@ -140,8 +142,8 @@ impl Client {
                 None if Feature::NamedCommands.is_enabled_at(supported.max(level))
                     && ours == cluster =>
                 {
-                    let (id, is_early) =
-                        (self.generate_name(), !Feature::NamedCommands.is_enabled_at(level));
+                    let id = self.generate_name();
+                    let is_early = !Feature::NamedCommands.is_enabled_at(level);
                     let name = CommandName { id, alias: None, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
                     let has_capacity = names.len() < self.names_max;
@@ -169,7 +171,8 @@ impl Client {
         acks: Acks,
         mut deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
-        let (id, mut overtime) = (identity.id(), Overtime::default());
+        let id = identity.id();
+        let mut overtime = Overtime::default();
         let mut attempts =
             RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
@@ -279,7 +282,8 @@ impl Client {
             while distance.replace(refused.distance()) != distance && self.has_time(deadline) {
                 self.pause(attempts, deadline).await;
                 // The write's age is at least a round trip.
-                let (now, left) = (self.clock.now(), deadline.saturating_since(self.clock.now()));
+                let now = self.clock.now();
+                let left = deadline.saturating_since(self.clock.now());
                 let longer = self.timeout.saturating_sub(left).min(left / 4);
                 self.until(now + longer, std::future::pending::<()>()).await;
             }
@@ -397,7 +401,8 @@ mod tests {
                 _ => Ok(Outcome::Done { index: 9, response: "done".into() }),
             };
             std::future::ready(outcome.map(|outcome| {
-                let (level, response) = (AckLevel::Quorum, outcome.encode());
+                let level = AckLevel::Quorum;
+                let response = outcome.encode();
                 operation::encode(&Applied { index: 9, term: 1, level, response })
             }))
         };

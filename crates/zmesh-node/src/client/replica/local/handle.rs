@@ -180,7 +180,8 @@ impl Replica {
         let shared = Arc::new(ReplicaState::new(name, driver, admission, held));
         service::register(node, &shared)?;
         let disk_gauge = DiskGauge::new(Arc::clone(&disk), settings.data_dir.clone());
-        let (running, of_node) = (Arc::clone(&shared), node.clone());
+        let running = Arc::clone(&shared);
+        let of_node = node.clone();
         node.spawn_replica(name, async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
@@ -221,7 +222,8 @@ impl Replica {
             withdraw(&of_node, name);
             running.driver.stop(stopped);
         });
-        let (node, task_failures) = (node.bare(), TaskFailures::default());
+        let node = node.bare();
+        let task_failures = TaskFailures::default();
         Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
     }
 

@@ -96,7 +96,8 @@ impl Leader {
     /// Repeats the steps of a task until it is done. A task can run subtasks in this way, in a
     /// `JoinSet` that it owns, so that they fail separately and end with it.
     pub async fn run<T: LeaderTask>(mut self, mut create: impl FnMut() -> T + Send) {
-        let (mut task, mut failures) = (create(), 0_u32);
+        let mut task = create();
+        let mut failures = 0_u32;
         // The status shows the failure for as long as this exists.
         let mut reported = None;
         while !task.is_done() {
@@ -104,7 +105,8 @@ impl Leader {
             self.idle_max = if failures == 0 { IDLE_MAX } else { BACKOFF.first };
             let (error, has_panicked) = match catch_panic(async { task.step(&self).await }).await {
                 Ok(Ok(())) => {
-                    (failures, reported) = (0, None);
+                    failures = 0;
+                    reported = None;
                     continue;
                 }
                 Ok(Err(error)) => (error.to_string(), false),

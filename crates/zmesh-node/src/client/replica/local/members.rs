@@ -39,7 +39,8 @@ impl Replica {
     ///
     /// ```no_run
     /// # async fn example(replica: zmesh::replica::Replica) -> Result<(), Box<dyn std::error::Error>> {
-    /// let (new, old) = ("n4".parse()?, "n1".parse()?);
+    /// let new = "n4".parse()?;
+    /// let old = "n1".parse()?;
     /// let timeout = std::time::Duration::from_secs(10);
     /// replica.add_learner(&new, timeout).await?;
     /// // Refused with MEMBER_LAGS until it has caught up.

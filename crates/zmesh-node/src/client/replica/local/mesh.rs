@@ -101,7 +101,8 @@ impl NodeAccess for NodeMesh<'_> {
     /// Those in the preferred leader zone, if this node is outside it. Nodes that prefer a
     /// different zone are excluded, because they would transfer leadership back.
     fn preferred_leaders(&self) -> Vec<NodeId> {
-        let (own, mut preferred) = (self.node.labels(), Vec::new());
+        let own = self.node.labels();
+        let mut preferred = Vec::new();
         let wanted = own.get(LEADER_ZONE_LABEL);
         if wanted.is_some() && wanted != own.get(ZONE_LABEL) {
             self.node.for_each_peer(|peer, labels| {
@@ -119,7 +120,8 @@ impl NodeAccess for NodeMesh<'_> {
     fn leader_candidates(&self, voters: &[NodeId]) -> Option<LeaderCandidates> {
         let group = self.log_group?;
         let own = self.node.labels();
-        let (zone, store_role) = (own.get(LEADER_ZONE_LABEL), role_label(STORE));
+        let zone = own.get(LEADER_ZONE_LABEL);
+        let store_role = role_label(STORE);
         let candidate = |id: &NodeId| {
             let (incarnation, labels) = if id == self.node.id() {
                 (self.node.incarnation(), own.clone())

@@ -183,7 +183,8 @@ impl Rejoining<'_> {
         verb: MemberVerb,
         payload: Bytes,
     ) -> Result<(), ErrorCode> {
-        let (Self { node, shared }, operation) = (self, OperationKind::Member(verb));
+        let Self { node, shared } = self;
+        let operation = OperationKind::Member(verb);
         if let Some(leader) = self.leaders(rejoin).into_iter().next() {
             return self.request(&leader, &operation.subject(shared.name), payload).await.map(drop);
         }
@@ -204,8 +205,8 @@ impl Rejoining<'_> {
 
     /// The connected nodes that announce themselves as the cluster's leader.
     fn leaders(&self, rejoin: &Rejoin) -> Vec<NodeId> {
-        let (role, cluster) =
-            (labels::role_label(self.shared.name), labels::cluster_label(self.shared.name));
+        let role = labels::role_label(self.shared.name);
+        let cluster = labels::cluster_label(self.shared.name);
         let mut peers = self.node.peers();
         peers.retain(|peer| {
             peer.labels.get(&role).is_some_and(|it| it == "leader")

@@ -76,7 +76,8 @@ const RETRY_WAIT: Duration = Duration::from_millis(20);
 ///
 /// [`RegisterError`]: a replica of this name was already registered on this node.
 pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), RegisterError> {
-    let (name, replica) = (shared.name, Arc::downgrade(shared));
+    let name = shared.name;
+    let replica = Arc::downgrade(shared);
     let for_role = |role, subject: &str| node.on_system(subject, role).concurrent(OPERATIONS_MAX);
     let on = |subject: &str| for_role(Role::Client, subject);
     let weak = replica.clone();
@@ -92,19 +93,24 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
         .request_raw(move |_| serve_bootstrap(weak.upgrade()))?;
     let weak = replica.clone();
     on(&term_subject(name)).request_raw(move |_| serve_term(weak.upgrade()))?;
-    let (weak, id) = (replica.clone(), node.id().clone());
+    let weak = replica.clone();
+    let id = node.id().clone();
     on(&list_subject(name)).request_raw(move |_| {
-        let (shared, id) = (weak.upgrade(), id.clone());
+        let shared = weak.upgrade();
+        let id = id.clone();
         serve_status(shared, move |status| roster(name, id, status))
     })?;
-    let (weak, id) = (replica.clone(), node.id().clone());
+    let weak = replica.clone();
+    let id = node.id().clone();
     on(&hash_subject(name)).request_raw(move |_| {
-        let (shared, id) = (weak.upgrade(), id.clone());
+        let shared = weak.upgrade();
+        let id = id.clone();
         serve_status(shared, move |status| hash_report(id, status))
     })?;
     for direct in [false, true] {
         let subject = OperationKind::Command.subject(name) + if direct { ".direct" } else { "" };
-        let (node, weak) = (node.bare(), replica.clone());
+        let node = node.bare();
+        let weak = replica.clone();
         let service = OperationHandler { operation: OperationKind::Command, node, replica: weak };
         on(&subject).tick_raw(move |call| service.clone().take_unanswered(call, direct))?;
     }
@@ -169,7 +175,8 @@ async fn serve_status<T: serde::Serialize>(
 
 async fn query_stale(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
-    let (sender, admission) = (call.peer.sender(), &shared.admission);
+    let sender = call.peer.sender();
+    let admission = &shared.admission;
     let query =
         admission.admit_sender(sender, OperationKind::Query, call.payload, Purpose::Run)?.bytes;
     let reply = shared.driver.operate(|reply| DriverInput::ReadStale { query, reply }).await;
@@ -180,7 +187,8 @@ async fn query_stale(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, Ha
 async fn query_wait(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.driver.clock.now() + time_to_work(call.peer.time_left());
-    let (own, asker) = (call.peer.node(), Asker::Remote(call.peer.sender().clone()));
+    let own = call.peer.node();
+    let asker = Asker::Remote(call.peer.sender().clone());
     let applied = wait(&shared, &own, &asker, call.payload, deadline).await?;
     encode_when_fits(&call.peer, OperationResponse::Applied(applied)).await
 }
@@ -235,7 +243,8 @@ struct OperationHandler {
 
 impl OperationHandler {
     async fn handle(self, call: Call, direct: bool) -> Result<Bytes, HandlerError> {
-        let (bytes, left) = (call.payload, call.peer.time_left());
+        let bytes = call.payload;
+        let left = call.peer.time_left();
         let shared = self.replica.upgrade().ok_or_else(gone)?;
         let deadline = shared.driver.clock.now() + time_to_work(left);
         let asker = Asker::Remote(call.peer.sender().clone());
@@ -440,7 +449,8 @@ impl Forwarder<'_> {
     ) -> Result<Bytes, HandlerError> {
         self.admit(bytes.clone(), Purpose::Verify)?;
         let left = deadline.saturating_since(self.shared.driver.clock.now());
-        let (kind, node) = (kind_of(self.operation, &bytes), self.asker.forwarding(self.node));
+        let kind = kind_of(self.operation, &bytes);
+        let node = self.asker.forwarding(self.node);
         let reply = locator.request(&node, &to, &subject, bytes, kind, left).await;
         reply.map_err(|error| failed(self.operation, error))
     }
@@ -506,7 +516,8 @@ fn refusal(error: &ReplicaError, leader: Option<(NodeId, String)>) -> HandlerErr
 
 /// Decodes a command id from `session u64 | serial u64`, little endian. Its owner may follow.
 fn decode_id(mut bytes: Bytes) -> Option<(CommandId, Bytes)> {
-    let (session, serial) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+    let session = bytes.try_get_u64_le().ok()?;
+    let serial = bytes.try_get_u64_le().ok()?;
     matches!(bytes.len(), 0 | 8).then_some((CommandId { session, serial }, bytes))
 }
 

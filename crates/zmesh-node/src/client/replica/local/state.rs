@@ -45,8 +45,10 @@ impl ReplicaState {
         held: Option<(Arc<AtomicUsize>, usize)>,
     ) -> Self {
         let (held_bytes, bytes_max) = held.unwrap_or_else(|| (Arc::default(), HELD_BYTES_MAX));
-        let (locator, held_bytes_max) = (OnceLock::new(), bytes_max.min(HELD_BYTES_MAX));
-        let (cuts, gate) = (PinnedCuts::default(), OnceLock::new());
+        let locator = OnceLock::new();
+        let held_bytes_max = bytes_max.min(HELD_BYTES_MAX);
+        let cuts = PinnedCuts::default();
+        let gate = OnceLock::new();
         Self { name, driver, admission, cuts, gate, locator, held_bytes, held_bytes_max }
     }
 

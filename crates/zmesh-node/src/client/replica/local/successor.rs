@@ -16,7 +16,8 @@ use crate::replica::labels::{cluster_label, clusters, former_label};
 ///
 /// Cancel safe.
 pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {
-    let (former, theirs) = (former_label(name), cluster_label(name));
+    let former = former_label(name);
+    let theirs = cluster_label(name);
     let successor = |labels: &Labels| {
         let is_of_ours = labels.get(&former).is_some_and(|ids| clusters(ids).contains(&cluster));
         labels.get(&theirs).filter(|_| is_of_ours)?.parse::<Uuid>().ok()
@@ -57,7 +58,8 @@ mod tests {
     async fn replica_of_a_superseded_cluster_stops_and_names_both() {
         let cluster = TestCluster::start(1).await.unwrap();
         let replica = cluster.replica(0);
-        let (was, by) = (replica.cluster().unwrap(), Uuid::from_u128(7));
+        let was = replica.cluster().unwrap();
+        let by = Uuid::from_u128(7);
         let peer = cluster.client();
         peer.set_system_label("_kv.cluster", Some(by.to_string()));
         let others = Uuid::from_u128(8);

@@ -131,8 +131,8 @@ impl ReplicaSelector {
                 let was_suspect = replica.suspected.take().is_some();
                 let took = now - sent;
                 replica.slack = if was_suspect { took } else { took.min(replica.slack) };
-                (replica.answer, replica.doubt) =
-                    (Some(ProbeAnswer { sent, arrived: now, term }), None);
+                replica.answer = Some(ProbeAnswer { sent, arrived: now, term });
+                replica.doubt = None;
                 self.hear_of(term);
             }
             (Probed::Leaderless, Some(doubt)) => doubt.is_leaderless = true,

@@ -33,7 +33,8 @@ impl Builder {
     /// ```
     pub fn join_token(mut self, token: Token) -> Self {
         token.cluster().clone_into(&mut self.cluster);
-        (self.token, self.token_file) = (Some(token), None);
+        self.token = Some(token);
+        self.token_file = None;
         self
     }
 

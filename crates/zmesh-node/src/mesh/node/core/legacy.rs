@@ -38,7 +38,8 @@ impl<T> Core<T> {
         let from = &self.settings.identity.node;
         let header = Header { hops: HOPS_MAX, incarnation, from, to, subject: message.subject };
         let payload = header.encode(message.payload);
-        let (bytes, max) = (payload.len(), self.payload_bytes_max(true));
+        let bytes = payload.len();
+        let max = self.payload_bytes_max(true);
         if bytes > max {
             return Err(InvalidMessage::TooLarge { bytes, max });
         }
@@ -56,7 +57,8 @@ impl<T> Core<T> {
         deadline: Option<Time>,
     ) {
         let to = ReplyTo { route, request: envelope.request, system: true, is_paced: false };
-        let (kind, format) = (envelope.kind, envelope.format);
+        let kind = envelope.kind;
+        let format = envelope.format;
         let is_on_behalf = envelope.subject.as_str() == RELAYED_SUBJECT;
         let Ok(forward) = Forward::decode(envelope.payload) else {
             let code = ErrorCode::InvalidPayload;
@@ -85,8 +87,8 @@ impl<T> Core<T> {
             let code = ErrorCode::ProtocolNotReady;
             return self.not_forwarded(now, to, Some(&forward), code, message);
         }
-        let (bytes, max) =
-            (forward.payload.len(), self.payload_bytes_max(forward.subject.is_system()));
+        let bytes = forward.payload.len();
+        let max = self.payload_bytes_max(forward.subject.is_system());
         if bytes > max {
             let message = format!("payload of {bytes} bytes is over the limit of {max}");
             let code = ErrorCode::PayloadTooLarge;
@@ -179,7 +181,8 @@ impl<T> Core<T> {
         };
         let to = heads.into_iter().filter_map(receiver).collect();
         let from = self.settings.identity.node.clone();
-        let (subject, tail) = (subject.clone(), tail.clone());
+        let subject = subject.clone();
+        let tail = tail.clone();
         let spread = Spread { hops: HOPS_MAX, from, subject, to, tail };
         self.send_spread(now, None, spread, headers)
     }
@@ -211,12 +214,15 @@ impl<T> Core<T> {
         }
         let mut full = BTreeSet::new();
         for (route, to) in by_route {
-            let (from, subject, tail) = (from.clone(), subject.clone(), tail.clone());
+            let from = from.clone();
+            let subject = subject.clone();
+            let tail = tail.clone();
             let part = Spread { hops, from, subject, to, tail };
             let (subject, payload) = match &part.to[..] {
                 [only] => {
-                    let (incarnation, to, subject) =
-                        (only.incarnation, &only.node, part.subject.as_str());
+                    let incarnation = only.incarnation;
+                    let to = &only.node;
+                    let subject = part.subject.as_str();
                     let header = Header { hops, incarnation, from: &part.from, to, subject };
                     (FORWARD_SUBJECT, header.encode(&part.payload(only)))
                 }
@@ -276,9 +282,10 @@ impl<T> Core<T> {
         };
         let (relayed, there): (Vec<_>, Vec<_>) = there.into_iter().partition(is_relayed);
         for receiver in relayed {
-            let (from, subject) = (spread.from.clone(), spread.subject.clone());
-            let (payload, SpreadTarget { node: to, incarnation, .. }) =
-                (spread.payload(&receiver), receiver);
+            let from = spread.from.clone();
+            let subject = spread.subject.clone();
+            let payload = spread.payload(&receiver);
+            let SpreadTarget { node: to, incarnation, .. } = receiver;
             let forward = Forward { hops: spread.hops, incarnation, from, to, subject, payload };
             let to = ReplyTo { route, request: RequestId::NONE, system: true, is_paced: false };
             let message = Message { headers, ..Message::of_system(FORWARD_SUBJECT, &[]) };

@@ -93,7 +93,9 @@ pub(crate) struct Message<'a> {
 impl<'a> Message<'a> {
     /// A system message of raw bytes, without headers.
     pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
-        let (format, headers, needs_headers) = (Format::Raw, &NO_HEADERS, false);
+        let format = Format::Raw;
+        let headers = &NO_HEADERS;
+        let needs_headers = false;
         Self {
             subject,
             format,

@@ -123,7 +123,8 @@ impl<T> Core<T> {
                 tracing::warn!(node = %peer.node, address = %peer.address, "two processes use this node name");
                 self.listener.forgive(&peer.node, peer.incarnation);
                 for route in self.peers.others(&peer.node, peer.incarnation) {
-                    let (reason, holder) = (RefuseReason::Stale, Some(peer.clone()));
+                    let reason = RefuseReason::Stale;
+                    let holder = Some(peer.clone());
                     self.evict(now, route, &peer.node, reason, holder, &Handshake::NONE);
                 }
             }

@@ -39,7 +39,8 @@ impl<T> Core<T> {
                 return Err((ticket, error));
             }
         };
-        let (route, message) = (first_hop.route, first_hop.message(message));
+        let route = first_hop.route;
+        let message = first_hop.message(message);
         let request = self.start_request(now, route, first_hop.peer.clone(), timeout, ticket)?;
         self.links.push_request(now, route, request, timeout, message);
         Ok(request)

@@ -87,7 +87,8 @@ impl<T> Core<T> {
         let peers = peers.filter(|peer| !self.barred.contains(peer.node));
         let mut chosen: Vec<NodeId> = peers.map(|peer| peer.node.clone()).collect();
         let identity = &self.settings.identity;
-        let (node, labels) = (&identity.node, &identity.labels);
+        let node = &identity.node;
+        let labels = &identity.labels;
         let itself = Candidate { node, labels, up: false, down: false, in_flight: 0 };
         if with_self && !is_draining(labels) && filter.accepts(&itself) {
             let place = chosen.partition_point(|other| other < node);

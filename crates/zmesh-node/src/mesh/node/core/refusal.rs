@@ -23,7 +23,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_refusing_node() {
-        let (hub, bob): (NodeId, NodeId) = ("hub".parse().unwrap(), "bob".parse().unwrap());
+        let hub: NodeId = "hub".parse().unwrap();
+        let bob: NodeId = "bob".parse().unwrap();
         assert_eq!(refused_by(&hub, &refusal(&bob, "no\nway")), (bob, "no\nway".to_owned()));
         assert_eq!(refused_by(&hub, "no prefix"), (hub, "no prefix".to_owned()));
     }

@@ -67,7 +67,8 @@ impl<T> Core<T> {
             if let Some((link, relays)) = self.tunnels.current_path(&view.node)
                 && let Some(via) = self.links.peer(link)
             {
-                (view.via, view.hops) = (via.clone(), u8::try_from(relays).unwrap_or(u8::MAX));
+                view.via = via.clone();
+                view.hops = u8::try_from(relays).unwrap_or(u8::MAX);
             }
             view
         };

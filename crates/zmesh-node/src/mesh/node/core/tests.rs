@@ -205,7 +205,8 @@ fn take(world: &mut World, step: Step) {
         Step::Connect(a, b) if world.nodes[a].alive => world.connect(a, b),
         Step::Cut(a, b) => world.cut(a, b),
         Step::Disconnect(a, b) if world.nodes[a].alive => {
-            let (now, address) = (world.now, world.nodes[b].address.clone());
+            let now = world.now;
+            let address = world.nodes[b].address.clone();
             world.nodes[a].core.disconnect(now, &address);
         }
         Step::Heal(a, b) => world.heal(a, b),
@@ -303,7 +304,8 @@ fn node_without_gossip_dials_seeds_only() {
         let views = world.nodes[node].core.peers().views(|_| 0);
         views.into_iter().map(|view| (view.node, view.directions)).collect()
     };
-    let (up, down) = (|| vec![Direction::Upstream], || vec![Direction::Downstream]);
+    let up = || vec![Direction::Upstream];
+    let down = || vec![Direction::Downstream];
     assert_eq!(directions(&world, 0), [(name(1), up())]);
     assert_eq!(directions(&world, 1), [(name(0), down()), (name(2), up())]);
     assert_eq!(directions(&world, 2), [(name(1), down())]);
@@ -485,7 +487,8 @@ fn stop_sends_goodbye_to_thousands() {
     let peers = STRAY_SENDS_MAX + 500;
     let mut world = World::default();
     world.add(|settings| settings.peers_max = peers);
-    let (now, core) = (world.now, &mut world.nodes[0].core);
+    let now = world.now;
+    let core = &mut world.nodes[0].core;
     for number in 0..peers {
         let incarnation = Incarnation(1_000 + number as u64);
         let id = format!("peer-{number}").parse().unwrap();

@@ -44,11 +44,13 @@ impl<T> Core<T> {
     /// Dials a tunnel to a remote node, unless it has one or no path supports it.
     pub(super) fn dial_tunnel(&mut self, now: Time, to: &str) {
         let Some((peer, _, incarnation)) = self.peers.first_hop(to) else { return };
-        let (peer, paths) = (peer.clone(), self.paths_to(peer, incarnation));
+        let paths = self.paths_to(peer, incarnation);
+        let peer = peer.clone();
         let Some(path) = paths.first().filter(|_| !self.tunnels.dialed.contains_key(to)) else {
             return;
         };
-        let (path, ends) = (path.clone(), [self.new_endpoint(), Endpoint { incarnation, id: 0 }]);
+        let path = path.clone();
+        let ends = [self.new_endpoint(), Endpoint { incarnation, id: 0 }];
         let is_local = self.peers.relayed_identity(&peer).is_some();
         let owner = self.offered_owner(&peer);
         let tunnel =
@@ -67,7 +69,8 @@ impl<T> Core<T> {
             let ticks = sent(direction);
             (ticks > 0).then_some(Ping { number: 0, revision: 0, ticks })
         };
-        let (ping, pong) = (report(Direction::Upstream), report(Direction::Downstream));
+        let ping = report(Direction::Upstream);
+        let pong = report(Direction::Downstream);
         for report in ping.map(System::Ping).into_iter().chain(pong.map(System::Pong)) {
             let (kind, payload) = report.encode();
             self.links.push_system(now, route_of(id), kind, &payload, &mut self.counters);
@@ -143,9 +146,10 @@ impl<T> Core<T> {
 
     fn reroute(&mut self, now: Time, id: u64) {
         let Some(tunnel) = self.tunnels.all.get(&id) else { return };
-        let (peer, incarnation) = (&tunnel.peer, tunnel.other.incarnation);
-        let (paths, link) =
-            (self.paths_to(peer, incarnation), self.link_of(&tunnel.path, tunnel.is_dialed));
+        let peer = &tunnel.peer;
+        let incarnation = tunnel.other.incarnation;
+        let paths = self.paths_to(peer, incarnation);
+        let link = self.link_of(&tunnel.path, tunnel.is_dialed);
         let is_replaced = self.peers.first_hop(peer.as_str()).is_some_and(|it| it.2 != incarnation)
             || tunnel.owner.clone().zip(self.offered_owner(peer)).is_some_and(|it| it.0 != it.1);
         // A tunnel that has moved to a direct link closes with that link.
@@ -172,10 +176,14 @@ impl<T> Core<T> {
 
     /// Makes a dialed tunnel use another path.
     fn move_tunnel(&mut self, now: Time, id: u64, path: Path) {
-        let (link, is_direct) = (self.link_of(&path, true), path.relays() == 0);
+        let link = self.link_of(&path, true);
+        let is_direct = path.relays() == 0;
         let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
-        (tunnel.path, tunnel.link, tunnel.epoch) = (path, link, tunnel.epoch + 1);
-        (tunnel.asked, tunnel.is_detached) = (None, false);
+        tunnel.path = path;
+        tunnel.link = link;
+        tunnel.epoch = tunnel.epoch + 1;
+        tunnel.asked = None;
+        tunnel.is_detached = false;
         if is_direct {
             // Later messages take the link itself, and must not overtake these.
             tunnel.window.go_back();
@@ -237,7 +245,8 @@ impl<T> Core<T> {
             let other = others.find(|it| may_repeat && tunnel.is_dialed && it.1 != tunnel.link);
             for (path, link) in [(tunnel.path.clone(), tunnel.link)].into_iter().chain(other) {
                 if let Some(tunnel) = self.tunnels.all.get_mut(&id).filter(|_| may_repeat) {
-                    (tunnel.path, tunnel.link) = (path, link);
+                    tunnel.path = path;
+                    tunnel.link = link;
                     tunnel.window.go_back();
                 }
                 self.flush_tunnel(now, id);

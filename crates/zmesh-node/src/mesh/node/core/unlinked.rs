@@ -55,8 +55,8 @@ impl<T> Core<T> {
     /// Records that an application message found no receiver.
     pub(super) fn note_no_receiver(&mut self, now: Time) {
         if !self.stopped {
-            let (listens, address) =
-                (self.settings.listens, self.settings.identity.address.as_ref());
+            let listens = self.settings.listens;
+            let address = self.settings.identity.address.as_ref();
             self.isolation.no_receiver(now, self.peers.len(), listens, address, &self.discovery);
         }
     }

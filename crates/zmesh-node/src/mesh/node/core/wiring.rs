@@ -307,7 +307,8 @@ impl<T> Core<T> {
 
     fn relabeled(&mut self, now: Time, info: PeerInfo) {
         if self.peers.relabeled(&info) {
-            let (peer, labels) = (info.node.clone(), info.labels.clone());
+            let peer = info.node.clone();
+            let labels = info.labels.clone();
             self.event(Event::PeerLabels { peer, labels });
         }
         self.discovery.handle(now, discovery::Input::Changed { peer: info });

@@ -12,7 +12,8 @@ use crate::protocol::handlers::Verb;
 
 impl Dispatcher {
     pub(super) fn deliver_addressed(&mut self, mut delivery: Inbound) {
-        let (reply_to, deadline) = (delivery.reply_to(), delivery.deadline);
+        let reply_to = delivery.reply_to();
+        let deadline = delivery.deadline;
         let (handler, stream) = match self.unwrap(&mut delivery) {
             Ok(found) => found,
             Err(error) => return self.outcomes.push((reply_to, Err(error))),
@@ -23,7 +24,9 @@ impl Dispatcher {
         let mut call = Call::new(&self.node, Verb::Request, delivery);
         call.peer.stream = Some(stream);
         // The handler applies the middleware itself, before it encodes its reply.
-        let (order, handler, middleware) = (handler.order, handler.call, None);
+        let order = handler.order;
+        let handler = handler.call;
+        let middleware = None;
         self.submit(
             order,
             HandlerJob { handler, call, middleware, reply_to, deadline, receipt: None },
@@ -40,7 +43,8 @@ impl Dispatcher {
         if self.shared.refuses(&delivery.peer) {
             return Err(HandlerError::draining());
         }
-        let (bytes, max) = (payload.len(), self.payload_bytes_max);
+        let bytes = payload.len();
+        let max = self.payload_bytes_max;
         if bytes > max {
             let message = format!("payload of {bytes} bytes is over the limit of {max}");
             return Err(HandlerError::new(ErrorCode::PayloadTooLarge, message));
@@ -55,7 +59,8 @@ impl Dispatcher {
         let Some((_, handler)) = server else {
             return Err(HandlerError::declined(format!("no handler for {}", subject.as_str())));
         };
-        (delivery.subject, delivery.payload) = (subject, payload);
+        delivery.subject = subject;
+        delivery.payload = payload;
         Ok((handler.clone(), to.stream))
     }
 }

@@ -26,15 +26,18 @@ pub(super) fn pause(
     queue: &Arc<HandlerQueue<QueuedJob>>,
     message: QueuedJob,
 ) {
-    let (peer, route) = (message.job.call.peer.node.clone(), message.job.reply_to.route);
+    let peer = message.job.call.peer.node.clone();
+    let route = message.job.reply_to.route;
     if !queue.pause(&peer, message) {
         return;
     }
-    let (shared, queue) = (Arc::clone(shared), Arc::clone(queue));
+    let shared = Arc::clone(shared);
+    let queue = Arc::clone(queue);
     tokio::spawn(async move {
         shared.until(|core, _| (!core.holds_replies_for(route)).then_some(())).await;
         for message in queue.resume(&peer) {
-            let (shared, queue) = (Arc::clone(&shared), Arc::clone(&queue));
+            let shared = Arc::clone(&shared);
+            let queue = Arc::clone(&queue);
             tokio::spawn(async move {
                 if let Some(started) = start_next(&shared, &queue, message) {
                     run_queue(shared, queue, started).await;

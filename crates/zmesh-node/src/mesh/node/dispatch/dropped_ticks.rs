@@ -103,6 +103,7 @@ fn notify_sender(shared: &Shared, peer: &NodeId, ticks: u64, subject: &Subject) 
 pub(super) fn decode_report(peer: NodeId, payload: &[u8]) -> Option<Event> {
     let (ticks, subject) = payload.split_first_chunk::<8>()?;
     let subject = Subject::check(subject).is_ok().then(|| String::from_utf8_lossy(subject))?;
-    let (ticks, subject) = (u64::from_le_bytes(*ticks), subject.into_owned());
+    let ticks = u64::from_le_bytes(*ticks);
+    let subject = subject.into_owned();
     Some(Event::PeerDroppedTicks { peer, subject, ticks })
 }

@@ -52,7 +52,8 @@ impl Handoff {
         if !self.runner.as_ref().is_some_and(|runner| runner.feeds(queue)) {
             self.flush();
             let runner = self.runners.entry(id.clone()).or_insert_with(|| {
-                let (backlog, arrivals) = (self.backlog.clone(), Arc::clone(&self.arrivals));
+                let backlog = self.backlog.clone();
+                let arrivals = Arc::clone(&self.arrivals);
                 Arc::new(HandlerRunner::new(backlog, arrivals, order, Arc::clone(queue)))
             });
             self.runner = Some(Arc::clone(runner));

@@ -48,7 +48,8 @@ impl HandlerJob {
         let is_system = self.is_system();
         let is_counted = self.reply_to.request != RequestId::NONE && !is_system;
         let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
-        let (handler, span) = (self.handler, Span::handler(&self.call));
+        let handler = self.handler;
+        let span = Span::handler(&self.call);
         // System handlers pass nothing on: the services have timeouts of their own.
         let peer = &self.call.peer;
         let has_context = !is_system && (self.deadline.is_some() || !peer.headers().is_empty());

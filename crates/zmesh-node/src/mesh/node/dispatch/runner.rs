@@ -125,7 +125,8 @@ impl HandlerRunner {
         if std::mem::replace(&mut state.is_running, true) {
             return;
         }
-        let (generation, was_watched) = (state.generation, state.is_watched);
+        let generation = state.generation;
+        let was_watched = state.is_watched;
         state.is_watched = true;
         drop(state);
         tokio::spawn(Arc::clone(self).run(generation));
@@ -219,9 +220,11 @@ impl HandlerRunner {
     /// further messages while they complete immediately. The runner's task passes its `generation`.
     /// The caller flushes afterwards.
     fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<RemainingWork> {
-        let (shared, queue) = (&self.backlog.shared, &self.queue);
+        let shared = &self.backlog.shared;
+        let queue = &self.queue;
         let mut began = shared.clock.now();
-        let (until, mut last_subject) = (began + RUN_MAX, None);
+        let until = began + RUN_MAX;
+        let mut last_subject = None;
         loop {
             let subject = &message.job.call.peer.subject;
             if self.order.queue == SHARED_QUEUE && last_subject.as_ref() != Some(subject) {
@@ -274,8 +277,8 @@ impl HandlerRunner {
     /// taken. Either may wake the driver on this worker, so the caller yields before any handler.
     fn flush(&self) {
         let mut state = self.state.lock();
-        let (replies, taken) =
-            (std::mem::take(&mut state.replies), std::mem::take(&mut state.taken));
+        let replies = std::mem::take(&mut state.replies);
+        let taken = std::mem::take(&mut state.taken);
         drop(state);
         self.arrivals.remove(taken);
         let (replies, holds): (Vec<_>, Vec<_>) =
@@ -300,7 +303,8 @@ impl HandlerRunner {
             }
             let handler = state.in_handler.then_some(state.starts);
             if handler.is_some() && handler == seen {
-                (state.generation, state.in_handler) = (state.generation + 1, false);
+                state.generation = state.generation + 1;
+                state.in_handler = false;
                 state.record(TAKEOVER_AFTER);
                 let generation = state.generation;
                 drop(state);

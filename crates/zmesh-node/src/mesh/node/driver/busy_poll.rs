@@ -165,7 +165,9 @@ mod tests {
     /// Simulates many rounds in which a follower receives an entry, syncs it and responds, with
     /// these gaps in turn. Returns whether the follower polled in any of the later rounds.
     fn polls_through_syncs(gaps: &[Duration]) -> bool {
-        let (mut poll, mut now, sync) = (BusyPoll::new(LIMIT), instant(), LIMIT * 2);
+        let mut poll = BusyPoll::new(LIMIT);
+        let mut now = instant();
+        let sync = LIMIT * 2;
         let round = |between: &Duration| {
             poll.expect_pause(sync * 2, || now);
             let in_sync = poll.keeps_polling(|| now) & poll.keeps_polling(|| now + sync);
@@ -209,7 +211,8 @@ mod tests {
 
     #[test]
     fn yields_less_often_only_without_contention() {
-        let (mut poll, now) = (BusyPoll::new(LIMIT), instant());
+        let mut poll = BusyPoll::new(LIMIT);
+        let now = instant();
         let mut yields = |each_takes: Duration| {
             let yields =
                 |_: &u8| poll.yields().then(|| poll.yielded(now, now + each_takes)).is_some();

@@ -140,7 +140,8 @@ impl Node {
     /// Removes a handler; returns whether it was registered. Calls that have started continue.
     pub fn remove_handler(&self, id: HandlerId) -> bool {
         let mut registry = self.handle.shared.registry.write();
-        let (handler, served) = (registry.handlers.remove(id), registry.announced.remove(&id));
+        let handler = registry.handlers.remove(id);
+        let served = registry.announced.remove(&id);
         // The handler is dropped after the lock, since it may own offers.
         drop(registry);
         served.into_iter().for_each(|served| self.withdraw(served));
@@ -202,7 +203,8 @@ impl On<'_> {
     /// unless a [backlog](Self::backlog) lets them wait.
     pub fn concurrent(mut self, max: usize) -> Self {
         self.has_own_queue = true;
-        (self.order.is_by_peer, self.order.running_max) = (false, max);
+        self.order.is_by_peer = false;
+        self.order.running_max = max;
         self
     }
 
@@ -210,7 +212,8 @@ impl On<'_> {
     /// independently of other handlers.
     pub fn ordered(mut self) -> Self {
         self.has_own_queue = true;
-        (self.order.is_by_peer, self.order.running_max) = (true, 1);
+        self.order.is_by_peer = true;
+        self.order.running_max = 1;
         self
     }
 
@@ -333,8 +336,10 @@ impl On<'_> {
     }
 
     fn register(self, verb: Verb, call: HandlerFn) -> Result<HandlerId, RegisterError> {
-        let (shared, system, is_regex, is_addressed) =
-            (&self.node.handle.shared, self.system, self.is_regex, self.is_addressed);
+        let shared = &self.node.handle.shared;
+        let system = self.system;
+        let is_regex = self.is_regex;
+        let is_addressed = self.is_addressed;
         let (pattern, handler) = self.build(call)?;
         let mut registry = shared.registry.write();
         if system {

@@ -95,7 +95,8 @@ impl<H> Served<H> {
         let (mut base, mut removed) = self.journal.since(known);
         removed.retain(|id| *id <= base);
         if self.bytes + 8 * removed.len() > LIST_BYTES_MAX {
-            (base, removed) = (0, Vec::new());
+            base = 0;
+            removed = Vec::new();
         }
         let added = self.servers.range(base + 1..).map(|(id, (entry, _))| (*id, entry.clone()));
         ServerUpdate { origin, base, revision: self.revision(), added: added.collect(), removed }
@@ -139,7 +140,9 @@ impl Addressee {
 
     /// Unwraps a call, and returns its subject and payload too.
     pub(crate) fn decode(mut input: Bytes) -> Result<(Self, Subject, Bytes), Malformed> {
-        let (incarnation, offer, stream) = (Incarnation(input.u64()?), input.u64()?, input.u64()?);
+        let incarnation = Incarnation(input.u64()?);
+        let offer = input.u64()?;
+        let stream = input.u64()?;
         let name = input.name()?;
         let subject = str::from_utf8(&name).ok().and_then(|name| Subject::new(name).ok());
         let subject = subject.filter(|subject| !subject.is_system()).ok_or(Malformed)?;

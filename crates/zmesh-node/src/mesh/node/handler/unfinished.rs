@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn finished_calls_leave_no_state() {
         let unfinished = Arc::new(Unfinished::default());
-        let (route, request) = (Route::Upstream(LinkId(1)), RequestId(1));
+        let route = Route::Upstream(LinkId(1));
+        let request = RequestId(1);
         drop(unfinished.hold(route, request, true));
         let mut cx = Context::from_waker(Waker::noop());
         assert!(pin!(unfinished.cancelled(route, request)).poll(&mut cx).is_pending());

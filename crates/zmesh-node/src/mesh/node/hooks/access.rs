@@ -67,7 +67,8 @@ impl Node {
     /// Waits for the first copy of the policy if a linked node has one, but at most for the timeout
     /// of a request.
     pub(crate) async fn first_policy(&self) {
-        let (mut changes, mut is_announced) = (self.rights_changes(), false);
+        let mut changes = self.rights_changes();
+        let mut is_announced = false;
         self.for_each_peer(|_, labels| is_announced |= labels.contains_key(POLICY_LABEL));
         let arrival = async {
             while is_announced && self.own_rights().policy.revision() == 0 {

@@ -37,7 +37,8 @@ impl Node {
         if let Some(payload) = &wrapped {
             message = message.wrapped(CALL_SUBJECT, payload);
         }
-        let (shared, (caller, receiver)) = (Arc::clone(&self.handle.shared), oneshot::channel());
+        let shared = Arc::clone(&self.handle.shared);
+        let (caller, receiver) = oneshot::channel();
         let ticket = Ticket::Caller(caller);
         let sent =
             shared.with(|core, now| core.request(now, to.as_str(), message, timeout, ticket));

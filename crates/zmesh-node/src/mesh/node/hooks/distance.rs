@@ -59,7 +59,8 @@ impl Node {
 
     /// This node as a recipient of its own messages.
     pub(crate) fn own_reach(&self) -> Reach {
-        let (incarnation, is_draining) = (self.incarnation(), self.is_draining());
+        let incarnation = self.incarnation();
+        let is_draining = self.is_draining();
         Reach { incarnation, distance: Distance::default(), is_draining, lacks_calls: false }
     }
 }

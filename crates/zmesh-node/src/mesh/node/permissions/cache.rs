@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn slot_holds_its_last_two_pairs() {
         let subjects = [b"requests.a.created", b"requests.b.created", b"requests.c.created"];
-        let (mut allowed, slot) =
-            (CheckCache::<u8>::default(), CacheSlot::of(b"peer", subjects[0]));
+        let mut allowed = CheckCache::<u8>::default();
+        let slot = CacheSlot::of(b"peer", subjects[0]);
         let found = |allowed: &CheckCache<u8>, peer: u8| {
             subjects.map(|it| allowed.contains(CacheSlot::of(b"peer", it), it, |it| *it == peer))
         };

@@ -78,7 +78,8 @@ fn combinators_compose() {
     let east = || Filter::label("zone", "east");
     for (role, zone) in [("math", "east"), ("math", "west"), ("text", "east"), ("text", "west")] {
         let labels = labels(&[("role", role), ("zone", zone)]);
-        let (is_math, is_east) = (role == "math", zone == "east");
+        let is_math = role == "math";
+        let is_east = zone == "east";
         assert_eq!(accepts(&math().and(east()), &labels), is_math && is_east);
         assert_eq!(accepts(&math().or(east()), &labels), is_math || is_east);
         assert_eq!(accepts(&math().or(east()).not(), &labels), !(is_math || is_east));
@@ -94,7 +95,8 @@ fn combinators_compose() {
 /// A node that is linked both ways matches both directions.
 #[test]
 fn directions_follow_who_dialed() {
-    let (node, labels) = ("n".parse().unwrap(), Labels::new());
+    let node = "n".parse().unwrap();
+    let labels = Labels::new();
     for (up, down) in [(true, false), (false, true), (true, true)] {
         let candidate = Candidate { node: &node, labels: &labels, up, down, in_flight: 0 };
         assert_eq!(Filter::any().up().accepts(&candidate), up);
@@ -132,13 +134,15 @@ fn text_form_survives_a_round_trip() {
 /// Rotation is independent of the order of the candidates and of other filters used in between.
 #[test]
 fn round_robin_is_fair_across_interleaved_filters() {
-    let (abc, cba) = (Peers::new(&["a", "b", "c"]), Peers::new(&["c", "b", "a"]));
+    let abc = Peers::new(&["a", "b", "c"]);
+    let cba = Peers::new(&["c", "b", "a"]);
     let mut chooser = chooser();
     let turn = |chooser: &mut Chooser, peers: &Peers| peers.choose(chooser, &Choice::RoundRobin);
     let turns: Vec<_> =
         (0..6).map(|i| turn(&mut chooser, if i % 2 == 0 { &abc } else { &cba })).collect();
     assert_eq!(turns.concat(), "abcabc");
-    let (ab, c) = (Peers::new(&["a", "b"]), Peers::new(&["c"]));
+    let ab = Peers::new(&["a", "b"]);
+    let c = Peers::new(&["c"]);
     let turns: Vec<_> =
         (0..8).map(|i| turn(&mut chooser, if i % 2 == 0 { &ab } else { &c })).collect();
     assert_eq!(turns.concat(), "acbcacbc");
@@ -176,7 +180,8 @@ fn random_choice_is_even_and_repeatable() {
 /// When a peer leaves, only its own keys move; the keys are spread over all peers.
 #[test]
 fn sticky_keys_move_only_with_their_peer() {
-    let (all, without_b) = (Peers::new(&["d", "a", "b", "c"]), Peers::new(&["c", "a", "d"]));
+    let all = Peers::new(&["d", "a", "b", "c"]);
+    let without_b = Peers::new(&["c", "a", "d"]);
     let mut chooser = chooser();
     let mut counts = BTreeMap::new();
     for key in 0..1_000_u32 {

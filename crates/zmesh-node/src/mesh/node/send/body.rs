@@ -49,7 +49,9 @@ impl MessageBody {
 
     pub(crate) fn message<'a>(&'a self, subject: &'a str, system: bool) -> Message<'a> {
         let Self { format, payload, headers, needs_headers, behalf } = self;
-        let (format, needs_headers, behalf) = (*format, *needs_headers, behalf.as_ref());
+        let format = *format;
+        let needs_headers = *needs_headers;
+        let behalf = behalf.as_ref();
         Message { subject, format, payload, headers, needs_headers, system, wraps: None, behalf }
     }
 }

@@ -33,7 +33,8 @@ pub(super) struct Failover {
 impl Failover {
     /// Sends the request to the next candidate.
     pub(super) fn send(&mut self, shared: &Arc<Shared>) -> Result<InFlight, RequestError> {
-        let (filter, choice) = (&self.filter, &self.choice);
+        let filter = &self.filter;
+        let choice = &self.choice;
         let with_self = shared.counts(filter, Some(choice), Verb::Request, &self.subject);
         let message = self.body.message(&self.subject, self.system);
         let tried = &mut self.tried;
@@ -47,7 +48,8 @@ impl Failover {
                 core.choose(now, filter, message.subject, choice, tried, with_self)
             {
                 let (caller, receiver) = oneshot::channel();
-                let (ticket, left) = (Ticket::Caller(caller), self.deadline.saturating_since(now));
+                let ticket = Ticket::Caller(caller);
+                let left = self.deadline.saturating_since(now);
                 let sent = core.request(now, node.as_str(), message, left, ticket);
                 tried.push(node);
                 match sent {

@@ -81,7 +81,8 @@ impl TickWait {
 
     async fn send(self) -> Result<(), TickError> {
         let Self { shared, to, subject, body, timeout } = self;
-        let (subject, body) = (&*subject, body.map_err(TickError::Invalid)?);
+        let subject = &*subject;
+        let body = body.map_err(TickError::Invalid)?;
         let message = body.message(subject, false);
         let (peer, incarnation) = shared.with(|core, now| core.receiver(now, &to, message))?;
         let window = shared.windows.of(&peer, subject);

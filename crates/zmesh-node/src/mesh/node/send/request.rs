@@ -90,7 +90,8 @@ impl<R> Request<R> {
 
     /// Sends the request and returns the future of its reply.
     fn send(self) -> Response<R> {
-        let (shared, decode) = (self.shared, self.decode);
+        let shared = self.shared;
+        let decode = self.decode;
         let mut body = match self.body {
             Ok(body) => body,
             Err(invalid) => {
@@ -98,12 +99,14 @@ impl<R> Request<R> {
                 return Response { decode, state, failover: None, span: Span::default() };
             }
         };
-        let (system, timeout) = (self.system, self.timeout);
+        let system = self.system;
+        let timeout = self.timeout;
         let span = Span::request(&self.subject, &mut body.headers);
         let to = match self.target {
             RequestTarget::Node(node) => node,
             RequestTarget::Any(filter, choice) => {
-                let (deadline, tried) = (shared.clock.now() + timeout, Vec::new());
+                let deadline = shared.clock.now() + timeout;
+                let tried = Vec::new();
                 let subject = self.subject;
                 let mut failover = Box::new(Failover {
                     filter,
@@ -206,7 +209,8 @@ impl<R> Future for Response<R> {
                 }
                 (_, result, _) => result,
             };
-            let (result, span) = (result.and_then(self.decode), std::mem::take(&mut self.span));
+            let result = result.and_then(self.decode);
+            let span = std::mem::take(&mut self.span);
             if let Err(error) = &result {
                 span.failed(error);
             }

@@ -103,7 +103,8 @@ impl RouteTable {
     }
 
     fn is_needed(&self, asking: &Neighbour, node: &NodeId, route: &SiteRoute) -> bool {
-        let (labels, is_linked) = (&route.offer.labels, route.via == *node);
+        let labels = &route.offer.labels;
+        let is_linked = route.via == *node;
         let is_local = labels.contains_key(IDENTITY_LABEL);
         if asking.side == SiteSide::Outside {
             return is_linked || !is_local || misses_links(labels);

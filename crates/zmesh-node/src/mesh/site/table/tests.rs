@@ -58,7 +58,9 @@ impl World {
             Arc::new([("role".to_owned(), "worker".to_owned())].into_iter().collect());
         for node in self.nodes.values_mut() {
             let neighbour = |(name, side): (&NodeId, &SiteSide)| {
-                let (incarnation, side, labels) = (incarnations[name], *side, Arc::clone(&labels));
+                let incarnation = incarnations[name];
+                let side = *side;
+                let labels = Arc::clone(&labels);
                 (name.clone(), Neighbour { incarnation, side, labels })
             };
             node.table.linked(node.linked.iter().map(neighbour).collect());
@@ -95,7 +97,8 @@ impl World {
         if page.nodes.is_empty() && !(page.is_full && page.revision > 0) {
             return false;
         }
-        (self.pages, self.bytes) = (self.pages + 1, self.bytes + page.encode().len());
+        self.pages = self.pages + 1;
+        self.bytes = self.bytes + page.encode().len();
         assert_eq!(
             self.nodes.get_mut(requester).unwrap().table.offered(
                 responder,
@@ -168,7 +171,8 @@ fn second_route_is_detected_and_reported() {
     world.uplink("s1-0", "s0-0", true);
     world.uplink("s2-0", "s1-1", true);
     world.settle();
-    let (requester, hub) = (&world.nodes[&id("s0-0")], &world.nodes[&id("s2-0")]);
+    let requester = &world.nodes[&id("s0-0")];
+    let hub = &world.nodes[&id("s2-0")];
     let route = hub.table.other_route(&id("s0-0"), requester.incarnation).unwrap();
     assert_eq!(route, ["s2-0", "s1-1", "s1-0", "s0-0"].map(id));
     assert_eq!(hub.table.other_route(&id("s0-0"), Incarnation(99)), None, "another process");
@@ -222,12 +226,14 @@ fn name_stays_with_the_process_that_has_it() {
 fn routes_converge_for_any_tree_or_cycle() {
     for seed in 0..40 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (sites, nodes) = (rng.usize(2..7), rng.usize(1..4));
+        let sites = rng.usize(2..7);
+        let nodes = rng.usize(1..4);
         let mut world = World::new(sites, nodes);
         let mut uplinks = BTreeSet::new();
         for _ in 0..12 {
             let mut end = || (rng.usize(..sites), rng.usize(..nodes));
-            let (a, b) = (end(), end());
+            let a = end();
+            let b = end();
             if a.0 == b.0 {
                 continue;
             }
@@ -243,7 +249,8 @@ fn routes_converge_for_any_tree_or_cycle() {
             for _ in 0..sites {
                 for ((a, _), (b, _)) in &uplinks {
                     let least = group[*a].min(group[*b]);
-                    (group[*a], group[*b]) = (least, least);
+                    group[*a] = least;
+                    group[*b] = least;
                 }
             }
             for from in world.nodes.keys() {
@@ -263,7 +270,8 @@ fn routes_converge_for_any_tree_or_cycle() {
 /// A neighbour that missed more removals than are remembered gets a full list, in several pages.
 #[test]
 fn forgotten_changes_cause_a_new_list() {
-    let (mut hub, mut site) = (RouteTable::new(id("hub")), RouteTable::new(id("a")));
+    let mut hub = RouteTable::new(id("hub"));
+    let mut site = RouteTable::new(id("a"));
     let neighbour = |incarnation| Neighbour {
         incarnation: Incarnation(incarnation),
         side: SiteSide::Outside,

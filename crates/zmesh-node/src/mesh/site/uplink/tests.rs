@@ -100,7 +100,8 @@ fn lost_hub_is_joined_whenever_it_returns() {
             let actions = uplinks.step(secs(second), &World::default());
             assert!(!actions.contains(&UplinkAction::HangUp(hub("a").0)));
         }
-        let (now, back) = (secs(outage), World { linked: Some(hub("a")), ..World::default() });
+        let now = secs(outage);
+        let back = World { linked: Some(hub("a")), ..World::default() };
         assert_eq!(uplinks.step(now, &back).pop(), Some(UplinkAction::Join(hub("a").1)));
         let restored = UplinkAction::Restored(hub("a").1, Duration::from_secs(outage));
         assert_eq!(uplinks.answered(now, &hub("a").1, yes(&[]), &back), [restored]);
@@ -166,7 +167,8 @@ fn uplink_is_dropped_if_a_second_route_persists() {
 /// When the only hub fails, the nodes behind it use the first of them as their hub.
 #[test]
 fn node_that_reaches_itself_in_the_list_becomes_the_hub() {
-    let (mut first, mut second) = (uplinks(&["a"], Some("x")), uplinks(&["a"], Some("y")));
+    let mut first = uplinks(&["a"], Some("x"));
+    let mut second = uplinks(&["a"], Some("y"));
     for uplinks in [&mut first, &mut second] {
         uplinks.step(secs(0), &World::default());
         join(uplinks, secs(0), "a", yes(&["x", "y"]));

@@ -42,7 +42,8 @@ impl ApiCall<'_> {
         must_be_durable: bool,
     ) -> ApiResult<Value> {
         let request = ConsumerRequest::parse(path, must_be_durable, &self.request.payload)?;
-        let (topic, action) = (self.user().log.stream(path.stream)?, request.action);
+        let topic = self.user().log.stream(path.stream)?;
+        let action = request.action;
         let options = topic.status().await?.options;
         let stream = StreamConfig::of(&topic.name, &options);
         let is_repeatable = request.is_repeatable(&stream);
@@ -122,7 +123,8 @@ impl ApiCall<'_> {
 
     pub(super) async fn consumer_names(&self, stream: &str) -> ApiResult<Value> {
         let listing: ApiListing = json::parse(&self.request.payload)?;
-        let (topic, mut all) = (self.user().log.stream(stream)?, Vec::new());
+        let topic = self.user().log.stream(stream)?;
+        let mut all = Vec::new();
         topic.visit_groups(|it| all.push(names::from_native(it.name.as_bytes()))).await?;
         let page = all.iter().skip(listing.offset).take(NAMES_MAX).map(|it| json!(it));
         Ok(listing.page("consumers", page.collect(), all.len(), NAMES_MAX))
@@ -130,7 +132,9 @@ impl ApiCall<'_> {
 
     pub(super) async fn list_consumers(&self, stream: &str) -> ApiResult<Value> {
         let listing: ApiListing = json::parse(&self.request.payload)?;
-        let (topic, mut groups, mut total) = (self.user().log.stream(stream)?, Vec::new(), 0);
+        let topic = self.user().log.stream(stream)?;
+        let mut groups = Vec::new();
+        let mut total = 0;
         let visiting = topic.visit_groups(|group| {
             total += 1;
             groups.extend((total > listing.offset && groups.len() < INFOS_MAX).then_some(group));
@@ -181,7 +185,8 @@ impl ApiCall<'_> {
 
     /// Pushing to a subject is publishing to it. An inbox needs no rule, unless it is another's.
     fn check_deliver_subject(&self, topic: &StreamTopic, config: &ConsumerConfig) -> ApiResult<()> {
-        let (subject, user) = (config.deliver_subject.as_bytes(), self.user());
+        let subject = config.deliver_subject.as_bytes();
+        let user = self.user();
         if config.is_push() && !is_inbox(subject) {
             user.require(Verb::Publish, &*escape(subject))
         } else if self.bound(topic, config).iter().any(|it| *it != user.identity) {
@@ -227,10 +232,8 @@ impl ApiCall<'_> {
         group: &FilteredGroup,
         waiting: usize,
     ) -> Value {
-        let (config, remaining) = (
-            ConsumerConfig::of(&group.name, &group.definition).shown(),
-            self.pause_remaining(group),
-        );
+        let config = ConsumerConfig::of(&group.name, &group.definition).shown();
+        let remaining = self.pause_remaining(group);
         let position = |deliveries: u64, end: u64, time: u64| {
             let time = (time > 0).then(|| times::format(time));
             json!({ "consumer_seq": deliveries, "stream_seq": end, "last_active": time })

@@ -133,7 +133,8 @@ impl ApiCall<'_> {
         mut count: u32,
     ) -> ApiResult<()> {
         let mut room = search.bytes_max().unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
-        let (mut last, mut pending) = (0, 1);
+        let mut last = 0;
+        let mut pending = 1;
         while count > 0 && room > 0 && pending > 0 {
             let query = FindRecords {
                 topic: topic.name.clone(),
@@ -149,7 +150,8 @@ impl ApiCall<'_> {
                 if count == 0 || room == 0 {
                     break;
                 }
-                (count, pending) = (count - 1, pending.saturating_sub(1));
+                count = count - 1;
+                pending = pending.saturating_sub(1);
                 room = room.saturating_sub(found.message.bytes());
                 let previous = std::mem::replace(&mut last, found.offset + 1);
                 let mut message = with_origin(&stream.config.name, found);
@@ -177,7 +179,8 @@ impl ApiCall<'_> {
         name: &str,
         allows: fn(&StreamConfig) -> bool,
     ) -> ApiResult<(StreamTopic, Arc<KnownStream>)> {
-        let (topic, catalog) = (self.user().log.stream(name)?, &self.appender.catalog);
+        let topic = self.user().log.stream(name)?;
+        let catalog = &self.appender.catalog;
         self.user().require(Verb::Consume, &*topic.name)?;
         let stream = match catalog.get(&topic.name).filter(|it| allows(&it.config)) {
             Some(stream) => stream,

@@ -43,7 +43,8 @@ impl ApiCall<'_> {
             .when(config.sealed)?;
         ApiError::invalid_config("stream has no mirror but does have mirror direct")
             .when(config.mirror_direct)?;
-        let (topic, options) = (self.user().log.stream(name)?, config.initial_options());
+        let topic = self.user().log.stream(name)?;
+        let options = config.initial_options();
         let status = if let Some(status) = existing(&topic).await? {
             check_restored(&status)?;
             let differs = StreamConfig::of(&topic.name, &status.options)
@@ -128,8 +129,9 @@ impl ApiCall<'_> {
         let (subjects, total) = subject_counts(&topic, &details).await?;
         let (offset, limit) = if total > 0 { (details.offset, DETAILS_MAX) } else { (0, 0) };
         info["state"]["subjects"] = (!subjects.is_empty()).then_some(subjects).into();
-        (info["total"], info["offset"], info["limit"]) =
-            (total.into(), offset.into(), limit.into());
+        info["total"] = total.into();
+        info["offset"] = offset.into();
+        info["limit"] = limit.into();
         Ok(info)
     }
 
@@ -143,7 +145,8 @@ impl ApiCall<'_> {
 
     pub(super) async fn list_streams(&self) -> ApiResult<Value> {
         let listing: ApiListing = json::parse(&self.request.payload)?;
-        let (streams, mut infos) = (self.visible_streams(&listing.subject).await?, Vec::new());
+        let streams = self.visible_streams(&listing.subject).await?;
+        let mut infos = Vec::new();
         for stream in streams.iter().skip(listing.offset).take(INFOS_MAX) {
             let status = existing(&self.user().log.topic(stream.topic.clone())).await?;
             infos.extend(status.map(|it| self.describe_stream(&stream.topic, &it)));
@@ -153,8 +156,10 @@ impl ApiCall<'_> {
 
     /// Describes the streams that the client may know of as an account without limits.
     pub(super) async fn account_info(&self) -> ApiResult<Value> {
-        let (streams, mut memory, mut storage, mut consumers) =
-            (self.visible_streams("").await?, 0, 0, 0);
+        let streams = self.visible_streams("").await?;
+        let mut memory = 0;
+        let mut storage = 0;
+        let mut consumers = 0;
         for stream in &streams {
             let status =
                 existing(&self.user().log.topic(stream.topic.clone())).await?.unwrap_or_default();
@@ -245,21 +250,22 @@ async fn subject_counts(
     topic: &StreamTopic,
     details: &StreamDetails,
 ) -> ApiResult<(Map<String, Value>, u64)> {
-    let (mut subjects, mut count, mut bytes) = (Map::new(), 0, 0);
+    let mut subjects = Map::new();
+    let mut count = 0;
+    let mut bytes = 0;
     if details.subjects_filter.is_empty() {
         return Ok((subjects, 0));
     }
     loop {
-        let (filter, skip) = (
-            SubjectFilter::new([&details.subjects_filter]),
-            details.offset.saturating_add(count.into()),
-        );
+        let filter = SubjectFilter::new([&details.subjects_filter]);
+        let skip = details.offset.saturating_add(count.into());
         let query =
             CountSubjects { topic: topic.name.clone(), filter, skip, limit: DETAILS_MAX - count };
         let page = request::query(&topic.client, query).await?;
         let is_last = page.rows.is_empty() || skip + page.rows.len() as u64 >= page.total;
         for (subject, records) in page.rows {
-            (count, bytes) = (count + 1, bytes + subject.len());
+            count = count + 1;
+            bytes = bytes + subject.len();
             subjects.insert(String::from_utf8_lossy(&subject).into(), records.into());
         }
         if is_last || count >= DETAILS_MAX || bytes >= DETAILS_BYTES_MAX {

@@ -55,7 +55,8 @@ impl ConsumerRequest {
         let config = &mut request.config;
         json::check_unknown(&std::mem::take(&mut config.unknown))?;
         ApiError::NAME_MISMATCH.when(request.stream_name != path.stream)?;
-        let (is_named, is_durable) = (!path.consumer.is_empty(), !config.durable_name.is_empty());
+        let is_named = !path.consumer.is_empty();
+        let is_durable = !config.durable_name.is_empty();
         if is_named {
             path.consumer.clone_into(&mut config.name);
         }
@@ -239,7 +240,8 @@ impl ConsumerConfig {
     }
 
     fn fill_defaults(&mut self) {
-        let (has_acks, is_pull) = (self.ack_policy != AckPolicy::None, !self.is_push());
+        let has_acks = self.ack_policy != AckPolicy::None;
+        let is_pull = !self.is_push();
         for (field, applies, default) in [
             (&mut self.max_deliver, true, -1),
             (&mut self.max_waiting, is_pull, WAITING_MAX),

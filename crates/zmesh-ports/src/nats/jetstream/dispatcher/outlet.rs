@@ -137,7 +137,8 @@ impl ConsumerOutlet {
 
     /// Adopts the current state of the same consumer.
     pub(super) fn update(&mut self, stream: Arc<KnownStream>, group: &FilteredGroup) {
-        let (pulls, pace) = (std::mem::take(&mut self.pulls), self.pace.take());
+        let pulls = std::mem::take(&mut self.pulls);
+        let pace = self.pace.take();
         *self = Self { pulls, pace, ..Self::new(Arc::clone(&self.router), stream, group) };
     }
 
@@ -185,11 +186,13 @@ impl ConsumerOutlet {
         if !self.config.is_push() {
             return;
         }
-        let (to, group) = (self.subscribers(), Some(self.config.deliver_group.as_bytes()));
+        let to = self.subscribers();
+        let group = Some(self.config.deliver_group.as_bytes());
         let (bound, state) =
             self.router.with(|hub| (hub.bound_identities(to, group), hub.state_of(to, holds)));
         if bound.iter().min() != Some(identity) {
-            (self.pace, self.bound) = (None, 0);
+            self.pace = None;
+            self.bound = 0;
             return;
         }
         self.bound = bound.len();
@@ -262,8 +265,8 @@ impl ConsumerOutlet {
             message.add_header("Nats-Msg-Size", payload.len());
         }
         let reply = self.ack_subject(record);
-        let (bytes, message) =
-            (message.bytes() + reply.len(), message.with_reply(reply.as_bytes()));
+        let bytes = message.bytes() + reply.len();
+        let message = message.with_reply(reply.as_bytes());
         if let Some(pace) = &mut self.pace {
             // Another port may have taken it.
             self.deliveries = self.deliveries.max(record.delivery);
@@ -293,8 +296,9 @@ impl ConsumerOutlet {
 
     /// Ends the requests for which an exchange has shown that they get no more.
     pub(super) fn conclude(&mut self, taken: &TakenRecords, demand: Option<RecordDemand>) {
-        (self.deliveries, self.delivered_end, self.undelivered) =
-            (taken.deliveries, taken.delivered_end, taken.waiting);
+        self.deliveries = taken.deliveries;
+        self.delivered_end = taken.delivered_end;
+        self.undelivered = taken.waiting;
         self.pulls.iter_mut().for_each(|it| it.is_new = false);
         let Some(demand) = demand else { return };
         // The status must directly follow the last messages, or nats.js does not pull again.

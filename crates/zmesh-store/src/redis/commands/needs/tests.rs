@@ -21,7 +21,8 @@ fn batch(commands: Vec<Vec<Bytes>>) -> Bytes {
 }
 
 fn store(secret: &str) -> KvMachine {
-    let (mut machine, mut effects) = (KvMachine::new(), Effects::at_level(LEVEL_MAX));
+    let mut machine = KvMachine::new();
+    let mut effects = Effects::at_level(LEVEL_MAX);
     machine.advance(Stamp { time: 1_000, step: None }, &mut effects);
     let text = format!("rpush list ret;sadd set a;zadd zset 1 a;set text 1;{secret}");
     let words = |line: &str| line.split(' ').map(|it| it.to_owned().into()).collect();
@@ -44,7 +45,8 @@ fn only_the_commands_that_concern_everybody_are_for_administrators() {
 #[test]
 fn no_command_uses_a_key_that_it_does_not_declare() {
     let stores = ["set secret 7", "hset secret a 1"].map(store);
-    let (pool, mut rng) = (Vec::from_iter(WORDS.split(' ')), fastrand::Rng::with_seed(1));
+    let pool = Vec::from_iter(WORDS.split(' '));
+    let mut rng = fastrand::Rng::with_seed(1);
     for command in all().flat_map(|command| std::iter::repeat_n(command, 150)) {
         let more = if command.arity < 0 { rng.usize(..4) } else { 0 };
         let count = usize::from(command.arity.unsigned_abs()) - 1 + more;

@@ -20,7 +20,8 @@ const MANY: u16 = u16::MAX;
 
 pub(super) fn intset(input: &mut RdbInput<'_>) -> Answer<Vec<Bytes>> {
     let mut set = input.nested()?;
-    let (width, count) = (u32::from_le_bytes(set.array()?), u32::from_le_bytes(set.array()?));
+    let width = u32::from_le_bytes(set.array()?);
+    let count = u32::from_le_bytes(set.array()?);
     require(matches!(width, 2 | 4 | 8), BAD)?;
     let members = (0..count).map(|_| set.count_item(0).and_then(|()| set.decimal(width.into())));
     let members = members.collect::<Answer<_>>()?;
@@ -84,7 +85,8 @@ fn sequence(
     header: u64,
     item: fn(&mut RdbInput<'_>, u8) -> Answer<Bytes>,
 ) -> Answer<Vec<Bytes>> {
-    let (mut input, mut items) = (input.nested()?, Vec::new());
+    let mut input = input.nested()?;
+    let mut items = Vec::new();
     input.take(header)?;
     let count = u16::from_le_bytes(input.array()?);
     while let Some(first) = Some(input.byte()?).filter(|first| *first != END) {

@@ -77,7 +77,8 @@ impl<'a> RdbInput<'a> {
         match self.byte()? {
             first @ 0xc0..=0xc2 => self.decimal(1 << (first & 3)),
             0xc3 => {
-                let (stored, length) = (self.number()?, self.number()?);
+                let stored = self.number()?;
+                let length = self.number()?;
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 self.count_item(length)?;
                 decompressed(&self.take(stored)?, length).ok_or(BAD)

@@ -60,7 +60,8 @@ impl RdbStream {
     /// Reads revision 1 to 5 of the format. Each adds to the one before.
     pub(super) fn read(input: &mut RdbInput<'_>, revision: u8) -> Answer<Self> {
         let entries: Vec<Entry> = input.list(read_node)?.into_iter().flatten().collect();
-        let (length, last) = (input.number()?, read_id(input)?);
+        let length = input.number()?;
+        let last = read_id(input)?;
         require(length == entries.len() as u64, BAD)?;
         let (_first, last_deleted, added) = match revision {
             1 => (Id::MIN, Id::MIN, length),
@@ -99,11 +100,13 @@ impl RdbGroup {
     fn read(input: &mut RdbInput<'_>, revision: u8) -> Answer<Self> {
         let time = |input: &mut RdbInput<'_>| input.array().map(u64::from_le_bytes);
         let raw_id = |input: &mut RdbInput<'_>| input.take(16).map(|id| Id::decode(&id));
-        let (name, last) = (input.string()?, read_id(input)?);
+        let name = input.string()?;
+        let last = read_id(input)?;
         let read = (revision >= 2).then(|| input.number()).transpose()?;
         let read = read.filter(|read| i64::try_from(*read).is_ok());
         let unowned = input.list(|input| Ok((raw_id(input)?, (time(input)?, input.number()?))))?;
-        let (mut unowned, mut pending) = (BTreeMap::from_iter(unowned), Vec::new());
+        let mut unowned = BTreeMap::from_iter(unowned);
+        let mut pending = Vec::new();
         let mut assign = |input: &mut RdbInput<'_>, consumer: &Bytes| -> Answer<()> {
             for id in input.list(raw_id)? {
                 let (time, deliveries) = unowned.remove(&id).ok_or(BAD)?;
@@ -112,7 +115,8 @@ impl RdbGroup {
             Ok(())
         };
         let mut consumers = input.list(|input| {
-            let (name, seen) = (input.string()?, time(input)?);
+            let name = input.string()?;
+            let seen = time(input)?;
             let active = Some(if revision >= 3 { time(input)? } else { seen });
             assign(input, &name)?;
             Ok(RdbConsumer { name, seen, active: active.filter(|time| *time != UNKNOWN) })
@@ -172,15 +176,19 @@ fn skip_producers(input: &mut RdbInput<'_>) -> Answer<()> {
 }
 
 fn read_node(input: &mut RdbInput<'_>) -> Answer<Vec<Entry>> {
-    let (base, items) = (input.string()?, listpack(input)?);
+    let base = input.string()?;
+    let items = listpack(input)?;
     require(base.len() == 16, BAD)?;
     // `Args` skips the first item, which is the live count.
     read_entries(input, Id::decode(&base), &mut Args::new(&items)).map_err(|_| BAD)
 }
 
 fn read_entries(input: &RdbInput<'_>, base: Id, items: &mut Args<'_>) -> Answer<Vec<Entry>> {
-    let (_deleted, count) = (items.word()?, items.count()?);
-    let (names, _zero, mut entries) = (items.words(count)?, items.word()?, Vec::new());
+    let _deleted = items.word()?;
+    let count = items.count()?;
+    let names = items.words(count)?;
+    let _zero = items.word()?;
+    let mut entries = Vec::new();
     while !items.is_empty() {
         let flags = items.integer()?;
         let time = base.time.wrapping_add_signed(items.integer()?);
@@ -204,7 +212,8 @@ fn read_entries(input: &RdbInput<'_>, base: Id, items: &mut Args<'_>) -> Answer<
 
 fn write_node(out: &mut Vec<u8>, entries: &[Entry]) {
     let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-    let (base, mut node) = (entries.first().map_or(Id::MIN, |(id, _)| *id), Listpack::default());
+    let base = entries.first().map_or(Id::MIN, |(id, _)| *id);
+    let mut node = Listpack::default();
     [count(entries.len()), 0, 0, 0].into_iter().for_each(|number| node.put_integer(number));
     for (id, fields) in entries {
         let time = id.time.wrapping_sub(base.time).cast_signed();

@@ -54,7 +54,8 @@ fn every_encoding_yields_its_content() {
                 assert_eq!(all, [("a".into(), 1.0), ("b".into(), 2.5)], "{origin}");
             }
             ("stream" | "released", Ok(RdbValue::Stream(stream))) => {
-                let (first, group) = (Id { time: 5, sequence: 1 }, &stream.groups[0]);
+                let first = Id { time: 5, sequence: 1 };
+                let group = &stream.groups[0];
                 assert_eq!(stream.entries[0], (first, vec!["f".into(), "a".into()]), "{origin}");
                 assert_eq!(stream.entries[1].1, ["g", "c"], "{origin}");
                 assert_eq!((group.last, group.pending[0].id), (first, first), "{origin}");

@@ -50,8 +50,8 @@ fn keyed() -> [(PeerCodec, BytesMut); 2] {
     let client = CurveSession::client(pair(1), pair(2).public()).unwrap();
     let server = CurveSession::server(pair(2)).unwrap();
     [(LocalEnd::Dialer(name()), client), (LocalEnd::Listener, server)].map(|(role, curve)| {
-        let (mut codec, mut output) =
-            (PeerCodec::new(role, Some((curve, None)), MAX), BytesMut::new());
+        let mut codec = PeerCodec::new(role, Some((curve, None)), MAX);
+        let mut output = BytesMut::new();
         codec.zmtp.put_hello(&mut output).unwrap();
         (codec, output)
     })
@@ -104,7 +104,8 @@ proptest! {
         cut in 1_usize..700,
     ) {
         let mut decoder = PeerCodec::new(LocalEnd::Listener, None, MAX);
-        let (mut input, mut items) = (BytesMut::new(), Vec::new());
+        let mut input = BytesMut::new();
+        let mut items = Vec::new();
         for part in stream(&messages).chunks(cut) {
             input.extend_from_slice(part);
             items.extend(all(&mut decoder, &mut input).unwrap());

@@ -70,7 +70,8 @@ impl LeaseKeeper {
 
     /// Starts watching the fence's key, and marks the lock as lost when the key is deleted.
     pub(super) fn watch(&mut self, fence: &Fence) {
-        let (claim, fence) = (Arc::clone(&self.claim), fence.clone());
+        let claim = Arc::clone(&self.claim);
+        let fence = fence.clone();
         self.spawn(async move {
             key_gone(&claim.kv, &fence).await;
             claim.held.0.send_replace(Time::ZERO);
@@ -87,7 +88,8 @@ impl LeaseKeeper {
 
     /// Renews the lease after a gap in renewals, and restarts the background tasks.
     pub(super) async fn renew(&mut self, fence: &Fence) -> Result<(), Error> {
-        let (claim, requested_at) = (Arc::clone(&self.claim), self.clock.now());
+        let claim = Arc::clone(&self.claim);
+        let requested_at = self.clock.now();
         claim.kv.keep_alive(claim.lease.id).await?;
         if !self.is_certainly_lost() {
             claim.held.0.send_replace(requested_at + claim.lease.ttl);
@@ -102,7 +104,9 @@ impl LeaseKeeper {
     /// task returns `None` if the node stops first.
     pub(super) fn release(&mut self) -> JoinHandle<Option<Result<(), Error>>> {
         self.tasks.abort_all();
-        let (kv, lease, node) = (self.claim.kv.clone(), self.lease(), self.claim.node());
+        let kv = self.claim.kv.clone();
+        let lease = self.lease();
+        let node = self.claim.node();
         let counted = node.hold(Item::Release);
         self.claim.is_revoked.store(true, Ordering::SeqCst);
         node.spawn_task(async move {
@@ -131,7 +135,8 @@ impl LeaseKeeper {
 
     /// Waits until the lock may have been lost, or has been released.
     pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut until, clock) = (self.claim.held.0.subscribe(), self.clock);
+        let mut until = self.claim.held.0.subscribe();
+        let clock = self.clock;
         let stopped = self.claim.node().stopped();
         async move {
             tokio::pin!(stopped);
@@ -208,7 +213,9 @@ impl HeldLock {
 /// Renewals are idempotent, so a slow request is hedged with another to the next replica. Otherwise
 /// a hung leader could use up all the time in which a new leader could renew the lease.
 async fn keep(claim: Arc<LockClaim>, clock: Clock, requested_at: Time) {
-    let (kv, lease, held) = (&claim.kv, claim.lease, &claim.held);
+    let kv = &claim.kv;
+    let lease = claim.lease;
+    let held = &claim.held;
     let pause = lease.ttl / RENEWALS_PER_TTL;
     let hedge_delay = (lease.ttl / HEDGE_DELAY_DIVISOR).min(HEDGE_DELAY_MAX);
     let mut requests = JoinSet::new();

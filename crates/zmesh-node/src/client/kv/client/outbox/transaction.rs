@@ -254,7 +254,8 @@ impl OutboxTxn {
         if delayed.iter().any(|it| !it.is_empty()) {
             kv.require(Feature::JobTransactions).await?;
         }
-        let (source, outputs) = (kv.client.node().unique_id(), Default::default());
+        let source = kv.client.node().unique_id();
+        let outputs = Default::default();
         let base = TransactOutbox { source, checked: 0, edit, outputs };
         let mut command = TransactJobs { revocations: Vec::new(), delayed, base };
         let mut may_be_cached = true;
@@ -267,7 +268,8 @@ impl OutboxTxn {
             };
             match transacted {
                 Transacted::Unchecked { revision } => {
-                    (command.base.checked, may_be_cached) = (revision, false);
+                    command.base.checked = revision;
+                    may_be_cached = false;
                     // An idempotency key would return the same response again.
                     kv.client = kv.client.without_key();
                 }
@@ -311,7 +313,9 @@ async fn prepare(
     branches: [&Branch; 2],
     may_be_cached: bool,
 ) -> Result<Vec<u32>, Error> {
-    let (mut processed, mut first, mut revocations) = (Vec::new(), 0, BTreeMap::new());
+    let mut processed = Vec::new();
+    let mut first = 0;
+    let mut revocations = BTreeMap::new();
     for (branch, output) in branches.into_iter().zip(&mut command.base.outputs) {
         *output = branch.output(may_be_cached).await?;
         processed.extend(branch.repeated(output, first));

@@ -71,8 +71,8 @@ impl Topic {
         {
             return Ok(state);
         }
-        let (topic, one) =
-            (self.log().topic(self.name()), ReadLimits { records: 1, ..ReadLimits::default() });
+        let topic = self.log().topic(self.name());
+        let one = ReadLimits { records: 1, ..ReadLimits::default() };
         let (_, headers) = topic.read_with_headers(job.offset, one).await?;
         Ok(if headers.first().is_some_and(is_job) { state } else { JobState::Finished })
     }

@@ -84,7 +84,8 @@ impl Group {
     /// Dropping the future has no effect.
     pub async fn dead_records(&self, from: u64, max: usize) -> Result<Vec<DeadRecord>, GroupError> {
         let (origin, _) = self.topic().lookup(self.topic().clock().now()).await?;
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         let letters = self.dead_page(from, max).await?;
         let mut failures = self.failures(from, max).await?;
         for letter in letters {
@@ -184,7 +185,8 @@ impl Group {
     }
 
     async fn dead_page(&self, from: u64, max: usize) -> Result<Vec<DeadLetter>, GroupError> {
-        let (group, max) = (self.name().to_owned(), u32::try_from(max).unwrap_or(u32::MAX));
+        let group = self.name().to_owned();
+        let max = u32::try_from(max).unwrap_or(u32::MAX);
         self.topic().query_groups(ListDead { group, from, max }).await
     }
 
@@ -225,7 +227,8 @@ impl Group {
         if !self.topic().has_job_control().await? {
             return Ok(BTreeMap::new());
         }
-        let (group, max) = (self.name().to_owned(), u32::try_from(max).unwrap_or(u32::MAX));
+        let group = self.name().to_owned();
+        let max = u32::try_from(max).unwrap_or(u32::MAX);
         Ok(self
             .topic()
             .query_groups(ListFailures { group, from, max })

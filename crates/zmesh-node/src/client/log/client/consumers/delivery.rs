@@ -354,7 +354,8 @@ impl DeliveryTicket {
         if self.is_processed() {
             return Confirmation::Known(None);
         }
-        let (settler, counted) = (self.settler.take(), self.counted.take());
+        let settler = self.settler.take();
+        let counted = self.counted.take();
         self.submit(settler.as_ref(), report, counted)
     }
 
@@ -373,7 +374,8 @@ impl DeliveryTicket {
     ) -> Confirmation {
         let Some(settler) = settler else { return Confirmation::Known(Some(GroupError::Left)) };
         let (reply, answer) = oneshot::channel();
-        let (settlement, member) = (self.settlement, self.member);
+        let settlement = self.settlement;
+        let member = self.member;
         let request = SettleRequest {
             settlement,
             member,
@@ -398,7 +400,8 @@ impl Drop for DeliveryTicket {
             } else {
                 self.on_drop
             };
-            let (settlement, member) = (self.settlement, self.member);
+            let settlement = self.settlement;
+            let member = self.member;
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
             let _ignored = settler.send(SettleRequest {
@@ -422,7 +425,8 @@ pub(crate) async fn send_settlements(
     while requests.recv_many(&mut waiting, BATCH_MAX).await > 0 {
         // Keep the settlements of a delivery in order, so that the last one wins.
         while let Some(first) = waiting.first() {
-            let (report, member) = (first.report, first.member);
+            let report = first.report;
+            let member = first.member;
             let same = |other: &SettleRequest| other.report == report && other.member == member;
             let end = waiting.iter().position(|other| !same(other)).unwrap_or(waiting.len());
             let batch: Vec<_> = waiting.drain(..end).collect();

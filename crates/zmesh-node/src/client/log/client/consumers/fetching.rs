@@ -120,7 +120,8 @@ struct FetchTask {
 
 impl FetchTask {
     async fn run(self) -> Result<(), GroupError> {
-        let (mut retries, mut is_likely) = (0_u32, false);
+        let mut retries = 0_u32;
+        let mut is_likely = false;
         // The log index of the last fetch.
         let mut index = 0;
         let mut recent = RecentPages::default();
@@ -261,8 +262,11 @@ impl FetchTask {
         recent: &mut RecentPages,
     ) -> Result<(), GroupError> {
         let Assigned { node, index, records: mut fetched } = assigned;
-        let (mut gap, mut gone, mut compacted) = (GAP_MIN, Vec::new(), 0..0);
-        let (topic, clock) = (self.group.topic(), self.consumer.node.clock());
+        let mut gap = GAP_MIN;
+        let mut gone = Vec::new();
+        let mut compacted = 0..0;
+        let topic = self.group.topic();
+        let clock = self.consumer.node.clock();
         recent.refresh(member, clock.now());
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
             if let Some((origin, (stored, headers))) = recent.take(from) {
@@ -381,7 +385,8 @@ impl FetchTask {
     /// Recovers when a replica does not know the consumer: the replica may be lagging, or the
     /// consumer may have timed out or been replaced.
     async fn rejoin(&self) -> Result<(), GroupError> {
-        let (group, member) = (self.group.name().to_owned(), self.consumer.member());
+        let group = self.group.name().to_owned();
+        let member = self.consumer.member();
         match self.group.command(KeepMember { group, member }).await {
             Err(GroupError::Refused(Refusal::NotMember)) => {}
             Err(GroupError::Refused(Refusal::NoGroup)) => return Err(self.why_gone(member).await),
@@ -427,7 +432,8 @@ impl FetchTask {
         let limit = if is_drained { Duration::MAX } else { consumer.options().ack_timeout };
         let _late = tokio::time::timeout(limit, settled).await;
         alive.abort();
-        let (group_name, member) = (group.name().to_owned(), consumer.member());
+        let group_name = group.name().to_owned();
+        let member = consumer.member();
         let goodbye = group.command(LeaveGroup { group: group_name, member }).await;
         ended.and(goodbye)
     }

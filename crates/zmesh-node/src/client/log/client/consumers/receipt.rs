@@ -59,7 +59,8 @@ impl Group {
         max: u32,
         wait: Duration,
     ) -> Result<Vec<Fetched>, GroupError> {
-        let (clock, group) = (Clock::start(), self.pinned().await?);
+        let clock = Clock::start();
+        let group = self.pinned().await?;
         let mut member = match group.member_named(name).await {
             Err(GroupError::Refused(Refusal::NoGroup)) => group.join_unless_deleted(name).await?,
             member => member?,
@@ -143,13 +144,16 @@ impl Group {
         if !self.has_changes().await? {
             return Ok(join(self, name).await?.0);
         }
-        let (group, name) = (self.name().to_owned(), name.to_owned());
+        let group = self.name().to_owned();
+        let name = name.to_owned();
         Ok(self.command(JoinUnlessDeleted { group, name }).await?.0)
     }
 
     async fn read(&self, member: u64, given: &[Delivered]) -> Result<Vec<Fetched>, GroupError> {
-        let (mut fetched, mut gone, mut unread, mut bytes) =
-            (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut fetched = Vec::new();
+        let mut gone = Vec::new();
+        let mut unread = Vec::new();
+        let mut bytes = 0;
         let mut ahead = BTreeMap::new();
         for &Delivered { offset, delivery, tries } in given {
             if bytes > FETCHED_BYTES_MAX {

@@ -162,7 +162,8 @@ mod tests {
     #[test]
     fn oldest_pages_are_evicted_beyond_the_limits() {
         for (value_bytes, cached) in [(1, PAGES_MAX), (BYTES_MAX / 5, 2), (BYTES_MAX / 2, 0)] {
-            let (mut recent, bases) = (RecentPages::default(), Vec::from_iter((0..80).step_by(2)));
+            let mut recent = RecentPages::default();
+            let bases = Vec::from_iter((0..80).step_by(2));
             bases.iter().for_each(|base| recent.insert(page(&[*base], value_bytes), Time::ZERO));
             let found =
                 Vec::from_iter(bases.iter().copied().filter(|it| recent.take(*it).is_some()));

@@ -121,14 +121,17 @@ impl WorkerBuilder {
         F: Future<Output = Result<(), JobError>> + Send + 'static,
     {
         let node = self.group.topic().log().node.clone();
-        let (group, name) = (self.group.pinned().await?, self.name);
+        let group = self.group.pinned().await?;
+        let name = self.name;
         let mut member = group.consumer(name.clone()).join().await?;
         let options = group.status().await?.options;
-        let (concurrency, limit) = (self.limits.concurrency, options.member_pending_max);
+        let concurrency = self.limits.concurrency;
+        let limit = options.member_pending_max;
         if concurrency > limit as usize {
             tracing::warn!(concurrency, limit, "the consumer group limits the concurrency");
         }
-        let ((mode, modes), (ends, ended)) = (watch::channel(PoolMode::Run), watch::channel(None));
+        let (mode, modes) = watch::channel(PoolMode::Run);
+        let (ends, ended) = watch::channel(None);
         let control = Arc::new(WorkerControl { mode, ended });
         node.take_part(&control);
         let pool = WorkerPool::new(
@@ -137,7 +140,8 @@ impl WorkerBuilder {
             self.limits,
             Arc::new(move |job| Box::pin(handler(job))),
         );
-        let (own_node, participant) = (node.clone(), Arc::clone(&control));
+        let own_node = node.clone();
+        let participant = Arc::clone(&control);
         node.spawn(async move {
             // A drain of the node also waits for a worker whose handle was dropped.
             let _participant = participant;

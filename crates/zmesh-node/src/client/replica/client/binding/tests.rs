@@ -44,7 +44,8 @@ fn of(cluster: Uuid) -> [(&'static str, String); 2] {
 /// The client switches only after the grace period, because lost links may recover.
 #[test]
 fn client_leaves_a_cluster_that_stays_away_and_never_returns() {
-    let (old, new) = (of(OLD), of(NEW));
+    let old = of(OLD);
+    let new = of(NEW);
     let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old), ("b", &old)]), Ok(Some(OLD)));
     assert_eq!(
@@ -75,7 +76,8 @@ fn client_leaves_a_cluster_that_stays_away_and_never_returns() {
 /// period.
 #[test]
 fn idle_time_does_not_count_towards_the_grace_period() {
-    let (old, new) = (of(OLD), of(NEW));
+    let old = of(OLD);
+    let new = of(NEW);
     let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old)]), Ok(Some(OLD)));
     assert_eq!(client.at(10, &[("c", &new)]), Err(ErrorCode::OtherCluster));
@@ -85,7 +87,8 @@ fn idle_time_does_not_count_towards_the_grace_period() {
 /// A cluster recreated on the same nodes is adopted immediately.
 #[test]
 fn client_switches_immediately_when_all_nodes_have_the_new_cluster() {
-    let (old, new) = (of(OLD), of(NEW));
+    let old = of(OLD);
+    let new = of(NEW);
     let mut client = Harness::new();
     assert_eq!(client.at(0, &[("a", &old), ("b", &old)]), Ok(Some(OLD)));
     assert_eq!(client.at(10, &[("a", &new)]), Err(ErrorCode::OtherCluster));
@@ -109,7 +112,8 @@ fn superseding_cluster_wins() {
 /// An unbound client would have to guess, and might guess differently next time.
 #[test]
 fn new_client_between_two_clusters_names_both() {
-    let (old, new) = (of(OLD), of(NEW));
+    let old = of(OLD);
+    let new = of(NEW);
     let mut client = Harness::new();
     for ms in [0, 500, 5_000] {
         let result = client.at(ms, &[("a", &old), ("c", &new)]);

@@ -30,7 +30,8 @@ fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
 /// Returns the result of a read when the leader answers a parallel read at `level` and the follower
 /// reports the given Raft id and term.
 async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (Bytes, AckLevel) {
-    let (leader, follower) = (replica("leader", 1), replica("follower", 2));
+    let leader = replica("leader", 1);
+    let follower = replica("follower", 2);
     leader.set_system_label(&labels::role_label("s"), Some("leader".to_owned()));
     let applied = |level, response: &'static str| {
         Some(operation::encode(&Applied { index: 9, term: TERM, level, response: response.into() }))
@@ -88,7 +89,8 @@ async fn real_replicas_confirm_a_parallel_read() {
     let node = addresses.fold(Node::builder("reader"), |builder, it| builder.connect(it));
     let kv = crate::kv::Kv::new(&node.start().unwrap()).with_timeout(LONG);
     kv.set("k", "v").await.unwrap();
-    let (client, query) = (kv.client(), crate::kv::Query::State.encode().unwrap());
+    let client = kv.client();
+    let query = crate::kv::Query::State.encode().unwrap();
     let deadline = client.clock.now() + LONG;
     loop {
         let route = client.route(deadline).await.unwrap();

@@ -34,9 +34,11 @@ impl OperationHandler {
             return;
         }
         let Some(held) = shared.hold(offer.payload().len().max(HELD_BYTES_MIN)) else { return };
-        let (began, bytes) = (shared.driver.clock.now(), offer.payload().clone());
+        let began = shared.driver.clock.now();
+        let bytes = offer.payload().clone();
         let deadline = began + time_to_work(offer.deadline().map(|end| end - began));
-        let (sender, responder) = (offer.sender().clone(), offer.take());
+        let sender = offer.sender().clone();
+        let responder = offer.take();
         let admitted =
             shared.admission.admit_sender(&sender, self.operation, bytes.clone(), Purpose::Run);
         let Admitted { bytes: admitted, review } = match admitted {
@@ -104,7 +106,8 @@ impl FastOperation {
         };
         let asker = Asker::Remote(sender);
         let forwarder = Forwarder { operation, node: &service.node, shared: &shared, asker };
-        let (refusal, asker) = (forwarder.refuse(&error), forwarder.asker);
+        let refusal = forwarder.refuse(&error);
+        let asker = forwarder.asker;
         let is_late = shared.driver.clock.now() >= deadline;
         if direct || is_late || is_gone(&error) || !should_retry(operation, &refusal) {
             return responder.send(Err(refusal));

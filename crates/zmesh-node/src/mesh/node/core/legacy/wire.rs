@@ -62,9 +62,11 @@ impl Forward {
     }
 
     pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        let (hops, incarnation) = (input.u8()?, Incarnation(input.u64()?));
+        let hops = input.u8()?;
+        let incarnation = Incarnation(input.u64()?);
         let mut node = || NodeId::new(&input.text()?).map_err(|_| Malformed);
-        let (from, to) = (node()?, node()?);
+        let from = node()?;
+        let to = node()?;
         let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
         Ok(Self { hops, incarnation, from, to, subject, payload: input })
     }
@@ -115,7 +117,8 @@ impl Spread {
 
     pub(crate) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let node = |input: &mut Bytes| NodeId::new(&input.text()?).map_err(|_| Malformed);
-        let (hops, from) = (input.u8()?, node(&mut input)?);
+        let hops = input.u8()?;
+        let from = node(&mut input)?;
         let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
         let to = input.list(|input| {
             Ok(SpreadTarget {

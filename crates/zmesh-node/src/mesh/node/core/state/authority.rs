@@ -110,7 +110,8 @@ impl Authority {
     /// Entries of the application's own list win, so that a file is the way in during an emergency.
     /// Keys that only an address or a token names lose to the policy.
     fn merged(&self) -> AllowList {
-        let (own, policy) = (&*self.own, &*self.policy);
+        let own = &*self.own;
+        let policy = &*self.policy;
         let mut list = own.clone();
         list.imply_all(&self.introduced);
         let entry =

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn refusals_around_an_outage_do_not_add_up() {
-        let (mut refusals, seed) = (KeyRefusals::default(), Address::tcp("127.0.0.1", 1));
+        let mut refusals = KeyRefusals::default();
+        let seed = Address::tcp("127.0.0.1", 1);
         let lasting = [0, 5, 100, 110, 120].map(|second| {
             refusals.note(Time::from_start(Duration::from_secs(second)), &seed);
             refusals.is_lasting(&seed)

@@ -102,8 +102,10 @@ impl Links {
     /// Opens the link of a tunnel. Parts keep its segments small.
     pub(crate) fn open_tunnel(&mut self, route: Route, peer: NodeId, incarnation: Incarnation) {
         let link = self.queues.open(route);
-        (link.peer, link.incarnation) = (Some(peer), Some(incarnation));
-        (link.supports_headers, link.supports_parts) = (true, true);
+        link.peer = Some(peer);
+        link.incarnation = Some(incarnation);
+        link.supports_headers = true;
+        link.supports_parts = true;
     }
 
     /// Records that a peer has joined with a handshake that had these feature bits.
@@ -111,7 +113,8 @@ impl Links {
         let key = (info.node.clone(), direction(route));
         let link = self.queues.open(route);
         link.tick_count = self.tick_counts.take(&key, info.incarnation);
-        (link.peer, link.incarnation) = (Some(key.0), Some(info.incarnation));
+        link.peer = Some(key.0);
+        link.incarnation = Some(info.incarnation);
         link.supports_parts = info.labels.contains_key(PARTS_LABEL);
         link.supports_headers = features & HEADERS_FEATURE != 0;
         let first = peers.route(info.node.as_str()).and_then(|it| self.queues.peek(it.1));
@@ -280,7 +283,8 @@ impl Links {
 
     #[inline]
     fn push(&mut self, route: Route, outgoing: Outgoing<'_>, of: Message<'_>) {
-        let (request, kind) = (outgoing.request, outgoing.kind);
+        let request = outgoing.request;
+        let kind = outgoing.kind;
         if let Some(message) = self.encode(route, outgoing, of) {
             self.queues.push(route, Queued { message, request, kind });
         }

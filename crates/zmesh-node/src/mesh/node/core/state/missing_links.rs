@@ -121,7 +121,8 @@ impl<K: Clone + Ord> LinkFailures<K> {
         }
         let new = || LinkFailure { since: now, last: now, cause: String::new(), reported: None };
         let failure = self.open.entry(key.clone()).or_insert_with(new);
-        (failure.last, failure.cause) = (now, cause);
+        failure.last = now;
+        failure.cause = cause;
         let is_due = match &failure.reported {
             None => !is_transient || now.saturating_since(failure.since) >= GRACE,
             Some((at, reported)) => {
@@ -131,7 +132,8 @@ impl<K: Clone + Ord> LinkFailures<K> {
             }
         };
         if now.saturating_since(self.minute) >= REPEAT_INTERVAL {
-            (self.minute, self.lines) = (now, 0);
+            self.minute = now;
+            self.lines = 0;
         }
         let is_reported = is_due && self.lines < LINES_MAX;
         if is_reported {

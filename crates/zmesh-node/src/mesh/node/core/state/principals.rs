@@ -84,7 +84,8 @@ impl Principals {
     /// Whether such a message is [remembered](Self::remember_allowed) as allowed.
     #[inline]
     pub(crate) fn is_allowed(&self, to: &str, subject: &str, peers: &Peers) -> bool {
-        let (slot, revision) = (CacheSlot::of(to.as_bytes(), subject.as_bytes()), peers.revision());
+        let slot = CacheSlot::of(to.as_bytes(), subject.as_bytes());
+        let revision = peers.revision();
         let is_recipient = |it: &AllowedRecipient| it.revision == Some(revision) && it.name == to;
         self.allowed.contains(slot, subject.as_bytes(), is_recipient)
     }

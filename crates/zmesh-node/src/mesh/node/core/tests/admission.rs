@@ -11,20 +11,23 @@ use crate::keys::Role;
 
 fn set_policy(world: &mut World, node: usize, changes: &[Change]) {
     let definition = Definition::default().changed(changes, UNIX_EPOCH).unwrap();
-    let (now, policy) = (world.now, Arc::new(Policy::new(definition, UNIX_EPOCH)));
+    let now = world.now;
+    let policy = Arc::new(Policy::new(definition, UNIX_EPOCH));
     world.nodes[node].core.set_policy(now, policy, Some(key(node)));
     world.settle();
 }
 
 fn identity(name: &str, role: Role, number: usize, discoverable: bool) -> Change {
     let mut account = Account::new(role);
-    (account.keys, account.discoverable) = ([key(number)].into(), discoverable);
+    account.keys = [key(number)].into();
+    account.discoverable = discoverable;
     Change::AddIdentity(name.parse().unwrap(), account)
 }
 
 /// Sends a frame to node 0 from a connection with this key that has not joined.
 fn present(world: &mut World, sender: usize, message: Bytes) {
-    let (now, route) = (world.now, Route::Downstream(RoutingId::new(Incarnation(666), 1)));
+    let now = world.now;
+    let route = Route::Downstream(RoutingId::new(Incarnation(666), 1));
     let event = transport::Event::Message { route, sender: Some(key(sender)), message };
     world.nodes[0].core.handle_transport(now, event);
     world.settle();
@@ -32,7 +35,8 @@ fn present(world: &mut World, sender: usize, message: Bytes) {
 
 fn request(subject: &'static str, bytes: usize) -> Bytes {
     frame(Kind::Request, |outgoing| {
-        (outgoing.request, outgoing.subject) = (RequestId(1), subject);
+        outgoing.request = RequestId(1);
+        outgoing.subject = subject;
         outgoing.payload = vec![0; bytes].leak();
     })
 }
@@ -85,7 +89,8 @@ fn discoverable_node_is_dialed_but_never_trusted_as_a_peer() {
         settings.gossip = true;
     });
     world.nodes[2].key = Some(key(2));
-    let (now, leader) = (world.now, [("_kv.role".to_owned(), "leader".to_owned())]);
+    let now = world.now;
+    let leader = [("_kv.role".to_owned(), "leader".to_owned())];
     world.nodes[1].core.set_labels(now, leader.into());
     set_policy(&mut world, 0, &[identity("b", Role::Client, 1, true)]);
     world.connect(1, 0);

@@ -78,7 +78,8 @@ fn revoked_peers_leave_immediately_and_stay_out() {
     let mut world = keyed(2, &PEERS);
     world.connect(0, 1);
     world.settle();
-    let (up, down) = (world.route(0, 1), world.route(1, 0));
+    let up = world.route(0, 1);
+    let down = world.route(1, 0);
     // The side that was dialed.
     allow(&mut world, 1, &[(1, "b", Role::Peer), (0, "a", Role::Revoked)]);
     assert!(world.peers(1).is_empty());

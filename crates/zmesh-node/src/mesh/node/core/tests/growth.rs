@@ -6,7 +6,8 @@ use super::*;
 fn join(world: &mut World, listens: bool) -> usize {
     let incarnation = Incarnation(fastrand::Rng::with_seed(world.nodes.len() as u64).u64(1..));
     let node = world.add(|settings| {
-        (settings.gossip, settings.peers_max) = (true, 1_000);
+        settings.gossip = true;
+        settings.peers_max = 1_000;
         Arc::make_mut(&mut settings.identity).incarnation = incarnation;
         if !listens {
             dial_only(settings);
@@ -28,7 +29,8 @@ fn costs(nodes: usize) -> (usize, usize) {
     world.run_for(1.5);
     let before = world.bytes;
     world.run_for(12.0);
-    let (idle, before) = ((world.bytes - before) / 12, world.bytes);
+    let idle = (world.bytes - before) / 12;
+    let before = world.bytes;
     let last = join(&mut world, true);
     world.run_for(0.9);
     assert_eq!([last, client].map(|node| world.peers(node).len()), [nodes + 1; 2]);
@@ -38,7 +40,8 @@ fn costs(nodes: usize) -> (usize, usize) {
 #[test]
 fn join_costs_each_node_the_same_in_a_larger_mesh_and_idling_grows_linearly() {
     let few = zmesh_base::tier::scale(6, 10);
-    let ((small_idle, small_join), (large_idle, large_join)) = (costs(few), costs(3 * few));
+    let (small_idle, small_join) = costs(few);
+    let (large_idle, large_join) = costs(3 * few);
     assert!(large_join < 2 * small_join.max(1_000), "{small_join} and {large_join} bytes");
     assert!(large_idle < 4 * small_idle, "{small_idle} and {large_idle} bytes");
 }
@@ -62,6 +65,7 @@ fn hub_does_not_repeat_its_list_to_nodes_that_dial_only_the_hub() {
         world.bytes - before
     };
     // The hub dials back to those that listen, which doubles the pings.
-    let (listed, unlisted) = (idle_bytes(true), idle_bytes(false));
+    let listed = idle_bytes(true);
+    let unlisted = idle_bytes(false);
     assert!(listed <= 2 * unlisted, "{listed} and {unlisted} bytes");
 }

@@ -97,7 +97,9 @@ fn cancellation_and_caller_loss_reach_the_destination() {
 fn invalid_forwarded_messages_are_refused() {
     let mut world = chain();
     let incarnation = world.nodes[2].core.identity().incarnation;
-    let (a, c, ghost): (_, _, NodeId) = (name(0), name(2), "ghost".parse().unwrap());
+    let a = name(0);
+    let c = name(2);
+    let ghost: NodeId = "ghost".parse().unwrap();
     let header = |hops, incarnation, to| {
         Header { hops, incarnation, from: &a, to, subject: "x" }.encode(b"1")
     };
@@ -111,7 +113,8 @@ fn invalid_forwarded_messages_are_refused() {
     ];
     for (payload, code) in messages {
         let message = Message::of_system(FORWARD_SUBJECT, &payload);
-        let (now, timeout) = (world.now, Duration::from_secs(5));
+        let now = world.now;
+        let timeout = Duration::from_secs(5);
         world.nodes[0].core.request(now, "b", message, timeout, 1).unwrap();
         world.settle();
         assert_eq!(error(&mut world), (code, Effect::None));

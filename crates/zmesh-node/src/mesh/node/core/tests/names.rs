@@ -35,7 +35,8 @@ fn causes(world: &World, node: usize) -> Vec<String> {
 fn name_is_kept_while_its_process_is_active_and_not_returned() {
     let mut world = World::default();
     let hub = world.add(|_| {});
-    let (old, new) = (world.add(is_worker), world.add(is_worker));
+    let old = world.add(is_worker);
+    let new = world.add(is_worker);
     world.connect(hub, old);
     world.connect(old, hub);
     world.run_to(1.0);
@@ -65,7 +66,8 @@ fn name_is_kept_while_its_process_is_active_and_not_returned() {
 #[test]
 fn restarted_process_gets_its_name_immediately() {
     let mut world = World::default();
-    let (hub, old) = (world.add(|_| {}), world.add(is_worker));
+    let hub = world.add(|_| {});
+    let old = world.add(is_worker);
     world.connect(old, hub);
     world.run_to(1.0);
     let address = world.nodes[old].address.clone();
@@ -83,8 +85,10 @@ fn restarted_process_gets_its_name_immediately() {
 #[test]
 fn halves_of_a_mesh_agree_on_one_process() {
     let mut world = World::default();
-    let (a, b) = (world.add(|_| {}), world.add(|_| {}));
-    let (first, second) = (world.add(is_worker), world.add(is_worker));
+    let a = world.add(|_| {});
+    let b = world.add(|_| {});
+    let first = world.add(is_worker);
+    let second = world.add(is_worker);
     let between = [(a, b), (first, b), (second, a)];
     between.into_iter().for_each(|(one, other)| world.cut(one, other));
     world.connect(a, b);
@@ -109,7 +113,8 @@ fn halves_of_a_mesh_agree_on_one_process() {
 fn process_that_only_listens_learns_that_its_name_is_taken() {
     let mut world = World::default();
     let hub = world.add(|_| {});
-    let (known, other) = (world.add(is_worker), world.add(is_worker));
+    let known = world.add(is_worker);
+    let other = world.add(is_worker);
     world.connect(hub, known);
     world.run_to(1.0);
     world.connect(hub, other);

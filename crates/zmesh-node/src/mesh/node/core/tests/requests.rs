@@ -99,7 +99,8 @@ fn request_to_unknown_peer_fails_immediately_and_sends_nothing() {
     world.settle();
     assert_eq!(world.counters(0).sent, before);
     world.take_events(0);
-    let (now, none) = (world.now, Filter::label("role", "none"));
+    let now = world.now;
+    let none = Filter::label("role", "none");
     let chosen = world.nodes[0].core.choose(now, &none, "a", &Choice::Random, &[], false);
     assert_eq!(chosen, None);
     world.settle();
@@ -164,7 +165,8 @@ fn expired_request_is_refused_as_such() {
     let mut world = World::pair();
     world.nodes[0].paused = true;
     world.nodes[1].paused = true;
-    let (now, route) = (world.now, world.route(1, 0));
+    let now = world.now;
+    let route = world.route(1, 0);
     let from = world.nodes[0].core.identity().incarnation;
     let to = world.nodes[1].core.identity().incarnation;
     let frame =
@@ -252,7 +254,8 @@ fn peer_over_the_rate_limit_is_refused_and_others_are_served() {
     assert_eq!(world.nodes[1].deliveries.len(), 10);
     // A flow-controlled tick counts like any other; messages between members do not.
     for subject in ["_tick.metrics.cpu", "_kv.raft"] {
-        let (now, message) = (world.now, Message { system: true, ..message(subject, b"1") });
+        let now = world.now;
+        let message = Message { system: true, ..message(subject, b"1") };
         world.nodes[0].core.tick(now, name(1).as_str(), message).expect("sent");
         world.settle();
         assert_eq!(world.counters(1).over_rate, 7, "{subject}");
@@ -321,7 +324,8 @@ fn reply_over_the_limit_becomes_an_error_that_names_it() {
     world.request(0, 1, 5.0, 1).expect("sent");
     world.settle();
     let delivery = world.nodes[1].deliveries[0].clone();
-    let (now, large) = (world.now, vec![0; 64 * 1024 + 1]);
+    let now = world.now;
+    let large = vec![0; 64 * 1024 + 1];
     world.nodes[1].core.reply(now, delivery.reply_to(), Format::Raw, &large);
     world.settle();
     let Some((1, Some(RequestError::Handler { code, message, .. }))) = errors(&world, 0).pop()
@@ -353,7 +357,8 @@ fn counters_add_up() {
         }
     }
     world.run_for(10.0);
-    let (dialer, listener) = (world.counters(0), world.counters(1));
+    let dialer = world.counters(0);
+    let listener = world.counters(1);
     assert_eq!(dialer.sent, listener.received);
     assert_eq!(listener.sent, dialer.received);
     assert_eq!(world.nodes[0].resolved.len(), 200);
@@ -368,7 +373,8 @@ fn counters_add_up() {
 #[test]
 fn ticks_that_are_lost_with_a_connection_are_counted() {
     let mut world = World::pair();
-    let (mut sent, mut in_transit) = ([0; 2], [0; 2]);
+    let mut sent = [0; 2];
+    let mut in_transit = [0; 2];
     for round in 1..=5 {
         for (from, to) in [(0, 1), (1, 0)] {
             (0..10).for_each(|_| tick(&mut world, from, to).expect("sent"));
@@ -403,7 +409,8 @@ fn replies_from_another_incarnation_are_ignored() {
         let request = world.request(0, 1, 5.0, 1).expect("sent");
         let to = world.nodes[0].core.identity().incarnation;
         let reply = frame(Kind::Reply, |outgoing| {
-            (outgoing.from, outgoing.to) = (Incarnation(12_345), to);
+            outgoing.from = Incarnation(12_345);
+            outgoing.to = to;
             outgoing.request = request;
         });
         let route = world.route(0, 1);

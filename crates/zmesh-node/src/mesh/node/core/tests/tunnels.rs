@@ -47,7 +47,8 @@ fn garble(frame: &Bytes, rng: &mut fastrand::Rng) -> Bytes {
             continue;
         }
         let mut packets = envelope.payload.to_vec();
-        let (start, count) = (rng.usize(..packets.len().min(90)), [1, 1, 4, 8][rng.usize(..4)]);
+        let start = rng.usize(..packets.len().min(90));
+        let count = [1, 1, 4, 8][rng.usize(..4)];
         let value = [0, 1, 2, 3, 4, 5, u8::MAX, rng.u8(..)][rng.usize(..8)];
         packets[start..].iter_mut().take(count).for_each(|it| *it = value);
         let outgoing = Outgoing {
@@ -72,7 +73,8 @@ fn garble(frame: &Bytes, rng: &mut fastrand::Rng) -> Bytes {
 #[test]
 fn garbled_packets_cause_no_panic_and_no_lasting_failure() {
     for seed in 0..100 {
-        let (mut world, mut rng) = (diamond(), fastrand::Rng::with_seed(seed));
+        let mut world = diamond();
+        let mut rng = fastrand::Rng::with_seed(seed);
         world.tamper = Some(Box::new(move |frame| garble(frame, &mut rng)));
         for ticket in 0..40 {
             let from = ticket as usize % 2;

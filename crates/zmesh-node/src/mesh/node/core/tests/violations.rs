@@ -37,9 +37,12 @@ pub(super) fn request_frame(
     time_left: Option<Duration>,
 ) -> Bytes {
     frame(Kind::Request, |outgoing| {
-        (outgoing.from, outgoing.to) = (from, to);
-        (outgoing.sent_ms, outgoing.time_left) = (sent_ms, time_left);
-        (outgoing.request, outgoing.subject) = (RequestId(1), "math.sum");
+        outgoing.from = from;
+        outgoing.to = to;
+        outgoing.sent_ms = sent_ms;
+        outgoing.time_left = time_left;
+        outgoing.request = RequestId(1);
+        outgoing.subject = "math.sum";
     })
 }
 
@@ -79,7 +82,8 @@ fn nothing_is_delivered_before_the_handshake() {
     let refused = (Kind::Error, ErrorCode::ProtocolNotReady.number());
     assert_eq!(kinds, [refused, (Kind::HelloAgain, 0)]);
     let tick = frame(Kind::Tick, |outgoing| {
-        (outgoing.subject, outgoing.to) = ("math.sum", to);
+        outgoing.subject = "math.sum";
+        outgoing.to = to;
     });
     world.inject(1, unjoined_route(1), tick);
     assert_eq!(rejected(&world, 1, "not_joined"), 2);
@@ -107,7 +111,8 @@ fn request_for_another_incarnation_is_refused() {
 fn conflicting_handshakes_are_refused() {
     let mut world = World::pair();
     let incarnation = |world: &World, node: usize| world.nodes[node].core.identity().incarnation.0;
-    let (a, b) = (incarnation(&world, 0), incarnation(&world, 1));
+    let a = incarnation(&world, 0);
+    let b = incarnation(&world, 1);
     world.take_events(1);
     let again = System::Hello(greeting("a", a, "test"));
     let route = world.route(1, 0);
@@ -222,10 +227,13 @@ fn replies_from_elsewhere_are_ignored() {
     let request = world.request(1, 0, 5.0, 1).expect("sent");
     world.settle();
     let incarnation = |world: &World, node: usize| world.nodes[node].core.identity().incarnation;
-    let (c, b) = (incarnation(&world, 2), incarnation(&world, 1));
+    let c = incarnation(&world, 2);
+    let b = incarnation(&world, 1);
     let reply = |from| {
         frame(Kind::Reply, |outgoing| {
-            (outgoing.from, outgoing.to, outgoing.request) = (from, b, request);
+            outgoing.from = from;
+            outgoing.to = b;
+            outgoing.request = request;
         })
     };
     let route = world.route(1, 2);

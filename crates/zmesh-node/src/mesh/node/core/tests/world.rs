@@ -185,7 +185,8 @@ impl World {
         for dialer in 0..self.nodes.len() {
             for number in 0..self.nodes[dialer].dials.len() {
                 let dial = &self.nodes[dialer].dials[number];
-                let (link, address) = (dial.link, dial.address.clone());
+                let link = dial.link;
+                let address = dial.address.clone();
                 let listener = self.nodes.iter().position(|n| n.alive && n.address == address);
                 let Some(listener) = listener else { continue };
                 let key = self.nodes[dialer].key;
@@ -263,7 +264,8 @@ impl World {
                     sim.core.reply(self.now, to, format, &payload);
                 }
                 Output::Answer(to, Err(error)) => {
-                    let (code, message) = (error.code, error.message);
+                    let code = error.code;
+                    let message = error.message;
                     sim.core.reply_error(self.now, to.route, to.request, code, &message);
                 }
                 Output::Denied(_)
@@ -367,7 +369,8 @@ impl World {
         timeout: f64,
         ticket: u32,
     ) -> Result<RequestId, RequestError> {
-        let (now, timeout) = (self.now, Duration::from_secs_f64(timeout));
+        let now = self.now;
+        let timeout = Duration::from_secs_f64(timeout);
         let core = &mut self.nodes[from].core;
         let sent =
             core.request(now, name(to).as_str(), message("math.sum", b"12"), timeout, ticket);

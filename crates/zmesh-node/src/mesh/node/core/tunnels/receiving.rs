@@ -91,10 +91,13 @@ impl<T> Core<T> {
 
     fn data_arrived(&mut self, now: Time, id: u64, link: Route, mut packet: Packet) {
         self.follow_path(now, id, link, &packet);
-        let (share, route) = (self.tunnel_share(), route_of(id));
+        let share = self.tunnel_share();
+        let route = route_of(id);
         let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
         if packet.path == tunnel.path {
-            (tunnel.heard, tunnel.asked, tunnel.is_detached) = (now, None, false);
+            tunnel.heard = now;
+            tunnel.asked = None;
+            tunnel.is_detached = false;
             tunnel.other.id = packet.from.id;
         } else if tunnel.is_open() {
             // It may have overtaken the segments, so it shows no gap.
@@ -139,8 +142,9 @@ impl<T> Core<T> {
         let path = &packet.path;
         if !tunnel.is_dialed {
             if packet.epoch > tunnel.epoch {
-                (tunnel.path, tunnel.epoch, tunnel.link) =
-                    (path.detached(), packet.epoch, Some(link));
+                tunnel.path = path.detached();
+                tunnel.epoch = packet.epoch;
+                tunnel.link = Some(link);
             }
         } else if tunnel.is_stalled(now) && *path != tunnel.path && tunnel.paths.contains(path) {
             self.move_tunnel(now, id, path.detached());

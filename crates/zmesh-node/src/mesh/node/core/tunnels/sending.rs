@@ -61,7 +61,8 @@ impl<T> Core<T> {
 
     fn next_packet(&mut self, now: Time, id: u64, extra: usize) -> Option<(Route, Packet)> {
         let tunnel = self.tunnels.all.get_mut(&id).filter(|it| it.window.has_space(extra))?;
-        let (link, (mut progress, frame)) = (tunnel.link?, tunnel.window.next()?);
+        let link = tunnel.link?;
+        let (mut progress, frame) = tunnel.window.next()?;
         progress.asks |= tunnel.is_hurried;
         Some((link, tunnel.packet(now, progress, frame)))
     }
@@ -72,8 +73,10 @@ impl<T> Core<T> {
         let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
         let tries_all = tunnel.is_dialed && tunnel.is_stalled(now);
         let others = tunnel.paths.iter().filter(|path| tries_all && **path != tunnel.path);
-        let (others, link) = (Vec::from_iter(others.cloned()), tunnel.link);
-        (tunnel.asked, tunnel.moved) = (tunnel.asked.or(Some(now)), now);
+        let others = Vec::from_iter(others.cloned());
+        let link = tunnel.link;
+        tunnel.asked = tunnel.asked.or(Some(now));
+        tunnel.moved = now;
         let probe = tunnel.packet(now, tunnel.window.progress(true), Bytes::new());
         for path in others {
             let link = self.link_of(&path, true);
@@ -113,7 +116,8 @@ impl<T> Core<T> {
         let headers = stripped.as_ref().unwrap_or(headers);
         // Every relay accepts this size, whatever its payload limit.
         let may_share = heads.len() > 1 && tail.len() <= SYSTEM_BYTES_MIN;
-        let (mut full, mut legacy) = (BTreeSet::new(), Vec::new());
+        let mut full = BTreeSet::new();
+        let mut legacy = Vec::new();
         let mut shared: BTreeMap<Route, Vec<Packet>> = BTreeMap::new();
         for (node, head) in heads {
             let Some((_, route)) = self.link_or_tunnel(now, node.as_str()) else {
@@ -152,7 +156,8 @@ impl<T> Core<T> {
         route: Route,
         tick: Message<'_>,
     ) -> Option<(Route, Packet)> {
-        let (id, extra) = (tunnel_of(route)?, self.tunnel_share());
+        let id = tunnel_of(route)?;
+        let extra = self.tunnel_share();
         let tunnel = self.tunnels.all.get(&id)?;
         if tunnel.is_local || !tunnel.takes_segment(extra) || self.links.has_queued(route) {
             return None;

@@ -168,7 +168,8 @@ pub(crate) struct Tunnels {
 
 impl Tunnels {
     pub(super) fn insert(&mut self, tunnel: Tunnel) {
-        let (peer, id) = (tunnel.peer.clone(), tunnel.own.id);
+        let peer = tunnel.peer.clone();
+        let id = tunnel.own.id;
         if tunnel.is_dialed {
             self.dialed.insert(peer, id);
         } else {

@@ -122,7 +122,9 @@ impl Window {
 
     /// Starts a new round at the first unacknowledged segment.
     pub(super) fn go_back(&mut self) {
-        (self.sent, self.in_flight, self.unasked) = (0, 0, 0);
+        self.sent = 0;
+        self.in_flight = 0;
+        self.unasked = 0;
         self.round = self.round.wrapping_add(1);
     }
 
@@ -189,12 +191,15 @@ mod tests {
             let mut rng = fastrand::Rng::with_seed(seed);
             let frames =
                 Vec::from_iter((0..100).map(|it| Bytes::from(vec![it; rng.usize(1..9_000)])));
-            let (mut sender, mut receiver, mut got) = (Window::new(), Window::new(), Vec::new());
+            let mut sender = Window::new();
+            let mut receiver = Window::new();
+            let mut got = Vec::new();
             frames
                 .iter()
                 .for_each(|it| sender.push(SentSegment { frame: it.clone(), messages: 1 }));
-            let (mut paths, mut path, mut answers) =
-                ([const { VecDeque::new() }; 3], 0, Vec::new());
+            let mut paths = [const { VecDeque::new() }; 3];
+            let mut path = 0;
+            let mut answers = Vec::new();
             for _ in 0..1_000_000 {
                 match rng.u8(..100) {
                     _ if sender.is_empty() => break,

@@ -45,10 +45,13 @@ impl Path {
     /// `None` unless `node` is on the path exactly once, so no packet can circle.
     pub(crate) fn position(&self, node: &NodeId, is_to_dialer: bool) -> Option<PathPosition<'_>> {
         let text = str::from_utf8(&self.0).ok()?;
-        let (mut names, mut count, mut start) = ([""; HOPS_MAX as usize + 2], 0, 0);
+        let mut names = [""; HOPS_MAX as usize + 2];
+        let mut count = 0;
+        let mut start = 0;
         for name in self.0.split(|byte| *byte == b' ') {
             *names.get_mut(count)? = &text[start..start + name.len()];
-            (count, start) = (count + 1, start + name.len() + 1);
+            count = count + 1;
+            start = start + name.len() + 1;
         }
         let names = &mut names[..count];
         if is_to_dialer {
@@ -122,7 +125,9 @@ pub(crate) struct Packet {
 impl Packet {
     /// A report to the sender of this packet.
     pub(crate) fn returned(&self, kind: PacketKind, data: Bytes) -> Self {
-        let (from, to, path) = (self.to, self.from, self.path.clone());
+        let from = self.to;
+        let to = self.from;
+        let path = self.path.clone();
         Self { kind, is_to_dialer: !self.is_to_dialer, from, to, path, data, ..*self }
     }
 

@@ -109,7 +109,8 @@ fn flow_controlled_messages_are_accepted_beyond_the_limit() {
 #[test]
 fn message_is_held_up_by_another_subject_for_a_second() {
     let queue = queue(1, Keep::Oldest);
-    let (job, health) = (Subject::new("job").unwrap(), Subject::new("health").unwrap());
+    let job = Subject::new("job").unwrap();
+    let health = Subject::new("health").unwrap();
     assert!(queue.enter());
     queue.continues(job.clone());
     assert_eq!(queue.push(&sender("a"), message('a', "job", 0)), Pushed::Kept);

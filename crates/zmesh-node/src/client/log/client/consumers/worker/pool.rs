@@ -76,7 +76,8 @@ impl WorkerPool {
         let node = group.topic().log().node.clone();
         // The other half is being acknowledged while a batch is fetched.
         let prefetch = limits.prefetch.min(options.member_pending_max as usize / 2);
-        let (clock, lease) = (node.clock(), lease_of(options));
+        let clock = node.clock();
+        let lease = lease_of(options);
         Self {
             node,
             clock,
@@ -106,7 +107,8 @@ impl WorkerPool {
         loop {
             let lease = lease_of(member.options());
             if lease != self.lease {
-                (self.lease, self.queue.lock().lease) = (lease, lease);
+                self.lease = lease;
+                self.queue.lock().lease = lease;
                 extend = extensions(lease);
             }
             let (demand, release) = {

@@ -138,7 +138,8 @@ impl JobQueue {
         let (_, delivery) = self.waiting.pop_front()?;
         self.limits.jobs -= 1;
         let lease = Arc::new(JobLease::new(delivery.expires().min(now + self.lease), self.clock));
-        let (member, settlement) = (delivery.member(), delivery.settlement());
+        let member = delivery.member();
+        let settlement = delivery.settlement();
         let running = RunningJob { member, settlement, lease: Arc::clone(&lease), started: now };
         self.running.insert(task, running);
         Some((delivery, lease))
@@ -147,22 +148,28 @@ impl JobQueue {
 
 /// The task that runs jobs until its turn is over or none is waiting.
 pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock: Clock) {
-    let (task, began) = (task::id(), clock.now());
-    let (mut ack, time_limit) = (None, queue.lock().limits.time);
+    let task = task::id();
+    let began = clock.now();
+    let mut ack = None;
+    let time_limit = queue.lock().limits.time;
     loop {
         let next = {
-            let (now, mut queue) = (clock.now(), queue.lock());
+            let now = clock.now();
+            let mut queue = queue.lock();
             queue.finish(task, now);
             queue.acks.extend(ack.take());
             if now < began + TURN { queue.start(task, now) } else { None }
         };
         let Some((delivery, lease)) = next else { return };
-        let (offset, tries, group) = (delivery.offset, delivery.tries, Arc::clone(&delivery.group));
+        let offset = delivery.offset;
+        let tries = delivery.tries;
+        let group = Arc::clone(&delivery.group);
         let (job, mut returned) = Job::new(delivery, lease);
         let confirmation = match handle(&handler, job, time_limit).await {
             Ok(()) => returned.await.ok().map(Delivery::start_ack),
             Err(error) => {
-                let (topic, group) = (group.topic().name(), group.name());
+                let topic = group.topic().name();
+                let group = group.name();
                 tracing::warn!(topic, group, offset, tries, error, "the job failed");
                 returned.try_recv().ok().map(|delivery| delivery.start_failure(&error, false))
             }
@@ -177,8 +184,8 @@ async fn handle(
     job: Job,
     time_limit: Option<Duration>,
 ) -> Result<(), String> {
-    let (span, clock) =
-        (Span::job(job.group.topic().name(), job.headers()), job.group.topic().clock());
+    let span = Span::job(job.group.topic().name(), job.headers());
+    let clock = job.group.topic().clock();
     let context = Context::of(clock, None, job.headers().clone());
     let handling = catch_panic(span.run(context.scope(async { handler(job).await })));
     let ended = match time_limit {
