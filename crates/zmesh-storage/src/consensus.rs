@@ -52,7 +52,7 @@ use crate::wal;
 use catch_up::CatchUp;
 use commit::CommitBroadcast;
 use lease::{LeaseEpoch, Promise, ReadLease};
-use membership::{Bootstrap, Change, Membership};
+use membership::{Change, Membership};
 use outbox::RaftOutbox;
 use report::Report;
 use storage::{RaftWindow, entry_to_log, membership_entry};
@@ -124,24 +124,7 @@ impl<L: Log> Consensus<L> {
     ///
     /// [`StartError`]: the options or the stored state are invalid.
     pub fn new(setup: Setup<L>) -> Result<Self, StartError> {
-        setup.options.check()?;
-        if setup.raft_id == 0 {
-            return Err(StartError::Inconsistent { what: "raft id 0" });
-        }
-        let bootstrap = wal::Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
-        let start = setup.snapshot.as_ref().map_or(bootstrap, |snapshot| snapshot.point);
-        let first = setup.log.first_index();
-        let last = setup.log.last_index();
-        if first > start.index + 1 || setup.log.term(start.index) != Some(start.term) {
-            return Err(StartError::Inconsistent {
-                what: "log does not reach back to the snapshot or the bootstrap",
-            });
-        }
-        if setup.hard_state.term < start.term || setup.hard_state.commit > last {
-            return Err(StartError::Inconsistent {
-                what: "hard state is inconsistent with the log",
-            });
-        }
+        let start = setup.checked_start()?;
         let membership = match &setup.snapshot {
             Some(snapshot) => snapshot.membership.clone(),
             None => Membership::new(&setup.bootstrap),

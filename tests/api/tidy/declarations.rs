@@ -1,9 +1,9 @@
-//! Rules for what the source declares: the names of types, and the parameters of functions.
+//! Rules for what the source declares: the names of types, parameters and variables.
 
 use std::collections::BTreeMap;
 
 use syn::visit::{self, Visit};
-use syn::{File, FnArg, Item, ItemMod, Pat, Signature};
+use syn::{Expr, File, FnArg, Item, ItemMod, Local, Pat, Signature};
 
 use super::imports::for_tests;
 use super::{source_folders, sources};
@@ -102,12 +102,37 @@ fn functions_with_tuples(file: &File) -> Vec<String> {
     finder.0
 }
 
-/// One test has both rules, because parsing takes seconds and threads cannot share its result.
+/// Whether a file has a statement such as `let (a, b) = (x, y);`.
+fn joins_variables(file: &File) -> bool {
+    struct Finder(bool);
+
+    impl<'ast> Visit<'ast> for Finder {
+        fn visit_local(&mut self, local: &'ast Local) {
+            // With `else`, the tuple is a condition. With `cfg`, it stands in for a call.
+            let value = local.init.as_ref().filter(|it| it.diverge.is_none()).map(|it| &*it.expr);
+            self.0 |= local.attrs.is_empty()
+                && matches!((&local.pat, value), (Pat::Tuple(_), Some(Expr::Tuple(_))));
+            visit::visit_local(self, local);
+        }
+    }
+
+    let mut finder = Finder(false);
+    finder.visit_file(file);
+    finder.0
+}
+
+/// One test has all rules, because parsing takes seconds and threads cannot share its result.
 #[test]
-fn types_have_unique_names_and_functions_plain_parameters() {
+fn declarations_are_unique_and_plain() {
     let files = parsed_sources();
     assert_unique_type_names(&files);
     assert_no_tuple_parameters(&files);
+    for (path, file) in &files {
+        assert!(
+            !joins_variables(file),
+            "{path}: replace `let (a, b) = (x, y)` with two statements"
+        );
+    }
 }
 
 /// A search for a name should find one thing.
@@ -143,4 +168,12 @@ fn a_tuple_parameter_is_found() {
     let text = "fn a((x, y): (u8, u8)) {} impl T { fn b(&self, &(x, _): &P) {} fn c(p: P) {} }
         #[cfg(test)] mod tests { fn d((x, y): P) {} }";
     assert_eq!(functions_with_tuples(&syn::parse_file(text).unwrap()), ["a", "b"]);
+}
+
+/// Shows that the test above can fail.
+#[test]
+fn joined_variables_are_found() {
+    let joins = |body| joins_variables(&syn::parse_file(&format!("fn f() {{ {body} }}")).unwrap());
+    assert!(joins("run(|| { let (a, mut b) = (x, y); });"));
+    assert!(!joins("let (a, b) = pair(); let (Some(a), 0) = (x, y) else { return };"));
 }

@@ -68,6 +68,14 @@ pub(super) struct StagedPart {
 }
 
 impl StandbyProgress {
+    fn begin_run(&mut self, run: u64, process: u64) {
+        debug_assert_eq!(self.state.staged, 0, "a run inherits no staged cut");
+        self.state.phase = StandbyPhase::Following;
+        self.state.run = run;
+        self.state.process = process;
+        self.next_part = 0;
+    }
+
     pub(super) fn push(&mut self, part: StagedPart) {
         self.bytes += part.size() as u64;
         self.parts.push_back(part);
@@ -116,12 +124,7 @@ impl<M: Machine> Sessions<M> {
                     self.standby.state.cut = decided;
                     self.standby.former = self.former_keys().into();
                 }
-                let state = &mut self.standby.state;
-                debug_assert_eq!(state.staged, 0, "a run inherits no staged cut");
-                state.phase = Following;
-                state.run = run;
-                state.process = process;
-                self.standby.next_part = 0;
+                self.standby.begin_run(run, process);
                 // The caller has read the stored note before a commit that may have followed.
                 self.store_notes(Some(&note).filter(|_| phase == Independent), None);
                 return verdict;
@@ -153,8 +156,7 @@ impl<M: Machine> Sessions<M> {
                 let verdict = self.settle(index, decided, effects);
                 self.standby.state.run = run;
                 if phase.is_standby() {
-                    let number = above.max(index + self.lift).saturating_add(LEAP).min(NUMBER_MAX);
-                    self.lift = self.lift.max(number.saturating_sub(index));
+                    self.lift_numbers(index, above);
                     self.promote(index, is_undo, effects);
                     // Only the store is sealed, and has to remember that steps remain.
                     self.standby.state.phase = if phase == Sealed { Promoted } else { Independent };
@@ -171,6 +173,12 @@ impl<M: Machine> Sessions<M> {
             | CopyCommand::Stage { .. } => return CopyVerdict::Overtaken,
         }
         CopyVerdict::Done
+    }
+
+    /// Makes the numbers that are assigned after `index` exceed `above`, and all earlier ones.
+    fn lift_numbers(&mut self, index: u64, above: u64) {
+        let number = above.max(index + self.lift).saturating_add(LEAP).min(NUMBER_MAX);
+        self.lift = self.lift.max(number.saturating_sub(index));
     }
 
     fn former_keys(&self) -> FormerKeys {

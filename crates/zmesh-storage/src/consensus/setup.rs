@@ -5,6 +5,7 @@
 use super::membership::Bootstrap;
 use super::options::{InvalidOptions, Options};
 use super::snapshot::Snapshot;
+use super::storage::Log;
 use crate::id::Incarnation;
 use crate::time::Time;
 use crate::wal;
@@ -31,6 +32,31 @@ pub struct Setup<L> {
     pub rng: fastrand::Rng,
     /// The current time.
     pub now: Time,
+}
+
+impl<L: Log> Setup<L> {
+    /// The point that the state machine starts from, if the options and the stored state are valid.
+    pub(super) fn checked_start(&self) -> Result<wal::Point, StartError> {
+        self.options.check()?;
+        if self.raft_id == 0 {
+            return Err(StartError::Inconsistent { what: "raft id 0" });
+        }
+        let bootstrap = wal::Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
+        let start = self.snapshot.as_ref().map_or(bootstrap, |snapshot| snapshot.point);
+        let first = self.log.first_index();
+        let last = self.log.last_index();
+        if first > start.index + 1 || self.log.term(start.index) != Some(start.term) {
+            return Err(StartError::Inconsistent {
+                what: "log does not reach back to the snapshot or the bootstrap",
+            });
+        }
+        if self.hard_state.term < start.term || self.hard_state.commit > last {
+            return Err(StartError::Inconsistent {
+                what: "hard state is inconsistent with the log",
+            });
+        }
+        Ok(start)
+    }
 }
 
 pub(super) fn raft_config(raft_id: u64, applied: u64, options: &Options) -> raft::Config {
