@@ -116,6 +116,8 @@ pub use zmesh_base::memory;
 pub use zmesh_base::{
     Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,
 };
+#[cfg(feature = "replica")]
+pub use zmesh_copies::{dump, mirror};
 #[cfg(feature = "document")]
 pub use zmesh_node::document;
 pub use zmesh_node::node::{
@@ -131,10 +133,10 @@ pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]
 pub use zmesh_ports::tcp;
 pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};
+#[cfg(feature = "replica")]
+pub use zmesh_server::host;
 #[cfg(feature = "testing")]
 pub use zmesh_server::testing;
-#[cfg(feature = "replica")]
-pub use zmesh_server::{dump, host, mirror};
 pub use zmesh_transport::transport::{Address, InvalidAddress};
 pub use zmesh_transport::{keys, transport};
 

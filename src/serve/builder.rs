@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use zmesh_server::backup::{BackupTarget, Location};
+use zmesh_copies::backup::{BackupTarget, Location};
 
 use super::Server;
 use super::enrollment::{Enrollment, Entitlement, TokenSource};

@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use zmesh_server::backup::BackupOptions;
+use zmesh_copies::backup::BackupOptions;
 
 use crate::access::POLICY_FILE;
 use crate::config::{Config, NodeConfig, ReplicaConfig, Sync};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh_base::platform::memory::cgroup_limit;
+use zmesh_copies::backup::{BackupTarget, Backups};
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_server::backup::{BackupTarget, Backups};
 use zmesh_server::serve::allow_list::AllowListFile;
 use zmesh_server::serve::store_ceiling;
 use zmesh_server::serve::threads::RaftThreads;
@@ -79,7 +79,9 @@ impl Startup {
         }
         let mut duties = JoinSet::new();
         if let Some((host, target)) = host.as_ref().zip(self.backup_target.take()) {
-            let backups = Backups::new(&node, host, target, options::backups(&self.config));
+            let options = options::backups(&self.config);
+            let backups =
+                Backups::new(&node, host.store(), !host.log().is_empty(), target, options);
             duties.spawn(backups.map_err(taken)?.run());
         }
         let ready = tokio::select! {

@@ -30,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
     &["client", "replica"],
     &["kv", "log", "publish", "restriction"],
     &["access"],
-    &["copies", "join", "redis_clients", "status", "relay"],
+    &["cuts", "join", "redis_clients", "status", "relay"],
     &["scheduler"],
     &["host", "start"],
     &["feed_repair", "policy_copy", "subjects"],
@@ -149,7 +149,7 @@ fn tests_start_programs_without_the_developers_settings() {
 /// receivers, with a generator that a simulation cannot seed.
 #[test]
 fn simulated_code_uses_no_randomness_of_tokio() {
-    for (file, text) in ["log", "node", "replica", "server", "store"]
+    for (file, text) in ["copies", "log", "node", "replica", "server", "store"]
         .map(|it| sources(&format!("crates/zmesh-{it}/src")))
         .concat()
     {
@@ -174,12 +174,12 @@ fn background_tasks_start_with_spawn_task() {
         "/fast_path.rs",
         "/consumers/worker.rs",
         "/whole/read.rs",
-        "/copies/held.rs",
+        "/cuts/held.rs",
     ];
     let signs =
         ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];
-    let folders =
-        ["log", "node", "replica", "server", "store"].map(|it| format!("crates/zmesh-{it}/src"));
+    let folders = ["copies", "log", "node", "replica", "server", "store"]
+        .map(|it| format!("crates/zmesh-{it}/src"));
     for (file, text) in folders.map(|it| sources(&it)).concat() {
         let code: String = code(&text).split_whitespace().collect();
         let found = signs.iter().find(|sign| code.contains(*sign));

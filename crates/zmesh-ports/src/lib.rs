@@ -32,4 +32,4 @@ use zmesh_protocol::{codec, protocol};
 use zmesh_server::{host, kv, log};
 use zmesh_transport::{keys, transport};
 #[cfg(feature = "http")]
-use {zmesh_node::service, zmesh_node::status, zmesh_server::mirror, zmesh_storage::wal};
+use {zmesh_copies::mirror, zmesh_node::service, zmesh_node::status, zmesh_storage::wal};

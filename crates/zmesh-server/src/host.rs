@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use zmesh_base::account::StatePlan;
 use zmesh_base::watch;
+use zmesh_copies::CopyService;
 use zmesh_node::__private::spawn_leader_task;
 use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
 use zmesh_storage::__private::ReservingDisk;
 use zmesh_store::HostedStore;
 
-use crate::copies::CopyService;
 use crate::id::NodeId;
 use crate::kv::history_cutter::HistoryCutter;
 use crate::kv::{Kv, KvMachine};

@@ -3,12 +3,9 @@
 
 pub(crate) mod history_cutter;
 pub mod script;
-pub(crate) mod whole;
 
 pub use zmesh_node::kv::*;
 pub use zmesh_store::redis::{self, messages};
-pub(crate) use zmesh_store::rows::outbox;
 pub use zmesh_store::rows::{layout, mirror};
 pub use zmesh_store::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 pub use zmesh_store::{Rehearsal, due_times, notifications, rehearse};
-pub(crate) use zmesh_store::{StoreBase, restore_allowance};

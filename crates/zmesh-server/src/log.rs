@@ -2,5 +2,4 @@
 
 pub use zmesh_log::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX};
 pub use zmesh_log::{Upkeep, groups, keep, start, start_on, try_start_on};
-pub(crate) use zmesh_log::{changes, control, copy, position, scope};
 pub use zmesh_node::log::*;

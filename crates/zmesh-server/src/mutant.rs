@@ -8,18 +8,3 @@ zmesh_base::mutant! {
     /// The relay removes records from the outbox before the log has confirmed the append.
     shared mod relay_trims_unconfirmed
 }
-
-zmesh_base::mutant! {
-    /// A copy of a standby's keys does not know which jobs they contain.
-    shared mod standby_forgets_jobs
-}
-
-zmesh_base::mutant! {
-    /// A mirror of a topic copies records and acknowledgements without waiting for the keys.
-    shared mod topic_runs_ahead_of_keys
-}
-
-zmesh_base::mutant! {
-    /// A standby drops the records that its keys have emitted and its topics lack.
-    shared mod standby_drops_outbox
-}

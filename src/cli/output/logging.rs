@@ -88,8 +88,9 @@ pub(crate) fn check(level: &str) -> Result<EnvFilter, Failure> {
 /// Expands a directive for `zmesh::MODULE` to every crate of the workspace, so that a filter can
 /// use a module's public path regardless of which crate defines it.
 fn in_every_crate(directive: &str) -> Vec<String> {
-    const CRATES: [&str; 9] = [
+    const CRATES: &[&str] = &[
         "base",
+        "copies",
         "node",
         "node::client",
         "node::mesh",
@@ -100,12 +101,16 @@ fn in_every_crate(directive: &str) -> Vec<String> {
         "transport",
     ];
     /// The starts of directives that also select what a release has logged under them.
-    const MOVED: [(&str, &str); 16] = [
+    const MOVED: &[(&str, &str)] = &[
         ("zmesh::kv::machine", "zmesh_store"),
         ("zmesh::kv=", "zmesh_store="),
         ("zmesh::log", "zmesh_log"),
         ("zmesh_node::", "zmesh_node::client::"),
         ("zmesh_node::", "zmesh_node::mesh::"),
+        ("zmesh::copies", "zmesh_copies::cuts"),
+        ("zmesh_server::", "zmesh_copies::"),
+        ("zmesh_server::copies", "zmesh_copies::cuts"),
+        ("zmesh_server=", "zmesh_copies="),
         ("zmesh_server=", "zmesh_log="),
         ("zmesh_server=", "zmesh_store="),
         ("zmesh_server::kv::machine", "zmesh_store"),
@@ -371,5 +376,14 @@ mod tests {
             assert!(tracing::enabled!(target: "zmesh::serve::memory", tracing::Level::INFO));
             assert!(!tracing::enabled!(target: "zmesh_storage::wal", tracing::Level::INFO));
         });
+    }
+
+    #[test]
+    fn filter_for_the_server_selects_the_copies() {
+        for directive in ["zmesh_server", "zmesh_server::mirror", "zmesh::mirror"] {
+            let selected = in_every_crate(&format!("{directive}=info"));
+            let is_selected = |target| selected.contains(&format!("{target}=info"));
+            assert!(is_selected("zmesh_copies") || is_selected("zmesh_copies::mirror"));
+        }
     }
 }

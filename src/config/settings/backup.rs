@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zmesh_server::backup::Location;
+use zmesh_copies::backup::Location;
 
 use crate::config::Period;
 use crate::config::declare::settings;

@@ -12,7 +12,7 @@ use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
-use zmesh_server::backup::{
+use zmesh_copies::backup::{
     self, Backup, BackupName, BackupPhase, BackupState, BackupTarget, RestoreChoice,
 };
 

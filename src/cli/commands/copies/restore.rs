@@ -13,7 +13,7 @@ use serde_json::json;
 use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader, RevivedCredentials};
 use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh::{Effect, ErrorCode, kv};
-use zmesh_server::backup::{Backup, BackupName, BackupTarget, Location};
+use zmesh_copies::backup::{Backup, BackupName, BackupTarget, Location};
 
 use super::backup;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};

@@ -410,7 +410,7 @@ fn seeds_keep_one_state_through_promotions_and_restores() {
 #[test]
 #[ignore = "full tier: searches up to 60 seeds for each fault"]
 fn faults_of_the_releases_are_found() {
-    use zmesh_server::mutant::{
+    use zmesh_copies::mutant::{
         standby_drops_outbox, standby_forgets_jobs, topic_runs_ahead_of_keys,
     };
     let faults: [(_, fn(bool)); 3] = [

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::standby_groups::state_of;
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, status};
-use crate::copies::note::StandbyNote;
+use crate::cuts::note::StandbyNote;
 use crate::kv::{Condition, Kv, Operation};
 use crate::node::Node;
 

@@ -10,7 +10,7 @@ use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, Stan
 
 use super::all_keys;
 use super::standby_groups::{StandbyGroups, state_of};
-use crate::copies::note::StandbyNote;
+use crate::cuts::note::StandbyNote;
 use crate::kv::{self, Failure, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::mirror::checkpoint::{self, Promoted};
 use crate::mirror::notes::ClusterNotes;

@@ -12,9 +12,9 @@ use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, Stan
 
 use super::follower::StandbyRun;
 use super::{of_member, other_source};
-use crate::copies::note::StandbyNote;
-use crate::copies::reader::CopyMember;
-use crate::copies::wire::{CopyRequest, CutInfo};
+use crate::cuts::note::StandbyNote;
+use crate::cuts::reader::CopyMember;
+use crate::cuts::wire::{CopyRequest, CutInfo};
 use crate::error::ErrorCode;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};

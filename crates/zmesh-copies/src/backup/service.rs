@@ -19,11 +19,10 @@ use super::target::BackupTarget;
 use super::worker::BackupThread;
 use crate::dump::Export;
 use crate::error::ErrorCode;
-use crate::host::Host;
 use crate::id::NodeId;
 use crate::kv::Kv;
 use crate::node::{HandlerError, Node, RegisterError};
-use crate::replica::Progress;
+use crate::replica::{Progress, Replica};
 
 /// The longest time between two decisions.
 const TICK_MAX: Duration = Duration::from_millis(500);
@@ -53,7 +52,8 @@ pub struct BackupOptions {
 #[derive(Debug)]
 pub struct Backups {
     node: Node,
-    host: Host,
+    store: Replica,
+    has_log: bool,
     target: Arc<BackupTarget>,
     options: BackupOptions,
     schedule: BackupSchedule,
@@ -70,7 +70,8 @@ impl Backups {
     /// [`RegisterError::Taken`]: the node already takes backups.
     pub fn new(
         node: &Node,
-        host: &Host,
+        store: &Replica,
+        has_log: bool,
         target: BackupTarget,
         options: BackupOptions,
     ) -> Result<Self, RegisterError> {
@@ -80,7 +81,8 @@ impl Backups {
         schedule.state(&[]).announce(node);
         Ok(Self {
             node: node.clone(),
-            host: host.clone(),
+            store: store.clone(),
+            has_log,
             target: Arc::new(target),
             worker: BackupThread::new(options.timeout),
             options,
@@ -106,7 +108,7 @@ impl Backups {
     }
 
     async fn step(&mut self) {
-        let Some(cluster) = self.host.store().cluster() else {
+        let Some(cluster) = self.store.cluster() else {
             return self.reply(&Err(io::Error::other("the member has not joined a cluster yet")));
         };
         let clock = self.node.clock();
@@ -131,7 +133,7 @@ impl Backups {
 
     /// The states of the other members. Any node can set a label, so those of others are ignored.
     async fn others(&self) -> Vec<(NodeId, BackupState)> {
-        let Progress::Running(status) = self.host.store().status().await else { return Vec::new() };
+        let Progress::Running(status) = self.store.status().await else { return Vec::new() };
         let others = status.members.iter().filter(|member| member.node != *self.node.id());
         let peers = others.filter_map(|member| self.node.peer(member.node.as_str()));
         peers.filter_map(|peer| Some((peer.node, BackupState::of(&peer.labels)?))).collect()
@@ -175,12 +177,12 @@ impl Backups {
         let random = u16::from_le_bytes([low, high]);
         let name = BackupName { started_ms: self.node.wall().unix_ms(), cluster, random };
         // A member that is cut off must leave the target to the others.
-        let kv = Kv::local(&self.node, self.host.store()).with_timeout(QUORUM_TIMEOUT);
+        let kv = Kv::local(&self.node, &self.store).with_timeout(QUORUM_TIMEOUT);
         kv.state()
             .await
             .map_err(|error| io::Error::other(format!("cannot read the store: {error}")))?;
         let mut export = Export::new(&self.node, self.options.mesh.clone());
-        if self.host.log().is_empty() {
+        if !self.has_log {
             export = export.without_log();
         }
         let target = Arc::clone(&self.target);

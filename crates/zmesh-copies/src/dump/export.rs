@@ -31,7 +31,7 @@ use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
 use super::{Counts, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION, VERSION_MAX, Writer};
-use crate::copies::held::HeldCut;
+use crate::cuts::held::HeldCut;
 use crate::error::ErrorCode;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};

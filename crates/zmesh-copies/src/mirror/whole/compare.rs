@@ -9,9 +9,9 @@ use std::time::Duration;
 use zmesh_replica::digest::RULES;
 
 use super::of_member;
-use crate::copies::note::StandbyNote;
-use crate::copies::reader::{CopyMember, LOG_KEYS, SessionReader};
-use crate::copies::wire::{CopyRequest, StreamPiece};
+use crate::cuts::note::StandbyNote;
+use crate::cuts::reader::{CopyMember, LOG_KEYS, SessionReader};
+use crate::cuts::wire::{CopyRequest, StreamPiece};
 use crate::error::ErrorCode;
 use crate::kv::Kv;
 use crate::mirror::standby_groups::state_of;

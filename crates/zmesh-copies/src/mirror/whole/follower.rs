@@ -16,9 +16,9 @@ use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, Standb
 
 use super::{of_member, other_source};
 use crate::codec::Wire;
-use crate::copies::note::StandbyNote;
-use crate::copies::reader::SessionReader;
-use crate::copies::wire::{CutInfo, StreamPiece};
+use crate::cuts::note::StandbyNote;
+use crate::cuts::reader::SessionReader;
+use crate::cuts::wire::{CutInfo, StreamPiece};
 use crate::log::changes::STAGED;
 use crate::mirror::all_keys;
 use crate::mirror::standby_groups::StandbyGroups;

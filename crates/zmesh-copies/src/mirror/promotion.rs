@@ -22,7 +22,7 @@ use super::{
     Mirror, MirrorError, RETRY_DELAY, What, aside, is_of_cluster, keys, standby_promotion,
     takeover, target, topic,
 };
-use crate::copies::note::StandbyNote;
+use crate::cuts::note::StandbyNote;
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::MirrorAction;
 use crate::log::{self, Log, Refusal, Topic, TopicView};

@@ -40,7 +40,7 @@ const KEEP_MS: u64 = 10_000;
 
 /// The service of one member. Dropping it ends its sessions.
 #[derive(Debug)]
-pub(crate) struct CopyService {
+pub struct CopyService {
     cutter: Arc<Cutter>,
     sessions: Mutex<BTreeMap<u64, (Arc<CopySession>, AbortHandle)>>,
     tasks: Mutex<JoinSet<()>>,
@@ -67,10 +67,12 @@ struct KeptCuts {
 }
 
 impl CopyService {
-    pub(crate) fn start(
-        node: &Node,
-        replicas: &[(Service, Replica)],
-    ) -> Result<Arc<Self>, RegisterError> {
+    /// Serves the cuts of these replicas on `node`.
+    ///
+    /// # Errors
+    ///
+    /// [`RegisterError::Taken`]: the node already does.
+    pub fn start(node: &Node, replicas: &[(Service, Replica)]) -> Result<Arc<Self>, RegisterError> {
         let (sessions, tasks, expecting, kept) = Default::default();
         let service = Arc::new(Self {
             cutter: Arc::new(Cutter::new(node, replicas)),

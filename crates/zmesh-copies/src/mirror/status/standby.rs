@@ -7,7 +7,7 @@ use std::time::Duration;
 use zmesh_protocol::replica::copy::StandbyState;
 
 use super::{Report, SILENT_MAX, State, Status};
-use crate::copies::note::StandbyNote;
+use crate::cuts::note::StandbyNote;
 use crate::log::changes::TopicPosition;
 use crate::mirror::What;
 use crate::mirror::all_keys;

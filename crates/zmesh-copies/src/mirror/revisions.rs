@@ -16,7 +16,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::standby_groups::state_of;
-use crate::copies::note::StandbyNote;
+use crate::cuts::note::StandbyNote;
 use crate::kv::command::edit::Step;
 use crate::kv::command::{DATABASES, RESERVED};
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};

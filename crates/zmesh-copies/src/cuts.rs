@@ -16,4 +16,4 @@ pub(crate) mod reader;
 mod service;
 pub(crate) mod wire;
 
-pub(crate) use service::CopyService;
+pub use service::CopyService;
