@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft::Storage as _;
 
+use super::membership::Bootstrap;
 use super::membership::Member;
 use super::snapshot::Snapshot;
 use super::storage::tests::VecLog;
