@@ -1,8 +1,9 @@
 //! How a member serves copies of its whole cluster: standbys, comparisons and dumps.
 //!
-//! The member takes a [`cut`] across all Raft groups. Its [`service`] then keeps a session for each
-//! reader, whose pages carry the [`changes`] between cuts, or their [`digests`]. The other end of a
-//! session is a [`reader`], or the [`held`] cut of a dump. `docs/internals/copies.md` has the design.
+//! The member takes a [`cut`] across all Raft groups. Its [`service`] keeps a session for each
+//! reader, and sends it pages with the [`changes`] between cuts or the [`digests`] of one cut. The
+//! client of a session is a [`reader`] or, for a dump, a [`held`] cut. `docs/internals/copies.md`
+//! has the design.
 
 // Shell: this module does I/O.
 

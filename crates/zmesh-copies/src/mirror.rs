@@ -67,7 +67,8 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a mirror reports its lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The least time between two rounds of the topics of a whole cluster, which bounds their queries.
+/// The time that each topic adds to the polling interval when a whole cluster is mirrored in parts.
+/// It bounds the total rate of queries.
 const TOPIC_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,11 +126,12 @@ pub struct Mirror {
     source: Node,
     target: Node,
     what: What,
-    /// Whether the target's data may be replaced. Each run clears its own copy once it is in sync.
+    /// Whether the target's data may be replaced. Each run has its own flag, and clears it once the
+    /// target is a copy of the source.
     replaces: Arc<AtomicBool>,
     /// The target cluster's time at which the monotonic clock of its node read zero.
     started_at: Arc<AtomicU64>,
-    /// In one of the [parts](parts) of a cluster, the number of its topics.
+    /// If this mirror copies one part of a whole cluster, the number of topics in that cluster.
     cluster: Option<Arc<AtomicUsize>>,
     /// A revision of the source that the mirrored keys had reached before the topic existed.
     absent_at: u64,
@@ -226,8 +228,8 @@ pub enum MirrorError {
     /// The target cannot be a standby of this source, for this reason.
     #[error("the target is unfit as a standby: {0}")]
     Unfit(String),
-    /// The topic has a subject index in one of the clusters. Only a standby of the whole cluster sees
-    /// which records that removes.
+    /// The topic has a subject index in one of the clusters. Only a standby of the whole cluster
+    /// learns which records the index removes.
     #[error("cannot mirror {0} by itself: it has a subject index, which only a standby copies")]
     Indexed(What),
 }
@@ -311,7 +313,7 @@ impl Mirror {
 
     async fn retry(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
-        // Only a promotion that precedes this run can be what its operator meant to override.
+        // The operator can only have meant to override a promotion that precedes this run.
         let mut may_override = self.may_replace();
         let mut last_error = None;
         loop {
@@ -385,13 +387,15 @@ impl Mirror {
         }
     }
 
-    /// Follows the target's clock and the mirrors upstream. Fails if they have come to form a loop.
+    /// Keeps the target's clock and the list of upstream clusters current. Fails if the mirrors
+    /// have come to form a loop.
     async fn observe(&self, store: &Kv) -> Result<Infallible, MirrorError> {
         loop {
             tokio::time::sleep(self.stretch(REPORT_INTERVAL)).await;
             let observed = async {
                 self.set_clock(store).await?;
-                // In a whole cluster, the keys show a loop.
+                // When a whole cluster is mirrored, the mirror of the keys detects a loop for all
+                // parts.
                 if self.cluster.is_some() && matches!(self.what, What::Topic(_)) {
                     return Ok(());
                 }
@@ -399,7 +403,7 @@ impl Mirror {
                 clusters.check_distinct(self)?;
                 upstream::trace(self, clusters.source, clusters.target).await
             };
-            // The copy meets other errors itself, and reports them.
+            // Other errors are ignored here, because the copying task meets and reports them.
             if let Err(error @ MirrorError::Reversed(_)) = observed.await {
                 return Err(error);
             }
@@ -454,7 +458,7 @@ fn is_source_replaced(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::OtherCluster | ErrorCode::TopicRemade)
 }
 
-/// The part by which errors and reports name a whole cluster.
+/// The name that stands for a whole cluster in errors and reports: the keys with the empty prefix.
 const fn all_keys() -> What {
     What::Keys(String::new())
 }

@@ -1,7 +1,7 @@
 //! Shell: Streams the changes that take a standby from each cut to the next.
 //!
-//! The member reads pinned states, so writers do not wait for it, and a slow standby only gets larger
-//! steps.
+//! The member reads pinned states, so writers do not wait for it. The next cut is taken only once
+//! the previous one is sent, so a slow standby gets fewer and larger steps.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,13 +23,14 @@ use crate::log::schedule::IDS_MAX;
 use crate::log::table::{ListScheduled, ReadRecords};
 use crate::node::HandlerError;
 
-/// The time between two cuts is this multiple of their pause, within the bounds below.
+/// The time between two cuts is this multiple of the last pause, within the bounds below. That
+/// limits the share of time in which writers wait.
 const PAUSES_PER_INTERVAL: u32 = 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 const INTERVAL_MAX: Duration = Duration::from_millis(1_500);
-/// How often a cut is repeated while the cluster does not change, in milliseconds.
+/// How often the end of the last cut is resent while the cluster does not change, in milliseconds.
 const HEARTBEAT_MS: u64 = 1_000;
-/// The size at which a piece takes no further change of the store.
+/// The size up to which changes of the store are collected in one piece.
 const PIECE_BYTES: usize = 64 << 10;
 /// The size of the changes between two [breaks](StreamPiece::Break).
 const BREAK_BYTES: usize = 4 << 20;
@@ -42,7 +43,7 @@ pub(super) struct ChangeStream<'a> {
     out: PageWriter,
     /// The policy that was sent last.
     policy: Bytes,
-    /// How much had been written at the last break.
+    /// The number of bytes that had been written at the last break.
     last_break: usize,
 }
 
@@ -51,7 +52,8 @@ impl<'a> ChangeStream<'a> {
         Self { cutter, out, policy: Bytes::new(), last_break: 0 }
     }
 
-    /// Sends `cut` to a standby that has this much, and then the later cuts. Each is passed to `taken`.
+    /// Sends `cut` to a standby whose store is at `revision` and whose log has `topics`, and then
+    /// sends each later cut. `taken` is called with each of the later cuts.
     pub(super) async fn run(
         mut self,
         mut cut: ClusterCut,
@@ -78,6 +80,8 @@ impl<'a> ChangeStream<'a> {
                 cut = next;
                 is_new = true;
             } else if info.taken == cut.info.taken || now >= info.taken + HEARTBEAT_MS {
+                // The cluster has not changed, so the cut is still current. Resending it with a new
+                // time keeps the standby's lag from growing.
                 let note_age =
                     if info.note.is_empty() { 0 } else { info.note_age + now - info.taken };
                 info = CutInfo { taken: now, note_age, ..info };
@@ -100,6 +104,7 @@ impl<'a> ChangeStream<'a> {
             let is_here = |name: &&Bytes| {
                 usize::from(group_of(&String::from_utf8_lossy(name), groups)) + 1 == group
             };
+            // The standby's topics that the source lacks get a plan too, which deletes them.
             let gone = topics.keys().filter(is_here).filter(|name| log.topic(name).is_none());
             for name in Vec::from_iter(gone.chain(log.copied_names())) {
                 self.send_topic(cut, group, log.plan(name, topics.get(name))).await?;
@@ -131,6 +136,7 @@ impl<'a> ChangeStream<'a> {
     async fn send_policy(&mut self, cut: &ClusterCut) {
         let policy = cut.store().portable_policy();
         let json = Bytes::from(serde_json::to_vec(&policy).unwrap_or_default());
+        // Revision 0 means that the source has never had a policy.
         if policy.definition.revision > 0
             && json != std::mem::replace(&mut self.policy, json.clone())
         {

@@ -28,16 +28,18 @@ use crate::node::{HandlerError, Node};
 use crate::replica::{Client, ClientError, Progress, Replica};
 use crate::service::Service;
 
-/// How long a cut may take, with all its attempts, and how long one step.
+/// The timeout of a cut with all its attempts, and the timeout of each step of an attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the leaders pause at most. It doubles with each attempt that fails.
+/// The bounds on how long the leaders may pause. The allowed time doubles after each failed
+/// attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// More attempts than fit into the timeout. The id of each is the cut's name plus its number.
+/// More attempts than fit into the timeout. An attempt's id is the cut's name plus the attempt's
+/// number.
 const ATTEMPTS_MAX: u64 = 16;
 
-/// The replicas of one member, the store first.
+/// Takes cuts through the replicas of one member. The store is the first of its `groups`.
 #[derive(Debug)]
 pub(super) struct Cutter {
     pub(super) node: Node,
@@ -49,7 +51,7 @@ pub(super) struct Cutter {
 pub(super) struct ClusterCut {
     pub(super) info: CutInfo,
     pub(super) states: Vec<Arc<PinnedState>>,
-    /// For how long the cluster has paused.
+    /// How long the cluster paused for this cut.
     pub(super) pause: Duration,
 }
 
@@ -71,12 +73,14 @@ impl Cutter {
         u64::try_from(self.node.clock().now().since_start().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Takes a cut after one that has paused the cluster for `last_pause`.
+    /// Takes a cut. The time that the leaders may pause is derived from `last_pause`, the duration
+    /// of the previous cut's pause.
     pub(super) async fn take(&self, last_pause: Duration) -> Result<ClusterCut, HandlerError> {
         self.take_named(self.node.unique_id(), last_pause).await
     }
 
-    /// Pins the cut that another member takes under this name, until the future ends.
+    /// Makes this member pin the cut that another member is about to take under this name,
+    /// whichever attempt succeeds. The pins last until the returned future ends.
     pub(super) fn expect(&self, name: u64) -> impl Future<Output = ()> + use<> {
         let ids = (0..ATTEMPTS_MAX).map(|attempt| name.wrapping_add(attempt));
         let pins =
@@ -97,7 +101,8 @@ impl Cutter {
         let mut within = (4 * last_pause).clamp(PAUSE_MIN, PAUSE_MAX);
         let deadline = clock.now() + TIMEOUT;
         loop {
-            // While one Raft group has no leader, the others must not pause in vain.
+            // The query checks that every Raft group has a leader. Otherwise the cut would fail,
+            // and the other Raft groups would have paused in vain.
             let error = match self.still_since().await {
                 Ok(_) => match self.attempt(id, within).await? {
                     Some(cut) => return Ok(cut),
@@ -124,13 +129,14 @@ impl Cutter {
         !self.still_since().await.is_ok_and(|since| since.iter().zip(&cut.states).all(is_still))
     }
 
-    /// An earlier cut, if something still holds it.
+    /// Returns an earlier cut, if it is still pinned.
     pub(super) fn find(&self, id: u64) -> Option<ClusterCut> {
         let states = self.groups.iter().map(|(replica, _)| pinned_cuts(replica).get(id));
         Some(self.assemble(id, states.collect::<Option<_>>()?, self.now(), Duration::ZERO))
     }
 
-    /// Whether a disk is full. A cut keeps the log from being truncated, so it must then be dropped.
+    /// Whether the disk of a replica is full. A pinned cut keeps the Raft log from being truncated,
+    /// so the cut must then be dropped.
     pub(super) async fn lacks_space(&self) -> bool {
         let all = join_all(self.groups.iter().map(|(replica, _)| replica.status())).await;
         all.iter().any(|it| matches!(it, Progress::Running(status) if !status.has_room))
@@ -161,6 +167,7 @@ impl Cutter {
         R::response(&self.query(cut, group, request).await?).ok_or_else(lacks_records)
     }
 
+    /// Asks each Raft group for the index of the first pause since its last change, if any.
     async fn still_since(&self) -> Result<Vec<Option<u64>>, HandlerError> {
         let answers =
             self.groups.iter().map(|(_, client)| client.query(CopyQuery::StillSince {}.to_bytes()));
@@ -171,7 +178,8 @@ impl Cutter {
             .collect())
     }
 
-    /// Returns `None` if a Raft group has changed during the pause.
+    /// Pauses and resumes all Raft groups once. Returns `None` if that yields no cut, for example
+    /// because a Raft group changed during the pause.
     async fn attempt(
         &self,
         cut: u64,
@@ -189,6 +197,7 @@ impl Cutter {
         let pins = Vec::from_iter(self.groups.iter().map(|(it, _)| pinned_cuts(it).expect(cut)));
         let paused =
             tokio::time::timeout(within, self.submit(&CopyCommand::Pause { cut, within })).await;
+        // Sent even if the pause has failed, so that no leader waits for its deadline.
         let resumed = self.submit(&CopyCommand::Resume { cut }).await;
         let pause = self.node.clock().now().saturating_since(began);
         if !(paused == Ok(true) && resumed) {
@@ -206,8 +215,11 @@ impl Cutter {
         verdicts.iter().all(Result::is_ok)
     }
 
-    /// Whether the Raft groups of a standby are at the same cut of its source. Those that are not get
-    /// their commit, because the mirror may have stopped.
+    /// Whether the Raft groups of a standby are at the same cut of its source.
+    ///
+    /// The mirror may have stopped between its commits to the store and to the log. A Raft group
+    /// that is still at the earlier cut is therefore sent the missing commit, so that the next
+    /// attempt can succeed.
     async fn is_whole(&self, states: &[Arc<PinnedState>]) -> bool {
         let mut is_whole = true;
         for (state, (_, client)) in states.iter().zip(&self.groups) {
@@ -255,7 +267,7 @@ impl ClusterCut {
         self.states[0].machine().expect("the first replica is the store")
     }
 
-    /// The Raft groups of the log, each with its place among all.
+    /// The Raft groups of the log, each with its index in `states`.
     pub(super) fn logs(&self) -> impl Iterator<Item = (usize, &LogMachine)> {
         self.states.iter().enumerate().filter_map(|(group, state)| Some((group, state.machine()?)))
     }

@@ -10,8 +10,8 @@ use super::wire::StreamPiece;
 use crate::log::table::ReadRecords;
 use crate::node::HandlerError;
 
-/// The part of the idempotency keys of the log. Clusters that have different numbers of Raft groups
-/// keep those differently.
+/// The name of the part with the log's idempotency keys. It is a separate part, because it cannot
+/// be compared between clusters that have different numbers of Raft groups.
 pub(crate) const LOG_KEYS: &str = "idempotency keys of topics";
 
 /// Sends the digests, and then the end of the cut.
@@ -25,7 +25,7 @@ pub(super) async fn send(
         tokio::task::consume_budget().await;
     }
     for (group, state) in cut.states.iter().enumerate() {
-        // A standby lacks the large responses.
+        // Responses are not hashed, because a standby lacks the large ones.
         for key in state.keys_after(0) {
             let part = digests.part(if group == 0 { "idempotency keys" } else { LOG_KEYS });
             part.numbers(&key.name).numbers(&[key.owner, key.content]);

@@ -1,6 +1,6 @@
 //! Shell: A cut that the members hold for a dump.
 //!
-//! Every connected member holds it, so the dump outlasts the failure of one.
+//! Every connected member pins the same cut, so the dump survives the failure of a member.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -23,16 +23,17 @@ use crate::kv::Kv;
 use crate::log::Log;
 use crate::node::{HandlerError, Node};
 
-/// How long a member may take to make a cut, and to answer what needs no other member.
+/// The timeout for taking a cut, and the timeout for a request that involves no other member.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(20);
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a member that lags is asked whether it has reached the cut.
+/// How many times a lagging member is asked whether it has reached the cut.
 const ASKS_MAX: u32 = 10;
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval of the requests that keep a session from being idle.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Dropping it releases the cut in the background.
+/// A cut whose sessions are renewed in the background. Dropping it releases the cut, also in the
+/// background.
 #[derive(Debug)]
 pub(crate) struct HeldCut {
     holders: Arc<CutHolders>,
@@ -44,7 +45,8 @@ pub(crate) struct HeldCut {
 struct CutHolders {
     node: Node,
     cut: CutInfo,
-    /// Each member with its session. The first is asked, and goes to the back if it fails.
+    /// Each member with its session. Queries go to the first member, which moves to the back if it
+    /// fails.
     sessions: Mutex<VecDeque<(NodeId, u64)>>,
 }
 
@@ -89,6 +91,8 @@ impl CutHolders {
     async fn take(node: &Node, members: &[NodeId]) -> Result<Self, HandlerError> {
         let name = node.unique_id();
         let expect = |member| send(node, member, CopyRequest::Expect { name }, BRIEF_TIMEOUT);
+        // A member pins only the cuts that it expects, so all are notified before one takes the
+        // cut.
         let answers = join_all(members.iter().map(expect)).await;
         let mut ready = members.iter().zip(&answers).filter(|it| it.1.is_ok()).map(|it| it.0);
         let taker = ready.next().unwrap_or(&members[0]);
@@ -127,7 +131,8 @@ impl CutHolders {
             if sessions[0].1 == session {
                 sessions.rotate_left(1);
             }
-            // A member that still has the cut may answer the next attempt.
+            // `NotFound` is final, so prefer any other error: that member may still have the cut,
+            // and answer the next attempt.
             failure = failure.filter(|_| error.code == ErrorCode::NotFound).or(Some(error));
         }
         let HandlerError { code, message } =
@@ -140,7 +145,7 @@ impl CutHolders {
         } else if matches!(code, ErrorCode::NoSpace | ErrorCode::Refused) {
             HandlerError::new(code, message)
         } else {
-            // The client retries this until its timeout, by when the links may be back.
+            // The client retries this error until its timeout, so the links have time to recover.
             HandlerError::new(ErrorCode::NoReplica, message)
         })
     }
@@ -161,7 +166,8 @@ impl CutSource for CutHolders {
     }
 }
 
-/// Opens a session with a member that has expected a cut, once it has applied that.
+/// Opens a session for a cut that another member has taken. `member` expects the cut, but may not
+/// have applied it yet.
 async fn join(node: &Node, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
     for _ in 0..ASKS_MAX {
         let request = CopyRequest::Hold { cut: Some(cut), wants_digests: false };

@@ -8,7 +8,7 @@ use crate::codec::Wire;
 
 /// The size of a page. A larger piece continues in the next ones.
 const PAGE_BYTES: usize = 256 << 10;
-/// The number of pages that wait for their reader.
+/// The most pages that are buffered for the reader.
 const PAGES_MAX: usize = 2;
 
 pub(super) struct PageWriter {
@@ -31,13 +31,13 @@ impl PageWriter {
         self.written += piece.len();
         while self.buffer.len() >= PAGE_BYTES {
             let page = self.buffer.split_to(PAGE_BYTES).freeze();
-            // The session ends with its receiver.
+            // The send fails only if the receiver is gone, and then the session is ending.
             drop(self.pages.send(page).await);
         }
         tokio::task::consume_budget().await;
     }
 
-    /// Sends the rest.
+    /// Sends the buffered bytes as a short page.
     pub(super) async fn flush(&mut self) {
         if !self.buffer.is_empty() {
             drop(self.pages.send(std::mem::take(&mut self.buffer).freeze()).await);

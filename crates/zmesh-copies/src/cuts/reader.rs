@@ -18,15 +18,15 @@ use crate::node::{HandlerError, Node};
 
 pub(crate) use super::digests::LOG_KEYS;
 
-/// The number of pages in flight: at 200 ms, enough for 40 MB a second.
+/// The number of pages in flight. With a round trip of 200 ms, it allows 40 MB a second.
 const WINDOW: usize = 32;
-/// The timeout of a request, within which a slow link must carry the whole window.
+/// The timeout of a request. A slow link must transfer the whole window within it.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a reader waits for a member to connect, and for one to close a session.
+/// How long a reader waits for a member to connect, and for a member to close a session.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The member of a cluster from which it is read.
+/// The member through which a cluster is read.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyMember {
     node: Node,
@@ -39,18 +39,19 @@ pub(crate) struct SessionReader {
     pub(crate) member: CopyMember,
     pub(crate) info: SessionInfo,
     requests: JoinSet<Result<(SessionPage, Time), HandlerError>>,
-    /// The pages that have overtaken an earlier one, and the number of that.
+    /// The pages that have arrived out of order, and the number of the page that is needed next.
     early: BTreeMap<u64, Bytes>,
     next: u64,
     stream: BytesMut,
-    /// The least that the local monotonic clock was ahead of a page's, in milliseconds.
+    /// The smallest observed difference between the local monotonic clock and the member's, in
+    /// milliseconds. It comes from the fastest page, so it includes little queueing delay.
     offset: Option<i128>,
     /// Half of a round trip to the member, in milliseconds.
     transit: i128,
 }
 
 impl CopyMember {
-    /// Chooses a member. Successive turns choose different ones.
+    /// Chooses a connected member. Successive values of `turn` rotate through the members.
     pub(crate) async fn choose(node: &Node, turn: usize) -> Result<Self, HandlerError> {
         let members = copy_request::members(node, CONNECT_TIMEOUT).await;
         let id = members.get(turn % members.len().max(1)).cloned();
@@ -76,6 +77,7 @@ impl CopyMember {
         let (requests, early, next, stream, offset) = Default::default();
         let member = self.clone();
         let info: SessionInfo = self.ask(request).await?;
+        // Opening may include taking a cut, so the round trip is measured with a cheap request.
         let began = self.node.clock().now();
         self.send(&CopyRequest::Renew { session: info.session }).await?;
         let transit = (millis(self.node.clock().now()) - millis(began)) / 2;
@@ -124,7 +126,7 @@ impl SessionReader {
         u64::try_from(millis(self.member.node.clock().now()) - taken).unwrap_or(0)
     }
 
-    /// Lets the member drop the session before it is idle.
+    /// Closes the session, so that the member need not wait for its idle timeout.
     pub(crate) async fn close(self) {
         let Self { member, info, requests, .. } = self;
         drop(requests);
@@ -135,7 +137,7 @@ impl SessionReader {
     fn take(&mut self, reply: (SessionPage, Time)) {
         let (SessionPage { number, now, bytes }, received) = reply;
         let offset = millis(received) - i128::from(now);
-        // The least may rise, because the clocks drift.
+        // The clocks drift, so the minimum may rise by a millisecond with each page.
         self.offset = Some(self.offset.map_or(offset, |least| offset.min(least + 1)));
         self.early.extend(number.map(|number| (number, bytes)));
         while let Some(page) = self.early.remove(&self.next) {

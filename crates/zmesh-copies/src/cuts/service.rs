@@ -26,14 +26,16 @@ use crate::node::{HandlerError, Node, RegisterError};
 use crate::replica::Replica;
 use crate::service::Service;
 
-/// The most sessions of a member. Each cut can grow to the size of the store.
+/// The most sessions of a member. As the store changes, each pinned cut can come to need as much
+/// memory as the store.
 const SESSIONS_MAX: usize = limit::COPY_SESSIONS;
-/// How long a session lasts without a request, in milliseconds. A dump sends none while its output
-/// is blocked, so it has longer, unless another begins.
+/// How long a session lasts without a request, in milliseconds. A dump sends no request while its
+/// output is blocked, so it gets the longer timeout, unless another dump begins.
 const IDLE_MS: u64 = limit::COPY_IDLE.as_secs() * 1_000;
 const DUMP_IDLE_MS: u64 = limit::DUMP_IDLE.as_secs() * 1_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a request waits for a page. A member that stops waits for it.
+/// How long a request waits for a page. It is short, because a stopping member waits for the
+/// request.
 const PAGE_WAIT: Duration = Duration::from_secs(1);
 /// How long [`CopyRequest::KeepCuts`] lasts, in milliseconds.
 const KEEP_MS: u64 = 10_000;
@@ -59,7 +61,7 @@ struct CopySession {
     failure: OnceLock<HandlerError>,
 }
 
-/// The cuts that a comparison may ask for, and until when.
+/// The recent cuts that are kept for a comparison, and the time until which new cuts are added.
 #[derive(Debug, Default)]
 struct KeptCuts {
     until: u64,
@@ -71,7 +73,7 @@ impl CopyService {
     ///
     /// # Errors
     ///
-    /// [`RegisterError::Taken`]: the node already does.
+    /// [`RegisterError::Taken`]: the node already serves cuts.
     pub fn start(node: &Node, replicas: &[(Service, Replica)]) -> Result<Arc<Self>, RegisterError> {
         let (sessions, tasks, expecting, kept) = Default::default();
         let service = Arc::new(Self {
@@ -165,6 +167,8 @@ impl CopyService {
         let mut tasks = self.tasks.lock();
         let now = self.cutter.now();
         while tasks.try_join_next().is_some() {}
+        // Removes the idle sessions that have ended. A new dump also evicts those that still run,
+        // such as a dump whose output is blocked.
         sessions.retain(|_, (it, task)| {
             let is_dropped = it.is_idle(now, IDLE_MS) && (is_dump || task.is_finished());
             is_dropped.then(|| task.abort()).is_none()
@@ -226,14 +230,15 @@ impl CopySession {
         now > self.used.load(Ordering::Relaxed) + millis
     }
 
-    /// Returns why the session must end.
+    /// Waits until the session is idle or the disk becomes full, and returns that as its error.
     async fn watch(&self, cutter: &Cutter) -> HandlerError {
         let mut has_had_space = false;
         loop {
             if self.is_idle(cutter.now(), if self.is_dump { DUMP_IDLE_MS } else { IDLE_MS }) {
                 return gone("session");
             }
-            // A cluster that was full before the session must still be able to be copied.
+            // Only a disk that becomes full ends the session, because it must remain possible to
+            // copy a cluster that was already full.
             let has_space = !cutter.lacks_space().await;
             if has_had_space && !has_space {
                 return HandlerError::new(ErrorCode::NoSpace, "the member's disk has become full");

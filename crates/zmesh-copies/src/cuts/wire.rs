@@ -1,4 +1,4 @@
-//! What a member and the readers of its cluster exchange.
+//! The messages between a member and the mirrors, comparisons and dumps that read its cluster.
 //!
 //! Pure.
 
@@ -14,15 +14,17 @@ pub(crate) enum CopyRequest {
     /// Answered with the [`CutInfo`] of a new cut.
     #[wire(tag = 1)]
     Describe {},
-    /// Opens a session with the changes of a standby that has this much. The source's revisions
-    /// are raised above `above`. Answered with a [`SessionInfo`], as is the next.
+    /// Opens a session that streams changes to a standby whose store is at `revision` and whose log
+    /// has `topics`. The source's revisions are raised above `above`. Answered with a
+    /// [`SessionInfo`].
     #[wire(tag = 2)]
     Follow { revision: Option<u64>, above: u64, topics: Vec<TopicPosition> },
-    /// Opens a session that holds a cut: this one if the member still has it, or else a new one.
+    /// Opens a session that holds the cut with this id, or a new cut if there is no id. Answered
+    /// with a [`SessionInfo`], or with `NotFound` if the member no longer has the cut.
     #[wire(tag = 3)]
     Hold { cut: Option<u64>, wants_digests: bool },
-    /// Has the member keep its cuts for a few seconds, until one of them is held. Answered with
-    /// its monotonic clock, in milliseconds.
+    /// Makes the member keep the cuts that it takes for standbys, for a few seconds or until the
+    /// next `Hold`. Answered with the member's monotonic clock, in milliseconds.
     #[wire(tag = 4)]
     KeepCuts {},
     /// Answered with a [`SessionPage`].
@@ -38,10 +40,11 @@ pub(crate) enum CopyRequest {
     },
     #[wire(tag = 7)]
     Close { session: u64 },
-    /// Has the member pin the cut that another is about to take, and keep it for a few seconds.
+    /// Makes the member pin the cut that another member is about to take, and keep it for a few
+    /// seconds.
     #[wire(tag = 8)]
     Expect { name: u64 },
-    /// Opens a session that holds a new cut, which the members that expect its name also have.
+    /// Opens a session that holds a new cut. The members that expect this name pin the same cut.
     #[wire(tag = 9)]
     Take { name: u64 },
     /// Keeps a session from being idle.
@@ -52,14 +55,14 @@ pub(crate) enum CopyRequest {
 #[derive(Clone, Debug, Wire)]
 pub(crate) struct SessionInfo {
     pub(crate) session: u64,
-    /// Its first cut.
+    /// The session's first cut.
     pub(crate) cut: CutInfo,
 }
 
 /// A part of a session's stream, in which each [`StreamPiece`] is preceded by its size.
 #[derive(Clone, Debug, Wire)]
 pub(crate) struct SessionPage {
-    /// Counted from 0. There is none if the member had nothing to send in time.
+    /// The page's number, counted from 0. `None` if the member had nothing to send in time.
     pub(crate) number: Option<u64>,
     /// The member's monotonic clock, in milliseconds.
     pub(crate) now: u64,
@@ -94,10 +97,11 @@ pub(crate) enum StreamPiece {
     /// New idempotency keys of a Raft group, where 0 is the store.
     #[wire(tag = 4)]
     Keys { group: u16, added: Vec<CopiedKey> },
-    /// The changes so far leave each state machine valid, although the cut has more.
+    /// The cut has more changes, but those so far leave each state machine valid. A first copy
+    /// commits here.
     #[wire(tag = 5)]
     Break {},
-    /// The changes so far lead to this cut. It is repeated while the cluster does not change.
+    /// The changes so far lead to this cut. The piece is resent while the cluster does not change.
     #[wire(tag = 6)]
     End { cut: CutInfo },
     #[wire(tag = 7)]
@@ -118,7 +122,7 @@ pub(crate) struct CutInfo {
     #[wire(with = List<Plain, u16>)]
     pub(crate) groups: Vec<GroupInfo>,
     pub(crate) revision: u64,
-    /// No Raft group has assigned a higher number.
+    /// An upper bound on the revisions, ids and fencing tokens that any Raft group has assigned.
     pub(crate) number: u64,
     /// If the cluster is a standby: its [note](super::note), and that note's age in milliseconds.
     #[wire(with = Value)]

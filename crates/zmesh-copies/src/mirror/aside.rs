@@ -57,7 +57,8 @@ impl Siblings {
         Ok(Self { name: name.to_owned(), raft_groups, latest })
     }
 
-    /// The topic that the latest replacement set aside, unless that was undone.
+    /// The name of the topic that the latest replacement set aside, unless that replacement was
+    /// undone.
     pub(super) fn replaced(&self) -> Option<String> {
         let (number, name) = self.latest.clone()?;
         (name == self.sibling(REPLACED, number.into())).then_some(name)
@@ -68,8 +69,8 @@ impl Siblings {
         self.unused(REPLACED)
     }
 
-    /// Gives the name back to the topic `from`. Returns it, and the new name of the topic that had
-    /// the name.
+    /// Renames the topic `from` to the original name, and sets aside the topic that has that name.
+    /// Returns the restored topic, and the new name of the displaced one, if there was one.
     pub(super) async fn restore(
         &self,
         topic: &Topic,
@@ -95,8 +96,8 @@ impl Siblings {
     }
 }
 
-/// Makes `restored` skip the offsets that `present` has used. `present` takes no more records until
-/// it is renamed or promoted.
+/// Makes `restored` skip the offsets that `present` has used. `present` accepts no more records
+/// until it is renamed or promoted.
 pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), Error> {
     if target::view(present).await?.is_none() {
         return Ok(());
@@ -109,9 +110,11 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
     target::count(restored, id, MirrorAction::Promote { next }).await.map(drop)
 }
 
-/// Moves the records that wait in the store for a replaced topic to the one that was set aside. They
-/// belong to its history, and after a promotion they would repeat what the other cluster has done.
-/// A standby keeps those that are scheduled for an undo, so it calls this without `moves_scheduled`.
+/// Moves the outbox's pending records for a replaced topic to the topic `aside`.
+///
+/// They belong to the history of the replaced topic. If they stayed in the outbox, a promotion
+/// would append them to the copy, and repeat work that the other cluster has done. A standby keeps
+/// the scheduled records for an undo, so it passes false for `moves_scheduled`.
 pub(super) async fn move_waiting(
     store: &Kv,
     topic: &Topic,
@@ -128,7 +131,7 @@ pub(super) async fn move_waiting(
     let delayed = if has_scheduled { KeyRange::prefix(DELAYED) } else { KeyRange::key(DELAYED) };
     let mut rows = view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), delayed]);
     let mut moved = 0;
-    // No consumer makes space there.
+    // Nobody consumes a topic that was set aside, so a full queue would stay full.
     if aside.queue_status().await?.is_full {
         let options = aside.view().await?.options;
         aside.configure(TopicOptions { bytes: None, records: None, ..options }).await?;
@@ -140,7 +143,7 @@ pub(super) async fn move_waiting(
         {
             let records = parcel.decode_records().map_err(Error::from)?;
             let mut appended = aside.append_batch(records.clone()).await;
-            // The topic's options may be the reason why they have waited.
+            // The records may have waited in the outbox because the topic's options refuse them.
             if let Err(Error::Refused(_)) = appended {
                 let record_bytes_max = u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX);
                 aside
@@ -174,8 +177,8 @@ pub(super) async fn append_later(copy: &Topic, from: u64, restored: &Topic) -> R
     Ok(())
 }
 
-/// Sets a topic aside, and returns its new name. An empty one takes its place, which accepts no
-/// records, so those of the outbox stay there. Its id is returned too.
+/// Sets a topic aside, and puts an empty topic in its place that accepts no records, so that new
+/// records stay in the outbox. Returns the new name of the old topic, and the id of the empty one.
 pub(super) async fn fence(
     store: &Kv,
     topic: &Topic,
@@ -183,14 +186,14 @@ pub(super) async fn fence(
     moves_scheduled: bool,
 ) -> Result<(String, u64), MirrorError> {
     let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
-    // Only the start of a mirror renames a topic.
+    // Only the action that begins a mirror can rename a topic.
     let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
     let empty = target::change(topic, view.id, action).await?;
     move_waiting(store, topic, &aside, moves_scheduled).await?;
     Ok((aside, empty.id))
 }
 
-/// Sets a topic aside that no copy replaces, and returns its new name.
+/// Sets a topic aside without leaving another in its place, and returns its new name.
 pub(super) async fn retire(
     store: &Kv,
     topic: &Topic,
@@ -222,7 +225,7 @@ pub(super) async fn describe(
         0 => format!("no records (next offset {})", view.next),
         records => format!("{records} records at offsets {} to {}", view.first, view.next - 1),
     };
-    // After a failover, the source knows how much of this topic it had copied.
+    // After a failover, the present source has recorded how much of this topic it had copied.
     let promoted = Kv::new(source)
         .get(checkpoint::promoted_key(&What::Topic(topic.name().to_owned())))
         .await?;

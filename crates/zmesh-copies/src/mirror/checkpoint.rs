@@ -32,11 +32,11 @@ pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
 pub(super) const LOCKS: &str = "_lock/mirror/";
 /// The key of the notes on a whole cluster.
 pub(super) const CLUSTER: &str = "_mirror/cluster";
-/// The end of a promotion's key: a place in the lock's queue that no contender draws.
+/// The suffix of a promotion's key. It is a position in the lock's queue that no contender uses.
 const PROMOTED: &str = "/0000000000000000";
-/// The report interval of the release that does not store it, in milliseconds.
+/// The report interval, in milliseconds, of the release whose checkpoints lack `interval_ms`.
 const FORMER_INTERVAL_MS: u64 = 5_000;
-/// The most runs of a consumer group that are stored as the releases read them.
+/// The most runs of a consumer group that are stored as a plain list, which every release can read.
 const LISTED_RUNS_MAX: usize = 1_024;
 
 /// The stored progress of a mirror.
@@ -55,7 +55,8 @@ pub(super) struct MirrorCheckpoint {
     /// Whether the copy has yet to reach the end that its source had when the process started.
     #[serde(default)]
     pub(super) is_catching_up: bool,
-    /// Whether the source was seen behind the copy. It may have reused those positions since.
+    /// Whether the source was ever seen behind the copy. It may have reused those positions for
+    /// other changes since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_rewound: bool,
     /// Whether the source has scheduled or cancelled records that the copy does not know yet.
@@ -68,32 +69,35 @@ pub(super) struct MirrorCheckpoint {
     pub(super) outbox: OutboxCheckpoint,
 }
 
-/// What a mirror [notes](super::outbox) about the source's outbox.
+/// A mirror's [notes](super::outbox) on the source's outbox.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub(super) struct OutboxCheckpoint {
-    /// The number of records that waited in it: for the topic, or in a mirror of keys for any.
+    /// The number of records that waited in the outbox. A mirror of a topic counts those for its
+    /// topic, and a mirror of keys those for any topic whose entries it does not hold.
     pub(super) waiting: u64,
-    /// In a mirror of keys, the jobs that were processed as of its position, and whether there are
-    /// too many to note all.
+    /// In a mirror of keys: the jobs that were processed as of its position, and whether that list
+    /// is incomplete.
     pub(super) jobs: Vec<NotedJobs>,
     pub(super) lacks_jobs: bool,
-    /// In a mirror of a topic, the source's revision up to which the copy has the outbox's records,
+    /// In a mirror of a topic: the source revision up to which the copy has the outbox's records,
     /// the id of the copy, and the source's consumer groups.
     pub(super) through: Option<String>,
     pub(super) copy_id: u64,
     pub(super) groups: BTreeMap<String, Lineage>,
-    /// In a mirror of keys, the revision after which it [holds](super::held) all entries for the
-    /// mirrored topics. If the source is a mirror itself, the revisions of the clusters upstream.
+    /// In a mirror of keys: the revision after which it [holds](super::held) all outbox entries for
+    /// the mirrored topics. If the source is a mirror itself, `upstream` has the revision of each
+    /// cluster that the keys came through.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) held_after: Option<u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) upstream: BTreeMap<Uuid, u64>,
-    /// In a mirror of a topic, whether it notes where the source has put the entries.
+    /// In a mirror of a topic: whether it records the offsets at which the source has appended the
+    /// outbox's entries.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_placements: bool,
-    /// The revision up to which it has copied the effects of transactions without waiting for a
-    /// mirror of keys. Earlier releases never wait, and omit the field.
+    /// In a mirror of a topic: the revision up to which it has copied the effects of transactions
+    /// without waiting for a mirror of keys. Earlier releases never wait, and omit the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) unguarded_through: Option<u64>,
     /// Whether the source had never used its outbox.
@@ -101,7 +105,7 @@ pub(super) struct OutboxCheckpoint {
     pub(super) is_unused: bool,
 }
 
-/// What one consumer group of the source has processed.
+/// The jobs that one consumer group of the source has processed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct NotedJobs {
     pub(super) topic: String,
@@ -111,7 +115,8 @@ pub(super) struct NotedJobs {
     pub(super) runs: Vec<Run>,
 }
 
-/// The runs of [`NotedJobs`]. Every edit writes them, so many take the short form, which releases lack.
+/// The stored form of the runs of [`NotedJobs`]. Every edit rewrites them, so a long list uses the
+/// short form, although not every release can read that.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]
 enum StoredRuns {
@@ -127,7 +132,7 @@ enum StoredRuns {
 pub(super) struct Promoted {
     /// The source position up to which data was copied, as in the last checkpoint.
     pub(super) position: Option<String>,
-    /// The last known end of the source, and below when it was read.
+    /// The last known end of the source, and in `told` the time at which it was read.
     pub(super) end: u64,
     pub(super) told: u64,
     /// Whether keys or scheduled records may be missing or outdated even as of `position`.
@@ -136,7 +141,8 @@ pub(super) struct Promoted {
     /// Whether an undo ended the mirror, and may therefore be repeated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
-    /// Whether it was part of a standby, whose promotion leaves nothing to do for its parts.
+    /// Whether the data was part of a standby. A standby is promoted as a whole, so nothing remains
+    /// to be done for this part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_of_standby: bool,
     /// Once a topic has begun to receive its held records: the end of what was copied, and the offset
@@ -252,7 +258,8 @@ impl Promoted {
         self.position = bookmark.map(|it| it.at(offset).to_string());
     }
 
-    /// In a mirror of keys, the revision that they have of each cluster that they came through.
+    /// For a mirror of keys, the revision that the keys have reached in each cluster that they came
+    /// through.
     pub(super) fn revisions(&self) -> BTreeMap<Uuid, u64> {
         let own = self.position.as_deref().and_then(|it| it.parse::<Revision>().ok());
         let own = own.and_then(|it| Some((it.cluster?, it.number)));
@@ -285,8 +292,8 @@ pub(super) fn promoted_key(what: &What) -> Bytes {
     format!("{LOCKS}{}{PROMOTED}", path(what)).into()
 }
 
-/// Returns the prefix of the keys in the queue of a mirror's lock. Its own keys are as long as the
-/// [`promoted_key`]; longer ones belong to other mirrors.
+/// Returns the prefix of the keys in the queue of a mirror's lock. The keys of that queue have the
+/// length of the [`promoted_key`]; longer keys with the prefix belong to other mirrors.
 pub(super) fn queue_prefix(what: &What) -> Bytes {
     format!("{LOCKS}{}/", path(what)).into()
 }

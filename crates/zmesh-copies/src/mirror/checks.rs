@@ -96,7 +96,8 @@ pub(super) async fn first_contact<T>(mirror: &Mirror, contact: impl Future<Outpu
     contact.await
 }
 
-/// The first topic that has had a record, and is no mirror unless `mirrors_count`.
+/// Returns the first topic that has had a record. Mirrored topics are skipped unless
+/// `mirrors_count`.
 pub(super) async fn first_own(
     node: &Node,
     mirrors_count: bool,

@@ -10,7 +10,8 @@ use super::{MirrorError, RETRY_DELAY};
 use crate::node::Node;
 use crate::policy_copy::RestoredCredentials;
 
-/// How often mirrors of the parts look whether the clusters have been upgraded.
+/// While the parts are mirrored separately, how often to check whether both clusters have been
+/// upgraded.
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps one cluster equal to another: its keys, topics, consumer groups, settings and access policy.
@@ -64,7 +65,7 @@ impl ClusterMirror {
         let mut last_error = None;
         loop {
             match Box::pin(whole.attempt()).await {
-                // The next attempt finds out whether that was a promotion.
+                // Another process or a promotion has taken over. The next attempt finds out which.
                 Ok(NoRun::Occupied) | Err(MirrorError::Overtaken) => {}
                 Ok(NoRun::Unsupported(reason)) => {
                     tracing::warn!(
@@ -88,7 +89,8 @@ impl ClusterMirror {
         }
     }
 
-    /// Runs until an error occurs, or the clusters support a standby of the whole.
+    /// Mirrors the keys and each topic separately. Returns a permanent error, or `None` once both
+    /// clusters support a standby.
     async fn mirror_parts(&self, whole: &mut WholeMirror<'_>) -> Option<MirrorError> {
         let parts =
             PartMirrors::new(&self.source, &self.target, std::mem::take(&mut whole.replaces));

@@ -18,7 +18,8 @@ use crate::replica::Admin;
 pub struct ClusterPromotion {
     /// The outcome for the keys and for each topic.
     pub mirrors: BTreeMap<What, Promotion>,
-    /// What the source had and the target lacks altogether, such as `topic orders`, and why.
+    /// The topics and feeds of the source that the target lacks altogether, such as `topic orders`,
+    /// each with the reason.
     pub omitted: BTreeMap<String, String>,
     /// Whether this call applied the source's access policy.
     pub has_applied_policy: bool,
@@ -49,7 +50,8 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
     for (what, record) in standby.parts {
         promotion.mirrors.insert(what.clone(), Promotion::of_standby(&what, record));
     }
-    // The keys come first, because they decide what the topics get. A topic may begin meanwhile.
+    // The keys sort first, which matters because they decide which records the topics get. The loop
+    // repeats because the mirror of a new topic may begin meanwhile.
     loop {
         let mut all = BTreeSet::from_iter(
             status::reports(target).await?.into_iter().map(|it| it.status.what),
@@ -63,7 +65,8 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
             break;
         }
     }
-    // What is unmatched or repeated is final only now, and the topics have said it.
+    // The keys were promoted before the topics, so their lists of mismatches were provisional. The
+    // promotion of each topic has reported the final ones.
     for (_, keys) in promotion.mirrors.iter_mut().filter(|(what, _)| matches!(what, What::Keys(_)))
     {
         (keys.unmatched, keys.ahead) = Default::default();
@@ -82,7 +85,8 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
     Ok(promotion)
 }
 
-/// Applies the policy once. What was omitted stays in the notes, for a repeated promotion.
+/// Applies the source's policy, and removes it from the notes so that it is applied once. The list
+/// of omitted parts stays in the notes, so that a repeated promotion reports it too.
 async fn apply_notes(
     store: &Kv,
     notes: ClusterNotes,
@@ -106,12 +110,12 @@ async fn apply_notes(
         promotion.has_applied_policy = true;
     }
     let done = ClusterNotes { omitted: promotion.omitted.clone(), ..ClusterNotes::default() };
-    // The new policy may forbid this. Repeating the promotion would then apply it again.
+    // The new policy may forbid this write. A repeated promotion would then apply the policy again.
     let _denied = store.set(checkpoint::CLUSTER, done.to_bytes()).await;
     Ok(())
 }
 
-/// Hands the held records of the topics that were never copied to the outbox.
+/// Moves the held entries of the topics that were never copied to the target's outbox.
 async fn requeue_uncopied(
     store: &Kv,
     omitted: &mut BTreeMap<String, String>,

@@ -10,7 +10,7 @@ pub(super) struct KeyComparison {
     target: ComparedSide,
 }
 
-/// What the two clusters have under one name.
+/// The keys that the two clusters have under one name.
 #[expect(clippy::large_enum_variant, reason = "only one pair exists at a time")]
 pub(super) enum KeyMatch {
     /// Both have the same content and expiry. This is the source's key.

@@ -1,11 +1,14 @@
 //! The records that mirrored keys depend on, and that their topics may not have yet.
 //!
-//! A mirror of keys writes the source's outbox entries into the target's store before the keys of
-//! their revision. They stay until the mirrored topic has them. So the target has every record that
-//! its keys' transactions have emitted: in the topic, or in its [`HeldTail`].
+//! Keys and topics are mirrored separately, so the keys may be ahead of a topic. A mirror of keys
+//! therefore *holds* the source's outbox entries: it writes them into the target's store before the
+//! keys of their revision, and they stay there until the mirrored topic has their records. The
+//! target thus has every record that the transactions of its keys have emitted, either in the topic
+//! or in the topic's [`HeldTail`].
 //!
-//! The same holds for the scheduled records that the keys have processed as jobs. Without them, the
-//! topic would append its pending copies at new offsets, and the jobs would run again.
+//! The mirror also holds the scheduled records that the source has appended and that transactions
+//! have processed as jobs. Otherwise the promoted topic would append its pending copies of those
+//! records at new offsets, and the jobs would run again.
 //!
 //! ```text
 //! _mirror/held/e/TOPIC/CLUSTER/LAST-FIRST    entries, by sequence number
@@ -15,7 +18,8 @@
 //! _mirror/held/f/CLUSTER/REVISION-SEQUENCE   the key of one that was released in this revision
 //! ```
 //!
-//! `CLUSTER` is the store that has committed them. A chain of mirrors passes the keys on unchanged.
+//! `CLUSTER` is the id of the store that has committed the entries. A chain of mirrors passes these
+//! keys on unchanged.
 //!
 //! Pure.
 
@@ -39,7 +43,7 @@ pub(super) const PREFIX: &str = "_mirror/held/";
 /// The encoding of the entries in one key.
 type AsEntries = List<(Plain, Plain)>;
 
-/// What a key holds.
+/// The kind of content in a held key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum HeldKind {
     Delayed,
@@ -49,31 +53,32 @@ pub(super) enum HeldKind {
     Scheduled,
 }
 
-/// The name of a key that belongs to a topic.
+/// The parsed name of a held key that belongs to a topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct HeldName {
     pub(super) kind: HeldKind,
     pub(super) topic: String,
     pub(super) cluster: Uuid,
-    /// The highest sequence number or offset that the key is about.
+    /// The highest sequence number or offset that the key covers.
     pub(super) last: u128,
 }
 
-/// What a topic lacks of the records that the keys have emitted.
+/// The records that the keys depend on and that the copy of a topic lacks.
 #[derive(Debug, Default)]
 pub(crate) struct HeldTail {
     /// The records that the source had appended, by offset.
     pub(crate) placed: BTreeMap<u64, WithHeaders>,
-    /// The entries that it had not, in order, followed by those that were not due.
+    /// The entries that the source had not appended yet, in order, followed by those that were not
+    /// due.
     pub(crate) waiting: Vec<WaitingEntry>,
-    /// Whether the source had appended some at offsets that are not known. Those are left out.
+    /// Whether the source had appended some entries at unknown offsets. Those entries are omitted.
     pub(crate) is_partial: bool,
 }
 
 /// An entry of a source's outbox.
 #[derive(Clone, Debug)]
 pub(crate) struct WaitingEntry {
-    /// Stands for the source's store.
+    /// Identifies the source's store.
     pub(crate) origin: u64,
     pub(crate) sequence: u128,
     /// In milliseconds since the Unix epoch.
@@ -81,7 +86,7 @@ pub(crate) struct WaitingEntry {
     pub(crate) parcel: Parcel,
 }
 
-/// What is held of one cluster for one topic.
+/// The held data of one cluster for one topic.
 #[derive(Debug, Default)]
 pub(super) struct HeldLane {
     entries: BTreeMap<u128, Parcel>,
@@ -129,12 +134,13 @@ impl HeldName {
     }
 }
 
-/// The key which says that the delayed entry with this sequence number was released in a revision.
+/// The key that records in which revision the delayed entry with this sequence number was released.
 pub(super) fn released_key(cluster: Uuid, revision: u64, sequence: u128) -> Bytes {
     format!("{}{cluster}/{revision:016x}-{sequence:032x}", HeldKind::Released.prefix()).into()
 }
 
-/// Whether keys at these revisions are past the release that a [`released_key`] stands for.
+/// Whether mirrored keys at these revisions have reached the release that a [`released_key`]
+/// records.
 pub(super) fn is_released(key: &[u8], revisions: &BTreeMap<Uuid, u64>) -> bool {
     let is_past = || {
         let name = str::from_utf8(key).ok()?.strip_prefix(&HeldKind::Released.prefix())?;
@@ -165,7 +171,7 @@ impl WaitingEntry {
 }
 
 impl HeldLane {
-    /// Takes in a key. One that cannot be decoded counts as missing.
+    /// Adds the content of a held key. A value that cannot be decoded counts as missing.
     pub(super) fn add(&mut self, name: &HeldName, value: Bytes) {
         match name.kind {
             HeldKind::Delayed => {
@@ -190,7 +196,8 @@ impl HeldLane {
         self.placements.iter().filter(|it| it.end <= end).map(|it| it.through).max().unwrap_or(0)
     }
 
-    /// Adds to `tail` what keys at `revision` depend on, and a copy that ends at `end` lacks.
+    /// Adds to `tail` the records that keys at `revision` depend on, and that a copy ending at
+    /// offset `end` lacks.
     pub(super) fn add_to(self, tail: &mut HeldTail, cluster: Uuid, revision: u64, end: u64) {
         let copied = self.copied(end);
         let origin = cluster.as_u64_pair().1;
@@ -228,7 +235,8 @@ impl HeldLane {
     }
 }
 
-/// The append that has an entry: the sequence number before it, and its first offset.
+/// Finds the append that contains an entry. Returns the last sequence number before that append,
+/// and the append's first offset.
 fn append_of(placements: &[Placements], sequence: u128) -> Option<(u128, u64)> {
     placements.iter().filter(|it| sequence <= it.through).find_map(|it| {
         it.appends[..it.appends.partition_point(|(before, _)| *before < sequence)].last().copied()

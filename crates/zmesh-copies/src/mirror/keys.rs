@@ -44,7 +44,8 @@ const AHEAD_KEYS_MAX: usize = 256;
 /// How many pages of changes are read while the earlier ones are written.
 const AHEAD_PAGES: usize = 8;
 
-/// How often the outbox is checked while no key changes. Mirrors of topics wait for that.
+/// How often the source's outbox is checked while no key changes. It is short, because mirrors of
+/// topics wait for the keys to reach the outbox's revision.
 const OUTBOX_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of a running key mirror.
@@ -110,8 +111,9 @@ pub(super) async fn copy(
     })
 }
 
-/// Gives the keys that had a lease in the source its TTL, and deletes the source revisions. Returns
-/// the number of such keys. The mark must have been removed. Repeating the call is safe.
+/// Makes the keys that had a lease in the source expire after that lease's TTL, and deletes the
+/// notes of source revisions. Returns the number of such keys. The mark must have been removed.
+/// Repeating the call is safe.
 pub(super) async fn promote(target: &Kv, prefix: &str) -> Result<u64, MirrorError> {
     let leased = revisions::expire_leased(target, prefix).await?;
     revisions::forget(target, prefix.as_bytes()).await?;
@@ -151,7 +153,7 @@ impl KeyMirror<'_> {
             }
             self.begin().await?;
         }
-        // The rest of a replacement needs no consent, because the manifest records it.
+        // The manifest now records any replacement, so finishing it does not need `--replace`.
         self.mirror.stop_replacing();
         let mut from = self.position().filter(|_| self.checkpoint.is_whole);
         loop {
@@ -191,8 +193,8 @@ impl KeyMirror<'_> {
         self.checkpoint.is_rewound
     }
 
-    /// After an error, adds what is known about the source to the stored checkpoint. The edit that
-    /// would have recorded it may be the one that failed.
+    /// After an error, adds the source's last known end, and whether it was rewound, to the stored
+    /// checkpoint. The edit that would have recorded them may be the one that failed.
     async fn record_source(&self) -> Result<(), kv::Error> {
         let Some(EditMark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
         let Some(entry) = self.target.get(key.clone()).await? else { return Ok(()) };
@@ -234,7 +236,7 @@ impl KeyMirror<'_> {
             let start = Replacement::plan(self.target, self.prefix, &source, &target).await?;
             self.writer.push(vec![start]).await?;
         }
-        // A store has few pins, and the copy needs new ones.
+        // A store allows only a few pins, and the copy needs new ones.
         tokio::join!(source_pin.release(), target_pin.release());
         self.checkpoint =
             MirrorCheckpoint { told: self.mirror.now(), ..MirrorCheckpoint::default() };
@@ -360,7 +362,8 @@ impl KeyMirror<'_> {
                 }
                 has_news = self.holder.is_busy() && self.holder.has_news().await?;
             };
-            // A round asks the source about its outbox, so it takes all pages that have arrived.
+            // Each round queries the source's outbox, so one round takes all pages that have
+            // arrived.
             while let Ok(next) = pages.try_recv() {
                 events.extend(std::mem::replace(&mut page, next?).events);
             }
@@ -390,7 +393,8 @@ impl KeyMirror<'_> {
         }
     }
 
-    /// Reports the progress. With `query`, first passes the revisions that it has no changes in.
+    /// Reports the progress. With `query`, first advances `position` past the revisions that have
+    /// no matching change.
     async fn catch_up(
         &mut self,
         position: &mut Revision,
@@ -417,7 +421,8 @@ impl KeyMirror<'_> {
         self.holder.review(view, self.is_chained, notes, &mut self.writer).await
     }
 
-    /// Runs before changes are copied, so that no checkpoint has keys whose waiting records it omits.
+    /// Counts the source's waiting records that are not held. It runs before changes are copied, so
+    /// that a checkpoint never covers keys whose waiting records it omits.
     async fn inspect_outbox(&mut self) -> Result<(), kv::Error> {
         self.checkpoint.outbox.waiting =
             outbox::waiting(&self.source, |it| !self.holder.holds(it)).await?;
@@ -462,9 +467,11 @@ impl KeyMirror<'_> {
     }
 
     async fn write(&mut self, window: &ChangeWindow, view: &PinnedView) -> Result<(), kv::Error> {
-        // A window may need several edits. Replaying all of it after a crash is harmless, but
-        // replaying only its first revisions would patch collections that are ahead of them.
-        // Where that is rare, a promotion in between must say that a transaction is torn.
+        // A window may need several edits. After a crash between them, replaying the whole window
+        // is harmless, but replaying only its first revisions would patch collections that are
+        // already ahead. So a merged window marks the keys as not whole until its last edit. With
+        // large edits, a split is rare, and every window does so: a promotion in between then
+        // reports the torn transaction.
         self.checkpoint.is_whole = !window.is_merged && !self.writer.has_large_edits();
         self.set_mark();
         let rows = window.changes.iter().map(|(name, change)| (name.clone(), change.rows.clone()));
@@ -567,8 +574,9 @@ async fn read_changes(
     std::future::pending().await
 }
 
-/// Returns the last revision up to `end` that `position` reaches without passing a change that
-/// matches the query. A waiting query does not report revisions that have none.
+/// Returns the last revision up to `end` that `position` can advance to without passing a change
+/// that matches the query. A waiting query does not report revisions without a matching change, so
+/// the position would otherwise fall behind.
 async fn skip_unrelated(
     source: &Kv,
     query: &EventQuery,

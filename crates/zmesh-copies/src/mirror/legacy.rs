@@ -33,7 +33,7 @@ pub(super) struct PartMirrors {
     replaces: bool,
 }
 
-/// The mirrors of the topics, and what is stored about the rest.
+/// Runs the mirrors of the topics, and copies the feeds, the policy and the list of omitted parts.
 struct Supervisor<'a> {
     whole: &'a PartMirrors,
     source: Kv,
@@ -54,8 +54,9 @@ impl PartMirrors {
         Self { source: source.clone(), target: target.clone(), replaces }
     }
 
-    /// Copies until the keys meet a permanent error, and returns it. A topic that cannot be copied
-    /// is retried, and a promotion names it. A topic that the source deletes is deleted.
+    /// Copies until the mirror of the keys meets a permanent error, and returns it. A topic that
+    /// cannot be copied is retried, and a promotion reports it as omitted. If the source deletes a
+    /// topic, its copy is deleted too.
     pub(super) async fn run(&self) -> MirrorError {
         let store = |node| Kv::new(node).with_timeout(OPERATION_TIMEOUT);
         while let Err(error) = self.check_start().await {
@@ -85,7 +86,8 @@ impl PartMirrors {
         }
     }
 
-    /// Checks what the mirror of the keys does not: a cluster may have nothing but topics.
+    /// Checks that the target's own topics may be replaced. The mirror of the keys checks only
+    /// keys, and a cluster may have nothing but topics.
     async fn check_start(&self) -> Result<(), MirrorError> {
         let store = Kv::new(&self.target);
         let keys = What::Keys(String::new());
@@ -131,7 +133,8 @@ impl Supervisor<'_> {
     }
 
     async fn round(&mut self) -> Result<(), MirrorError> {
-        // The mirror of the keys makes the checks, and nothing else is touched until it has passed them.
+        // The mirror of the keys checks both clusters, so nothing else is touched until it has a
+        // position in this source.
         let keys = self.target.get(checkpoint::key(&What::Keys(String::new()))).await?;
         let position = keys
             .and_then(|it| MirrorCheckpoint::of(&it.value).position?.parse::<kv::Revision>().ok());
@@ -174,8 +177,9 @@ impl Supervisor<'_> {
         self.store_notes(omitted).await
     }
 
-    /// Returns the target's own topics. A replacement sets them aside instead, with their feeds, as
-    /// their jobs would run again on keys that have their effects.
+    /// Returns the topics that only the target has. A replacement instead sets them aside and
+    /// deletes their feeds, because their jobs would run again on keys that already have the
+    /// effects.
     async fn strays(
         &self,
         is_of_source: impl Fn(&str) -> bool,
@@ -225,8 +229,9 @@ impl Supervisor<'_> {
             .insert(name.to_owned(), self.tasks.spawn(async move { (owned, mirror.run().await) }));
     }
 
-    /// Whether the Raft group that a topic was copied from has deleted it. A log that was lost as a
-    /// whole is another one, and the copy may be all that is left.
+    /// Whether the Raft group that a topic was copied from has deleted the topic. If the source has
+    /// lost its whole log, the Raft group has another id. That does not count as a deletion,
+    /// because the copy may be all that is left.
     async fn is_deleted(
         &self,
         name: &str,
@@ -268,7 +273,8 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Gives the target the source's feeds. They rest while their keys and topics are mirrors.
+    /// Copies the source's feeds to the target. A feed is inactive while its keys and its topic are
+    /// mirrors.
     async fn copy_feeds(
         &self,
         is_mirrored: impl Fn(&str) -> bool,

@@ -1,4 +1,5 @@
-//! What a mirror of a whole cluster stores in the target, beside the checkpoints of its parts.
+//! The notes that a mirror of a whole cluster stores in the target, beside the checkpoints of its
+//! parts.
 //!
 //! Pure.
 
@@ -16,20 +17,20 @@ pub(super) const NOT_YET: &str = "it was not copied yet";
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub(super) struct ClusterNotes {
-    /// The source's access policy, without join tokens. In force it could lock the mirror out, so
+    /// The source's access policy, without join tokens. Enforcing it could lock the mirror out, so
     /// only a promotion applies it.
     pub(super) policy: Option<Definition>,
     /// The source's revocations.
     #[serde(skip_serializing_if = "CredentialLedger::is_empty")]
     pub(super) ledger: CredentialLedger,
-    /// Whether the target's data was replaced, so that the policy is too.
+    /// Whether the target's data was replaced. A promotion then replaces the policy too.
     pub(super) replaces: bool,
-    /// What is not being copied, such as `topic orders`, and why.
+    /// The parts that are not being copied, such as `topic orders`, each with the reason.
     pub(super) omitted: BTreeMap<String, String>,
 }
 
 impl ClusterNotes {
-    /// Parses the value. An invalid one has nothing.
+    /// Parses the value. Invalid JSON yields empty notes.
     pub(super) fn of(value: &[u8]) -> Self {
         serde_json::from_slice(value).unwrap_or_default()
     }

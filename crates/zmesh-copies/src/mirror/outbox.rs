@@ -1,7 +1,8 @@
-//! Shell: What mirrors read of the source's outbox.
+//! Shell: Reads the source's outbox for the checkpoints of mirrors.
 //!
-//! A mirror of keys notes which jobs they have the effects of, in the same edit. A mirror of a topic
-//! notes up to which revision it has the outbox's records. See [`standby`](super::standby).
+//! A mirror of keys notes the jobs whose effects are in the keys, in the same edit as the keys. A
+//! mirror of a topic notes up to which revision the copy has the outbox's records. See
+//! [`standby`](super::standby).
 
 use bytes::BytesMut;
 use zmesh_base::feature::Feature;
@@ -21,10 +22,10 @@ use crate::node::Node;
 pub(super) struct RelayedRevision {
     source: Kv,
     topic: String,
-    /// What the last [`read`](Self::read) found, if the store answered.
+    /// The result of the last [`read`](Self::read), if the store answered.
     found: Option<(Revision, u64)>,
     is_unused: bool,
-    /// A revision whose records the copy has once it reaches an offset.
+    /// A revision and an offset: once the copy reaches the offset, it has the revision's records.
     awaited: Option<(Revision, u64)>,
 }
 
@@ -39,7 +40,8 @@ impl RelayedRevision {
         self.found = found.ok().and_then(Result::ok);
     }
 
-    /// Updates the notes. `end` is the source's end after the last read, and `copied` the copy's.
+    /// Updates the notes. `end` is the source topic's end offset after the last read, and `copied`
+    /// is the copy's end offset.
     pub(super) fn note(&mut self, notes: &mut OutboxCheckpoint, end: u64, copied: u64) {
         if let Some((revision, waiting)) = self.found.take() {
             notes.waiting = waiting;
@@ -52,7 +54,8 @@ impl RelayedRevision {
         }
     }
 
-    /// The last revision whose records are all in the topic, and the number of those that are not.
+    /// The last revision whose records are all in the source topic, and the number of records that
+    /// still wait in the outbox.
     async fn inspect(&mut self) -> Result<(Revision, u64), kv::Error> {
         let lane = Lane::records(self.topic.clone().into());
         let page = self.source.rows().list(entry_rows(&lane, 0)).keys_only().limit(1).await?;
@@ -91,7 +94,8 @@ pub(super) async fn store_id(store: &Kv) -> Result<Option<u64>, kv::Error> {
     Ok(first_row(store, KeyRange::key(SOURCE)).await?.map(|row| number(Some(&row.value))))
 }
 
-/// Notes the jobs that the keys of a view have the effects of, wherever they were processed.
+/// Notes the jobs whose effects are in the keys of a view, whether the source or a cluster upstream
+/// has processed them.
 pub(super) async fn note_jobs(
     notes: &mut OutboxCheckpoint,
     view: &PinnedView,

@@ -1,8 +1,8 @@
 //! Shell: Ends a mirror for good: promotion, and undoing a replacement.
 //!
 //! A promotion is recorded as the head of the queue of the mirror's lock, in a key without a lease.
-//! No process of any release gets the lock after that, until one that was told to replace the
-//! target's data has passed all checks and deleted the record.
+//! After that, no mirror process of any release gets the lock. Only a process that may replace the
+//! target's data deletes the record, once it has passed all checks.
 //!
 //! Invariant: the record is written first and the checkpoint is deleted last, so a promotion that
 //! was interrupted is still listed as a mirror, and repeating it completes it.
@@ -50,9 +50,9 @@ pub struct Promotion {
     pub next_offset: Option<u64>,
     /// The number of keys that had a lease in the source, and now expire after that lease's TTL.
     pub expiring_keys: u64,
-    /// For each consumer group that will receive records again which it had acknowledged or dropped
-    /// in the source, their number at most. Only a source of an earlier release causes that, and one
-    /// that a consumer has joined here is not listed.
+    /// For each consumer group that will again receive records which it had acknowledged or dropped
+    /// in the source, an upper bound on their number. Only a source of an earlier release causes
+    /// that. A consumer group that a consumer has joined in the target is not listed.
     pub redelivered: BTreeMap<String, u64>,
     /// The number of records that waited in the source's outbox at the last contact, and so were not
     /// copied: those for the topic, or after a mirror of keys those for any topic.
@@ -60,9 +60,10 @@ pub struct Promotion {
     /// By mirrored topic, the source's revisions whose keys were copied, although the records that
     /// their transactions and feeds appended to that topic may not have been.
     pub unmatched: BTreeMap<String, Range<u64>>,
-    /// Whether the keys may contain jobs that are not known as processed, and may be applied again:
-    /// the source had too many separate ranges of them, or had just created or moved their consumer
-    /// group, or a topic with scheduled jobs was far behind.
+    /// Whether the keys may contain the effects of jobs that are not known as processed, so that
+    /// those jobs may be applied again. That happens if the source had too many separate ranges of
+    /// processed jobs, had just created or moved their consumer group, or had a topic with
+    /// scheduled jobs whose mirror was far behind.
     pub may_repeat_jobs: bool,
     /// By mirrored topic, the source's revisions whose keys were not copied, although the topic may
     /// have their records or count their jobs as acknowledged. The topic was then copied while a mirror
@@ -103,11 +104,11 @@ impl Promotion {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Undone {
-    /// The number of keys that were brought back, or of offsets in the topic that was.
+    /// The number of keys that were restored, or the number of offsets in the restored topic.
     pub restored: u64,
-    /// The name under which that topic had been set aside.
+    /// The name under which the restored topic had been set aside.
     pub from: Option<String>,
-    /// The new name of the topic that it displaced.
+    /// The new name of the topic that the restored one has displaced.
     pub copy: Option<String>,
 }
 
@@ -135,7 +136,7 @@ pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, Mi
             return Ok(Some(Promotion::of_standby(what, record)));
         }
     }
-    // Consumers may join as soon as the topic is promoted.
+    // Read before the promotion, because consumers may join as soon as the topic is writable.
     let redelivered = redelivered(topic_of(&store, what)).await?;
     let Some(promotion) = stop(&store, what, false).await? else { return Ok(None) };
     let mut promotion = Promotion { redelivered, ..promotion };
@@ -233,7 +234,8 @@ async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undon
                 aside::skip_used(&topic, &log.topic(&from)).await?;
             }
             let (view, copy) = siblings.restore(&topic, &from).await?;
-            // The outbox has resumed with the first undo, so it may have appended to the copy.
+            // The first undo of a standby has restarted its outbox, which may have appended records
+            // to the copy since. They belong in the restored topic.
             if let Some(copy) = &copy
                 && !is_promoted
                 && is_undone_standby(&store).await?
@@ -247,7 +249,7 @@ async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undon
     }
 }
 
-/// Whether the cluster is a standby of a whole cluster, and this is one of its parts.
+/// Whether the cluster is a standby, and `what` is one of its parts.
 async fn is_of_standby(store: &Kv, what: &What) -> Result<bool, MirrorError> {
     if state_of(store).await?.phase == StandbyPhase::Independent {
         return Ok(false);
@@ -266,7 +268,8 @@ async fn is_of_standby(store: &Kv, what: &What) -> Result<bool, MirrorError> {
 async fn is_promoted(store: &Kv, what: &What) -> Result<bool, MirrorError> {
     Ok(match store.get(checkpoint::promoted_key(what)).await? {
         Some(record) => !Promoted::of(&record.value).is_undo,
-        // The undo of another part has ended a standby whose source lacked this topic.
+        // The source lacked this topic, so it has no record of its own. The standby was ended by
+        // the undo of another part.
         None if is_undone_standby(store).await? => false,
         None => !is_mirror(store, what).await?,
     })
@@ -316,7 +319,8 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
         Some(topic) => target::view(topic).await?.map(|view| view.next),
         None => None,
     };
-    // An offset names the next record, but a revision the last change.
+    // An offset names the next record to copy, whereas a revision names the last change that was
+    // copied.
     let copied = checkpoint::number_of(record.position.as_deref());
     let shift = topic.is_none();
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
@@ -357,7 +361,8 @@ async fn make_writable(
     let record_key = checkpoint::promoted_key(what);
     let last = store.get(key.clone()).await?;
     let marked = marked(topic).await?;
-    // After an interruption, the record has the exact end of a topic that is writable already.
+    // The record is normally taken from the checkpoint. But if an interrupted promotion has already
+    // made the topic writable or begun its tail, the record is more exact.
     if let Some(last) = &last
         && (topic.is_none() || marked.is_some() || record.position.is_none())
         && record.tail.is_none()
@@ -390,7 +395,7 @@ async fn marked(topic: Option<&Topic>) -> Result<Option<(&Topic, TopicView)>, Mi
     let Some(topic) = topic else { return Ok(None) };
     let Some(view) = target::view(topic).await? else { return Ok(None) };
     let is_marked = target::mark(topic).load().await?.is_some();
-    // A restore uses the same mark.
+    // A restore uses the same mark, so the mark alone does not prove a mirror.
     let is_mirror = is_marked && !index_of(topic).await?.is_some_and(|it| it.is_restoring);
     Ok(is_mirror.then_some((topic, view)))
 }
@@ -404,8 +409,8 @@ async fn release(topic: &Topic, view: &TopicView, next: u64) -> Result<u64, Mirr
     Ok(view.next)
 }
 
-/// Puts the record at the head of the lock's queue. Those before it lose their place, and the
-/// holder its lock.
+/// Puts the promotion's record at the head of the lock's queue, by deleting all other entries.
+/// Waiting processes lose their place, and the holder loses the lock.
 async fn exclude_processes(store: &Kv, what: &What, is_undo: bool) -> Result<(), kv::Error> {
     let key = checkpoint::promoted_key(what);
     let record =
@@ -417,7 +422,7 @@ async fn exclude_processes(store: &Kv, what: &What, is_undo: bool) -> Result<(),
         queue.extend(page.entries.into_iter().filter(|it| it.key.len() == key.len()));
     }
     queue.retain(|entry| entry.key != key);
-    // The holder goes last, so that nobody else moves up.
+    // The holder is deleted last, so that no waiting process gets the lock meanwhile.
     queue.sort_by_key(|entry| std::cmp::Reverse(entry.created));
     for entries in queue.chunks(OPERATIONS_MAX) {
         let clears = entries.iter().map(|entry| Operation::clear(entry.key.clone()));
@@ -446,7 +451,8 @@ pub(super) async fn admit(
     }
     let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
     check_start(mirror, &clusters).await?;
-    // In a whole cluster, the keys show that the source is the right one.
+    // When a whole cluster is mirrored, the keys have shown that the source is the right one, so an
+    // empty topic may replace a used one.
     let is_vouched_for = mirror.cluster.is_some() && matches!(what, What::Topic(_));
     if is_in_use && !is_vouched_for && !has_data(&mirror.source, what).await? {
         return Err(MirrorError::SourceEmpty(what.clone()));
@@ -478,8 +484,8 @@ pub(super) async fn wait(store: &Kv, what: &What) -> Result<Infallible, MirrorEr
     }
 }
 
-/// Records that the mirror was ended by a release that leaves no record. The caller still holds the
-/// lock only in that case.
+/// Writes the record of a promotion that was made by a release which leaves none. A newer release
+/// takes the lock away, so the fence makes this write fail after its promotions.
 pub(super) async fn record(store: &Kv, what: &What, fence: &Fence) -> Result<(), kv::Error> {
     let record = Operation::set(checkpoint::promoted_key(what), Promoted::default().to_bytes());
     let txn = store.txn().fenced_by(fence).when(Condition::absent(checkpoint::promoted_key(what)));

@@ -30,7 +30,7 @@ use crate::kv::whole::{
 };
 use crate::kv::{Error, KeyRange, Kv, Operation};
 
-/// How much longer than the manifest its keys are kept.
+/// How much longer the kept keys live than their manifest.
 const MARGIN: Duration = Duration::from_secs(3600);
 /// An upper bound on the name of a kept key.
 const NAME_BYTES: usize = 64;
@@ -96,8 +96,9 @@ impl Replacement {
         Ok(Step::Operation(Operation::set(manifest_key(prefix), manifest)))
     }
 
-    /// Plans the replacement of a whole store, and keeps its keys. `lift` runs once it is certain that
-    /// they fit. Returns whether an undo would do anything.
+    /// Plans the replacement of a whole store, and keeps its differing keys. `lift` runs once it is
+    /// certain that they fit, before anything is written. Returns whether there is a replacement to
+    /// undo.
     pub(super) async fn of_whole(
         target: &Kv,
         source_view: &PinnedView,
@@ -112,7 +113,8 @@ impl Replacement {
         let prefix = replacement.kept_prefix();
         let mut writer = Writer::new(target, None);
         replacement.keep(target, &mut writer, &range, source_view, target_view).await?;
-        // A standby's keys have the source's revisions, which do not show that these are new.
+        // An undo recognizes added keys by their creation revision. A standby's keys keep the
+        // source's revisions, which may be too low for that, so those keys are listed by name.
         let mut comparison = KeyComparison::new(source_view, target_view, &range);
         let mut count = 0_u64;
         while let Some(pair) = comparison.next().await? {
@@ -203,7 +205,8 @@ impl Replacement {
         writer.flush().await
     }
 
-    /// Starts the time after which the kept keys expire. Where keys cannot expire, deletes them.
+    /// Sets the expiry of the kept keys and their manifest. If the cluster's feature level has no
+    /// expiry, deletes them instead.
     pub(super) async fn retire(&self, target: &Kv) -> Result<(), Error> {
         if self.expires_at.is_some() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Shell: What the target records about the origin of each mirrored key: its revision in the
+//! Shell: The *note* that the target stores for each mirrored key: the key's revision in the
 //! source, and the TTL of its lease if it has one.
 //!
 //! ```text
@@ -35,7 +35,8 @@ const LEASES_KEPT_MAX: usize = 1 << 17;
 pub(super) struct LeaseTtls {
     kv: Kv,
     ttls: BTreeMap<u64, Duration>,
-    /// The revision and TTL of the cluster's own notes, by name: it may be a mirror itself.
+    /// The revision and TTL in each note that the cluster has, by name. It has notes if it is a
+    /// mirror itself.
     noted: BTreeMap<Bytes, (u64, Duration)>,
 }
 
@@ -58,7 +59,7 @@ impl LeaseTtls {
         Ok(())
     }
 
-    /// Reads the notes of these keys instead.
+    /// Like `read_all_notes`, but reads only the notes of these keys.
     pub(super) async fn read_notes(
         &mut self,
         view: &PinnedView,

@@ -14,7 +14,7 @@ use crate::node::{Call, HandlerError, Node, RegisterError};
 ///
 /// # Errors
 ///
-/// [`RegisterError`]: the node already does.
+/// [`RegisterError`]: the node already answers them.
 pub fn serve_requests(node: &Node) -> Result<(), RegisterError> {
     MirrorRequest::Status.serve(node, status)?;
     MirrorRequest::Promote.serve(node, promote)
@@ -27,7 +27,7 @@ async fn status(call: Call) -> Result<Bytes, HandlerError> {
 }
 
 async fn promote(call: Call) -> Result<Bytes, HandlerError> {
-    // The code says that the operation may have taken effect.
+    // `QuorumFailed` means to the client that the operation may have taken effect.
     let unfinished = |error: MirrorError| {
         let message = format!("{error}; the mirrors may have stopped, so promote them again");
         HandlerError::new(ErrorCode::QuorumFailed, message)
@@ -39,7 +39,7 @@ async fn promote(call: Call) -> Result<Bytes, HandlerError> {
     Ok(reply(&promotion.to_json()))
 }
 
-/// This node, which does the work with its own rights.
+/// Checks the caller's rights, and returns this node, which does the work with its own rights.
 fn authorized(call: &Call) -> Result<Node, HandlerError> {
     let node = call.peer.node();
     call.peer.rights().check_unrestricted(Verb::Manage, "all mirrors").map_err(|denied| {

@@ -1,13 +1,14 @@
-//! Shell: What a cluster that mirrors another has, as one consistent state.
+//! Shell: Combines the separate mirrors of keys and topics in a cluster into one consistent state.
 //!
-//! The keys decide: they are the source's at one revision. The state consists of
+//! Transactions commit in the store, so the mirrored keys define the state. They equal the source's
+//! keys at one revision. The state consists of
 //!
 //! - those keys, and the jobs that were processed up to that revision;
 //! - each topic's records, none of which a later transaction has emitted, and its [`HeldTail`];
 //! - positions of consumer groups that are not ahead of the keys.
 //!
-//! The mirrors keep the last two true by [waiting](super::topic::gate) for the keys. A promotion, a
-//! dump and a further mirror all read the state from here.
+//! The mirrors of topics ensure the last two by [waiting](super::topic::gate) for the keys. A
+//! promotion, a dump and a further mirror all read the state from here.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,18 +39,18 @@ pub(super) struct StandbyMirror {
     pub(super) is_promoted: bool,
 }
 
-/// A mirror of keys and one of a topic with the same source.
+/// A mirror of keys and a mirror of a topic that have the same source.
 pub(super) struct MirrorPair<'a> {
     pub(super) keys: &'a Promoted,
     pub(super) name: &'a str,
     pub(super) topic: &'a Promoted,
 }
 
-/// The jobs that the keys have the effects of, by the consumer groups of this cluster.
+/// The jobs whose effects are in the mirrored keys, by the consumer groups of this cluster.
 #[derive(Debug, Default)]
 pub(crate) struct CopiedJobs {
     pub(crate) runs: BTreeMap<GroupId, Vec<Run>>,
-    /// Whether some are missing.
+    /// Whether some processed jobs may be missing from `runs`.
     pub(crate) is_partial: bool,
 }
 
@@ -72,7 +73,7 @@ impl Standby {
         Ok(Self { mirrors })
     }
 
-    /// Replaces what is known about a mirror that is being promoted.
+    /// Replaces the stored record of a mirror that is being promoted.
     pub(super) fn with(mut self, what: &What, record: &Promoted) -> Self {
         self.mirrors
             .insert(what.clone(), StandbyMirror { record: record.clone(), is_promoted: false });
@@ -83,7 +84,7 @@ impl Standby {
         &self.mirrors
     }
 
-    /// The pairs of which a mirror `is_wanted`.
+    /// The pairs in which at least one of the two mirrors `is_wanted`.
     pub(super) fn pairs(
         &self,
         is_wanted: impl Fn(&What, &StandbyMirror) -> bool,
@@ -107,7 +108,7 @@ impl Standby {
         pairs
     }
 
-    /// The revision that the mirrored keys have of each cluster that they came through.
+    /// The revision that the mirrored keys have reached in each cluster that they came through.
     pub(super) fn revisions(&self) -> BTreeMap<Uuid, u64> {
         let keys = self
             .mirrors
@@ -116,14 +117,15 @@ impl Standby {
         latest(keys.map(|(_, it)| &it.record))
     }
 
-    /// The offset up to which a mirrored topic belongs to the state, if it waits for the keys.
+    /// The offset up to which a mirrored topic belongs to the state, if its mirror waits for the
+    /// keys.
     pub(crate) fn end_of(&self, topic: &str) -> Option<u64> {
         let mirror = self.mirrors.get(&What::Topic(topic.to_owned()))?;
         let is_guarded = !mirror.is_promoted && mirror.record.outbox.has_placements;
         is_guarded.then(|| checkpoint::number_of(mirror.record.position.as_deref()))
     }
 
-    /// What a topic that ends at `end` lacks.
+    /// The held records that a topic ending at offset `end` lacks.
     pub(crate) async fn tail(
         &self,
         view: &PinnedView,
@@ -168,7 +170,8 @@ impl Standby {
         Ok(row.and_then(|row| notes::ClusterNotes::of(&row.value).stored_policy()))
     }
 
-    /// The jobs of the topics that are not promoted yet. The store itself knows those of the others.
+    /// The processed jobs of the topics that are not promoted yet. For a promoted topic, the
+    /// store's own rows have them.
     pub(crate) async fn jobs(&self, node: &Node) -> Result<CopiedJobs, kv::Error> {
         let pairs = self.pairs(|what, it| matches!(what, What::Topic(_)) && !it.is_promoted);
         CopiedJobs::of(node, &pairs, |_| u64::MAX).await
@@ -176,7 +179,8 @@ impl Standby {
 }
 
 impl CopiedJobs {
-    /// Translates the jobs of each pair, below the offset that `end_of` gives for its topic.
+    /// Translates the processed jobs of each pair from the source's consumer groups to those of the
+    /// copy. Only jobs below the offset that `end_of` returns for the topic count.
     pub(super) async fn of(
         node: &Node,
         pairs: &[MirrorPair<'_>],
@@ -200,7 +204,8 @@ impl CopiedJobs {
                 // The consumer group was created or moved after its position was copied.
                 all.is_partial |= source.is_none_or(|source| source.id < jobs.id);
                 let Some(source) = source.filter(|source| source.id == jobs.id) else { continue };
-                // Unless it is held, a job that was not copied may be one that is still scheduled here.
+                // A processed job whose record was neither copied nor held may still be scheduled
+                // in the copy, and would then run again.
                 let is_held = keys.outbox.held_after.is_some() && record.outbox.has_placements;
                 let copied = checkpoint::number_of(record.position.as_deref());
                 if !is_held && jobs.runs.iter().any(|run| source.surviving(run).end > copied) {
@@ -228,7 +233,7 @@ async fn has_due(topic: &Topic, told_ms: u64) -> Result<bool, kv::Error> {
     Ok(pending.len() == usize::from(PAGE_ROWS_MAX) || pending.iter().any(|it| it.due <= time))
 }
 
-/// The highest revision of each cluster that any of these mirrors of keys has.
+/// For each cluster, the highest revision that any of these mirrors of keys has reached.
 fn latest<'a>(mirrors: impl Iterator<Item = &'a Promoted>) -> BTreeMap<Uuid, u64> {
     let mut all = BTreeMap::<Uuid, u64>::new();
     for (cluster, revision) in mirrors.flat_map(Promoted::revisions) {

@@ -24,7 +24,8 @@ impl StandbyGroups {
     pub(super) async fn of(node: &Node) -> Result<Self, kv::Error> {
         let client = |it: Service| Client::new(node, it.name()).with_timeout(OPERATION_TIMEOUT);
         let store = client(Service::Store).pinned().await?;
-        // The store has answered, so a member is connected, and has said how many there are.
+        // The store has answered, so a member is connected, and has announced the number of Raft
+        // groups.
         let count = match Log::new(node).with_timeout(OPERATION_TIMEOUT).group_count().await {
             Ok(count) => count,
             Err(log::Error::Client(ClientError::NoReplica)) => 0,
@@ -49,7 +50,7 @@ impl StandbyGroups {
         &self.0[group]
     }
 
-    /// The place of a topic's Raft group, if the cluster has a log.
+    /// The index of the client for a topic's Raft group, if the cluster has a log.
     pub(super) fn place_of(&self, topic: &str) -> Option<usize> {
         let count = u16::try_from(self.len() - 1).ok().filter(|count| *count > 0)?;
         Some(usize::from(group_of(topic, count)) + 1)
@@ -86,7 +87,8 @@ impl StandbyGroups {
     }
 }
 
-/// The state of a cluster's store. It is no standby for a caller who may not read that.
+/// The standby state of a cluster's store. A caller who may not read it gets the default state,
+/// which is not a standby.
 pub(super) async fn state_of(store: &Kv) -> Result<StandbyState, kv::Error> {
     match read_state(store.client()).await {
         Err(error) if error.code() == ErrorCode::Refused => Ok(StandbyState::default()),
@@ -103,7 +105,7 @@ async fn read_state(client: &Client) -> Result<StandbyState, ClientError> {
     Ok(copy::state_of(&client.query(CopyQuery::State {}.to_bytes()).await?.1.response))
 }
 
-/// Lists the positions in one Raft group, which `query` asks.
+/// Lists the positions of the topics in one Raft group. `query` sends a query to that Raft group.
 pub(super) async fn list_positions<F: Future<Output = Result<Bytes, E>>, E>(
     query: impl Fn(Bytes) -> F,
 ) -> Result<Vec<TopicPosition>, E> {

@@ -1,12 +1,14 @@
 //! Shell: Gives a standby the access policy of its source, ahead of the data that it protects.
 //!
-//! The rules are the source's. The credentials are those of both clusters, since each has its own
-//! members and administrators. A credential ends if either cluster revokes it, or if it came from the
-//! source and that has dropped it. That the source lacks one says nothing.
+//! The rules are the source's. Each cluster has its own members and administrators, so the
+//! credentials are the union of both clusters'. A credential ends if either cluster revokes it, or
+//! if it was copied from the source and the source has dropped it since. A credential that the
+//! source never had stays valid.
 //!
-//! The mirror's two credentials are exceptions. The source cannot end the one for the standby. The one
-//! for the source is not copied, because its revocation would cut the mirror off before it arrives;
-//! nor is the token that a rotation gives its identity.
+//! The mirror's own two credentials are exceptions. The source cannot revoke the one with which the
+//! mirror reaches the standby. The one with which it reaches the source is not copied: revoking it
+//! disconnects the mirror, so the revocation would never reach the standby. The token that a
+//! rotation gives to the same identity is not copied either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,19 +33,20 @@ struct AdoptedKeys(BTreeMap<NodeId, BTreeSet<CredentialId>>);
 /// The JSON in the memo of a standby's store.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct PolicyMemo {
-    /// The source's revision that was applied last.
+    /// The revision of the source's policy that was applied last.
     revision: u64,
     adopted: AdoptedKeys,
     /// The policy from before a replacement, for an undo.
     replaced: Option<Definition>,
 }
 
-/// The two ends of a policy.
+/// Copies the policy from a source to its standby.
 pub(super) struct StandbyPolicy<'a> {
     source: &'a Node,
     target: &'a Node,
     credentials: &'a RestoredCredentials,
-    /// The key or the join token with which the mirror has entered each.
+    /// The key or join token with which the mirror has entered the source, the name of its identity
+    /// there, and its credential for the target.
     at_source: Option<CredentialId>,
     name_at_source: Option<NodeId>,
     at_target: Option<CredentialId>,
@@ -60,8 +63,9 @@ impl<'a> StandbyPolicy<'a> {
         Ok(Self { source, target, credentials, at_source, name_at_source, at_target })
     }
 
-    /// Returns the first memo of a standby that replaces its data. Its clients count as the source's,
-    /// but their keys do not, because dropping those could not be undone.
+    /// Returns the first memo of a standby that replaces its data, which keeps the target's policy
+    /// for an undo. The target's client identities count as copied from the source. Their keys do
+    /// not, because a copied key is dropped if the source lacks it, and that could not be undone.
     pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {
         let own = self.target.access().with_timeout(OPERATION_TIMEOUT).read().await?;
         let clients = own.identities.iter().filter(|(_, it)| it.role == Role::Client);
@@ -82,10 +86,10 @@ impl<'a> StandbyPolicy<'a> {
             return Err(MirrorError::Unfit(reason.to_owned()));
         }
         // Both clusters know all join tokens, so that either can revoke them. A service recognizes
-        // the standby only by a key of the source.
+        // the standby only by a key of the source, so the source's cluster keys are copied too.
         let select = |it: &RestoredCredentials| it.select(&mut source.clone(), &ledger);
         let cluster_keys = select(self.credentials).or_else(|error| {
-            // After a rotation, only the mirror's new credential opens them.
+            // After a rotation, only the mirror's new credential decrypts the cluster keys.
             select(&RestoredCredentials::WithJoinTokens(self.source.keys().cloned().ok_or(error)?))
         });
         let cluster_keys = cluster_keys.map_err(AccessError::from)?;
@@ -101,7 +105,8 @@ impl<'a> StandbyPolicy<'a> {
         own.for_each(|credential| ledger.spare(credential));
         let next = |own: &Definition| {
             let mut next = merged(own, &source, &adopted, &needed);
-            // A mirror with another credential may have copied it.
+            // An earlier mirror that used another credential may have copied this mirror's
+            // credential for the source, so it is removed from the standby.
             let unwanted = self.at_source.filter(|_| self.at_source != self.at_target);
             next.join_tokens.retain(|token| Some((&token.key).into()) != unwanted);
             let is_copied = |id: &CredentialId| adopted.0.values().any(|keys| keys.contains(id));
@@ -146,13 +151,14 @@ fn withhold(policy: &mut Definition, credential: CredentialId) {
     }
 }
 
-/// Whether a standby with this memo has the present credentials and revocations of its source.
+/// Whether a standby with this memo has the current credentials and revocations of its source.
 pub(super) async fn is_current(source: &Node, memo: &[u8]) -> Result<bool, MirrorError> {
     let policy = source.access().with_timeout(OPERATION_TIMEOUT).read().await?;
     Ok(policy.revision == PolicyMemo::of(memo).revision)
 }
 
-/// Fails if the source's policy would expose what the target sets aside, or end a credential for good.
+/// Fails if the source's policy would expose the data that the target sets aside, or would end a
+/// credential that an undo cannot restore.
 pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<(), MirrorError> {
     let [source, target] = [source, target].map(|it| it.access().with_timeout(OPERATION_TIMEOUT));
     let source = source.read().await?;
@@ -168,7 +174,8 @@ pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<()
     )))
 }
 
-/// An identity of `own` that has another role in the source, and credentials which that does not know.
+/// Finds an identity of `own` that has another role in the source, and has credentials that the
+/// source does not know.
 fn role_conflict<'a>(own: &'a Definition, source: &Definition) -> Option<&'a NodeId> {
     own.identities.iter().find_map(|(name, ours)| {
         let theirs = source.identities.get(name).filter(|it| it.role != ours.role)?;
@@ -180,7 +187,8 @@ fn role_conflict<'a>(own: &'a Definition, source: &Definition) -> Option<&'a Nod
     })
 }
 
-/// Brings back the policy from before a replacement, if the memo has one. What was revoked stays so.
+/// Restores the policy from before a replacement, if the memo has one. Revoked credentials stay
+/// revoked.
 pub(super) async fn undo(target: &Node, memo: &[u8]) -> Result<(), MirrorError> {
     let PolicyMemo { adopted, replaced: Some(former), .. } = PolicyMemo::of(memo) else {
         return Ok(());
@@ -211,10 +219,10 @@ fn undone(own: &Definition, former: &Definition, adopted: &AdoptedKeys) -> Defin
     next
 }
 
-/// What a standby needs to keep working, and what its source therefore cannot end.
+/// The identities and the key that a standby needs to keep working. Its source cannot revoke them.
 struct Needed {
     members: Vec<NodeId>,
-    /// The key with which the mirror reaches it.
+    /// The key with which the mirror reaches the standby.
     own_key: Option<PublicKey>,
 }
 
@@ -239,7 +247,8 @@ impl AdoptedKeys {
     }
 }
 
-/// The policy of a standby.
+/// Merges a standby's `own` policy with that of its `source`. `last` lists the identities and keys
+/// that were copied from the source the previous time.
 fn merged(
     own: &Definition,
     source: &Definition,
@@ -252,6 +261,7 @@ fn merged(
     for (name, own) in &own.identities {
         let mut own = own.clone();
         let adopted = last.0.get(name);
+        // The standby's members and the mirror's identity must keep their keys.
         if members.contains(name) || own_key.is_some_and(|key| own.keys.contains(&key)) {
             next.revoked_keys.retain(|key| !own.keys.contains(key));
             next.identities
@@ -288,7 +298,7 @@ fn merged(
                 theirs.joined |= own.joined;
                 theirs.discoverable |= own.discoverable;
             }
-            // What this cluster has revoked stays so.
+            // An identity that this cluster has revoked stays revoked.
             Some(theirs)
                 if own.role == Role::Revoked && adopted.is_none_or(|it| !it.is_empty()) =>
             {

@@ -1,7 +1,8 @@
 //! Shell: Promotes a standby.
 //!
-//! The store is sealed first, which decides the cut, and is writable last, so its outbox finds the
-//! topics writable. Every step can be repeated, and the store is closed only after the last.
+//! The store is sealed first, which fixes the cut that is promoted. It becomes writable last, so
+//! that its outbox finds the topics writable. Every step can be repeated, and the store is closed
+//! only after the last one, so calling again completes an interrupted promotion.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +19,11 @@ use crate::mirror::replaced::Replacement;
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What};
 use crate::node::Node;
 
-/// What a call has promoted.
+/// The outcome of promoting a standby. It is empty if the cluster was not a standby.
 #[derive(Debug, Default)]
 pub(super) struct PromotedStandby {
     pub(super) parts: BTreeMap<What, Promoted>,
-    /// Whether it had the source's access policy.
+    /// Whether the standby had the source's access policy.
     pub(super) has_policy: bool,
 }
 
@@ -35,7 +36,8 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
     let groups = StandbyGroups::of(target).await?;
     let (state, verdicts) = seal(&groups).await?;
     if state.phase == StandbyPhase::Independent {
-        // Another call has just finished, and has dropped the note from which the verdict is made.
+        // A concurrent call has just finished the promotion, and has dropped the note from which
+        // the outcome is computed.
         return Ok(PromotedStandby::default());
     }
     let note = StandbyNote::of(&state.note);
@@ -61,7 +63,8 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
             record(note.bookmark(it), it.next),
         )
     });
-    // The mirrors of an earlier release are promoted in their own way.
+    // If the data is still the copy made by mirrors of the separate parts, each of those mirrors is
+    // promoted separately and writes its own record.
     let records =
         Vec::from_iter([(all_keys(), keys)].into_iter().chain(topics).filter(|_| !note.is_legacy));
     for records in records.chunks(OPERATIONS_MAX) {
@@ -78,21 +81,23 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
     Ok(PromotedStandby { parts, has_policy: !state.memo.is_empty() })
 }
 
-/// A store may be far over its limit, as its source was. It is then promoted without a record.
+/// Ignores the error of a full store. A standby may be far over its limit, as its source was, and
+/// must still be promoted, although without a record.
 fn unless_full(written: Result<(), kv::Error>) -> Result<(), kv::Error> {
     let Err(error @ kv::Error::Failed(Failure::Quota { .. })) = written else { return written };
     tracing::warn!(%error, "the promotion is complete, but `zmesh mirror status` will not show it");
     Ok(())
 }
 
-/// Makes a cluster what it was before it became a standby, which has committed nothing yet.
+/// Returns a standby that has committed nothing yet to the state that it had before.
 pub(super) async fn abandon(groups: &StandbyGroups) -> Result<(), MirrorError> {
     let (state, _) = seal(groups).await?;
     release(groups, &state, true).await?;
     Ok(groups.submit(0, &CopyCommand::Close { run: state.run }).await.map(drop)?)
 }
 
-/// Ends the last run, and takes the log to the store's cut. Returns the state of the store.
+/// Ends the last run, and commits the store's last cut in the Raft groups of the log that have only
+/// staged it. Returns the state of the store, and the verdicts of those commits.
 async fn seal(groups: &StandbyGroups) -> Result<(StandbyState, Vec<CopyVerdict>), MirrorError> {
     groups.submit(0, &CopyCommand::Seal {}).await?;
     let states = groups.states().await?;
@@ -125,8 +130,8 @@ async fn release(
     Ok(())
 }
 
-/// Starts the time for which the replaced keys are kept, and drops the verdict of a promotion that
-/// the source has had.
+/// Sets the expiry of the replaced keys. Also deletes the notes of a promotion that the source has
+/// had, which were copied with its keys.
 async fn finish_keys(store: &Kv) -> Result<(), kv::Error> {
     if let Some(replacement) = Replacement::load(store, "").await?
         && let Some(closed) = replacement.close(store).await?

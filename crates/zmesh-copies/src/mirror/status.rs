@@ -49,8 +49,8 @@ pub struct Report {
     /// Whether it was promoted with an [incomplete](super::Promotion::is_incomplete) copy. The lag is
     /// then at least 1.
     pub is_incomplete: bool,
-    /// For a standby of a whole cluster, how long ago its source is last known to have had its state.
-    /// A promotion now would lose the writes of at most this time.
+    /// For a standby of a whole cluster, how long ago the source is last known to have had the
+    /// standby's state. A promotion now would lose at most the writes of this period.
     pub behind: Option<Duration>,
 }
 
@@ -230,7 +230,7 @@ pub(super) async fn entries_of(
     Ok(entries)
 }
 
-/// Derives the reports from checkpoints, followed by lock keys.
+/// Derives the reports from `entries`, in which the checkpoints must precede the lock keys.
 fn judge(entries: &[Entry], now: u64) -> Vec<Report> {
     let mut reports = Vec::<Report>::new();
     for Entry { key, value, .. } in entries {

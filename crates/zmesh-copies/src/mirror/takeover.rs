@@ -18,7 +18,7 @@ use crate::log::{self, Log, Stored, Topic, TopicView, WithHeaders};
 /// The size up to which held records are copied in one command.
 const STEP_BYTES: usize = 256 << 10;
 
-/// By topic, revisions of the source of which the target has only a part.
+/// By topic, the source revisions whose effects the target has only in part.
 #[derive(Debug, Default)]
 pub(super) struct Mismatches {
     /// The keys are here, but records may be missing.
@@ -27,7 +27,8 @@ pub(super) struct Mismatches {
     pub(super) ahead: BTreeMap<String, Range<u64>>,
 }
 
-/// Reads the state, with `record` for the mirror that is being promoted.
+/// Reads the state of the cluster's mirrors, with `record` in place of the stored one for the
+/// mirror that is being promoted.
 pub(super) async fn standby(
     store: &Kv,
     what: &What,
@@ -39,7 +40,7 @@ pub(super) async fn standby(
     Ok(standby?.with(what, record))
 }
 
-/// Gives a topic that is still a mirror the records that the keys have emitted.
+/// Appends the held records that the keys depend on to a topic that is still a mirror.
 pub(super) async fn append_tail(
     store: &Kv,
     topic: &Topic,
@@ -63,7 +64,8 @@ pub(super) async fn append_tail(
     record.move_to(copied + contiguous.count() as u64);
     store.set(checkpoint::promoted_key(&what), record.to_bytes()).await?;
 
-    // From the first entry that the topic refuses on, all wait in the outbox, as they did at the source.
+    // To keep their order, the first entry that is not due or that the topic refuses goes to the
+    // outbox with all later ones. They waited in the source's outbox too.
     let is_ready = |it: &&WaitingEntry| {
         it.due.is_none()
             && view.options.admit(&it.parcel.records, it.parcel.count, LEVEL_MAX).is_ok()
@@ -107,8 +109,8 @@ pub(super) async fn requeue(store: &Kv, entries: Vec<WaitingEntry>) -> Result<()
     Ok(())
 }
 
-/// Tells the store which copied jobs the copied keys have the effects of, as far as that involves
-/// the mirror `what`.
+/// Records in the store which copied jobs already have their effects in the copied keys, so that
+/// they are not applied again. Only the pairs of mirrors that include `what` are handled.
 pub(super) async fn adopt_jobs(
     store: &Kv,
     what: &What,
@@ -124,7 +126,8 @@ pub(super) async fn adopt_jobs(
     for (group, runs) in &jobs.runs {
         store.add_processed(group, runs).await?;
     }
-    // What the keys have emitted was held, and the rest belongs to revisions that were not copied.
+    // No record that the keys have emitted is missing, because all were held. The other waiting
+    // records belong to revisions that were not copied.
     if record.outbox.has_placements && pairs.iter().any(|it| it.keys.outbox.held_after.is_some()) {
         record.outbox.waiting = 0;
     }
@@ -135,7 +138,8 @@ pub(super) async fn adopt_jobs(
     Ok(())
 }
 
-/// Repairs the feeds that involve the data `what`, and no other that is still a mirror.
+/// Repairs the feeds whose keys or topic overlap `what`, unless they also involve data that is
+/// still a mirror.
 pub(super) async fn repair_feeds(
     store: &Kv,
     what: &What,
@@ -180,7 +184,8 @@ impl Mismatches {
             let ahead = topic.outbox.unguarded_through.unwrap_or(through);
             widen(&mut all.ahead, name, revision.saturating_add(1)..ahead.saturating_add(1));
         }
-        // Keys that were copied up to different revisions disagree on the jobs in between.
+        // Two mirrors of keys that stopped at different revisions may disagree on which jobs were
+        // processed in between.
         for (one, other) in pairs.iter().flat_map(|one| pairs.iter().map(move |other| (one, other)))
         {
             let [low, high] =

@@ -18,8 +18,8 @@ use crate::node::Node;
 use crate::protocol::headers::Headers;
 use crate::replica::Applied;
 
-/// How long the members of a new cluster may take to agree on their feature level, and below how
-/// often it is checked meanwhile.
+/// How long the members of a new cluster may take to agree on their feature level, and how often
+/// the level is checked meanwhile.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const AGREEMENT_POLL: Duration = Duration::from_millis(20);
 

@@ -29,7 +29,7 @@ use gate::KeysGate;
 use scheduled::{ScheduleFollower, ScheduleVersion};
 pub(super) use start::check_can_begin;
 
-/// The maximum number of records, and below of bytes, per step. A single record may be larger.
+/// The maximum number of records and of bytes per step. A single record may be larger.
 const RECORDS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
 /// How often the source's end and the positions of its readers are read.
@@ -44,15 +44,15 @@ struct TopicMirror<'a> {
     source: Topic,
     target: Topic,
     gate: KeysGate<'a>,
-    /// The identity of the source topic, at offset 0, and below its id.
+    /// The bookmark of the source topic at offset 0, which identifies it, and the topic's id.
     origin: Bookmark,
     source_id: u64,
-    /// The id of the target topic, and below its end offset.
+    /// The id of the target topic, and its end offset.
     id: u64,
     next: AtomicU64,
     /// The last known end offset of the source.
     end: AtomicU64,
-    /// The last known version of the source's schedule, and below the one that the copy has.
+    /// The last known version of the source's schedule, and the version that the copy has reached.
     schedule: watch::Sender<ScheduleVersion>,
     copied_schedule: watch::Sender<ScheduleVersion>,
 }
@@ -109,7 +109,8 @@ pub(super) async fn copy(
 
 impl TopicMirror<'_> {
     async fn run(&self, stored: MirrorCheckpoint) -> Result<Infallible, MirrorError> {
-        // The first round finds out about the keys, and keeps a queue's records from being dropped.
+        // The first round precedes all copying, because it reads the progress of the mirrored keys,
+        // and keeps a queue's records from being dropped.
         let mut reporter = report::TopicReporter::new(self, stored);
         reporter.round().await?;
         tokio::select! {
@@ -171,8 +172,9 @@ impl TopicMirror<'_> {
         Ok(has_more)
     }
 
-    /// Copies a step, and the missed tombstones that belong in its gaps. At a gap that was not
-    /// checked for them, checks instead, and returns the offset from which to read again.
+    /// Copies a step of records, and fills gaps in their offsets with the tombstones that the copy
+    /// has missed. At a gap that has not been searched for tombstones yet, runs that search
+    /// instead, and returns the offset from which to read again.
     async fn write_with_gaps(
         &self,
         step: RecordsToCopy,

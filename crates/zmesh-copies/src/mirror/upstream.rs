@@ -47,7 +47,7 @@ pub(super) async fn trace(
     Ok(())
 }
 
-/// The clusters from which a source has received some of `what`.
+/// The clusters from which `source` has itself received some of the data `what`.
 pub(super) async fn of_source(source: &Node, what: &What) -> Result<Vec<Uuid>, MirrorError> {
     let all = beyond(&Kv::new(source).with_timeout(OPERATION_TIMEOUT), what).await?;
     Ok(all.iter().filter_map(|upstream| upstream.cluster.parse().ok()).collect())

@@ -1,8 +1,9 @@
 //! A standby of a whole cluster, which follows the cuts of its source.
 //!
-//! A run [starts](start) by checking both clusters, and then [follows](follower) the changes and the
-//! [policy](super::standby_policy). [`compare`] checks it, and a
-//! [promotion](super::standby_promotion) ends it. `docs/internals/copies.md` has the design.
+//! A run [starts](start) by checking both clusters, and then [follows](follower) the changes and
+//! the [policy](super::standby_policy). [`compare`] verifies the standby, and a
+//! [promotion](super::standby_promotion) makes it writable. `docs/internals/copies.md` has the
+//! design.
 
 // Shell: this module does I/O.
 
@@ -16,7 +17,8 @@ use crate::kv;
 use crate::node::HandlerError;
 use crate::replica::ClientError;
 
-/// The error for a failed request to a member. The mirror retries all but a denial.
+/// Converts the error of a request to a member, so that the mirror retries unless access was
+/// denied.
 fn of_member(HandlerError { code, message }: HandlerError) -> MirrorError {
     let error = if code == ErrorCode::Refused {
         ClientError::Refused { code, message }

@@ -1,4 +1,5 @@
-//! Shell: Holds the scheduled records that mirrored keys have processed, and their topic lacks.
+//! Shell: Holds the scheduled records that the mirrored keys have processed as jobs, and that the
+//! copy of their topic lacks.
 
 use uuid::Uuid;
 use zmesh_log::payloads::id_in;
@@ -10,10 +11,11 @@ use crate::log::relayed::Parcel;
 use crate::log::{self, ReadLimits, Refusal, Topic};
 use crate::mirror::target;
 
-/// The most pages that the keys wait for. A topic that lags further catches up first.
+/// The most pages of records that one call reads, because the keys wait meanwhile. A topic that
+/// lags further has to catch up first.
 const PAGES_MAX: usize = zmesh_base::limit::MIRROR_JOB_PAGES;
 
-/// A topic of the source whose jobs the keys contain.
+/// A topic of the source with jobs whose effects are in the mirrored keys.
 pub(in crate::mirror) struct JobTopic<'a> {
     pub(in crate::mirror) source: Topic,
     pub(in crate::mirror) cluster: Uuid,
@@ -21,11 +23,13 @@ pub(in crate::mirror) struct JobTopic<'a> {
 }
 
 impl JobTopic<'_> {
-    /// Holds the scheduled records among the offsets from `from` to `end`. Returns how far it got.
+    /// Holds the scheduled records among the offsets from `from` to `end`. Returns the offset that
+    /// it has reached.
     pub(in crate::mirror) async fn hold(&self, from: u64, end: u64) -> Result<u64, Error> {
         match self.try_hold(from, end).await {
             Err(Error::Log(log::Error::Refused(Refusal::TopicUnknown))) => Ok(end),
-            // The topic's mirror cancels the pending copies of what the source has dropped.
+            // The source has dropped these records, so the topic's mirror cancels their pending
+            // copies.
             Err(Error::Log(log::Error::Refused(Refusal::OffsetTooOld { .. }))) => Ok(from),
             reached => reached,
         }
@@ -33,7 +37,8 @@ impl JobTopic<'_> {
 
     async fn try_hold(&self, from: u64, end: u64) -> Result<u64, Error> {
         let copy = target::topic(self.target.client().node(), self.source.name());
-        // A copy that has not begun can get only those as pending that still are.
+        // If the topic's copy has not begun, nothing needs holding: it will get as pending only the
+        // records that are still pending then.
         let mut next = target::view(&copy).await?.map_or(end, |copy| copy.next.max(from));
         if next >= end || self.source.list_schedule(0, 0, false).await?.next_id == 0 {
             return Ok(next.max(end));

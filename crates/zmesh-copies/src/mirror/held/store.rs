@@ -15,7 +15,7 @@ use crate::log::{self, Refusal, Topic, request};
 use crate::mirror::revisions::clear_range;
 use crate::mirror::status::entries_of;
 
-/// Reads what a topic that ends at `end` lacks, beside keys at these revisions.
+/// Reads the held records that a topic ending at offset `end` lacks, given keys at these revisions.
 pub(in crate::mirror) async fn tail(
     view: &PinnedView,
     topic: &str,
@@ -59,7 +59,8 @@ pub(in crate::mirror) async fn topics(view: &PinnedView) -> Result<BTreeSet<Stri
     Ok(topics)
 }
 
-/// Deletes the entries that a copy which ends at `end` has. The last placements that say so stay.
+/// Deletes the held entries that a copy ending at offset `end` already has. The latest placements
+/// that prove this are kept.
 pub(in crate::mirror) async fn trim(store: &Kv, topic: &str, end: u64) -> Result<(), Error> {
     let mut lanes = BTreeMap::<Uuid, HeldLane>::new();
     let mut placed = Vec::new();
@@ -105,8 +106,8 @@ pub(in crate::mirror) async fn clear(store: &Kv, topic: &str) -> Result<(), Erro
     Ok(())
 }
 
-/// Asks a topic where it has put the entries of the store `source` after a sequence number. Returns
-/// `None` if its leader runs a release that does not say.
+/// Asks a topic at which offsets it has appended the entries of the store `source` that follow the
+/// sequence number `after`. Returns `None` if its leader runs a release without that query.
 pub(in crate::mirror) async fn placements(
     topic: &Topic,
     source: u64,

@@ -1,8 +1,8 @@
 //! Shell: Copies the source's outbox into the target's store, ahead of the mirrored keys.
 //!
-//! Invariant: while the checkpoint has `held_after`, the target holds every entry for the wanted
-//! topics that was waiting at that revision or was committed up to the checkpoint's position, unless
-//! its topic has it.
+//! Invariant: while the checkpoint has `held_after`, the target has every outbox entry for the
+//! wanted topics that was waiting at that revision, or was committed between it and the
+//! checkpoint's position. Each such entry is either held or in the copy of its topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +28,8 @@ use crate::mirror::{Mirror, What, outbox, status, target};
 
 /// The size at which a key accepts no further entries.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The keys matter more, so nothing is held if less than this, and less than a tenth, of the target's
-/// store is free. Holding resumes at twice as much.
+/// The keys matter more than the held entries, so holding stops if the free space of the target's
+/// store falls below both this size and a tenth of its limit. It resumes at twice as much.
 const FREE_BYTES_MIN: u64 = zmesh_base::limit::MIRROR_FREE_BYTES;
 
 /// The part of a mirror of keys that follows the source's outbox.
@@ -39,11 +39,11 @@ pub(super) struct OutboxHolder<'a> {
     target: &'a Kv,
     /// The mirrored topics. A mirror of a whole cluster holds the entries of all.
     topics: BTreeSet<String>,
-    /// The revision up to which entries are held, while they are.
+    /// The source revision up to which entries are held. `None` while holding is stopped.
     through: Option<u64>,
     /// Whether the source is a mirror, and so holds entries itself.
     is_chained: bool,
-    /// The source's id in its log, once it has one.
+    /// The id by which the source's log knows its store, once the store has used its outbox.
     store_id: Option<u64>,
     /// By topic, the sequence number up to which placements were noted.
     placed: BTreeMap<String, u128>,
@@ -70,7 +70,7 @@ impl<'a> OutboxHolder<'a> {
         }
     }
 
-    /// Forgets the position, because the keys are compared anew.
+    /// Stops holding and forgets the position, so that the next review starts from scratch.
     pub(super) fn reset(&mut self, notes: &mut OutboxCheckpoint) {
         self.through = None;
         notes.held_after = None;
@@ -87,7 +87,8 @@ impl<'a> OutboxHolder<'a> {
         self.through.is_some() && (self.store_id.is_some() || self.is_chained)
     }
 
-    /// Starts, stops or widens the holding, for keys that are about to be at the view's revision.
+    /// Starts or stops holding, or extends it to further topics. The mirrored keys are about to
+    /// reach the view's revision.
     pub(super) async fn review(
         &mut self,
         view: &PinnedView,
@@ -121,7 +122,7 @@ impl<'a> OutboxHolder<'a> {
         Ok(())
     }
 
-    /// Whether the outbox has changed beyond what is held.
+    /// Whether the source's outbox has changed since the revision up to which entries are held.
     pub(super) async fn has_news(&self) -> Result<bool, Error> {
         let Some(through) = self.through else { return Ok(false) };
         for range in self.ranges() {
@@ -159,7 +160,8 @@ impl<'a> OutboxHolder<'a> {
         self.finish(revision, consumed, writer).await
     }
 
-    /// Holds the scheduled records among the jobs of the notes, or notes that some are missing.
+    /// Holds the scheduled records among the processed jobs in `notes`, or sets `lacks_jobs` if it
+    /// cannot hold them all.
     pub(super) async fn hold_jobs(&mut self, notes: &mut OutboxCheckpoint) -> Result<(), Error> {
         for jobs in &notes.jobs {
             let end = jobs.runs.iter().map(|run| run.offsets.end).max().unwrap_or(0);
@@ -175,7 +177,8 @@ impl<'a> OutboxHolder<'a> {
         Ok(())
     }
 
-    /// Holds what waits in the view, and forgets the delayed entries that no longer do.
+    /// Holds the entries that wait in the view's outbox, and deletes the held copies of delayed
+    /// entries that no longer wait there.
     async fn begin(&mut self, view: &PinnedView, writer: &mut Writer) -> Result<(), Error> {
         let delayed = store::names(self.target, HeldKind::Delayed.prefix()).await?.into_iter();
         let mut stale = BTreeSet::from_iter(delayed.filter(|key| {
@@ -191,13 +194,15 @@ impl<'a> OutboxHolder<'a> {
                 self.take(event, &mut consumed, writer).await?.map(|key| stale.remove(&key));
             }
         }
-        // Entries that wait may have been appended, and processed too.
+        // An entry that is still in the outbox may already have been appended and processed, so the
+        // offsets of its records are needed too.
         consumed.extend(self.chunks.keys().cloned());
         self.finish(view.revision.number, consumed, writer).await?;
         store::delete(self.target, stale.into_iter().collect()).await
     }
 
-    /// Takes in the change of a row. Returns the key that it is held in, if it has one of its own.
+    /// Handles the change of one row. Returns the key that holds it, unless it is ignored or joins
+    /// a chunk. The topic of an acknowledgement is added to `consumed`.
     async fn take(
         &mut self,
         event: Event,
@@ -258,7 +263,8 @@ impl<'a> OutboxHolder<'a> {
         for topic in Vec::from_iter(self.chunks.keys().cloned()) {
             self.write_chunk(&topic, writer).await?;
         }
-        // A job that was processed must get the same offset here, or it would run again.
+        // The record of a processed job must get the same offset in the target, or the job would
+        // run again. So note where the source has appended the entries.
         for name in consumed {
             let Some(id) = self.store_id.filter(|_| self.wants(&name)) else { continue };
             let topic = target::topic(&self.mirror.source, &name);
@@ -286,7 +292,8 @@ impl<'a> OutboxHolder<'a> {
         put(writer, key, encode_entries(&entries)).await.map(drop)
     }
 
-    /// The topics of this source whose mirrors delete the entries again.
+    /// The topics that are mirrored from this source by a mirror that deletes held entries once it
+    /// has copied them. Entries for other topics would pile up.
     async fn mirrored_topics(&self) -> Result<BTreeSet<String>, Error> {
         if self.mirror.cluster.is_some() {
             return Ok(BTreeSet::new());
@@ -324,7 +331,7 @@ fn changes(range: KeyRange, after: u64) -> EventQuery {
     EventQuery { range, from: Position::after(after), limit, bytes_max, wants_previous: true }
 }
 
-/// Returns the key.
+/// Writes a held key, unless its value is too large, and returns the key.
 async fn put(writer: &mut Writer, key: Bytes, value: Bytes) -> Result<Bytes, Error> {
     if value.len() > VALUE_BYTES_MAX {
         tracing::warn!(key = %key.escape_ascii(), "the records of a transaction are too large to hold");

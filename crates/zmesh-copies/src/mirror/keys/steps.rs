@@ -3,9 +3,9 @@
 //! The changes of one revision always share a window. While the mirror lags, several revisions are
 //! merged, and only the last state of each key is written.
 //!
-//! Element and trim rows count only together with their header, in the same revision. Without it
-//! they are the source staging or reclaiming space, which no reader sees, or the consumer groups of
-//! a stream.
+//! A change of an element or trim row counts only if the collection's header changes in the same
+//! revision. Otherwise the source is staging a collection or reclaiming space, which no reader
+//! sees. The exception is the rows of a stream's consumer groups, which change without the header.
 //!
 //! Pure. Invariant: only the last revision of a window has trims, so a patch can apply them last.
 
@@ -22,17 +22,18 @@ use crate::kv::{Entry, Event, KEY_BYTES_MAX, KeyRange, Kind, OPERATIONS_MAX};
 /// The maximum number of keys in a window of several revisions. Its edit also holds their
 /// revisions, the checkpoint and a condition.
 const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
-/// The same for a target that takes large edits. One round trip then carries a page of changes.
+/// The limits for a target that accepts large edits. One round trip then writes a whole page of
+/// changes.
 const LARGE_KEYS_MAX: usize = 4_096;
 const LARGE_BYTES_MAX: usize = 2 << 20;
 /// The maximum size of a window of several revisions.
 const BYTES_MAX: usize = 512 << 10;
 /// The maximum size of a patch. Every node accepts an edit of this size.
 const PATCH_BYTES_MAX: usize = 3 << 20;
-/// What a changed row counts in addition to its bytes.
+/// The size that a changed row counts for in addition to its bytes.
 const ROW_BYTES: usize = 64;
 
-/// What must be known about the source's keys to interpret their changes.
+/// The state of the source's keys that is needed to interpret their changes.
 #[derive(Debug)]
 pub(super) struct KeyTracker {
     range: KeyRange,
@@ -40,7 +41,7 @@ pub(super) struct KeyTracker {
     streams: BTreeMap<u64, Entry>,
     /// Whether any key may have a header. If not, no header needs to be looked up.
     has_headers: bool,
-    /// Whether the target takes large edits.
+    /// Whether the target accepts large edits.
     pub(super) has_large_windows: bool,
 }
 
@@ -82,7 +83,7 @@ impl KeyTracker {
         if let Some(header) = collection(Some(row)).filter(|it| it.kind == Kind::Stream)
             && self.key_of(&row.key).is_some()
         {
-            // The copy does not keep the whole page alive.
+            // Copied, so that the entry does not keep its whole page in memory.
             let [key, value] = [&row.key, &row.value].map(|it| Bytes::copy_from_slice(it));
             self.streams.insert(header.id, Entry { key, value, ..row.clone() });
         }
@@ -143,7 +144,8 @@ impl KeyTracker {
         let is_header = |event: &&Event| matches!(Row::of(&event.key), Row::Header { .. });
         let headers = events.iter().filter(is_header);
         let headers: Vec<_> = headers.filter_map(|it| Some((self.key_of(&it.key)?, it))).collect();
-        // A renamed stream has two changes, in the order of its names.
+        // A renamed stream has two changes, ordered by name, so the new name may come first. All
+        // old names are therefore removed before any new one is added.
         for before in headers.iter().filter_map(|(_, it)| collection(it.previous.as_ref())) {
             self.streams.remove(&before.id);
         }
@@ -209,7 +211,7 @@ impl Patch {
         let rows = self.elements.iter().chain(&self.trims);
         let sizes =
             rows.map(|(part, it)| ROW_BYTES + part.len() + it.as_ref().map_or(0, Bytes::len));
-        // An earlier release accepts no end of a trim that is one byte longer than its last part.
+        // An earlier release refuses a trim whose end is one byte longer than the longest part.
         let is_end = |end: &Bytes| !end.is_empty() && end.len() != KEY_BYTES_MAX + 1;
         sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_end)
     }

@@ -1,7 +1,7 @@
 //! Shell: Keeps a mirrored topic from getting ahead of the keys that are mirrored from its source.
 //!
-//! A job that the keys lack runs again after a promotion. So the copy must not have the records that
-//! it has emitted, nor count it as acknowledged.
+//! A job whose effects the mirrored keys lack runs again after a promotion. So the copy of a topic
+//! must neither have the records that this job has emitted, nor count the job as acknowledged.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::held::store;
 use crate::mirror::{Mirror, MirrorError, REPORT_INTERVAL, What, outbox, status};
 
-/// How long records wait for a separate mirror of keys that has no contact. A standby process takes
-/// over within a third of that.
+/// How long records wait for a separate mirror of keys that has no contact. A second mirror process
+/// takes over within a third of this time.
 const KEYS_TIMEOUT: Duration = zmesh_base::limit::MIRROR_KEYS_WAIT;
 /// How often the keys are checked meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the two tasks of a topic's mirror know about the keys.
+/// The progress of the mirrored keys, as the copying and reporting tasks of a topic's mirror share
+/// it.
 pub(super) struct KeysGate<'a> {
     mirror: &'a Mirror,
     target: &'a Kv,
@@ -33,7 +34,7 @@ pub(super) struct KeysGate<'a> {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct GateState {
-    /// The source's store, and its id in the log if it has one.
+    /// The id of the source's store, and the id by which the source's log knows it, if it has one.
     cluster: Option<Uuid>,
     store_id: Option<u64>,
     /// Whether the source's topic is a mirror itself.
@@ -41,8 +42,8 @@ struct GateState {
     keys: Option<KeysProgress>,
     /// The offset below which records may be copied.
     open_below: u64,
-    /// The sequence number up to which placements were noted. Once that has begun it continues, because
-    /// held entries may outlast the mirror of keys.
+    /// The sequence number up to which placements were noted. Once the mirror notes placements it
+    /// never stops, because held entries may outlast the mirror of keys.
     placed: Option<u128>,
     unguarded_through: u64,
 }
@@ -76,8 +77,8 @@ impl<'a> KeysGate<'a> {
         Self { mirror, target, source, topic, known: Mutex::new(known) }
     }
 
-    /// Reads the state of the keys. Returns the revision that the positions which were read before
-    /// depend on, or 0 if they depend on none.
+    /// Reads the progress of the keys. Returns the revision that they must reach before the reader
+    /// positions from before this call may be copied, or 0 if the positions need not wait.
     pub(super) async fn observe(&self) -> Result<u64, MirrorError> {
         let inspected = self.inspect_source().await;
         if self.read_keys().await?.is_some() || self.mirror.cluster.is_some() {
@@ -92,7 +93,8 @@ impl<'a> KeysGate<'a> {
         Ok(revision)
     }
 
-    /// Whether keys are mirrored that have not reached this revision. If none are, notes the risk.
+    /// Whether the caller must wait for mirrored keys to reach this revision. If no keys are
+    /// mirrored, records that the topic has passed the revision unguarded.
     pub(super) fn awaits(&self, revision: u64) -> bool {
         let mut known = self.known.lock();
         match known.keys {
@@ -110,7 +112,8 @@ impl<'a> KeysGate<'a> {
     pub(super) async fn pass(&self, end: u64, are_gone: bool) -> Result<(), MirrorError> {
         let open_below = self.known.lock().open_below;
         if self.is_held() && (end > open_below || are_gone) {
-            // The source has lost records, which the next report finds.
+            // The loop repeats only if the source ends below `end`, which means that it has lost
+            // records. The next report detects that, and stops the mirror.
             while self.admit(end, are_gone).await? < end {
                 tokio::time::sleep(REPORT_INTERVAL).await;
             }
@@ -130,7 +133,8 @@ impl<'a> KeysGate<'a> {
         keys.is_some() || placed.is_some() || self.mirror.cluster.is_some()
     }
 
-    /// Waits for the keys that the source's present records depend on. Returns their end.
+    /// Waits until the keys have reached the revision that the source topic's current records
+    /// depend on. Returns the end offset of those records.
     async fn admit(&self, wanted: u64, are_gone: bool) -> Result<u64, MirrorError> {
         'sample: loop {
             let (end, emitted) = self.sample().await?;
@@ -146,7 +150,8 @@ impl<'a> KeysGate<'a> {
                     break;
                 }
                 let before = std::mem::replace(&mut keys, self.read_keys().await?);
-                // The keys were promoted. Only a source that still answers is followed further.
+                // The keys were promoted. Sampling again ensures that the mirror continues only if
+                // the source still answers.
                 if before.is_some() && keys.is_none() {
                     continue 'sample;
                 }
@@ -165,7 +170,8 @@ impl<'a> KeysGate<'a> {
     async fn sample(&self) -> Result<(u64, u64), MirrorError> {
         let is_held = self.is_held();
         if self.known.lock().store_id.is_none() {
-            // The end comes first: a store that has no id afterwards has emitted nothing below it.
+            // The end is read first: if the store still has no id afterwards, it has emitted no
+            // record below that end.
             let end = self.topic.view().await?.next;
             let id = outbox::store_id(&self.source).await?;
             self.known.lock().store_id = id;

@@ -14,8 +14,8 @@ use crate::log::table::ConfigureQueue;
 use crate::log::{Error, QueueOptions, Topic, request};
 use crate::mirror::{MirrorError, What, target};
 
-/// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
-/// consumer group that was in their way may have been deleted.
+/// The number of rounds after which positions are resent even if they are unchanged, because a
+/// local cursor or consumer group that blocked them may have been deleted.
 const ROUNDS_PER_REFRESH: u32 = 20;
 
 /// The positions of the source's readers at one time.
@@ -27,7 +27,8 @@ pub(super) struct Positions {
     paused: Vec<String>,
     deleted: Vec<String>,
     pub(super) queue: QueueOptions,
-    /// What a source of an earlier release reported last.
+    /// The last status and dead letters of each consumer group, if the source runs an earlier
+    /// release.
     statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
 }
 
@@ -64,8 +65,9 @@ impl Positions {
         Ok(())
     }
 
-    /// Creates the consumer groups that the copy lacks with nothing finished, because their positions
-    /// have to wait for the keys. The jobs that those have then belong to a known consumer group.
+    /// Creates the consumer groups that the copy lacks, with no record finished. Their real
+    /// positions have to wait for the keys, but the processed jobs that arrive with the keys must
+    /// belong to a known consumer group.
     pub(super) async fn introduce(
         &self,
         known: &mut BTreeMap<String, Lineage>,
@@ -160,7 +162,9 @@ impl PositionSender {
         self.send_settings(positions, topic, has_moved).await
     }
 
-    /// Copies the pauses, the deletions and the queue options. The latter also make a copy discard what is consumed.
+    /// Copies the pauses and deletions of consumer groups, and the queue options. Setting the
+    /// options also makes the copy discard its consumed records, so they are resent when a position
+    /// has moved.
     async fn send_settings(
         &mut self,
         positions: &Positions,

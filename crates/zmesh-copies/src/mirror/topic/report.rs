@@ -29,7 +29,8 @@ pub(super) struct TopicReporter<'a> {
     stored: MirrorCheckpoint,
     initial_end: u64,
     had_controls: Option<bool>,
-    /// The offset from which the source keeps its records, and when it was asked to.
+    /// The offset from which the source keeps its records for this mirror, and when that hold was
+    /// requested.
     held: Option<(u64, u64)>,
 }
 
@@ -51,7 +52,7 @@ impl<'a> TopicReporter<'a> {
     pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
         let copy = self.copy;
         let has_controls = self.check_controls().await?;
-        // A topic can get an index whenever it is empty.
+        // Checked in every round, because a topic can get a subject index whenever it is empty.
         start::check_unindexed(copy.mirror, &copy.source).await?;
         self.positions.update(&copy.source).await?;
         self.follow_queue().await?;
@@ -90,13 +91,15 @@ impl<'a> TopicReporter<'a> {
         {
             self.stored = MirrorCheckpoint { told, ..latest };
             self.store().await?;
-            // A dump takes the topic up to the stored position, and the rest from what is held.
+            // Trimmed only after the position is stored, because a dump reads the topic up to the
+            // stored position, and takes the later records from the held entries.
             held::store::trim(copy.store, copy.source.name(), next).await?;
         }
         Ok(())
     }
 
-    /// Copies the latest positions that the keys have reached. The present ones need `revision`.
+    /// Copies the latest reader positions that are not ahead of the mirrored keys. The current
+    /// positions may be copied once the keys have reached `revision`.
     async fn send_positions(
         &mut self,
         revision: u64,

@@ -1,10 +1,11 @@
 //! Shell: Copies the pending scheduled records of a mirrored topic.
 //!
-//! New records are copied in id order. The target forgets one in the command that copies the record
-//! which it has become. Cancelled ones are found by comparing ids.
+//! New records are copied in id order. When the source appends a scheduled record, the target drops
+//! its pending copy in the command that copies the appended record. Cancelled records are found by
+//! comparing ids.
 //!
-//! Invariant: steps alternate with those that copy records, so a pending record is never copied
-//! after the record that it has become. Nor is it cancelled before that record is copied.
+//! Invariant: these steps alternate with the steps that copy records, so a pending record is never
+//! copied after its appended form. Nor is it cancelled before its appended form is copied.
 
 use std::collections::VecDeque;
 
@@ -125,7 +126,9 @@ impl ScheduleFollower {
 }
 
 impl ScheduleComparison {
-    /// Compares a page, and cancels what the copied records up to `end` do not account for.
+    /// Compares a page of ids. An id that the source lacks may have been appended rather than
+    /// cancelled, so it is cancelled only once the copy's `end` has reached the source's end at the
+    /// time of the comparison.
     async fn step(
         &mut self,
         source: Identified<'_>,

@@ -14,7 +14,7 @@ use crate::subjects::index_of;
 
 /// A copy that is ready for records.
 pub(super) struct StartedCopy {
-    /// The identity of the source topic, and below its state.
+    /// The bookmark that identifies the source topic, and that topic's state.
     pub(super) origin: Bookmark,
     pub(super) source: TopicView,
     pub(super) copy: TopicView,
@@ -124,14 +124,15 @@ async fn store_first(
     Ok(txn.await?.unmet.is_none())
 }
 
-/// Relates a new copy to the keys of its source, so that a promotion knows what it lacks.
+/// The first outbox notes of a new copy. They relate it to the keys of its source, so that a
+/// promotion knows which records it lacks.
 async fn first_notes(
     mirror: &Mirror,
     target: &Kv,
     source: &Topic,
     copy: &TopicView,
 ) -> Result<OutboxCheckpoint, MirrorError> {
-    // A copy without records begins again at every start, and keeps what it knows.
+    // A copy without records begins again at every start, so it keeps its earlier notes.
     if let Some(entry) = target.get(checkpoint::key(&mirror.what)).await? {
         let MirrorCheckpoint { position, outbox, is_rewound, .. } =
             MirrorCheckpoint::of(&entry.value);
@@ -171,7 +172,8 @@ pub(super) async fn record_rewound(mirror: &Mirror, store: &Kv) -> Result<(), Mi
     }
 }
 
-/// Checks that the source has the topic, and that the target can set its own aside if it is in use.
+/// Checks that the source has the topic and, if the target's topic is in use, that the target can
+/// set it aside.
 pub(in crate::mirror) async fn check_can_begin(
     mirror: &Mirror,
     name: &str,
@@ -187,7 +189,8 @@ pub(in crate::mirror) async fn check_can_begin(
     }
 }
 
-/// Refuses a topic with a subject index, whose removals no reader sees.
+/// Refuses a topic with a subject index. The mirror reads as a client does, so it would not see
+/// which records the index removes.
 pub(super) async fn check_unindexed(mirror: &Mirror, topic: &Topic) -> Result<(), MirrorError> {
     index_of(topic).await?.map_or(Ok(()), |_| Err(MirrorError::Indexed(mirror.what.clone())))
 }
@@ -261,7 +264,8 @@ async fn begin(
     Ok(view)
 }
 
-/// Sets the target's topic aside, and says what it holds. Returns the copy, and the new name.
+/// Sets the target's topic aside, and logs what it holds. Returns the empty copy, and the new name
+/// of the old topic.
 async fn replace(
     mirror: &Mirror,
     topic: &Topic,

@@ -65,7 +65,8 @@ impl Tombstones {
                 }
             }
         }
-        // A record that superseded the value and was appended during the scan may have made it go.
+        // Compaction may have removed a key's value because a newer record was appended during the
+        // scan, so a key with such a record is still alive.
         let mut later = target::RecordPages::new(source, view.next..u64::MAX);
         while let Some(page) = later.next().await?.filter(|_| !alive.is_empty()) {
             keyed(&page.records).for_each(|(_, key, _)| _ = alive.remove(key));

@@ -1,7 +1,8 @@
 //! Shell: Compares a standby with its running source.
 //!
-//! The standby is compared with the very cut that it has, so neither cluster has to be idle. That cut
-//! is later than the start of the comparison, so a standby that equals it has every earlier write.
+//! The source is read as of the cut that the standby has, so neither cluster has to be idle. That
+//! cut is later than the start of the comparison, so a standby that equals it has every earlier
+//! write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::mirror::status::{SILENT_MAX, time_of};
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, standby_policy};
 use crate::node::{HandlerError, Node};
 
-/// How often the standby's cut is looked for in the source, and the time between two attempts.
+/// The most attempts to find the standby's cut in the source, and the time between two attempts.
 const ATTEMPTS: usize = 50;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(400);
 
@@ -36,8 +37,9 @@ pub struct ClusterComparison {
     pub is_same_moment: bool,
 }
 
-/// Compares all data of two clusters, usually a standby and its source. Both keep running. Each reads
-/// all its records for that. If nothing differs, the target has every write from before the call.
+/// Compares all data of two clusters, usually a standby and its source. Both keep running, and each
+/// reads all its records to hash them. If nothing differs, the target has every write from before
+/// the call.
 ///
 /// # Errors
 ///
@@ -75,7 +77,9 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
         tokio::time::sleep(ATTEMPT_DELAY).await;
     }
     let is_same_moment = aligned.is_some();
-    // Each cluster has credentials of its own, so they have no digest. They precede their cut.
+    // Each cluster has credentials of its own, so they have no digest, and the revision of the
+    // policy is compared instead. An aligned standby needs no such check, because the policy is
+    // applied before the data of its cut.
     let state = state_of(&store).await?;
     let is_copy = StandbyNote::of(&state.note).clusters.first().copied() == source_id;
     let lacks_credentials =
@@ -96,7 +100,7 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     let parts = BTreeSet::from_iter(parts);
     let differing = parts.iter().filter(|part| one.get(**part) != other.get(**part));
     let mut differing = Vec::from_iter(differing.map(|it| (*it).clone()));
-    // A standby takes the rules ahead of their cut.
+    // A standby applies the rules before the data of their cut, so they may be newer than the cut.
     if is_same_moment
         && differing.iter().any(|it| it == RULES)
         && rules_meet(source, target).await?
@@ -107,7 +111,7 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     Ok(ClusterComparison { parts: parts.len() + usize::from(is_copy), differing, is_same_moment })
 }
 
-/// Whether the two clusters have the same rules at some time soon.
+/// Whether the current rules of the two clusters become equal within a few attempts.
 async fn rules_meet(source: &Node, target: &Node) -> Result<bool, MirrorError> {
     let rules = async |node: &Node| {
         let policy = node.access().with_timeout(OPERATION_TIMEOUT).read().await?;
@@ -122,7 +126,8 @@ async fn rules_meet(source: &Node, target: &Node) -> Result<bool, MirrorError> {
     Ok(false)
 }
 
-/// Holds the standby's present state, and its cut in the source, unless that has already dropped it.
+/// Opens sessions that hold the standby's current state and the matching cut of the source. Returns
+/// `None` if the source has already dropped that cut.
 async fn align(
     source: &CopyMember,
     standby: &CopyMember,

@@ -1,7 +1,7 @@
 //! Shell: Stages the changes of a source's cuts in a standby, and commits them.
 //!
-//! The store's commit decides: once it has a cut, every Raft group of the log gets that cut too, from
-//! this run, the next one or the promotion.
+//! The store's commit decides: once the store has committed a cut, every Raft group of the log
+//! commits it too, through this run, the next run or the promotion.
 //!
 //! Invariant: a standby that has had a whole cut commits only whole cuts.
 
@@ -26,29 +26,30 @@ use crate::mirror::standby_policy::StandbyPolicy;
 use crate::mirror::{MirrorError, REPORT_INTERVAL};
 use crate::node::Node;
 
-/// The size at which an entry takes no further change. A read of the log loads whole entries.
+/// The size up to which changes are collected in one entry. It is small, because a read of the log
+/// loads whole entries.
 const ENTRY_BYTES: usize = 256 << 10;
 /// The size from which the changes are staged without waiting for the end of their cut.
 const UNSTAGED_BYTES_MAX: usize = 2 << 20;
-/// How long a run that is behind adds further cuts to its commit.
+/// How long a run that is behind may merge further cuts into one commit.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The most topics whose lag a note has.
+/// The most topics whose lag is stored in a note.
 const NOTED_TOPICS_MAX: usize = 256;
 
-/// One run.
+/// One run: stages and commits the stream of one session with the source.
 pub(super) struct StandbyRun {
     pub(super) groups: StandbyGroups,
     pub(super) note: StandbyNote,
     clock: Clock,
     run: u64,
-    /// The last committed cut of the store, and the number of the next.
+    /// The last cut that the store has committed, and the number for the next cut.
     committed: u64,
     cut: u64,
     /// When the note was committed.
     noted: Time,
     memo: Bytes,
     queues: Vec<GroupQueue>,
-    /// The records of each topic since the last commit.
+    /// The number of records that each topic has received since the last commit.
     records: BTreeMap<String, u64>,
 }
 
@@ -59,7 +60,8 @@ struct GroupQueue {
     bytes: usize,
     next_part: u64,
     is_staged: bool,
-    /// The number of idempotency keys that it was last told to keep, unless it has got more since.
+    /// The number of idempotency keys that the Raft group was last asked to keep. `None` if keys
+    /// were added since.
     kept: Option<u64>,
 }
 
@@ -79,7 +81,7 @@ impl StandbyRun {
     ) -> Self {
         let mut queues = Vec::from_iter(states.iter().map(|_| GroupQueue::default()));
         for queue in &mut queues {
-            // A session begins with all keys.
+            // A session begins by sending all idempotency keys, so the old ones are dropped.
             queue.push_keys(KeyChanges { replaces: true, ..KeyChanges::default() });
         }
         Self {
@@ -96,7 +98,8 @@ impl StandbyRun {
         }
     }
 
-    /// Fails if the source has lost what was copied. The standby may then be all that is left of it.
+    /// Fails if the source is another cluster, or has lost changes that were copied. The standby
+    /// may then be all that is left of that data.
     pub(super) async fn check_source(&mut self, source: &CutInfo) -> Result<(), MirrorError> {
         if source.clusters() != self.note.clusters {
             return Err(other_source("it is another cluster, or has lost its log"));
@@ -119,7 +122,8 @@ impl StandbyRun {
     ) -> Result<Infallible, MirrorError> {
         self.check_source(&reader.info.cut).await?;
         self.report().await?;
-        // A whole cut that waits for the later ones which have arrived too.
+        // A complete cut whose commit is deferred while further pieces have already arrived, so
+        // that a run that is behind commits several cuts together.
         let mut ended = None;
         loop {
             let is_late = self.clock.now() > self.noted + COMMIT_DELAY_MAX;
@@ -135,7 +139,8 @@ impl StandbyRun {
                     continue;
                 }
                 (None, None) => {
-                    // Only a long cut has to show that this process is alive.
+                    // An idle source resends its cut, which shows that this process is alive.
+                    // During a long cut, a timeout triggers the report instead.
                     let is_staging =
                         self.note.is_catching_up || self.queues.iter().any(|it| it.is_staged);
                     match tokio::time::timeout(REPORT_INTERVAL, reader.next()).await {
@@ -188,7 +193,8 @@ impl StandbyRun {
                         .push_keys(KeyChanges { added: added.clone(), ..KeyChanges::default() });
                 }
             }
-            // The first copy may not fit the standby twice, and there is nothing to keep.
+            // A first copy commits in parts: the standby may lack the memory for both the staged
+            // and the committed data, and has no consistent state to protect yet.
             StreamPiece::Break {} if !(self.note.is_whole || self.note.is_legacy) => {
                 self.age_note();
                 self.note.revision = None;
@@ -205,8 +211,9 @@ impl StandbyRun {
         Ok(())
     }
 
-    /// Whether a Raft group takes the idempotency keys of one of the source. A key does not name its
-    /// topic, so with another number of Raft groups, each takes those of all.
+    /// Whether the standby's Raft group `own` gets the idempotency keys of the source's Raft group
+    /// `source`. A key does not name its topic, so if the clusters have different numbers of Raft
+    /// groups, each Raft group of the log gets the keys of all.
     fn has_keys_of(&self, own: usize, source: usize) -> bool {
         own == source || (own > 0 && source > 0 && self.queues.len() != self.note.clusters.len())
     }
@@ -258,7 +265,7 @@ impl StandbyRun {
         self.commit().await
     }
 
-    /// Commits what has been received, with the note.
+    /// Commits the changes received so far: in the store, with the note, and then in the log.
     async fn commit(&mut self) -> Result<(), MirrorError> {
         self.stage().await?;
         let run = self.run;
@@ -303,7 +310,8 @@ impl StandbyRun {
         accepted(self.groups.submit(0, &command).await?)
     }
 
-    /// Stages the queued parts: those of one Raft group in order, and the groups side by side.
+    /// Stages the queued parts: in order within each Raft group, and concurrently across Raft
+    /// groups.
     async fn stage(&mut self) -> Result<(), MirrorError> {
         let groups = &self.groups;
         let run = self.run;
@@ -326,7 +334,8 @@ impl StandbyRun {
         });
         let verdicts = try_join_all(Vec::from_iter(staging)).await?;
         if verdicts[0] == CopyVerdict::Mismatch && self.note.revision.take().is_some() {
-            // The next run compares all keys.
+            // The store does not have the revision in the note. Without one, the next run compares
+            // all keys.
             self.report().await?;
         }
         verdicts.into_iter().try_for_each(accepted)
@@ -334,7 +343,8 @@ impl StandbyRun {
 }
 
 impl GroupQueue {
-    /// Adds changes, which `prefix` precedes in each entry.
+    /// Queues changes. Each entry begins with `prefix`, and has at most one new topic, because the
+    /// entry's index becomes that topic's id.
     fn push(&mut self, prefix: Option<u8>, changes: &[u8], is_new_topic: bool) {
         let fits = |it: &QueuedPart| {
             it.keys.is_none()
@@ -354,7 +364,8 @@ impl GroupQueue {
         self.bytes += changes.len();
     }
 
-    /// Adds changes of the idempotency keys, to the last part if that keeps their order.
+    /// Queues changes of the idempotency keys. They join the last part unless it is full or drops
+    /// keys, which must happen before these are added.
     fn push_keys(&mut self, changes: KeyChanges) {
         self.bytes = self.bytes + changes.size();
         self.kept = changes.kept;

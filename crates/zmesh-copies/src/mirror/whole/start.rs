@@ -42,13 +42,13 @@ pub(in crate::mirror) struct WholeMirror<'a> {
     source: &'a Node,
     target: &'a Node,
     credentials: &'a RestoredCredentials,
-    /// Whether the target's data may be replaced. That ends with the first run.
+    /// Whether the target's data may be replaced. It is cleared once the first run has begun.
     pub(in crate::mirror) replaces: bool,
     store: Kv,
     process: u64,
     /// Whether this process has found the target to be a standby, or made it one.
     has_seen_standby: bool,
-    /// The number of attempts so far, by which the members of the source take turns.
+    /// Increases with each attempt, so that the attempts rotate through the members of the source.
     turn: usize,
 }
 
@@ -56,7 +56,8 @@ pub(in crate::mirror) struct WholeMirror<'a> {
 pub(in crate::mirror) enum NoRun {
     /// Another process keeps the standby.
     Occupied,
-    /// The clusters cannot do this, for this reason. Mirrors of the keys and of each topic may work.
+    /// The clusters do not support a standby, for this reason. Separate mirrors of the keys and of
+    /// each topic may work.
     Unsupported(&'static str),
 }
 
@@ -81,13 +82,13 @@ impl<'a> WholeMirror<'a> {
         }
     }
 
-    /// Whether a run could begin, as far as the releases and the rights go.
+    /// Whether the releases of both clusters, and the mirror's rights, allow a run.
     pub(in crate::mirror) async fn is_supported(&mut self) -> bool {
         let Ok(groups) = StandbyGroups::of(self.target).await else { return false };
         matches!(self.reach(&groups).await, Ok(Ok(_)))
     }
 
-    /// Copies until an error occurs, unless no run begins.
+    /// Begins a run and copies until an error occurs, or returns why no run has begun.
     pub(in crate::mirror) async fn attempt(&mut self) -> Result<NoRun, MirrorError> {
         let groups = StandbyGroups::of(self.target).await?;
         let state = state_of(&self.store).await?;
@@ -139,7 +140,8 @@ impl<'a> WholeMirror<'a> {
         Err(error)
     }
 
-    /// Contacts a member of the source. The inner error is why the clusters cannot do this.
+    /// Contacts a member of the source. The inner error is why the clusters do not support a
+    /// standby.
     async fn reach(
         &mut self,
         groups: &StandbyGroups,
@@ -154,7 +156,8 @@ impl<'a> WholeMirror<'a> {
             }
             tokio::time::sleep(AGREEMENT_POLL).await;
         }
-        // No run has this number, so the command only shows whether it is allowed.
+        // No run has this number, so the command changes nothing. It only tests the mirror's
+        // rights.
         match groups.submit(0, &CopyCommand::Close { run: u64::MAX }).await {
             Err(error) if error.code() == ErrorCode::Refused => {
                 return Ok(Err("the mirror is no administrator of the target"));
@@ -190,7 +193,7 @@ impl<'a> WholeMirror<'a> {
         Err(if is_in_use { MirrorError::InUse(all_keys()) } else { MirrorError::Ended(all_keys()) })
     }
 
-    /// Readies a target that is no standby of this source, and returns its first note.
+    /// Prepares a target that is not yet a standby of this source, and returns its first note.
     async fn prepare(
         &self,
         groups: &StandbyGroups,
@@ -266,7 +269,8 @@ impl<'a> WholeMirror<'a> {
         Ok(entries.iter().filter_map(mirror).collect())
     }
 
-    /// Keeps the keys that differ from the source's, for an undo. Returns whether there are any.
+    /// Keeps the keys that differ from the source's, for an undo. Returns whether there is a
+    /// replacement to undo.
     async fn set_keys_aside(
         &self,
         groups: &StandbyGroups,
@@ -284,7 +288,7 @@ impl<'a> WholeMirror<'a> {
         kept
     }
 
-    /// Sets the topics aside that have had records, except these.
+    /// Sets aside the topics that have had records, except the mirrors that are named in `kept`.
     async fn retire_topics(&self, kept: &BTreeMap<String, u64>) -> Result<(), MirrorError> {
         for name in list(self.target).await? {
             let topic = target::topic(self.target, &name);
@@ -297,8 +301,11 @@ impl<'a> WholeMirror<'a> {
         Ok(())
     }
 
-    /// Sets all topics aside. The outbox runs until the standby begins, and the first copy would drop
-    /// what it appends meanwhile. So its topics stay fenced, and it keeps their records for an undo.
+    /// Sets all topics aside, and leaves empty ones in their place that accept no records.
+    ///
+    /// The outbox runs until the standby begins, and the first copy would drop any record that it
+    /// appends meanwhile. With the topics fenced, those records stay in the outbox, which is kept
+    /// for an undo.
     async fn fence_topics(&self) -> Result<(), MirrorError> {
         let scheduled = self.store.scheduled_counts().await?.into_keys();
         for name in BTreeSet::from_iter(list(self.target).await?.into_iter().chain(scheduled)) {
@@ -307,7 +314,7 @@ impl<'a> WholeMirror<'a> {
                 let options = target::view(&topic).await?.map(|it| it.options).unwrap_or_default();
                 match target::change(&topic, 0, MirrorAction::Begin { aside: None, options }).await
                 {
-                    // It has got its first record.
+                    // The topic has just received its first record, so it is set aside below.
                     Err(log::Error::Refused(Refusal::OffsetMismatch { .. })) => {}
                     fenced => drop(fenced?),
                 }
@@ -330,6 +337,8 @@ impl<'a> WholeMirror<'a> {
     ) -> Result<StandbyRun, MirrorError> {
         let begin =
             |decided, note| CopyCommand::Begin { run, process: self.process, decided, note };
+        // The store goes first: that fences the previous run, so the store's last cut is final, and
+        // decides whether the log commits or discards its staged changes.
         if groups.submit(0, &begin(0, note.to_bytes())).await? != CopyVerdict::Done {
             return Err(MirrorError::Overtaken);
         }
@@ -374,7 +383,8 @@ impl<'a> WholeMirror<'a> {
         for TopicPosition { topic, origin, .. } in topics.iter_mut().filter(|it| it.is_legacy) {
             *origin = origins.get(&*String::from_utf8_lossy(topic)).copied().unwrap_or(0);
         }
-        // Watchers of the standby must see its revisions rise.
+        // The source raises its revisions above the standby's, because watchers of the standby must
+        // see revisions rise.
         let above = self.store.state().await?.revision + 1;
         let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
         let policy = StandbyPolicy::new(self.source, self.target, self.credentials).await?;
@@ -385,7 +395,8 @@ impl<'a> WholeMirror<'a> {
     }
 }
 
-/// The topics that mirrors have copied from this source, with the ids that they have there.
+/// The topics that separate mirrors have copied from this source, each with the id of its source
+/// topic. A standby continues those copies.
 fn adoptable(
     mirrors: &BTreeMap<What, MirrorCheckpoint>,
     source: &CutInfo,
