@@ -1,7 +1,7 @@
 //! The format of the changes with which a standby follows the topics of its source.
 //!
 //! Each change names its topic, so the clusters may have different numbers of Raft groups. Records
-//! stay in the entry that has staged them.
+//! stay in the Raft log entry that has staged them, so a commit copies none.
 //!
 //! Pure.
 
@@ -14,17 +14,18 @@ use crate::log::options::TopicOptions;
 use crate::log::relayed::Lineage;
 use crate::log::{InvalidCommand, QueueOptions, ValidName};
 
-/// The first byte of staged changes, which no command has.
+/// The first byte of staged changes. No command of the log begins with it.
 pub const STAGED: u8 = 31;
 
-/// What a copied topic knows of its source.
+/// The facts about its source topic that a copied topic keeps.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub(crate) struct TopicSource {
-    /// The id that the topic has there.
+    /// The id of the source topic.
     pub(crate) id: u64,
-    /// The offset below which that has removed single records.
+    /// The offset below which the source may have removed individual records.
     pub(crate) cleaned: u64,
-    /// How far its log time is ahead of the wall clocks. Due times stay in that time.
+    /// How far the source's log time is ahead of the wall clocks. Due times stay in the source's
+    /// log time until the promotion.
     pub(crate) ahead: u64,
 }
 
@@ -39,14 +40,14 @@ pub struct NamedChange {
 
 #[derive(Clone, Debug, Wire)]
 pub enum TopicChange {
-    /// Replaces the topic with an empty copy. The index of the entry becomes its id, so an entry has
-    /// at most one of these.
+    /// Replaces the topic with an empty copy of the source topic `origin`. The index of the entry
+    /// becomes the copy's id, so an entry has at most one `Begin`.
     #[wire(tag = 1)]
     Begin { origin: u64 },
-    /// Continues the topic that a mirror of an earlier release has made.
+    /// Takes over a copy that a mirror of this one topic has made, and keeps its records.
     #[wire(tag = 2)]
     Adopt { origin: u64 },
-    /// The batches that follow in a topic that now begins at `first`.
+    /// The next batches of records. `first` is the first offset that the source retains.
     #[wire(tag = 3)]
     Records {
         first: u64,
@@ -59,6 +60,7 @@ pub enum TopicChange {
         #[wire(with = Value)]
         items: Bytes,
     },
+    /// No scheduled record with an id in this range is pending any more.
     #[wire(tag = 5)]
     NotScheduled { ids: Range<u64> },
     /// A piece of an encoded `TopicHead`.
@@ -81,7 +83,7 @@ pub enum TopicChange {
     },
 }
 
-/// All state of a topic but its records.
+/// All state of a topic except its records, scheduled records and subject index.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand)]
 pub(crate) struct TopicHead {
@@ -96,7 +98,7 @@ pub(crate) struct TopicHead {
     pub(crate) cancelled: u64,
     #[wire(with = List<(ValidName, Plain)>)]
     pub(crate) cursors: Vec<(Bytes, u64)>,
-    /// What the topic has received from each outbox.
+    /// For each store's outbox, the last sequence number that the topic has received.
     #[wire(with = List<(Plain, Plain)>)]
     pub(crate) marks: Vec<(u64, u128)>,
     pub(crate) lineages: Vec<Lineage>,
@@ -110,9 +112,9 @@ pub(crate) struct TopicHead {
 pub struct TopicPosition {
     #[wire(with = Name)]
     pub topic: Bytes,
-    /// The id of its source, or 0 if it is no copy.
+    /// The id of the source topic, or 0 if the topic is not a copy.
     pub origin: u64,
-    /// Whether a mirror of an earlier release has made it.
+    /// Whether a mirror of this one topic has made the copy, rather than a standby's run.
     pub is_legacy: bool,
     pub first: u64,
     pub next: u64,
@@ -120,7 +122,8 @@ pub struct TopicPosition {
     pub thinning: Thinning,
 }
 
-/// The options by which a topic removes single records. Each cluster does that at its own pace.
+/// The options by which a topic removes individual records. Each cluster removes them at its own
+/// pace.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub struct Thinning {
     /// For how many seconds a compacted topic keeps tombstones.
@@ -134,7 +137,7 @@ pub(crate) fn decode(command: &Bytes) -> Option<Vec<NamedChange>> {
     Repeated::<Plain>::decode(command.slice_ref(changes)).ok()
 }
 
-/// The batches of each [`TopicChange::Records`] in such an entry.
+/// Returns the batches of each [`TopicChange::Records`] in an entry with staged changes.
 pub(crate) fn staged_batches(command: &Bytes) -> Option<Vec<Bytes>> {
     let batches = decode(command)?.into_iter().filter_map(|it| {
         let TopicChange::Records { batches, .. } = it.change else { return None };
@@ -143,7 +146,8 @@ pub(crate) fn staged_batches(command: &Bytes) -> Option<Vec<Bytes>> {
     Some(batches.collect())
 }
 
-/// Whether such an entry has records. Other changes may free space.
+/// Whether an entry with staged changes adds records or scheduled records. Other changes may free
+/// space.
 pub(crate) fn has_records(command: &Bytes) -> bool {
     let has_records = |it: &NamedChange| {
         matches!(it.change, TopicChange::Records { .. } | TopicChange::Scheduled { .. })

@@ -1,8 +1,8 @@
 //! The store as part of a cluster that is copied as a whole, and the format of its changes.
 //!
 //! `digest` defines what is copied. A source finds the changes in `sending`, and a standby applies
-//! them in `standby`. Rows keep their revisions and leases, so all that is stored in rows is copied
-//! without code of its own.
+//! them in `standby`. Rows are copied with their revisions and leases, so a feature that keeps its
+//! state in rows needs no copying code of its own.
 //!
 //! Pure.
 
@@ -24,7 +24,7 @@ use crate::rows::layout::{LONG_ROW_BYTES_MAX, is_score_row};
 use crate::rows::merge::merged;
 use crate::rows::version::{Version, VersionNumbers};
 
-/// One change of a standby's store. Those of a cut come in the order of these variants.
+/// One change of a standby's store. The changes of a cut come in the order of these variants.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub enum StoreChange {
     #[wire(tag = 1)]
@@ -34,14 +34,15 @@ pub enum StoreChange {
     /// A change from the history, which watchers of the standby see too.
     #[wire(tag = 3)]
     Event { row: CopiedRow },
-    /// Begins the differences of a cut whose changes have left the history.
+    /// Announces that the history no longer has the changes that the standby needs, so differences
+    /// or listings follow instead of events. `revision` is that of the cut.
     #[wire(tag = 4)]
     Leap { revision: u64 },
-    /// One of those.
+    /// A row that differs from the standby's. Watchers of the standby do not see it as an event.
     #[wire(tag = 5)]
     Difference { row: CopiedRow },
-    /// All rows after a name: up to the last of these, or to the end. A standby stages the
-    /// differences from its own.
+    /// All rows of the source after the name `after`, up to the last of `rows` or, if `is_last`, to
+    /// the end. The standby compares them with its own rows, and stages the differences.
     #[wire(tag = 6)]
     Listing {
         #[wire(with = Value)]
@@ -66,7 +67,7 @@ pub struct CopiedRow {
     created: u64,
     version: u64,
     lease: u64,
-    /// Whether it is only in the [score index](crate::rows::score_index).
+    /// Whether the row exists only in the [score index](crate::rows::score_index).
     is_unversioned: bool,
 }
 
@@ -74,7 +75,7 @@ pub struct CopiedRow {
 pub enum ListedRow {
     #[wire(tag = 0)]
     Whole { row: CopiedRow },
-    /// It has not changed since the standby's revision.
+    /// A row that has not changed since the standby's revision, so only its name is sent.
     #[wire(tag = 1)]
     Known {
         #[wire(with = Value)]
@@ -113,7 +114,7 @@ impl CopiedRow {
         Version::new(Key::new(&self.name), &self.value, numbers)
     }
 
-    /// Whether a snapshot can hold it.
+    /// Whether the row is within the limits that a snapshot can hold.
     fn is_valid(&self) -> bool {
         let Self { revision, created, version, lease, .. } = *self;
         let has_numbers = match version {

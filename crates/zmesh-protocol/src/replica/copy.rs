@@ -18,26 +18,27 @@ pub const TAG: u8 = 11;
 /// The first byte of a [`CopyQuery`], which the store and the log do not use.
 pub const QUERY_TAG: u8 = 254;
 
-/// The least difference between the log times of two clusters, in milliseconds, for which a promotion
-/// corrects expiry and due times. Their wall clocks may differ as much.
+/// The smallest difference between the log times of two clusters, in milliseconds, for which a
+/// promotion corrects expiry and due times. A smaller one may be mere skew between wall clocks.
 pub const CLOCK_SHIFT_MIN: u64 = 1_000;
 
-/// How long a standby keeps what an undo brings back.
+/// How long a standby keeps the replaced state that an undo restores.
 pub const UNDO_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
-/// A submission that copies a cluster. Each can be repeated.
+/// A submission that copies a cluster. Each is safe to retry.
 ///
-/// A *run* is the time in which one process writes to a standby. Its number fences earlier ones.
+/// A *run* is the time in which one process writes to a standby. Its number fences earlier runs.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub enum CopyCommand {
     /// Makes the leader hold back all other commands, for `within` at most.
     #[wire(tag = [11, 0])]
     Pause { cut: u64, within: Duration },
-    /// Ends a pause. The replica that expects the cut pins its state, unless that has changed since.
+    /// Ends a pause. A replica that expects the cut pins its state, unless the state has changed
+    /// since the pause began.
     #[wire(tag = [11, 1])]
     Resume { cut: u64 },
-    /// Begins a run, which makes the Raft group a standby. What an earlier run has staged is
-    /// committed if its cut is at most `decided`, and otherwise discarded.
+    /// Begins a run, which makes the Raft group a standby. Changes that an earlier run has staged
+    /// are committed if their cut is at most `decided`, and otherwise discarded.
     #[wire(tag = [11, 2])]
     Begin {
         run: u64,
@@ -46,18 +47,20 @@ pub enum CopyCommand {
         #[wire(with = Value)]
         note: Bytes,
     },
-    /// Adds the next part of a run to the changes of a cut.
+    /// Stages one part of the changes of a cut. A run numbers its parts from 0, without gaps.
     #[wire(tag = [11, 3])]
     Stage {
         run: u64,
         part: u64,
         cut: u64,
         keys: Option<KeyChanges>,
-        /// In the state machine's format. It may refer to them in the log.
+        /// In the state machine's format. The state machine may keep referring to these bytes in
+        /// the Raft log.
         #[wire(with = Rest)]
         changes: Bytes,
     },
-    /// Exposes the changes of a cut. Empty texts leave the stored ones as they are.
+    /// Exposes the staged changes of a cut. An empty `note` or `memo` leaves the stored one
+    /// unchanged.
     #[wire(tag = [11, 4])]
     Commit {
         run: u64,
@@ -70,8 +73,9 @@ pub enum CopyCommand {
     /// Ends the last run, so that its last committed cut is final.
     #[wire(tag = [11, 5])]
     Seal {},
-    /// Makes the state writable, with numbers far above `above`. Staged changes end as in `Begin`.
-    /// An undo brings back the idempotency keys, settings and outbox from before the first run.
+    /// Makes the state writable, and assigns numbers far above `above` from then on. Staged changes
+    /// are committed or discarded as in `Begin`. An undo restores the idempotency keys, settings
+    /// and outbox from before the first run.
     #[wire(tag = [11, 6])]
     Promote { run: u64, decided: u64, above: u64, is_undo: bool },
     /// Completes a promotion.
@@ -93,7 +97,7 @@ pub enum CopyQuery {
         #[wire(with = Rest)]
         query: Bytes,
     },
-    /// The index of a pause since which the state has not changed, if there is one.
+    /// The index of the first pause since the state last changed, if there is one.
     #[wire(tag = [254, 2])]
     StillSince {},
 }
@@ -101,11 +105,11 @@ pub enum CopyQuery {
 /// How the idempotency keys change.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub struct KeyChanges {
-    /// Whether the present ones are dropped first.
+    /// Whether the existing keys are dropped first.
     pub replaces: bool,
     /// Oldest first.
     pub added: Vec<CopiedKey>,
-    /// The number of the newest that remain afterwards.
+    /// How many of the newest keys remain afterwards. `None` keeps all.
     pub kept: Option<u64>,
 }
 
@@ -117,7 +121,7 @@ pub struct CopiedKey {
     pub owner: u64,
     /// The hash of the command's content.
     pub content: u64,
-    /// Unless it is too large, or was evicted.
+    /// `None` if the response is too large, or was evicted.
     #[wire(with = Optional<Value>)]
     pub response: Option<Bytes>,
 }
@@ -133,15 +137,16 @@ pub enum CopyVerdict {
     /// The changes do not follow from the state. Nothing was changed.
     #[wire(tag = 2)]
     Mismatch,
-    /// The state exceeds a limit of this cluster. A commit has left out what does not fit.
+    /// The state exceeds a limit of this cluster. If the command was a commit, it has omitted the
+    /// changes that do not fit.
     #[wire(tag = 3)]
     Full,
 }
 
-/// What a Raft group is to another cluster.
+/// Whether a Raft group is a standby, and how far its promotion has progressed.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub enum StandbyPhase {
-    /// It is no standby.
+    /// The Raft group is not a standby.
     #[default]
     #[wire(tag = 0)]
     Independent,
@@ -162,12 +167,13 @@ pub struct StandbyState {
     /// The last run, and the process that has begun it. A promotion counts as a run.
     pub run: u64,
     pub process: u64,
-    /// When that process last began or committed, in milliseconds since the Unix epoch.
+    /// When that process last began a run or committed, in milliseconds since the Unix epoch.
     pub heard: u64,
-    /// The last committed cut, and that of the staged changes or 0.
+    /// The last committed cut, and the cut of the staged changes, which is 0 if none are staged.
     pub cut: u64,
     pub staged: u64,
-    /// What the process has stored with each cut, and what it rarely changes.
+    /// The process's own metadata. It writes `note` with each cut, and `memo` only when the access
+    /// policy changes.
     #[wire(with = Value)]
     pub note: Bytes,
     #[wire(with = Value)]
@@ -175,7 +181,7 @@ pub struct StandbyState {
 }
 
 impl CopyCommand {
-    /// Decodes a log entry if it is one of these.
+    /// Decodes a log entry, if it is a copy command.
     #[inline]
     pub fn of(entry: &Bytes) -> Option<Self> {
         let (_, submission) = owner::split(entry);
@@ -185,7 +191,7 @@ impl CopyCommand {
 }
 
 impl CopyQuery {
-    /// Decodes a query if it is one of these.
+    /// Decodes a query, if it is a copy query.
     #[inline]
     pub fn of(query: &Bytes) -> Option<Self> {
         (query.first() == Some(&QUERY_TAG)).then(|| Self::from_bytes(query.clone()).ok())?
@@ -199,13 +205,14 @@ impl StandbyPhase {
     }
 }
 
-/// The changes in a log entry that stages some.
+/// Returns the changes in a log entry, if it stages any.
 pub fn staged_changes(entry: &Bytes) -> Option<Bytes> {
     let CopyCommand::Stage { changes, .. } = CopyCommand::of(entry)? else { return None };
     Some(changes).filter(|changes| !changes.is_empty())
 }
 
-/// Decodes the response to [`CopyQuery::State`]. A release that lacks the query is no standby.
+/// Decodes the response to [`CopyQuery::State`]. The response of a release that lacks the query
+/// yields the default state, which is not a standby.
 pub fn state_of(response: &Bytes) -> StandbyState {
     let state = response.strip_prefix(&[QUERY_TAG]).ok_or(Malformed);
     state.and_then(|it| StandbyState::from_bytes(response.slice_ref(it))).unwrap_or_default()

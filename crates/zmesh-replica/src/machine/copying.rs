@@ -1,4 +1,4 @@
-//! What a state machine offers so that a whole cluster can be copied.
+//! The operations that a state machine provides so that a whole cluster can be copied.
 //!
 //! Pure.
 
@@ -10,22 +10,23 @@ use zmesh_protocol::replica::copy::CopyVerdict;
 use super::Effects;
 use crate::applied_log::AppliedLog;
 
-/// A state machine that can be the source of a standby, and a standby.
+/// A state machine that can be both the source of a standby and a standby itself.
 pub trait Copying: Any + Send + Sync {
-    /// A copy of the state, which must be cheap.
+    /// Clones the state for a cut. Commands wait meanwhile, so this must be cheap.
     fn pin(&self) -> Box<dyn Copying>;
 
     /// Answers a query of a pinned copy, for which time stands still.
     fn query_pinned(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes;
 
-    /// Becomes a standby: from now on, only commits change what is copied.
+    /// Becomes a standby: until the promotion, only commits change the copied state.
     fn stand_by(&mut self);
 
-    /// Checks the changes in the entry at `index`, and returns what their commit needs.
+    /// Checks the changes in the entry at `index`, and returns the data that their commit needs.
     ///
     /// # Errors
     ///
-    /// Why they are refused, given that `staged_bytes` are waiting already.
+    /// The reason why the changes are refused. `staged_bytes` is the size of the changes that are
+    /// already staged, which count towards any limit.
     fn stage_changes(
         &mut self,
         index: u64,
@@ -33,14 +34,15 @@ pub trait Copying: Any + Send + Sync {
         staged_bytes: u64,
     ) -> Result<Bytes, CopyVerdict>;
 
-    /// Applies what was staged at these indexes, and forgets all that was staged. Returns false if
-    /// something did not fit.
+    /// Applies the staged `parts`, each given with the index of its entry, and forgets all staged
+    /// changes. Returns false if a change did not fit.
     fn commit_changes(
         &mut self,
         parts: &mut dyn Iterator<Item = (u64, Bytes)>,
         effects: &mut Effects,
     ) -> bool;
 
-    /// Stops being a standby, with the command at `index`. An undo brings back what no client can.
+    /// Stops being a standby, with the command at `index`. An undo also restores the replaced
+    /// state that no client can write back.
     fn promote(&mut self, index: u64, is_undo: bool, effects: &mut Effects);
 }

@@ -1,6 +1,7 @@
 //! Pins the state at the cuts that this replica's node is taking.
 //!
-//! Pure. Nothing here is replicated. Invariant: a pinned state is that of the whole pause.
+//! Pure. Nothing here is replicated. Invariant: a state is pinned only if it did not change between
+//! the cut's pause and its resume.
 
 use bytes::Bytes;
 use zmesh_protocol::codec::Wire;
@@ -15,7 +16,7 @@ use crate::machine::Machine;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cutting {
     pub(super) cuts: PinnedCuts,
-    /// The cuts whose pause has seen no change so far.
+    /// The expected cuts whose pause has begun, and has seen no change so far.
     intact: Vec<u64>,
     /// The index of the first pause after the last change.
     still_since: Option<u64>,

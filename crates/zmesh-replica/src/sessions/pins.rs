@@ -1,7 +1,7 @@
 //! Shell: The cuts that a replica has pinned.
 //!
-//! Pins are not replicated: a replica pins only the cuts that its own node is waiting for, and keeps
-//! them for as long as that refers to them.
+//! Pins are not replicated: a replica pins only the cuts that its own node is waiting for, and
+//! keeps each pin for as long as the node holds a reference to it.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -16,12 +16,13 @@ use super::names::NameCache;
 use super::responses::ResponseCache;
 use crate::machine::Copying;
 
-/// The largest response that is copied with its idempotency key. A standby cannot evict those.
+/// The largest response that is copied with its idempotency key. It is small, because a standby
+/// cannot evict copied responses.
 const RESPONSE_BYTES_MAX: usize = zmesh_base::limit::COPIED_RESPONSE_BYTES;
 
 /// The state of one Raft group at a cut.
 pub struct PinnedState {
-    /// The index of the last applied entry, and the number that it assigns.
+    /// The index of the last applied entry, and the number that clients see for that index.
     pub index: u64,
     pub number: u64,
     pub standby: StandbyState,
@@ -31,13 +32,13 @@ pub struct PinnedState {
     pub(super) log_floor: Option<u64>,
 }
 
-/// The cuts of one replica. Clones refer to the same.
+/// The cuts of one replica. Clones share one table.
 #[derive(Clone, Default)]
 pub struct PinnedCuts(Arc<Mutex<CutTable>>);
 
 #[derive(Default)]
 struct CutTable {
-    /// Each with whether its pause has begun.
+    /// The cuts that the node waits for, each with its waiter and whether its pause has begun.
     expected: BTreeMap<u64, (oneshot::Sender<Arc<PinnedState>>, bool)>,
     pinned: BTreeMap<u64, Weak<PinnedState>>,
 }
@@ -74,8 +75,8 @@ pub(super) fn copied_keys<'a>(
 }
 
 impl PinnedCuts {
-    /// Has the replica pin a cut that is about to be taken. The channel closes if its state changes
-    /// during the pause.
+    /// Makes the replica pin a cut that is about to be taken. The channel closes without a value if
+    /// the replica's state changes during the pause.
     pub fn expect(&self, cut: u64) -> oneshot::Receiver<Arc<PinnedState>> {
         let (sender, receiver) = oneshot::channel();
         let CutTable { expected, pinned } = &mut *self.0.lock();
@@ -90,7 +91,8 @@ impl PinnedCuts {
         self.0.lock().pinned.get(&cut)?.upgrade()
     }
 
-    /// Whether this begins the pause of an expected cut. A repeated command comes too late.
+    /// Records a `Pause`, and returns whether it is the first for an expected cut. A repeated
+    /// `Pause` does not count, because the state may have changed since the first.
     pub(super) fn begin(&self, cut: u64) -> bool {
         let mut table = self.0.lock();
         table
@@ -99,7 +101,7 @@ impl PinnedCuts {
             .is_some_and(|(_, has_begun)| !std::mem::replace(has_begun, true))
     }
 
-    /// Ends the wait for a cut.
+    /// Sends the pinned state to the cut's waiter, or closes the channel if there is no state.
     pub(super) fn finish(&self, cut: u64, state: Option<PinnedState>) {
         let state = state.map(Arc::new);
         let mut table = self.0.lock();
@@ -109,7 +111,7 @@ impl PinnedCuts {
         }
     }
 
-    /// The lowest index that a pinned state refers to.
+    /// The lowest index of the Raft log that a pinned state still needs.
     pub(super) fn log_floor(&self) -> Option<u64> {
         self.0.lock().pinned.values().filter_map(|pin| pin.upgrade()?.log_floor).min()
     }

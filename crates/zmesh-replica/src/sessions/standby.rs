@@ -34,17 +34,17 @@ use crate::cow::Queue;
 use crate::machine::{Copying, Effects, Machine};
 use crate::submission::{self, CommandId, NUMBER_MAX};
 
-/// The size of the changes from which their commit is slow.
+/// The size of the staged changes above which a commit counts as slow.
 const SLOW_BYTES: u64 = 1 << 20;
 
-/// What the runs have left.
+/// The replicated state of a standby's runs, including the staged changes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct StandbyProgress {
     pub(super) state: StandbyState,
     /// The number of the run's next part.
     pub(super) next_part: u64,
     pub(super) parts: Queue<StagedPart>,
-    /// The size of those.
+    /// The total size of `parts`.
     pub(super) bytes: u64,
     pub(super) former: Arc<FormerKeys>,
 }
@@ -58,7 +58,7 @@ pub(super) struct FormerKeys {
     keys: KeyChanges,
 }
 
-/// What the commit needs of one [`CopyCommand::Stage`].
+/// The data that the commit needs from one [`CopyCommand::Stage`].
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(super) struct StagedPart {
     index: u64,
@@ -104,12 +104,13 @@ impl<M: Machine> Sessions<M> {
     ) -> CopyVerdict {
         use StandbyPhase::{Following, Independent, Promoted, Sealed};
         let StandbyState { phase, run: last, process: owner, .. } = self.standby.state;
-        // The snapshot of a standby has the retention.
+        // The snapshot format of a standby includes the retention limit, so a leader must have set
+        // the limit first.
         let is_ready = self.retained_bytes.is_some();
         match command {
             CopyCommand::Pause { cut, .. } => self.begin_pause(index, cut),
             CopyCommand::Resume { cut } => self.end_pause(index, cut),
-            // A retry must not discard what its run has staged since.
+            // A retried `Begin` must not discard the changes that its run has staged since.
             CopyCommand::Begin { run, process, .. }
                 if (run, process, phase) == (last, owner, Following) => {}
             CopyCommand::Begin { run, process, decided, note }
@@ -125,7 +126,8 @@ impl<M: Machine> Sessions<M> {
                     self.standby.former = self.former_keys().into();
                 }
                 self.standby.begin_run(run, process);
-                // The caller has read the stored note before a commit that may have followed.
+                // An existing standby keeps its note, because the previous run may have committed a
+                // newer one since the caller read it.
                 self.store_notes(Some(&note).filter(|_| phase == Independent), None);
                 return verdict;
             }
@@ -136,6 +138,7 @@ impl<M: Machine> Sessions<M> {
             }
             CopyCommand::Commit { run, cut, note, memo } if (run, phase) == (last, Following) => {
                 let StandbyState { cut: committed, staged, .. } = self.standby.state;
+                // A delayed commit of an earlier cut must not bring back its note.
                 if cut >= committed {
                     self.standby.state.cut = cut;
                     self.store_notes(Some(&note), Some(&memo));
@@ -145,6 +148,7 @@ impl<M: Machine> Sessions<M> {
                 }
             }
             CopyCommand::Seal {} if phase == Following => {
+                // The store has not committed its staged cut, so that cut is discarded.
                 self.settle(index, 0, effects);
                 self.standby.state.phase = Sealed;
                 self.standby.state.run = last + 1;
@@ -158,7 +162,8 @@ impl<M: Machine> Sessions<M> {
                 if phase.is_standby() {
                     self.lift_numbers(index, above);
                     self.promote(index, is_undo, effects);
-                    // Only the store is sealed, and has to remember that steps remain.
+                    // Only the store is ever sealed. It stays `Promoted` until `Close`, so that an
+                    // interrupted promotion is resumed.
                     self.standby.state.phase = if phase == Sealed { Promoted } else { Independent };
                 }
                 return verdict;
@@ -175,7 +180,8 @@ impl<M: Machine> Sessions<M> {
         CopyVerdict::Done
     }
 
-    /// Makes the numbers that are assigned after `index` exceed `above`, and all earlier ones.
+    /// Makes the numbers that are assigned after `index` exceed both `above` and all numbers that
+    /// this Raft group has assigned before.
     fn lift_numbers(&mut self, index: u64, above: u64) {
         let number = above.max(index + self.lift).saturating_add(LEAP).min(NUMBER_MAX);
         self.lift = self.lift.max(number.saturating_sub(index));
@@ -207,7 +213,7 @@ impl<M: Machine> Sessions<M> {
     ) -> CopyVerdict {
         let StandbyProgress { ref state, next_part, bytes, .. } = self.standby;
         debug_assert!(state.phase == StandbyPhase::Following, "only a run stages changes");
-        // A retry.
+        // A retry of a part that is already staged.
         if part < next_part {
             return CopyVerdict::Done;
         }
@@ -226,7 +232,8 @@ impl<M: Machine> Sessions<M> {
             Ok(residue) => residue,
             Err(verdict) => return verdict,
         };
-        // The copy does not keep the frame of the command in memory.
+        // Re-encoding copies the bytes, so that the part does not keep the command's whole frame in
+        // memory.
         let part = StagedPart::from_bytes(StagedPart { index, keys, residue }.to_bytes());
         self.standby.push(part.expect("it was just encoded"));
         self.standby.next_part = next_part + 1;
@@ -234,7 +241,7 @@ impl<M: Machine> Sessions<M> {
         CopyVerdict::Done
     }
 
-    /// Applies what is staged if its cut is at most `decided`, and otherwise discards it.
+    /// Applies the staged changes if their cut is at most `decided`, and otherwise discards them.
     fn settle(&mut self, index: u64, decided: u64, effects: &mut Effects) -> CopyVerdict {
         let cut @ 1.. = std::mem::take(&mut self.standby.state.staged) else {
             return CopyVerdict::Done;
@@ -247,7 +254,8 @@ impl<M: Machine> Sessions<M> {
             effects.count_work(self.standby.bytes);
         }
         self.standby.bytes = 0;
-        // The time for an undo has passed. `until` is 0 if no keys are kept.
+        // Drops the former idempotency keys once the time for an undo has passed. `until` is 0 if
+        // none are kept.
         if (1..self.inner.log_time().unwrap_or_default().time).contains(&self.standby.former.until)
         {
             self.standby.former = Arc::default();
@@ -286,7 +294,8 @@ impl<M: Machine> Sessions<M> {
         }
     }
 
-    /// Records contact with the run's process, and stores the texts that are not empty.
+    /// Records contact with the run's process, and stores the note and the memo unless they are
+    /// empty.
     fn store_notes(&mut self, note: Option<&Bytes>, memo: Option<&Bytes>) {
         let state = &mut self.standby.state;
         let time = self.inner.log_time().unwrap_or_default();

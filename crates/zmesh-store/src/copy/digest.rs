@@ -1,7 +1,7 @@
 //! Defines which state of the store a copy must have, and computes its digests.
 //!
-//! The patterns here name every field. So a new one does not compile until it is either hashed, or
-//! ignored with the reason why it belongs to one cluster.
+//! The patterns here name every field, so a new field does not compile until it is either hashed,
+//! or ignored with the reason why it belongs to one cluster.
 //!
 //! Pure.
 
@@ -15,7 +15,7 @@ use crate::rows::layout::{NOTIFIED, SCRIPTS, WORK_LIMIT};
 use crate::rows::outbox::{FEEDS, OUTBOX, SCHEDULES};
 use crate::rows::version::VersionMetadata;
 
-/// The part of the rows with each prefix. The first match counts.
+/// Assigns rows to the parts of the digest by their prefix. The first match counts.
 const PARTS: [(&[u8], &str); 7] = [
     (SCHEDULES, "periodic jobs"),
     (FEEDS, "feeds"),
@@ -27,15 +27,16 @@ const PARTS: [(&[u8], &str); 7] = [
 ];
 
 impl KvMachine {
-    /// Adds the state to `digests`. Each step of the iterator does a little of that.
+    /// Adds the state to `digests`. Each step of the iterator hashes one row, so that the caller
+    /// can yield in between.
     pub(crate) fn digest<'a>(&'a self, digests: &'a mut PartDigests) -> impl Iterator<Item = ()> {
         let Self {
             store,
             leases,
             policy,
-            // Derived from the rows, but for the eviction policy.
+            // Derived from the rows, except for the eviction policy.
             index,
-            // Each cluster has its own clock, and its own commands under way.
+            // Each cluster has its own clock, and its own commands in progress.
             time: _,
             spool: _,
             standby: _,
@@ -78,11 +79,12 @@ impl KvMachine {
             is_standby: _,
         } = store;
         digests.part("settings").numbers(&configured.numbers()).numbers(&[index.eviction() as u64]);
-        // A standby has further credentials: those of its own members and administrators.
+        // Credentials are not hashed, because a standby also has those of its own members and
+        // administrators.
         let rules =
             (policy.definition.enforced, &policy.definition.rules, &policy.definition.quotas);
         digests.part(RULES).bytes(&serde_json::to_vec(&rules).unwrap_or_default());
-        // A promotion restarts every lease.
+        // Expiry times are not hashed, because a promotion restarts every lease.
         for (id, LeaseTerms { owner, ttl, kept: _, deadline: _ }) in leases.open.iter() {
             digests.part("leases").numbers(&[*id, *owner]).value(ttl);
         }

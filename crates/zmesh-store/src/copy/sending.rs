@@ -1,7 +1,7 @@
 //! Finds the changes that lead a standby's store to a cut.
 //!
-//! Pure. The iterators also yield `None` for each row that needs no change, so that their caller can
-//! interrupt them.
+//! Pure. The iterators also yield `None` for each row that needs no change, so that their caller
+//! regains control during a long run of such rows.
 
 use std::iter::{from_fn, once};
 
@@ -13,24 +13,24 @@ use crate::KvMachine;
 use crate::codec::Wire;
 use crate::mvcc::KeyStore;
 
-/// The size at which a listing takes no further row.
+/// The size up to which rows are collected in one listing.
 const LISTING_BYTES: usize = 64 << 10;
 
-/// What a standby's store has.
+/// The state that a standby's store is known to have.
 #[derive(Clone, Copy)]
 pub enum StoreBase<'a> {
     /// An earlier cut, which is still pinned.
     Cut(&'a KvMachine),
     /// The state at this revision.
     Revision(u64),
-    /// Anything.
+    /// Nothing is known, so every row is sent.
     Unknown,
 }
 
 pub type StoreChanges<'a> = Box<dyn Iterator<Item = Option<StoreChange>> + Send + 'a>;
 
 impl KvMachine {
-    /// The part of the access policy that a standby takes.
+    /// The part of the access policy that is copied to a standby.
     pub(crate) fn portable_policy(&self) -> StoredPolicy {
         self.policy.stored().portable()
     }
@@ -53,6 +53,8 @@ impl KvMachine {
             (!is_known).then_some(StoreChange::Lease { id, owner: terms.owner, ttl: terms.ttl })
         });
         let leap = once(Some(StoreChange::Leap { revision: self.revision() }));
+        // Events are preferred, because they reach the standby's watchers. Without enough history,
+        // two pinned cuts are compared here. Without an earlier cut, the standby has to compare.
         let rows: StoreChanges<'a> = match (revision.filter(|it| *it >= self.store.first), cut) {
             (Some(revision), _) => Box::new(events(&self.store, revision)),
             (None, Some(cut)) => Box::new(leap.chain(differences(&cut.store, &self.store))),
@@ -68,7 +70,9 @@ impl KvMachine {
         StoreChange::Settings { bytes_max, history_max: [changes, bytes], eviction, ahead }
     }
 
-    /// The gaps between the leases, in which `cut` has one or may have.
+    /// The changes that end the standby's leases which no longer exist here. They name the gaps
+    /// between the ids of the open leases. If the earlier `cut` is given, only the gaps in which it
+    /// has a lease are sent.
     fn ended_leases<'a>(
         &'a self,
         cut: Option<&'a Self>,
@@ -101,7 +105,7 @@ fn differences<'a>(
             None => {
                 let (name, version) = new.next()?;
                 let known = old.next_if(|(other, _)| *other == name);
-                // A row has one version in each revision.
+                // A row has one version in each revision, so its values need not be compared.
                 let revisions = known.map(|it| [it.1, version].map(|it| it.map(|it| it.revision)));
                 revisions
                     .is_none_or(|[old, new]| old != new)
@@ -112,7 +116,7 @@ fn differences<'a>(
     })
 }
 
-/// All rows, without the contents of those that have not changed since `known`.
+/// Lists all rows. A row that has not changed since the revision `known` is listed only by name.
 fn listings(store: &KeyStore, known: u64) -> impl Iterator<Item = Option<StoreChange>> {
     let listed = store.rows_after(&[]).map(move |(name, version)| match version {
         Some(it) if it.revision <= known => ListedRow::Known { name: Bytes::copy_from_slice(name) },

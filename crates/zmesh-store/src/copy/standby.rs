@@ -1,6 +1,7 @@
-//! The store of a standby: it takes changes only from its source, and runs no timers.
+//! The store of a standby: it accepts changes only from its source, and runs no timers.
 //!
-//! Expiry times stay in the source's log time until the promotion, so that the rows are equal.
+//! Both clusters must have equal rows, so expiry times stay in the source's log time until the
+//! promotion.
 //!
 //! Pure and deterministic. Invariant: the revision never decreases.
 
@@ -27,23 +28,26 @@ use crate::rows::outbox::{DELAYED, OUTBOX, delayed_of, delayed_row};
 use crate::rows::version::Version;
 use crate::{KvMachine, mirrors};
 
-/// The number of differences after which their history is dropped.
+/// The number of differences after which a commit drops the history that they have added.
 const DIFFERENCES_MAX: usize = 4_096;
 
-/// The rows that are no keys, and that an undo brings back.
+/// The prefixes of the rows that an undo restores from here, because they are not keys and no
+/// client can write them back.
 const OWN_PREFIXES: [&[u8]; 3] = [NOTIFIED, OUTBOX, WORK_LIMIT];
 
-/// What a store has only while it is a standby.
+/// The state that a store has only while it is a standby.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub(crate) struct StoreStandby {
     /// How far the source's log time is ahead of the wall clocks.
     ahead: u64,
     /// The log time at which `aside` is dropped.
     aside_until: u64,
-    /// The rows of the keys that a replacement has set aside. They return at the promotion.
+    /// The rows of the keys that a replacement has set aside. They are kept here because the first
+    /// copy deletes every row that the source lacks. The promotion writes them back.
     #[wire(with = List<(Value, Value)>)]
     aside: Vec<(Bytes, Bytes)>,
-    /// The settings and the rows of [`OWN_PREFIXES`] from before, for as long as `aside` is kept.
+    /// The settings and the rows of [`OWN_PREFIXES`] from before the store became a standby. They
+    /// are kept for as long as `aside`.
     former_settings: Option<StoreChange>,
     #[wire(with = List<(Value, Value)>)]
     former_rows: Vec<(Bytes, Bytes)>,
@@ -52,11 +56,11 @@ pub(crate) struct StoreStandby {
 /// The progress of a commit.
 #[derive(Default)]
 struct CommitProgress {
-    /// The last event, while its revision may have more.
+    /// The last event. Further events of its revision may follow.
     last_event: Option<Version>,
     /// The number of changes since the history was last trimmed.
     untrimmed: usize,
-    /// Whether some of those are differences, which no watcher may see.
+    /// Whether some of those changes are differences, which no watcher may see.
     has_differences: bool,
     leases: BTreeSet<u64>,
 }
@@ -104,7 +108,7 @@ impl Copying for KvMachine {
         changes: &Bytes,
         staged: u64,
     ) -> Result<Bytes, CopyVerdict> {
-        // What is staged takes the memory that is planned for a transient copy of the store.
+        // Staged changes may use the memory that is planned for a transient copy of the store.
         let exceeds = |ceiling: u64| {
             let bytes = self.store.bytes();
             bytes.max(staged) > ceiling && bytes + staged > ceiling.saturating_mul(STORE_COPIES)
@@ -138,7 +142,8 @@ impl Copying for KvMachine {
             }
         }
         self.trim_replayed(&mut replay);
-        // Only a first copy that is still incomplete can lack one.
+        // The lease of every key must exist. Only an incomplete first copy can lack one, and gets a
+        // placeholder.
         for id in replay.leases {
             if self.leases.keys(id) > 0 && !self.leases.open.contains_key(&id) {
                 self.copy_lease(id, 0, LEASE_TTL_MIN, effects);
@@ -165,7 +170,8 @@ impl Copying for KvMachine {
             timers: &mut self.index.timers,
             effects,
         });
-        // What the source has set aside cannot be brought back here.
+        // The keys that the source had set aside were copied like any others. They are deleted,
+        // because the source's replacement cannot be undone in this cluster.
         let mut changes = RowChanges::default();
         self.rows_set_aside().iter().for_each(|(row, _)| changes.insert(row, None));
         let shift = self.time.ahead.cast_signed() - standby.ahead.cast_signed();
@@ -192,7 +198,8 @@ impl Copying for KvMachine {
 }
 
 impl KvMachine {
-    /// The time by which keys expire for readers. That of a standby is its source's.
+    /// The time by which keys expire for readers. A standby uses its source's log time, as its rows
+    /// do.
     pub(crate) fn shown_time(&self) -> LogTime {
         let ahead = self.standby.as_ref().map_or(self.time.ahead, |it| it.ahead);
         LogTime { now: self.time.now - self.time.ahead + ahead, ahead }
@@ -204,7 +211,7 @@ impl KvMachine {
         self.index.has_mirrors = mirrors::any(&self.store);
     }
 
-    /// Passes on how the rows of a listing differ from those of this store.
+    /// Calls `differs` with each change that makes this store's rows equal to those of a listing.
     fn compare_listing(
         &self,
         after: &[u8],
@@ -254,7 +261,8 @@ impl KvMachine {
             StoreChange::Lease { id, owner, ttl } => self.copy_lease(id, owner, ttl, effects),
             StoreChange::Event { row } => self.take_event(&row, replay),
             StoreChange::Leap { revision } => {
-                // A watcher that has caught up must learn that it has missed these.
+                // The revision always rises, so that even a watcher that had caught up learns that
+                // it has missed changes.
                 self.store.revision = revision.min(u64::MAX / 2).max(self.store.revision + 1);
                 replay.last_event = None;
                 replay.has_differences = true;
@@ -287,7 +295,8 @@ impl KvMachine {
         if row.revision > self.store.revision {
             self.trim_replayed(replay);
         } else if !replay.last_event.as_ref().is_some_and(is_next) {
-            // The source is a standby too, with lower revisions than this store has had.
+            // The event would not advance the history, so it is applied as a difference. That
+            // happens if the source is a standby too, with lower revisions than this store has had.
             return self.take_difference(row, replay);
         }
         self.store.revision = row.revision;
@@ -364,7 +373,7 @@ impl KvMachine {
         rows
     }
 
-    /// Moves the expiry of keys.
+    /// Adds `shift` to the expiry times of keys, which converts them to this cluster's log time.
     fn shift_expiry(&self, shift: i64, changes: &mut RowChanges) {
         let shifted = |time: u64| time.saturating_add_signed(shift).max(1);
         for row in self.store.range(&KeyRange::prefix(HEADERS)) {
@@ -378,7 +387,7 @@ impl KvMachine {
         }
     }
 
-    /// Moves the due times of delayed records.
+    /// Adds `shift` to the due times of delayed records.
     fn shift_delays(&self, shift: i64, changes: &mut RowChanges) {
         let shifted = |time: u64| time.saturating_add_signed(shift).max(1);
         for row in self.store.range(&KeyRange::prefix(DELAYED)) {

@@ -1,7 +1,7 @@
 //! Defines which state of the log a copy must have, and computes its digests.
 //!
-//! The patterns here name every field. So a new one does not compile until it is either hashed, or
-//! ignored with the reason why it belongs to one cluster.
+//! The patterns here name every field, so a new field does not compile until it is either hashed,
+//! or ignored with the reason why it belongs to one cluster.
 //!
 //! Pure. The caller reads the records, because they are in the Raft log.
 
@@ -21,20 +21,23 @@ use crate::topic::queue::QueueState;
 
 /// Hashes the records of one topic.
 ///
-/// Each cluster compacts at its own pace. So where the source has removed single records, only those
-/// count that compaction keeps: the last of each key, or the unfinished ones of a queue.
+/// Each cluster compacts at its own pace, so two equal topics may store different records. Below
+/// the offset up to which the source has removed individual records, the digest therefore counts
+/// only those that compaction keeps: the last record of each key, or the unfinished records of a
+/// queue.
 pub struct RecordDigest<'a> {
     name: &'a Bytes,
     topic: &'a TopicState,
     part: String,
     next: u64,
-    /// By the digest of a key, that of its last record if that is no tombstone and is below
-    /// [`TopicState::thinned_below`].
+    /// Maps the digest of a key to the digest of its latest record, provided that the record is not
+    /// a tombstone and is below [`TopicState::thinned_below`].
     latest: HashMap<u128, u128>,
 }
 
 impl LogMachine {
-    /// Adds a topic without its records to `digests`, and returns what hashes those.
+    /// Adds a topic's state, except for its records, to `digests`. Returns the hasher for the
+    /// records.
     pub(crate) fn digest<'a>(
         &'a self,
         name: &'a Bytes,
@@ -42,7 +45,7 @@ impl LogMachine {
     ) -> Option<RecordDigest<'a>> {
         let Self {
             topics,
-            // With each topic, below.
+            // Hashed with each topic, below.
             relayed,
             // Each Raft group has its own clocks and log, and the ids of records follow its clock.
             time: _,
@@ -72,7 +75,7 @@ impl LogMachine {
             schedule,
             // Holds belong to the mirrors and dumps of one cluster.
             queue: QueueState { options: queue, holds: _ },
-            // With the end and the consumer groups, below.
+            // Hashed below, through the topic's start and end and with its consumer groups.
             first: _,
             next: _,
             skip: _,
@@ -85,7 +88,7 @@ impl LogMachine {
             points: _,
             cleaned: _,
             round: _,
-            // What a copy knows of its source.
+            // Only a copy has these. They describe its source.
             copied,
             origin,
         } = topic;
@@ -98,7 +101,7 @@ impl LogMachine {
         for (source, through) in relayed.marks_of(name) {
             digests.part(&part("progress of the outbox")).numbers(&[source]).value(&through);
         }
-        // The readers of a standby may have further ones.
+        // Readers may store cursors of their own in a standby, so only the copied ones count.
         for (cursor, offset) in
             cursors.iter().filter(|it| origin.is_none() || copied.cursors.contains(it.0))
         {
@@ -129,26 +132,37 @@ impl RecordDigest<'_> {
         (from < self.topic.read_end()).then_some(read)
     }
 
-    /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
+    /// Hashes the batches that the last read has returned. Returns `None` if there are none, or
+    /// they are damaged.
     pub fn take(&mut self, batches: &[Batch], digests: &mut PartDigests) -> Option<()> {
         let from = std::mem::replace(&mut self.next, batches.last()?.end()?);
         let is_compacted = self.topic.options.compaction.is_some();
         let is_thinned = self.topic.thinning() != Default::default();
+        // Below this offset, one cluster may have removed a record that the other still has.
         let thinned = if is_thinned { self.topic.thinned_below() } else { 0 };
         for batch in batches {
             for (offset, found) in (batch.base..).zip(batch.decode_with_headers().ok()?) {
+                // A key supersedes earlier records only in a compacted topic.
                 let key =
                     found.record.key.as_ref().filter(|_| is_compacted).map(|it| digest_of(&[it]));
                 let is_tombstone = found.record.value.is_empty();
                 let place = [offset, batch.timestamp];
                 let content = record::encode(&[found]).ok()?;
+                // A read returns whole batches, so the first may begin before the wanted offset.
                 if offset < from {
                     continue;
                 }
-                key.into_iter().for_each(|key| _ = self.latest.remove(&key));
+                // The key's earlier record is superseded, so either cluster may have removed it.
+                if let Some(key) = key {
+                    self.latest.remove(&key);
+                }
+                // Both clusters must have every record from `thinned` on, and the records of a
+                // queue that were delivered and are still unfinished.
                 if offset >= thinned || (key.is_none() && self.topic.groups.has_delivery(offset)) {
                     digests.part(&self.part).numbers(&place).bytes(&content);
                 } else if let Some(key) = key.filter(|_| !is_tombstone) {
+                    // The record counts only if no later one supersedes it, so `finish` adds it. A
+                    // tombstone does not count, because compaction eventually drops it.
                     self.latest.insert(
                         key,
                         digest_of(&[place.map(u64::to_le_bytes).as_flattened(), &content]),
@@ -159,6 +173,7 @@ impl RecordDigest<'_> {
         Some(())
     }
 
+    /// Adds the latest record of each key. The digests are summed, because the map has no order.
     pub fn finish(self, digests: &mut PartDigests) {
         digests.part(&self.part).value(&self.latest.into_values().fold(0, u128::wrapping_add));
     }

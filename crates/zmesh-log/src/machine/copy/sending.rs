@@ -18,17 +18,18 @@ use crate::schedule::Listing;
 use crate::scope::is_of_cluster;
 use crate::topic::TopicState;
 
-/// The size of the records in one change, and of a piece of a head.
+/// The size limit for the records in one change, and for one piece of a topic's head.
 const CHANGE_BYTES: u32 = 256 << 10;
 
-/// How a standby gets one topic. The fields are in the order of their changes.
+/// The changes that bring one topic of a standby up to date. They are sent in the order of the
+/// fields.
 #[derive(Debug)]
 pub struct TopicPlan {
     pub topic: Bytes,
     pub opening: Option<TopicChange>,
-    /// The offsets that it lacks.
+    /// The offsets that the standby lacks.
     pub offsets: Range<u64>,
-    /// It lacks the scheduled records after this id.
+    /// The standby lacks the scheduled records after this id.
     pub scheduled_after: Option<u64>,
     pub closing: Vec<TopicChange>,
     id: u64,
@@ -37,7 +38,7 @@ pub struct TopicPlan {
 }
 
 impl LogMachine {
-    /// Encodes a page of the positions that this log has as a standby.
+    /// Encodes a page of the positions of this log's topics, from which a standby resumes.
     pub(in crate::machine) fn positions_after(&self, after: &Bytes) -> Bytes {
         let topics = self.topics_of_cluster().skip_while(|(name, _)| *name <= after);
         let positions = topics.take(PAGE_ROWS_MAX.into()).map(|(name, topic)| TopicPosition {
@@ -50,12 +51,13 @@ impl LogMachine {
 
     /// The plans for the topics that have changed since an earlier cut.
     pub(crate) fn plans_since<'a>(&'a self, cut: &'a Self) -> impl Iterator<Item = TopicPlan> {
-        // The heads have these.
+        // Each topic's head depends on these two values, so all heads are resent if one changes.
         let is_alike =
             (self.time.ahead, self.relayed.epoch()) == (cut.time.ahead, cut.relayed.epoch());
         let deleted = cut.topics_of_cluster().filter(|(name, _)| !self.topics.contains_key(*name));
         let changed = self.topics_of_cluster().filter_map(move |(name, topic)| {
             let before = cut.topics.get(name).filter(|it| it.id == topic.id);
+            // Topics are shared copy-on-write with pins, so the same pointer means no change.
             let is_same = is_alike && before.is_some_and(|it| Arc::ptr_eq(it, topic));
             let position = before.map(|it| it.position(name));
             (!is_same).then(|| self.plan_of(name, topic, position.as_ref(), before.map(|it| &**it)))
@@ -63,12 +65,13 @@ impl LogMachine {
         deleted.map(|(name, _)| self.plan(name, None)).chain(changed)
     }
 
-    /// The names of the topics that a standby takes.
+    /// The names of the topics that are copied to a standby.
     pub(crate) fn copied_names(&self) -> impl Iterator<Item = &Bytes> {
         self.topics_of_cluster().map(|(name, _)| name)
     }
 
-    /// The plan for a topic, which may not exist, of which a standby has this much.
+    /// The plan for one topic, given the standby's `position` in it. If the topic does not exist
+    /// here, the plan deletes the standby's copy.
     pub(crate) fn plan(&self, name: &Bytes, position: Option<&TopicPosition>) -> TopicPlan {
         if let Some(topic) = self.topics.get(name) {
             return self.plan_of(name, topic, position, None);
@@ -96,6 +99,7 @@ impl LogMachine {
         position: Option<&TopicPosition>,
         before: Option<&TopicState>,
     ) -> TopicPlan {
+        // A copy that cannot be continued is treated as missing, so it is replaced.
         let position = position.filter(|it| topic.continues(it, before.map(|_| self.clock)));
         let before = position.and(before);
         let origin = topic.id;
@@ -173,9 +177,14 @@ impl TopicState {
         self.origin.map_or_else(own, |origin| origin.cleaned)
     }
 
-    /// Whether a copy becomes equal by taking the later records. It would keep a deleted key for
-    /// ever if it missed the tombstone, and a superseded record if the options changed first.
-    /// Without `clock`, the copy has been away, and the options may have changed meanwhile.
+    /// Whether appending the later records makes a copy equal to this topic.
+    ///
+    /// That is not enough if the copy has missed a tombstone, because it would keep the deleted key
+    /// for ever. Nor is it enough if records were removed under options that have changed since,
+    /// because the copy would keep those records.
+    ///
+    /// `clock` is `None` if the standby has just connected. The options may have changed while it
+    /// was away, so any tombstone may have been dropped.
     fn continues(&self, copy: &TopicPosition, clock: Option<u32>) -> bool {
         let thinned = self.thinned_below();
         let compaction = self.options.compaction;
@@ -193,7 +202,9 @@ impl TopicState {
             && !(may_miss_tombstones || keeps_too_much)
     }
 
-    /// The gaps between the pending records below the id `known`, in which `before` has one or may have.
+    /// The changes that remove the standby's scheduled records which are no longer pending here.
+    /// They name the gaps between the pending ids below `known`. If the earlier state `before` is
+    /// given, only the gaps in which it has a record are sent.
     fn no_longer_scheduled(&self, known: u64, before: Option<&Self>) -> Vec<TopicChange> {
         let added = || self.schedule.after(known.saturating_sub(1)).count() as u64;
         let is_intact = |it: &Self| it.schedule.count() + added() == self.schedule.count();
@@ -222,12 +233,14 @@ impl TopicPlan {
         (!self.offsets.is_empty()).then_some(read)
     }
 
-    /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
+    /// Turns the batches that the last read has returned into a change. Returns `None` if there are
+    /// none, or they are damaged.
     pub fn take_batches(&mut self, found: Vec<Batch>) -> Option<TopicChange> {
         let from = self.offsets.start;
         let mut batches = BytesMut::new();
         self.offsets.start = found.last()?.end()?;
         for mut batch in found {
+            // A read returns whole batches, so the standby may have the first records already.
             if let Ok(known @ 1..) = u32::try_from(from.saturating_sub(batch.base)) {
                 let records = batch.decode_with_headers().ok()?;
                 let records = record::encode(records.get(known as usize..)?).ok()?;
@@ -238,7 +251,7 @@ impl TopicPlan {
         Some(TopicChange::Records { first: self.first, batches: batches.freeze() })
     }
 
-    /// Takes the next scheduled records. Returns `None` if there are none.
+    /// Turns a page of scheduled records into a change. Returns `None` if the page is empty.
     pub fn take_scheduled(&mut self, listing: Listing) -> Option<TopicChange> {
         self.scheduled_after = Some(listing.items.last()?.base).filter(|_| listing.more);
         let mut items = BytesMut::new();

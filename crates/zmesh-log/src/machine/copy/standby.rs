@@ -1,10 +1,12 @@
-//! The log of a standby: its topics take changes only from their source.
+//! The log of a standby: its topics accept changes only from their source.
 //!
-//! A copied topic has no retention, timers or deliveries of its own. It is compacted here too, but
-//! only as far as in its source.
+//! A copied topic runs no retention, timers or deliveries of its own. The standby does compact it,
+//! but only up to the offset that compaction has reached in the source.
 //!
-//! Pure and deterministic. Invariant: no record is earlier in the log than those before it in the
-//! sweep. So the last point of a topic is not relocated while later records may be staged.
+//! Pure and deterministic. Invariant: within a sweep, a topic's index points are in the order of
+//! the Raft log. Staged records stay in their entry, so they would precede a point that was
+//! relocated after them. The last point of a topic is therefore not relocated while changes are
+//! staged.
 
 use std::sync::Arc;
 
@@ -33,14 +35,14 @@ use crate::topic::TopicState;
 /// Ids and times are below this, so that a snapshot can hold them.
 const NUMBER_MAX: u64 = u64::MAX / 4;
 
-/// What a log has only while it is a standby.
+/// The state that a log has only while it is a standby.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub(in crate::machine) struct LogStandby {
     /// The first entry with changes that are not committed yet.
     pub(in crate::machine) staged_from: Option<u64>,
 }
 
-/// What the commit needs of a change: records are reduced to their places in the entry.
+/// A change as it waits for its commit: records are reduced to their locations in the entry.
 #[derive(Wire)]
 struct StagedChange {
     #[wire(with = Name)]
@@ -133,12 +135,12 @@ impl Copying for LogMachine {
 }
 
 impl LogMachine {
-    /// Whether only the source changes the topic of this name, which need not exist.
+    /// Whether only the source may change the topic of this name. The topic need not exist.
     pub(in crate::machine) fn is_copied(&self, name: &[u8]) -> bool {
         self.standby.is_some() && str::from_utf8(name).is_ok_and(is_of_cluster)
     }
 
-    /// Whether the last point of a topic must stay where it is.
+    /// Whether changes are staged. The last point of a copied topic must then not be relocated.
     pub(in crate::machine) fn has_staged(&self) -> bool {
         self.standby.is_some_and(|it| it.staged_from.is_some())
     }
@@ -148,7 +150,8 @@ impl LogMachine {
         use LogCommand as C;
         let topic = |name: &[u8]| self.topics.get(name);
         let name: &[u8] = match command {
-            // Programs declare their topics at each start.
+            // Programs declare their topics at each start, so a declaration that changes nothing
+            // succeeds.
             C::ConfigureQueue(it)
                 if topic(&it.topic).is_some_and(|own| own.queue.options == it.options) =>
             {
@@ -160,7 +163,7 @@ impl LogMachine {
             {
                 return Ok(());
             }
-            // Readers keep cursors of their own.
+            // Readers may keep cursors of their own, under names that the source does not use.
             C::SetCursor(it)
                 if topic(&it.topic).is_none_or(|own| !own.copied.cursors.contains(&*it.cursor)) =>
             {
@@ -190,7 +193,7 @@ impl LogMachine {
             C::ControlMirror(_) => return Err(Refusal::Mirror),
             // `idle_consumer` answers for consumer groups.
             C::ChangeGroups(_) | C::HoldRecords(_) => return Ok(()),
-            // The leader proposes these only where they are due.
+            // The leader proposes this upkeep only for the topics that need it.
             C::AdvanceAge(_)
             | C::CompactTopic(_)
             | C::LearnKeys(_)
@@ -202,7 +205,8 @@ impl LogMachine {
         if !name.is_empty() && self.is_copied(name) { Err(Refusal::Mirror) } else { Ok(()) }
     }
 
-    /// Lets a worker wait beside a standby, without a trace. The promotion makes it join again.
+    /// Answers a consumer's command without changing any state, so that a worker can wait on a
+    /// standby and receives no records. After the promotion, the worker has to join again.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a standby refuses what it does not know")]
     pub(in crate::machine) fn idle_consumer(
         &self,
@@ -351,7 +355,8 @@ impl LogMachine {
         self.take_cursors(name, head.cursors)
     }
 
-    /// Sets the copied cursors. They replace those of the same names that readers have stored here.
+    /// Sets the copied cursors. Each replaces a cursor of the same name that a reader has stored in
+    /// the standby.
     fn take_cursors(&mut self, name: &Bytes, cursors: Vec<(Bytes, u64)>) -> Result<(), Refusal> {
         for cursor in self.existing(name)?.copied.cursors.clone() {
             self.clear_cursor(name, &cursor)?;
@@ -401,7 +406,8 @@ impl TopicState {
         Ok(())
     }
 
-    /// Makes a copy an ordinary topic at log time `now`, which is `shift` ahead of its source's.
+    /// Turns a copy into an ordinary topic at log time `now`. This cluster's log time is `shift`
+    /// ahead of the source's.
     fn take_over(&mut self, now: u64, shift: i64) {
         (self.origin, self.copied) = Default::default();
         self.schedule.shift(shift);
@@ -412,7 +418,8 @@ impl TopicState {
     }
 }
 
-/// Reduces a change of the entry at `index`, after which its command has `following` bytes.
+/// Reduces a change in the entry at `index` to the data that its commit needs. `following` is the
+/// number of bytes that follow the change in the entry.
 fn residue_of(change: TopicChange, index: u64, following: usize) -> Option<ChangeResidue> {
     if let TopicChange::Records { first, batches } = change {
         let batches = Batch::take_all(&mut batches.clone()).ok()?;

@@ -1,7 +1,8 @@
 //! Holds back commands and ticks while a cut of the whole cluster is taken.
 //!
-//! The pause begins when its command is proposed, so no other entry follows that in the log. This
-//! only lets a cut succeed: whether the state has stood still is checked where it is pinned.
+//! The pause begins when its command is proposed, so no ordinary entry follows that command in the
+//! log. Pausing only helps a cut to succeed. Correctness rests on each replica, which checks that
+//! its state has not changed before it pins it.
 //!
 //! Pure. Invariant: a pause ends at its deadline, whatever happens to the node that asked for it.
 
@@ -25,7 +26,7 @@ impl<T> Proposals<T> {
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
-    /// Proposes a command at once if it begins or ends a pause, and otherwise returns it.
+    /// Proposes a command immediately if it begins or ends a pause, and otherwise returns it.
     pub(super) fn propose_pause(
         &mut self,
         operation: OpenOperation<T>,
