@@ -1,7 +1,7 @@
-//! Shell: Reports the keys that went while a feed could not see it.
+//! Shell: Appends tombstones for the keys that disappeared while their feed could not report it.
 //!
-//! A restore omits leased and expired keys, and a standby expires keys while its feeds rest. The
-//! feed's topic would keep those keys for good.
+//! A restore omits leased and expired keys, and a mirror's target expires keys while its feeds are
+//! inactive. Without a repair, the feed's topic would keep those keys for good.
 //!
 //! Invariant: a tombstone is appended only while its key is absent, so repeating is safe.
 
@@ -53,7 +53,8 @@ pub(crate) async fn repair(kv: &Kv, log: &Log, feed: &Feed) -> Result<(), Error>
 async fn find_gone(view: &PinnedView, topic: &Topic, feed: &Feed) -> Result<Vec<Bytes>, Error> {
     let mut reported = ReportedKeys { prefix: &feed.prefix, keys: BTreeSet::new() };
     reported.read_topic(topic).await?;
-    // What has left the outbox before the view is in the topic.
+    // The outbox is read after the topic. An entry that left the outbox before the view was taken
+    // has already been read from the topic.
     let mut rows = view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0)]);
     while let Some(row) = rows.next().await? {
         let entry = LaneEntry::from_bytes(row.value).ok();

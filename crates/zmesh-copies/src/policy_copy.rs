@@ -1,7 +1,7 @@
 //! Shell: Applies the access policy of a dump, or of the source of a mirror.
 //!
-//! Invariant: what either cluster has revoked stays revoked, except the keys of this cluster's own
-//! peers and administrators.
+//! Invariant: a credential that either cluster has revoked stays revoked, except the keys of this
+//! cluster's own peers and administrators.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,8 @@ const CONFLICTS_MAX: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(crate) enum RestoredCredentials {
     None,
-    /// Join tokens are omitted: they could not tell the new members from impostors.
+    /// Join tokens are omitted, because their holders could not distinguish the new members from
+    /// impostors.
     #[default]
     KeysAndBearerTokens,
     /// Also the join tokens of services, given the keys of a former administrator or member.
@@ -45,8 +46,8 @@ pub struct RevivedCredentials {
 }
 
 /// Adds the policy of a dump to that of the cluster, and returns the credentials that it has added.
-/// A merge does not change a policy with rules or enforcement, and returns `None`, because the dump would
-/// bring back what was withdrawn since.
+/// A merge leaves a policy with rules or enforcement unchanged, and returns `None`, because the
+/// dump would bring back rights that were withdrawn since.
 pub(crate) async fn restore(
     access: &Access,
     backup: StoredPolicy,
@@ -56,7 +57,8 @@ pub(crate) async fn restore(
     let StoredPolicy { definition: mut backup, ledger } = backup.portable();
     let join_tokens = backup.join_tokens.iter().filter(|it| it.role != Role::Peer).count();
     let cluster_keys = credentials.select(&mut backup, &ledger)?;
-    // This cluster may have revoked their identities without ever having had the tokens.
+    // A merge restores no join tokens, because this cluster may have revoked their identities
+    // without ever having had the tokens.
     backup.join_tokens.retain(|_| !is_merge);
     let mut before = Definition::default();
     let merge = |own: &Definition| {
@@ -86,7 +88,8 @@ pub(crate) async fn restore(
     Ok(Some(revived(&before, &after)))
 }
 
-/// The steps that give a cluster the keys of another, by which its join tokens recognize it.
+/// The ledger steps that add another cluster's keys to this one, so that holders of that cluster's
+/// join tokens recognize this cluster.
 pub(crate) fn sealed_for(
     own: &Definition,
     cluster_keys: &[(KeyPair, ClusterKey)],
@@ -128,7 +131,8 @@ pub(crate) async fn replace(
     rewrite(access, &source.ledger, take_over).await.map(drop)
 }
 
-/// Replaces the policy with what `next` makes of it, if anything, and adds the revocations of `ledger`.
+/// Replaces the policy with the result of `next`, and adds the revocations of `ledger`. Returns
+/// false, and changes nothing, if `next` returns `None`.
 pub(crate) async fn rewrite(
     access: &Access,
     ledger: &CredentialLedger,
@@ -152,8 +156,8 @@ pub(crate) async fn rewrite(
 }
 
 impl RestoredCredentials {
-    /// Removes the other credentials from `backup`. Returns the cluster's keys that its join tokens
-    /// need, each with its record.
+    /// Removes from `backup` the credentials that are not to be restored. Returns the cluster keys
+    /// that the remaining join tokens need, each with its record in the ledger.
     pub(crate) fn select(
         &self,
         backup: &mut Definition,
@@ -220,8 +224,9 @@ fn revived(before: &Definition, after: &Definition) -> Vec<RevivedCredentials> {
     BTreeSet::from_iter(names).into_iter().filter_map(count).collect()
 }
 
-/// The source's policy, so that its revocations hold. The cluster must continue to work, so it keeps
-/// its members, and those keys of its peers and administrators that the source has not revoked.
+/// The policy that replaces `own`: the source's, so that its revocations hold. The cluster must
+/// continue to work, so it keeps its members, and those keys of its peers and administrators that
+/// the source has not revoked.
 fn taken_over(own: Definition, source: &Definition, members: &[NodeId]) -> Definition {
     let mut next = source.clone();
     next.revision = own.revision;

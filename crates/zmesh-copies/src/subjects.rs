@@ -1,4 +1,5 @@
-//! Shell: What dumps and mirrors ask about the subject index of a topic, which may have none.
+//! Shell: The queries and commands with which dumps and mirrors access a topic's subject index. The
+//! topic may have no index.
 
 use std::collections::BTreeMap;
 

@@ -78,7 +78,7 @@ fn store(
         Ok(backup)
     });
     if stored.is_err() {
-        // Whatever remains is deleted with a later backup.
+        // Files that cannot be deleted now are deleted with a later backup.
         drop(BackupFile::ALL.into_iter().try_for_each(|kind| target.storage.delete(name, kind)));
     }
     stored

@@ -22,8 +22,8 @@ pub enum RestoreChoice<'a> {
     Nothing,
 }
 
-/// Chooses among `backups`. A cluster whose backups have no keys and only its own audit records, and
-/// the cluster `unwanted`, are considered only if there is no other.
+/// Chooses among `backups`. Two kinds of cluster are considered only if there is no other: one
+/// whose backups have no keys and no records but its own audit records, and the cluster `unwanted`.
 pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> RestoreChoice<'_> {
     let mut clusters = BTreeMap::<Uuid, Vec<&Backup>>::new();
     for backup in backups {

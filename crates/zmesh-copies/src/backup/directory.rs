@@ -18,7 +18,7 @@ use super::storage::{DraftUpload, Storage, if_found};
 /// A directory with backups.
 pub(super) struct BackupDirectory(pub(super) PathBuf);
 
-/// An open draft, and what it becomes.
+/// An open draft, and the file that it becomes when it is finished.
 struct DraftFile<'a> {
     directory: &'a BackupDirectory,
     file: File,

@@ -1,8 +1,8 @@
 //! Decides which files of a target are deleted.
 //!
-//! Several members may do this concurrently, each from its own listing. That is safe because each
-//! deletes only what is older than its own attempt, and deletes a backup only after its own was
-//! verified.
+//! Several members may delete concurrently, each from its own listing. That is safe because a
+//! member deletes only files that are older than its own attempt, and deletes a backup only after
+//! its own backup was verified.
 //!
 //! Pure.
 //! Invariant: of another cluster, only old drafts are ever deleted.

@@ -1,10 +1,10 @@
 //! Decides when this member reads the target, and when it takes a backup.
 //!
 //! A backup is due if none has started in the current interval, counted from the Unix epoch. The
-//! members that have a target take turns in the order of their names, those that have failed last.
-//! The first starts immediately, and each other one only if nobody has started after a delay. So
-//! one member normally takes all backups, and it needs neither a lock nor to be the leader. If two
-//! do take one, the result is two backups.
+//! members that have a target take turns in the order of their names, except that members with a
+//! failure go last. The first member starts immediately, and each other member only if nobody has
+//! started after a delay. So one member normally takes all backups, and it needs neither a lock nor
+//! to be the leader. If two members do start, the only result is two backups.
 //!
 //! Pure: time enters as `now`, and as `wall_ms` since the Unix epoch.
 
@@ -33,7 +33,8 @@ pub(super) struct BackupSchedule {
     interval: Duration,
     /// The start of the newest backup that this member has found.
     found_ms: Option<u64>,
-    /// When the target is read next, and the newest backup that others had found the last time.
+    /// When the target is read next, and the newest backup that other members had found at the last
+    /// read.
     survey: Option<(Time, Option<u64>)>,
     survey_failure: Option<BackupFailure>,
     attempt_failure: Option<BackupFailure>,
@@ -116,7 +117,7 @@ impl BackupSchedule {
         self.survey.is_none_or(|(next, seen)| now >= next || found_by(others) > seen)
     }
 
-    /// What this member announces while it is not taking a backup.
+    /// The state that this member announces while it is not taking a backup.
     pub(super) fn state(&self, others: &Others) -> BackupState {
         BackupState {
             phase: if self.survey.is_some() { BackupPhase::Idle } else { BackupPhase::Starting },

@@ -28,8 +28,8 @@ use crate::replica::{Progress, Replica};
 const TICK_MAX: Duration = Duration::from_millis(500);
 /// How long the store has to show that it has a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
-/// A backup that is further in the future got its name from a wrong clock. It must not postpone
-/// the next one.
+/// A backup whose start is further in the future than this was named by a wrong clock. It must not
+/// postpone the next backup.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// Receives the outcome of a requested backup.
@@ -131,7 +131,8 @@ impl Backups {
         }
     }
 
-    /// The states of the other members. Any node can set a label, so those of others are ignored.
+    /// The states of the other members. Any node can set a label, so the labels of nodes that are
+    /// not members are ignored.
     async fn others(&self) -> Vec<(NodeId, BackupState)> {
         let Progress::Running(status) = self.store.status().await else { return Vec::new() };
         let others = status.members.iter().filter(|member| member.node != *self.node.id());

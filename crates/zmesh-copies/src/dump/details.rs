@@ -27,7 +27,8 @@ pub(super) fn detail_of(line: DetailLine) -> Result<IndexDetail, String> {
     detail.is_valid().then_some(detail).ok_or_else(|| "the detail exceeds a limit".to_owned())
 }
 
-/// Returns `None` for the history of a consumer group, which is in the line of that.
+/// Returns `None` for the history of a consumer group, which is written in that consumer group's
+/// line.
 pub(super) fn detail_line(detail: IndexDetail) -> Option<DetailLine> {
     Some(match detail {
         IndexDetail::Head { created, last_time, last_id } => {

@@ -2,10 +2,10 @@
 //!
 //! Everything is read from a cut that the members hold, however long the export takes.
 //!
-//! Members of earlier releases hold only the keys. Each topic is then written from its oldest record
-//! to the end offset that it has when its export starts, as far as the [`cut`] allows. If retention
-//! removes records before they are read, they are counted, and the export continues once to the
-//! topic's new end, likewise.
+//! Below feature level 6, the members can pin only the keys. Each topic is then written from its
+//! oldest record to the end offset that it has when its export starts, as far as the [`cut`]
+//! allows. If retention removes records before they are read, they are counted, and the export
+//! continues once to the topic's new end, again as far as the cut allows.
 
 mod cut;
 mod groups;
@@ -80,7 +80,7 @@ pub struct Export {
     revision: u64,
 }
 
-/// What a dump contains, and what the cluster has besides.
+/// The counts of the items in a dump, and of the data that it omits.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Report {
@@ -228,12 +228,13 @@ impl Export {
         report
     }
 
-    /// Has the members hold a cut, unless the keys suffice, or they do not do that for this caller.
+    /// Asks the members to hold a cut. Returns `None` if only keys are exported, or if the members
+    /// cannot hold a cut or refuse this caller.
     async fn hold(&self) -> Result<Option<HeldCut>, ExportError> {
         if self.log.is_none() {
             return Ok(None);
         }
-        // This waits for a member, and says why there is none.
+        // This query waits for a member to connect, and its error explains why none does.
         self.kv.state().await?;
         match HeldCut::take(self.kv.client().node()).await {
             Ok(held) => Ok(Some(held)),
@@ -247,7 +248,7 @@ impl Export {
         }
     }
 
-    /// Writes the dump while the topics change.
+    /// Writes the dump without a held cut, so the topics may change while they are read.
     async fn write_running<W: Write>(
         &self,
         out: W,
@@ -353,7 +354,8 @@ impl Export {
             view.revision.number = self.revision;
         }
         let total = self.kv.state().await?.keys;
-        // The members' own release must be able to restore the dump, and it knows only rows.
+        // The dumped cluster's own release must be able to restore the dump, and below this feature
+        // level it knows only rows.
         let as_rows = !Feature::LogicalKeys.is_enabled_at(self.kv.client().agreed_level());
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
         let policy = match (&self.access, mirrored_policy) {
@@ -458,7 +460,8 @@ async fn write_rows<W: Write>(
     Ok(writer.write_rows(builder.finish(), id)?)
 }
 
-/// Whether the dump has a cursor. Only a cut that the members hold has exact ones.
+/// Whether the dump has a cursor. Cursors are dumped only from a held cut, because only there are
+/// they exact.
 async fn has_cursors(log: &Log, cut: &Cut) -> Result<bool, log::Error> {
     for (name, (view, _)) in cut.topics.iter().filter(|_| cut.is_held) {
         if !groups::cursors(&log.topic(name.clone()), view).await?.is_empty() {
@@ -572,8 +575,8 @@ async fn records<W: Write>(
     progress: Progress<'_>,
 ) -> Result<(u64, u64), ExportError> {
     let mut removed = records_in(topic, seen.first..seen.next, writer, numbering, progress).await?;
-    // Retention makes room for newer records, so those are now the content of the topic. One more
-    // pass ends however fast producers append.
+    // Retention has removed old records in favour of newer ones, which are now the content of the
+    // topic. Only one more pass reads them, so the dump ends however fast producers append.
     if let Some(end) = current_end(topic, seen).await?
         && removed > 0
         && cut.latest(topic).await?.is_some()

@@ -26,13 +26,13 @@ const LINE_RUNS_MAX: usize = 500_000;
 /// The same for the failures of dead letters.
 const LINE_FAILURES_MAX: usize = 4_096;
 
-/// A consumer group with what its transactions have processed.
+/// A consumer group, with the jobs that its transactions have processed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct DumpedGroup {
     pub(super) topic: String,
     pub(super) position: GroupPosition,
     pub(super) is_paused: bool,
-    /// As of the keys, and so possibly ahead of the position.
+    /// The processed offsets as of the dumped keys, which may be ahead of `position`.
     pub(super) processed: Vec<Range<u64>>,
     pub(super) failures: BTreeMap<u64, JobFailure>,
     /// Both are present if the topic has a subject index.
@@ -89,7 +89,8 @@ impl DumpedGroup {
         Ok(Self { topic, position, is_paused, processed, failures, terms, history })
     }
 
-    /// The line of the consumer group. It is repeated if one cannot hold all that was processed.
+    /// The lines of the consumer group. There are several if one cannot hold all processed ranges
+    /// or failures.
     pub(super) fn into_lines(mut self) -> Vec<GroupLine> {
         let processed = std::mem::take(&mut self.processed);
         let failures = Vec::from_iter(std::mem::take(&mut self.failures));
@@ -138,9 +139,9 @@ impl DumpedGroup {
         }
     }
 
-    /// Restores the consumer group, and returns whether it has the dump's position. One that has
-    /// delivered records keeps its own, but also learns what was processed, because the restored
-    /// keys have the effects.
+    /// Restores the consumer group, and returns whether it has the dump's position. A consumer
+    /// group that has delivered records keeps its own position. The dump's processed jobs are
+    /// recorded in either case, because the restored keys have their effects.
     pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<bool, kv::Error> {
         let topic = log.topic(self.topic);
         let name = self.position.name.clone();

@@ -171,8 +171,8 @@ impl Import {
     /// merging, has the space and the feature level, does not mirror any of the data, and has no
     /// topic that conflicts. `open` returns a reader of the dump, and is called at most twice.
     ///
-    /// Only after this check does a run keep waiting consumers from the records until their
-    /// consumer groups are restored.
+    /// Consumers that are already waiting are kept from the restored records until their consumer
+    /// groups are restored, but only if this check precedes the run.
     ///
     /// # Errors
     ///
@@ -361,7 +361,8 @@ impl Import {
         Ok(())
     }
 
-    /// An interrupted run may have held the topic, even if this one was not checked.
+    /// Clears the topic's hold when the import ends. An interrupted run may have set the hold, even
+    /// if this run was not checked and so sets none.
     fn release_at_end(&mut self, topic: &str) {
         self.ahead.held.entry(topic.to_owned()).or_default();
     }
@@ -399,7 +400,8 @@ impl Import {
         if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
             if topic.removed > 0 {
-                // A dump does not tell whether this is its topic, or a new one of the same name.
+                // A dump does not show whether this is the topic that was dumped, or a new one of
+                // the same name.
                 tracing::warn!(
                     "{} records of the topic {} were not restored, because it has already passed their \
                      offsets or ids. If it has never had them, restore the dump into an empty cluster, \

@@ -171,7 +171,8 @@ pub(super) struct QueueLine {
     pub(super) topic: String,
     pub(super) until_consumed: bool,
     pub(super) rejects_when_full: bool,
-    /// The size limits of a queue. In its `topic` line they would drop records before it is one.
+    /// The size limits of a queue. In the `topic` line, they would drop records before the topic
+    /// becomes a queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -316,7 +317,7 @@ pub(super) struct TopicLine {
     pub(super) subjects: Option<Box<SubjectsLine>>,
 }
 
-/// What the records of a topic do not tell about its subject index.
+/// The state of a subject index that cannot be derived from the topic's records.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "lowercase")]
 pub(super) enum DetailLine {

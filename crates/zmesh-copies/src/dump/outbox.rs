@@ -82,7 +82,8 @@ impl OutboxPart {
         parcel.map(|parcel| Self::Pending(parcel, origin)).map_err(|error| error.to_string())
     }
 
-    /// About how many bytes it takes in a store, which `is_compact` from feature level 5 on.
+    /// Estimates the bytes that the part takes in a store. A store `is_compact` from feature level
+    /// 5 on.
     pub(super) fn cost(&self, is_compact: bool) -> u64 {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
@@ -170,7 +171,7 @@ impl EntryOrigin {
         if source_of(kv).await? != Some(self.store) {
             return Ok(false);
         }
-        // It still waits, or has been released since.
+        // A delayed entry is either still in the outbox, or has been released since.
         if self.due.is_some() {
             return Ok(true);
         }

@@ -73,7 +73,7 @@ pub struct Reader<R> {
     /// Whether a line of the outbox was read, which ends the last topic.
     has_outbox: bool,
     has_ended: bool,
-    /// Whether the current topic is the audit topic, and below the number of its records.
+    /// Whether the current topic is the audit topic, and the number of audit records so far.
     is_audit: bool,
     audit_records: u64,
 }
@@ -348,7 +348,8 @@ impl<R: BufRead> Reader<R> {
         Ok(Piece::Topic { name: topic.name, options, index: index.map(Box::new) })
     }
 
-    /// Every cluster has an audit topic of its own, so that of the dump is restored beside it.
+    /// Renames the dump's audit topic. Every cluster has an audit topic of its own, so the dumped
+    /// one is restored beside it.
     fn rename(&self, topic: &mut String) {
         if *topic == AUDIT_TOPIC {
             *topic = format!("{AUDIT_TOPIC}.restored-{}", self.header.revision);

@@ -139,7 +139,8 @@ impl<W: Write> Writer<W> {
         }))
     }
 
-    /// Writes a record of the current topic, with its offset and time if that has a subject index.
+    /// Writes a record of the current topic, with its offset and time if the topic has a subject
+    /// index.
     pub(super) fn write_stored(&mut self, stored: &Stored, headers: &Headers) -> io::Result<()> {
         self.tally.counts.records += 1;
         let key = stored.record.key.as_deref().map(Blob::of);

@@ -1,14 +1,16 @@
 //! Shell: Chooses a revision of the store and an end of each topic that agree on every transaction.
 //!
-//! From feature level 6 on, the members hold such a cut, and nothing here can be overtaken. Below
-//! that, the store is pinned, and the log then reports where each topic ended before it received a later
-//! entry of the outbox, together with its *mark*, the last entry before that. Entries above the mark
-//! were appended after the pin, so the pinned outbox has them and no dumped key depends on their
-//! processing. The positions of consumer groups are read before the pin, so none is ahead of the
-//! keys. Nothing waits for a dump, so it may die at any point.
+//! From feature level 6 on, the members hold such a cut, so writers cannot overtake anything here.
 //!
-//! Invariant: every entry up to the revision is either below its topic's end or pending, not both,
-//! and no later entry is either.
+//! Below that level, the store is pinned first. The log then reports where each topic ended before
+//! it received an outbox entry of a later revision, together with the topic's *mark*: the last
+//! entry that it had received until then. Entries above the mark were appended after the pin, so
+//! the pinned outbox has them, and no dumped key depends on their processing. The positions of
+//! consumer groups are read before the pin, so none is ahead of the keys. No writer waits for a
+//! dump, so a dump may die at any point.
+//!
+//! Invariant: every entry up to the revision is either below its topic's end or pending, but not
+//! both. The dump has no later entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +39,9 @@ pub(super) struct Cut {
     pub(super) groups: DumpedGroups,
     pub(super) queues: Arc<DumpedQueues>,
     pub(super) indexes: DumpedIndexes,
-    /// The mirrors of the cluster. Their part of the cut was made when it was copied.
+    /// The mirrors of the cluster. They have already aligned their keys and topics while copying.
     pub(super) standby: Standby,
-    /// Whether the members hold it.
+    /// Whether the members hold the cut.
     pub(super) is_held: bool,
 }
 
@@ -77,8 +79,8 @@ impl Cut {
         Err(ExportError::Overtaken)
     }
 
-    /// Returns `None` if the log cannot be cut at the view's revision. The `earlier` topics and the
-    /// groups were read before it.
+    /// Returns `None` if the log cannot be cut at the view's revision. `earlier` and `groups` were
+    /// read before the view was taken.
     async fn at(
         kv: &Kv,
         log: &Log,
@@ -87,7 +89,8 @@ impl Cut {
         mut groups: DumpedGroups,
         queues: &Arc<DumpedQueues>,
     ) -> Result<Option<Self>, kv::Error> {
-        // If the store has no id even after the listing, the topics have nothing from it.
+        // The topics are listed first: if the store still has no id afterwards, the listed topics
+        // have no record from its outbox.
         let listed = list(log).await?;
         let source = source_of(kv).await?;
         let Some(mut topics) = ends(log, listed, source, view.revision.number).await? else {

@@ -29,7 +29,8 @@ pub(super) struct DumpedGroups(BTreeMap<String, (u64, Vec<(Lineage, DumpedGroup)
 pub(super) struct Numbering<'a> {
     groups: &'a [(Lineage, DumpedGroup)],
     cursors: Vec<CursorLine>,
-    /// Sorted. `numbers` has the counts of those that the dump has passed.
+    /// The offsets that readers refer to, sorted. For each one that the dump has passed, `numbers`
+    /// has the number of dumped records before it.
     offsets: Vec<u64>,
     numbers: Vec<u64>,
     records: u64,
@@ -95,8 +96,8 @@ impl DumpedGroups {
         Ok(Self(all.filter(|(_, (_, groups))| !groups.is_empty()).collect()))
     }
 
-    /// Adds what was processed as of the keys. Returns false if that involves a consumer group that
-    /// was created after the positions were read.
+    /// Adds the jobs that were processed as of the dumped keys. Returns false if one belongs to a
+    /// consumer group that was created after the positions were read.
     pub(super) async fn add_processed(
         &mut self,
         log: &Log,

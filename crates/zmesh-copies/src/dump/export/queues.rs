@@ -1,8 +1,8 @@
 //! Shell: The queues in a dump.
 //!
-//! A job that finishes after the keys were pinned runs again after a restore. So where the members
-//! cannot hold a cut, a queue must keep its records until the dump has read them. That hold ends by
-//! itself if the dump dies.
+//! A job that finishes after the keys were pinned runs again after a restore, so the dump needs its
+//! record. If the members cannot hold a cut, the dump therefore asks each queue to keep its records
+//! until they are read. That hold expires if the dump dies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,8 @@ impl DumpedQueues {
         let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
         let lines = concurrently(reads).await?.into_iter().flatten();
         let mut lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
-        // A deleted consumer group is no reason for a dump that earlier releases cannot read.
+        // Queue lines need a version that earlier releases cannot read. Deleted consumer groups
+        // alone do not justify that.
         if !lines.values().any(|it| it.until_consumed || it.rejects_when_full) {
             lines.clear();
         }
@@ -108,7 +109,8 @@ async fn read(topic: Topic) -> Result<Option<QueueLine>, kv::Error> {
     }))
 }
 
-/// A cluster that accepts no writes must still be dumped. The report counts what is then removed.
+/// Sets the hold on each topic. A failure is only logged, because it must be possible to dump a
+/// cluster that accepts no writes. The export notices if records are then removed.
 async fn hold_all(topics: &[Topic], name: &str, duration: Duration) {
     for topic in topics {
         if let Err(error) = hold(topic, name, 0, duration).await {

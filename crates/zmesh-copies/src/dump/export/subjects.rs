@@ -44,15 +44,15 @@ impl DumpedIndexes {
         self.0.get(topic).is_some_and(|it| it.options.retention != SubjectRetention::Limits)
     }
 
-    /// The least number of records that a topic had below an offset. Where the members hold no cut,
-    /// a dump with fewer has missed some.
+    /// A lower bound on the number of records that a topic had below the offset `end`. If the
+    /// members hold no cut, a dump with fewer records has missed some.
     pub(super) fn records_below(&self, topic: &str, end: u64) -> u64 {
         self.0.get(topic).map_or(0, |it| it.records.saturating_sub(it.next.saturating_sub(end)))
     }
 }
 
-/// Writes the details of a topic whose dump ends at `next`. A later id would suppress the retry of a
-/// record that the dump lacks.
+/// Writes the details of a topic whose dump ends at offset `next`. The ids of later records are
+/// omitted: after a restore, such an id would suppress the retry of a record that the dump lacks.
 pub(super) async fn write_details<W: Write>(
     topic: &Topic,
     next: u64,

@@ -48,7 +48,7 @@ impl IndexConflicts {
         Ok(Some(Self { topic, present, dumped: dumped.clone() }))
     }
 
-    /// Checks that nobody has appended beyond `end`, and the consumer groups again.
+    /// Checks that nobody has appended beyond `end`, and repeats the check of the consumer groups.
     pub(super) async fn recheck(
         topic: &Topic,
         present: &SubjectStatus,
@@ -107,8 +107,9 @@ impl IndexConflicts {
     }
 }
 
-/// Refuses a topic whose records are not those of the dump. Comparing them is not enough, because
-/// either side may have removed those that differ. But every copy of an index keeps its time of creation.
+/// Refuses a topic whose records are not those of the dump. Comparing the records is not enough,
+/// because either side may have removed the ones that differ. So the index's time of creation is
+/// compared, which every copy of an index keeps.
 pub(super) async fn check_origin(
     topic: &Topic,
     dumped: &DumpedIndex,

@@ -26,14 +26,15 @@ use crate::subjects::index_of;
 /// How many of the store's keys are looked up together.
 const NAMES_MAX: usize = 256;
 
-/// What the keys of a dump need.
+/// The space and the features that the keys of a dump need.
 #[derive(Debug, Default)]
 struct Needs {
     keys: u64,
     bytes: u64,
     /// The elements since the last key.
     elements: ElementsCost,
-    /// Whether the store packs small collections, and whether the dump needs that feature level.
+    /// Whether the store packs small collections, and whether the dump has members so long that
+    /// they need the same feature level.
     is_compact: bool,
     has_long_members: bool,
     /// Whether the dump needs feature level 4.
@@ -41,10 +42,10 @@ struct Needs {
     ahead: DumpPreview,
 }
 
-/// What a restore must know before it reaches that part of the dump.
+/// Facts from later parts of the dump that a restore needs before it reaches them.
 #[derive(Debug, Default)]
 pub(super) struct DumpPreview {
-    /// The expiry times that follow their strings.
+    /// The expiry times of strings, if the dump has them in rows after the strings.
     pub(super) expiries: BTreeMap<Bytes, u64>,
     /// The topics that have consumer groups or scheduled records.
     pub(super) held: BTreeMap<String, GroupFilters>,
@@ -198,7 +199,8 @@ impl Needs {
     }
 }
 
-/// With a subject index, the mark of a mirror is that of an interrupted restore.
+/// Whether a topic is a mirror. A topic with a subject index cannot be one, so its mark was left by
+/// an interrupted restore.
 async fn is_mirror(topic: &Topic) -> Result<bool, log::Error> {
     Ok(target::mark(topic).load().await?.is_some() && index_of(topic).await?.is_none())
 }

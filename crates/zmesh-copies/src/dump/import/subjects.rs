@@ -1,9 +1,9 @@
 //! Shell: Restores the records of a topic with a subject index, at their offsets and with their times.
 //!
-//! Only a mirror accepts such records, so the topic is one until it has them all. That also keeps
-//! producers from taking their offsets. The index has [staging](DumpedIndex::staging) options until the
-//! consumer groups are restored, and the [`HOLD`] keeps the topic read-only. A rerun recognizes
-//! all that, and continues.
+//! Only a mirror accepts such records, so the topic is marked as a mirror until it has them all.
+//! The mark also keeps producers from taking their offsets. Until the consumer groups are restored,
+//! the index has [staging](DumpedIndex::staging) options, and the [`HOLD`] keeps the topic
+//! read-only. A rerun recognizes these states, and continues.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ use crate::mirror::target;
 use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
 
-/// The maximum size of a command with more than one record, and below its number of records.
+/// The maximum size of a command with more than one record, and its maximum number of records.
 const COPY_BYTES_MAX: usize = 256 << 10;
 const COPY_RECORDS_MAX: usize = 1_000;
 
@@ -36,12 +36,13 @@ pub(super) struct RestoredIndex {
     groups: GroupFilters,
     /// The topic's end offset, while this restore has made it a mirror.
     copied: Option<u64>,
-    /// Whether its records have ended, which is said again for each batch of scheduled ones.
+    /// Whether `end_records` has run. It is called again for each batch of scheduled records.
     has_ended: bool,
-    /// The records waiting to be copied, and below their size.
+    /// The records waiting to be copied, and their size.
     records: Vec<(Stored, Headers)>,
     bytes: usize,
-    /// They wait until the topic is a mirror. One that has passed the dump keeps its own.
+    /// The details of the index, which wait until the topic is marked as a mirror. A topic that is
+    /// already beyond the dump keeps its own details.
     details: Vec<IndexDetail>,
 }
 
@@ -109,8 +110,8 @@ impl RestoredIndex {
         Ok(written)
     }
 
-    /// Applies the options from the dump, unless the topic needed nothing of it and has its own, and
-    /// releases the topic.
+    /// Applies the options from the dump, and releases the topic. A topic that needed no record of
+    /// the dump keeps its own options.
     pub(super) async fn complete(&self) -> Result<(), Error> {
         let staging = self.dumped.staging();
         if self.topic.subject_status().await?.options == staging {
@@ -161,8 +162,8 @@ impl RestoredIndex {
         Ok(*self.copied.insert(present.next))
     }
 
-    /// Marks the topic, and returns its state. Only the mark stops applications, so it checks what they
-    /// have done before that.
+    /// Marks the topic as a mirror, and returns its state. Applications can write until the mark is
+    /// set, so the conflicts are checked again afterwards.
     async fn lock(&mut self) -> Result<SubjectStatus, ImportError> {
         let before = index_of(&self.topic).await?;
         let mut end = self.end;

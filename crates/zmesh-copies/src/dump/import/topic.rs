@@ -82,7 +82,7 @@ pub(super) struct Restored {
     found_to: u64,
     /// The records waiting to be appended.
     batch: ImportBatch,
-    /// The scheduled records waiting to be written, and below their size.
+    /// The scheduled records waiting to be written, and their size.
     scheduled: Vec<log::Batch>,
     scheduled_bytes: usize,
     /// The ids of the scheduled records that the topic has appended after the dump's records, as
@@ -164,8 +164,9 @@ impl Restored {
         index.add_detail(detail).await
     }
 
-    /// Keeps consumers from the records and producers from the schedule, unless the topic
-    /// has had records. Then it is either in use, or still held by an interrupted restore.
+    /// Keeps consumers from reading the records, and producers from scheduling new ones. A topic
+    /// that has had records is left alone, because it is either in use, or still held by an
+    /// interrupted restore.
     pub(super) async fn hold(&self) -> Result<(), ImportError> {
         if self.end == 0 {
             self.topic.cursor(HOLD).store(0).await?;
@@ -317,8 +318,8 @@ impl Restored {
         Ok(appended + count)
     }
 
-    /// Counts the scheduled records that are neither pending nor in the topic. It looks in that
-    /// order, so that it finds one that falls due meanwhile.
+    /// Counts the scheduled records that are neither pending nor in the topic. The pending ones are
+    /// listed first, so that a record that falls due meanwhile is still found.
     async fn count_lost(&mut self, mut ids: BTreeSet<u64>) -> Result<u64, ImportError> {
         let mut after = ids.first().map_or(0, |first| first.saturating_sub(1));
         while ids.last().is_some_and(|last| after < *last) {

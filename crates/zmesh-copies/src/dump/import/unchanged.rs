@@ -83,7 +83,8 @@ impl Present {
         }
     }
 
-    /// The key with this name, if a feed covers it and it ends at this time and no earlier.
+    /// The store's key with this name, if a feed covers it, it has this expiry time, and it has no
+    /// lease that could end it earlier.
     async fn find(
         &mut self,
         name: &Bytes,

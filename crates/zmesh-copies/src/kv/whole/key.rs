@@ -126,7 +126,7 @@ pub(crate) fn collection_cost(name_bytes: usize) -> u64 {
 #[derive(Debug, Default)]
 pub(crate) struct ElementsCost {
     of_rows: u64,
-    /// The first ones, as long as they may fit into a pack.
+    /// The first elements, for as long as the collection may fit into a pack.
     first: Vec<StoredElement>,
     count: usize,
     /// The number of entries of a score index.
@@ -143,7 +143,8 @@ impl ElementsCost {
         }
     }
 
-    /// The size in a store that has feature level 5 and so `is_compact`, or in another.
+    /// The total size. A store `is_compact` from feature level 5 on, and then packs small
+    /// collections.
     pub(crate) fn total(&self, kind: Kind, is_compact: bool) -> u64 {
         if !is_compact {
             return self.of_rows;

@@ -11,7 +11,8 @@ use crate::kv::outbox::{PROCESSED, processed_of};
 use crate::kv::{Error, KeyRange};
 use crate::log::relayed::Run;
 
-/// The most rows that a mirror copies from a store below feature level 5, where each has one run.
+/// The most rows that a mirror copies from a store below feature level 5, where each row has one
+/// run.
 const SINGLE_ROWS_MAX: usize = 4_096;
 
 type ProcessedRuns = BTreeMap<GroupId, Vec<Run>>;

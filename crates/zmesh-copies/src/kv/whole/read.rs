@@ -66,8 +66,9 @@ pub(crate) struct Keys {
     has_shadowed: bool,
 }
 
-/// The elements of a collection, in the order of their parts. A sorted set's index is not read: each
-/// member is followed by its entry, because long ones may differ only beyond the length of a bound.
+/// The elements of a collection, in the order of their parts. A sorted set's index rows are not
+/// read, because long ones may differ only beyond the length of a range bound, which defeats
+/// paging. Instead, each member is followed by an index entry that is derived from it.
 #[derive(Debug)]
 pub(crate) struct Elements {
     header: Header,
@@ -100,7 +101,8 @@ impl PinnedView {
         Ok((view, Pin { stop, task }))
     }
 
-    /// Views a revision for as long as the history, or that of a pinned state, has it.
+    /// Views a revision without pinning it. Reads succeed for as long as the store's history, or
+    /// the history of a pinned state, has the revision.
     pub(crate) fn of_history(kv: &Kv, revision: Revision, time: LogTime) -> Self {
         Self { rows: kv.rows(), revision, time, trims: Arc::default() }
     }
@@ -388,7 +390,8 @@ impl Rows {
 }
 
 fn element_rows(header: &Header) -> KeyRange {
-    // Reading past the place of a score index makes the store look for one.
+    // Only the members are read, because a range that covers the score index makes the store look
+    // for one.
     let part: &[u8] = if matches!(header.kind, Kind::Hash | Kind::Set | Kind::SortedSet) {
         b"m"
     } else if header.kind == Kind::List {

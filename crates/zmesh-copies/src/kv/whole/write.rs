@@ -50,8 +50,8 @@ pub(crate) struct Writer {
     staged: BTreeSet<u64>,
 }
 
-/// A key that every edit sets, provided that nobody else has. Otherwise the edit fails with
-/// [`Error::Conflict`].
+/// A key that every edit sets, provided that it still has `revision`. If another writer has changed
+/// it, the edit fails with [`Error::Conflict`].
 #[derive(Debug)]
 pub(crate) struct EditMark {
     pub(crate) key: Bytes,
@@ -197,7 +197,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the steps that free what was sent of a collection that is not needed after all.
+    /// Returns the steps that free the staged elements of a collection that is not needed after
+    /// all.
     pub(crate) fn discard(&mut self, staged: &Staged) -> Vec<Step> {
         Vec::from_iter(self.staged.remove(&staged.id).then_some(Step::Discard { id: staged.id }))
     }
