@@ -19,8 +19,8 @@ use imports::Imports;
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
     &["backoff", "feature", "limit", "memory", "origin", "polling", "tier", "timestamp", "watch"],
-    &["account", "keys", "layout"],
-    &["expand"],
+    &["account", "future", "keys", "layout"],
+    &["erased", "expand"],
     &["transport"],
     &["protocol"],
     &["link"],
