@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Counts the instructions that one member executes per operation, and compares them with the record.
+"""Compares a binary with the record: its machine code, and one member's instructions per operation.
 
 Times on a shared machine vary by a factor of two, whereas these counts repeat within a few percent.
-They cover all threads in user space. Needs valgrind and redis-benchmark.
+They cover all threads in user space. Needs valgrind, redis-benchmark and binutils.
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ from pathlib import Path
 
 RECORD = Path(__file__).with_suffix(".json")
 RISE_MAX = 0.15
+CODE = "code bytes"
+# The size of the code repeats exactly, so it needs no allowance for noise.
+CODE_RISE_MAX = 0.10
 START_SECONDS = 300
 KEY = "tenants:42:users:__rand_int__"
 VALUE = "x" * 128
@@ -49,6 +52,11 @@ def output_of(*command: object) -> str:
     if result.returncode != 0:
         sys.exit(f"{command[0]} failed: {result.stderr}")
     return result.stdout
+
+
+def code_bytes(binary: Path) -> int:
+    sections = (line.split() for line in output_of("size", "-A", binary).splitlines())
+    return next(int(fields[1]) for fields in sections if fields[:1] == [".text"])
 
 
 def free_ports(count: int) -> list[int]:
@@ -149,20 +157,27 @@ def main() -> None:
     arguments = parser.parse_args()
     recorded: dict[str, int] = {} if arguments.record else json.loads(RECORD.read_text())
     counts: dict[str, int] = {}
+
+    def report(case: str, count: int) -> None:
+        counts[case] = count
+        change = f"{count / recorded[case] - 1:+6.0%}" if case in recorded else ""
+        print(f"{case:12}{count:11,} {change}", flush=True)
+
+    report(CODE, code_bytes(arguments.binary))
     with running(arguments.binary.resolve()) as member:
         for case in [*REDIS, *NATIVE]:
-            counts[case] = member.instructions(case)
-            change = f"{counts[case] / recorded[case] - 1:+6.0%}" if case in recorded else ""
-            print(f"{case:12}{counts[case]:8,} {change}", flush=True)
+            report(case, member.instructions(case))
             if arguments.profiles:
                 arguments.profiles.mkdir(parents=True, exist_ok=True)
                 copy = arguments.profiles / case.replace(" ", "-")
                 shutil.copy(member.directory / "profile", copy)
     if arguments.record:
         RECORD.write_text(json.dumps(counts, indent=2) + "\n")
-    risen = [case for case, count in recorded.items() if counts[case] >= count * (1 + RISE_MAX)]
+    limits = {case: CODE_RISE_MAX if case == CODE else RISE_MAX for case in recorded}
+    risen = [case for case, limit in limits.items() if counts[case] >= recorded[case] * (1 + limit)]
     if risen:
-        sys.exit(f"risen by {RISE_MAX:.0%} or more: {', '.join(risen)}; see --profiles")
+        listed = ", ".join(f"{case} by {limits[case]:.0%} or more" for case in risen)
+        sys.exit(f"risen: {listed}; --profiles shows where the instructions go")
 
 
 if __name__ == "__main__":
