@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use zmesh_base::future::boxed;
 use zmesh_base::platform::memory::cgroup_limit;
 use zmesh_copies::backup::{BackupTarget, Backups};
 use zmesh_node::kv::command::ceiling::Ceiling;
@@ -56,11 +57,11 @@ impl Startup {
         let node = self.start_node(keys.as_ref(), memory)?;
         let mut watchers = JoinSet::new();
         match keys {
-            Some(keys) => watchers.spawn(keys.allow_list.follow(node.clone())),
-            None => watchers.spawn(warn_if_insecure(self.config.node.clone())),
+            Some(keys) => watchers.spawn(boxed(keys.allow_list.follow(node.clone()))),
+            None => watchers.spawn(boxed(warn_if_insecure(self.config.node.clone()))),
         };
         if let Some(memory) = memory {
-            watchers.spawn(memory.watch(cgroup_limit));
+            watchers.spawn(boxed(memory.watch(cgroup_limit)));
         }
         let ceiling = memory.filter(|_| self.config.replica.is_some()).map(|it| it.plan.store);
         ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
@@ -82,7 +83,7 @@ impl Startup {
             let options = options::backups(&self.config);
             let backups =
                 Backups::new(&node, host.store(), !host.log().is_empty(), target, options);
-            duties.spawn(backups.map_err(taken)?.run());
+            duties.spawn(boxed(backups.map_err(taken)?.run()));
         }
         let ready = tokio::select! {
             biased;
@@ -109,7 +110,7 @@ impl Startup {
             }
         }
         if let Some(keeper) = keeper {
-            server.duties.spawn(keeper.run(server.node.clone()));
+            server.duties.spawn(boxed(keeper.run(server.node.clone())));
         }
         Ok(server)
     }

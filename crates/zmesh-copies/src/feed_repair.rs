@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use crate::codec::Wire;
 use crate::kv::command::outbox::{Lane, LaneEntry};
@@ -29,6 +30,7 @@ struct ReportedKeys<'a> {
 }
 
 /// Appends a tombstone for each key that the feed has reported and that the store lacks.
+#[erased]
 pub(crate) async fn repair(kv: &Kv, log: &Log, feed: &Feed) -> Result<(), Error> {
     let (view, pin) = PinnedView::pinned(kv).await?;
     let topic = log.topic(feed.topic.clone()).existing();

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use zmesh_base::erased;
+
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{self, Failure, Kv};
 use crate::log;
@@ -311,6 +313,7 @@ impl Mirror {
         Self { replaces: Arc::new(self.may_replace().into()), ..self.clone() }.retry().await
     }
 
+    #[erased]
     async fn retry(&self) -> MirrorError {
         let store = Kv::new(&self.target).with_timeout(OPERATION_TIMEOUT);
         // The operator can only have meant to override a promotion that precedes this run.

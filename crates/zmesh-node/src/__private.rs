@@ -1,5 +1,6 @@
 //! Internals that other crates of the workspace need. They are no API, and may change at any time.
 
+use zmesh_base::erased;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::codec::Wire;
@@ -100,6 +101,7 @@ pub async fn require(
 /// # Errors
 ///
 /// As [`Access::read`].
+#[erased]
 pub async fn stored_policy(access: &Access) -> Result<StoredPolicy, crate::kv::Error> {
     access.read_stored().await
 }
@@ -123,6 +125,7 @@ pub async fn has_ledger(access: &Access) -> Result<bool, crate::kv::Error> {
 /// # Errors
 ///
 /// As [`Access::change`].
+#[erased]
 pub async fn amend_policy(
     access: &Access,
     steps: Vec<LedgerStep>,

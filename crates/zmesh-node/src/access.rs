@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use zmesh_base::erased;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -211,6 +212,7 @@ impl Access {
     }
 
     /// Like [`change`](Self::change), with steps that need [`Feature::FinalRevocations`].
+    #[erased]
     pub(crate) async fn amend(
         &self,
         steps: Vec<LedgerStep>,

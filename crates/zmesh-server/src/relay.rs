@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::Feature;
+use zmesh_base::future::boxed;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
 use crate::codec::Row;
@@ -102,7 +103,7 @@ impl LaneDispatcher {
         let is_running = self.running.contains_key(&lane);
         self.running.insert(lane.clone(), is_running);
         if !is_running {
-            self.subtasks.spawn(lane::drain(store.clone(), self.clients.clone(), lane));
+            self.subtasks.spawn(boxed(lane::drain(store.clone(), self.clients.clone(), lane)));
         }
     }
 }

@@ -15,6 +15,8 @@ use zmesh::{
     Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, FarView, Node, NodeId,
     RelayReason, RequestError, StartError, Time, status,
 };
+use zmesh_base::erased;
+use zmesh_base::future::boxed;
 use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
 
 use crate::cli::output::failure::{Exit, Failure};
@@ -54,6 +56,7 @@ pub(crate) struct Client {
 impl Client {
     /// Starts a node and waits until one of the addresses responds. A command with a key file and a
     /// join token presents the token, unless its key is accepted without it.
+    #[erased]
     pub(crate) async fn connect(connect: &Connect) -> Result<Self, Failure> {
         connect.development.check()?;
         let Some((key_file, _)) = connect.access.application() else {
@@ -78,7 +81,7 @@ impl Client {
         match tokio::time::timeout(timeout, first).await {
             Ok(Ok(peer)) => {
                 let response_time = timeout.saturating_sub(deadline.saturating_since(clock.now()));
-                tokio::spawn(report_refusals(node.events()));
+                tokio::spawn(boxed(report_refusals(node.events())));
                 Ok(Self { node, peer, response_time, timeout, clock, deadline })
             }
             Ok(Err(failure)) => {
@@ -191,6 +194,7 @@ impl Client {
     }
 
     /// Disconnects gracefully, so that peers do not report the command as a dead node.
+    #[erased]
     pub(crate) async fn close(self) {
         self.node.stop().await;
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_node::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
 
 use super::attempt;
@@ -93,6 +94,7 @@ impl Backups {
     }
 
     /// Takes backups until the future is dropped.
+    #[erased]
     pub async fn run(mut self) -> Infallible {
         let tick = TICK_MAX.min(self.options.interval / 10);
         loop {
@@ -107,6 +109,7 @@ impl Backups {
         }
     }
 
+    #[erased]
     async fn step(&mut self) {
         let Some(cluster) = self.store.cluster() else {
             return self.reply(&Err(io::Error::other("the member has not joined a cluster yet")));

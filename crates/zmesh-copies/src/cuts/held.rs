@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
+use zmesh_base::erased;
+use zmesh_base::future::boxed;
 use zmesh_node::__private::{CutSource, copy_request, cut_clients};
 
 use super::wire::{CopyRequest, CutInfo, SessionInfo};
@@ -67,12 +69,12 @@ impl HeldCut {
     fn renewing(holders: Arc<CutHolders>) -> Self {
         let (stop, mut stopped) = oneshot::channel();
         let own = Arc::clone(&holders);
-        let renewal = holders.node.spawn(async move {
+        let renewal = holders.node.spawn(boxed(async move {
             while tokio::time::timeout(RENEWAL_INTERVAL, &mut stopped).await.is_err() {
                 own.tell_all(|session| CopyRequest::Renew { session }).await;
             }
             own.tell_all(|session| CopyRequest::Close { session }).await;
-        });
+        }));
         Self { holders, stop, renewal }
     }
 
@@ -192,6 +194,7 @@ async fn open(
         .map_err(|_| super::reader::malformed())
 }
 
+#[erased]
 async fn send(
     node: &Node,
     member: &NodeId,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
+use zmesh_base::future::boxed;
 use zmesh_base::limit;
 use zmesh_node::__private::copy_request;
 
@@ -127,7 +128,7 @@ impl CopyService {
             CopyRequest::Expect { name } => {
                 let mut expecting = self.expecting.lock();
                 while expecting.try_join_next().is_some() {}
-                expecting.spawn(cutter.expect(name));
+                expecting.spawn(boxed(cutter.expect(name)));
                 Ok(Bytes::new())
             }
             CopyRequest::Take { name } => {

@@ -19,6 +19,7 @@ use crate::log::subjects::{GroupDefinition, GroupStart, GroupTerms, GroupVerdict
 use crate::log::table::DefineGroup;
 use crate::log::{self, Log, Topic, is_name, request};
 use crate::subjects::{groups_from, restore_detail};
+use zmesh_base::erased;
 use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
@@ -142,6 +143,7 @@ impl DumpedGroup {
     /// Restores the consumer group, and returns whether it has the dump's position. A consumer
     /// group that has delivered records keeps its own position. The dump's processed jobs are
     /// recorded in either case, because the restored keys have their effects.
+    #[erased]
     pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<bool, kv::Error> {
         let topic = log.topic(self.topic);
         let name = self.position.name.clone();

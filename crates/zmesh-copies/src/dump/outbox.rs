@@ -1,6 +1,7 @@
 //! Shell: The consumer groups, cursors, feeds and pending records of a dump, as they are read and restored.
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use super::group::DumpedGroup;
 use super::line::{Blob, CursorLine, FeedLine, PendingLine, PeriodicLine, QueueLine, RecordLine};
@@ -98,6 +99,7 @@ impl OutboxPart {
 
     /// Restores the part, and returns the number of its records. Repeating that changes nothing.
     /// A consumer group that keeps its own position is added to `kept`, as its topic and name.
+    #[erased]
     pub(super) async fn restore(
         self,
         kv: &Kv,

@@ -8,6 +8,8 @@
 //! `N` increases each time. It skips numbers, because a topic can be renamed only within its Raft
 //! group, which depends on its name.
 
+use zmesh_base::erased;
+
 use super::checkpoint::{self, Promoted};
 use super::{MirrorError, What, target};
 use crate::codec::Wire;
@@ -115,6 +117,7 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
 /// They belong to the history of the replaced topic. If they stayed in the outbox, a promotion
 /// would append them to the copy, and repeat work that the other cluster has done. A standby keeps
 /// the scheduled records for an undo, so it passes false for `moves_scheduled`.
+#[erased]
 pub(super) async fn move_waiting(
     store: &Kv,
     topic: &Topic,
@@ -216,6 +219,7 @@ fn stem(name: &str) -> String {
 }
 
 /// Describes what the target's topic holds, for the operator who replaces it.
+#[erased]
 pub(super) async fn describe(
     source: &Node,
     topic: &Topic,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_transport::keys::KeyPair;
 
 use super::legacy::PartMirrors;
@@ -59,6 +60,7 @@ impl ClusterMirror {
     ///
     /// Dropping the future stops the mirror. Another run resumes from its position within ten
     /// seconds.
+    #[erased]
     pub async fn run(&self) -> MirrorError {
         let mut whole =
             WholeMirror::new(&self.source, &self.target, &self.credentials, self.replaces);

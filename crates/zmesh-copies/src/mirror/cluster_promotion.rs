@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use zmesh_base::erased;
+
 use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;
 use super::{MirrorError, OPERATION_TIMEOUT, Promotion, What};
@@ -42,6 +44,7 @@ impl ClusterPromotion {
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
+#[erased]
 pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     let mut promotion = ClusterPromotion::default();
@@ -87,6 +90,7 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
 
 /// Applies the source's policy, and removes it from the notes so that it is applied once. The list
 /// of omitted parts stays in the notes, so that a repeated promotion reports it too.
+#[erased]
 async fn apply_notes(
     store: &Kv,
     notes: ClusterNotes,

@@ -1,5 +1,7 @@
 //! Shell: Compares the mirrored keys of two clusters, each at one revision.
 
+use zmesh_base::erased;
+
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::{Key, KeyContent, Keys, PinnedView};
 use crate::kv::{Error, KeyRange};
@@ -35,6 +37,7 @@ impl KeyComparison {
         Self { source: side(source), target: side(target) }
     }
 
+    #[erased]
     pub(super) async fn next(&mut self) -> Result<Option<KeyMatch>, Error> {
         self.source.fill().await?;
         self.target.fill().await?;

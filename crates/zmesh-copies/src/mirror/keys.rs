@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -68,6 +69,7 @@ struct KeyMirror<'a> {
 }
 
 /// Copies until an error occurs.
+#[erased]
 pub(super) async fn copy(
     mirror: &Mirror,
     target: &Kv,
@@ -133,6 +135,7 @@ pub(super) async fn undo(target: &Kv, prefix: &str) -> Result<u64, MirrorError> 
 }
 
 impl KeyMirror<'_> {
+    #[erased]
     async fn run(&mut self, clusters: &Clusters, is_new: bool) -> Result<Infallible, MirrorError> {
         let other = self.position().filter(|it| it.cluster != clusters.source);
         if let Some(position) = other.filter(|_| !self.mirror.may_replace()) {
@@ -257,6 +260,7 @@ impl KeyMirror<'_> {
 
     /// Makes the target's keys equal to the source's, and returns the source revision that was
     /// copied.
+    #[erased]
     async fn copy_all(&mut self) -> Result<Revision, kv::Error> {
         let (source, _source_pin) = PinnedView::pinned(&self.source).await?;
         let (target, _target_pin) = PinnedView::pinned(self.target).await?;
@@ -328,6 +332,7 @@ impl KeyMirror<'_> {
         }
     }
 
+    #[erased]
     async fn copy_changes(
         &mut self,
         from: Revision,
@@ -415,6 +420,7 @@ impl KeyMirror<'_> {
         Ok(self.report(&PinnedView::of_history(&self.source, *position, *time), end).await?)
     }
 
+    #[erased]
     async fn review_outbox(&mut self, view: &PinnedView) -> Result<(), kv::Error> {
         self.holder.advance(view.revision.number, &mut self.writer).await?;
         let notes = &mut self.checkpoint.outbox;
@@ -423,6 +429,7 @@ impl KeyMirror<'_> {
 
     /// Counts the source's waiting records that are not held. It runs before changes are copied, so
     /// that a checkpoint never covers keys whose waiting records it omits.
+    #[erased]
     async fn inspect_outbox(&mut self) -> Result<(), kv::Error> {
         self.checkpoint.outbox.waiting =
             outbox::waiting(&self.source, |it| !self.holder.holds(it)).await?;
@@ -430,6 +437,7 @@ impl KeyMirror<'_> {
         Ok(())
     }
 
+    #[erased]
     async fn note_jobs(&mut self, view: &PinnedView) -> Result<(), kv::Error> {
         let notes = &mut self.checkpoint.outbox;
         let standby = if self.is_chained {
@@ -466,6 +474,7 @@ impl KeyMirror<'_> {
         }
     }
 
+    #[erased]
     async fn write(&mut self, window: &ChangeWindow, view: &PinnedView) -> Result<(), kv::Error> {
         // A window may need several edits. After a crash between them, replaying the whole window
         // is harmless, but replaying only its first revisions would patch collections that are
@@ -513,6 +522,7 @@ impl KeyMirror<'_> {
     }
 
     /// Writes a key of `view` with its note, by the steps of a patch or else as a whole.
+    #[erased]
     async fn put(
         &mut self,
         view: &PinnedView,
@@ -529,6 +539,7 @@ impl KeyMirror<'_> {
     }
 
     /// Records that the target has the keys of `view`, and that the source has just reported `end`.
+    #[erased]
     async fn report(&mut self, view: &PinnedView, end: u64) -> Result<(), kv::Error> {
         self.review_outbox(view).await?;
         self.inspect_outbox().await?;

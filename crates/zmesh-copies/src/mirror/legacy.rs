@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_base::time::Time;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -132,6 +133,7 @@ impl Supervisor<'_> {
         }
     }
 
+    #[erased]
     async fn round(&mut self) -> Result<(), MirrorError> {
         // The mirror of the keys checks both clusters, so nothing else is touched until it has a
         // position in this source.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
+use zmesh_base::erased;
 use zmesh_protocol::replica::copy::StandbyPhase;
 
 use super::all_keys;
@@ -128,6 +129,7 @@ pub struct Undone {
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
+#[erased]
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
     if is_of_standby(&store, what).await? {
@@ -189,6 +191,7 @@ pub async fn force_undo(target: &Node, what: &What) -> Result<Undone, MirrorErro
     bring_back(target, what, true).await
 }
 
+#[erased]
 async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
     let store = Kv::new(target);
     let nothing = MirrorError::NothingSetAside(what.clone());
@@ -304,6 +307,7 @@ async fn redelivered(topic: Option<Topic>) -> Result<BTreeMap<String, u64>, log:
 }
 
 /// Records the promotion and makes the data writable.
+#[erased]
 async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion>, MirrorError> {
     let topic = topic_of(store, what);
     let is_new = is_mirror(store, what).await?;
@@ -351,6 +355,7 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
 
 /// Removes the mark and the checkpoint, and completes the record. Returns false if a process that
 /// has yet to notice the promotion wrote the checkpoint meanwhile.
+#[erased]
 async fn make_writable(
     store: &Kv,
     what: &What,
@@ -433,6 +438,7 @@ async fn exclude_processes(store: &Kv, what: &What, is_undo: bool) -> Result<(),
 
 /// Fails if the mirror was promoted. With `may_override`, deletes the record instead, provided that
 /// the mirror can begin.
+#[erased]
 pub(super) async fn admit(
     mirror: &Mirror,
     store: &Kv,

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
@@ -134,6 +135,7 @@ impl Replacement {
         Ok(true)
     }
 
+    #[erased]
     pub(super) async fn load(target: &Kv, prefix: &str) -> Result<Option<Self>, Error> {
         let Some((entry, attributes)) = target.get(manifest_key(prefix)).with_attributes().await?
         else {
@@ -207,6 +209,7 @@ impl Replacement {
 
     /// Sets the expiry of the kept keys and their manifest. If the cluster's feature level has no
     /// expiry, deletes them instead.
+    #[erased]
     pub(super) async fn retire(&self, target: &Kv) -> Result<(), Error> {
         if self.expires_at.is_some() {
             return Ok(());
@@ -261,6 +264,7 @@ impl Replacement {
         Ok(restored)
     }
 
+    #[erased]
     async fn restore(
         &self,
         view: &PinnedView,

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::standby_groups::state_of;
@@ -179,6 +180,7 @@ pub(super) async fn expire_leased(target: &Kv, prefix: &str) -> Result<u64, Erro
 }
 
 /// Makes the key of a note expire, and deletes the note. Returns whether the note was valid.
+#[erased]
 async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
     let name = note.key.slice(REVISIONS.len()..);
     let range = if note.key.len() == KEY_BYTES_MAX {

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -126,6 +127,7 @@ impl Standby {
     }
 
     /// The held records that a topic ending at offset `end` lacks.
+    #[erased]
     pub(crate) async fn tail(
         &self,
         view: &PinnedView,

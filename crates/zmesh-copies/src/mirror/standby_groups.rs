@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use zmesh_base::erased;
 use zmesh_node::__private::submit_copy;
 use zmesh_protocol::replica::copy::{self, CopyCommand, CopyQuery, CopyVerdict, StandbyState};
 
@@ -21,6 +22,7 @@ use crate::service::Service;
 pub(super) struct StandbyGroups(Vec<Client>);
 
 impl StandbyGroups {
+    #[erased]
     pub(super) async fn of(node: &Node) -> Result<Self, kv::Error> {
         let client = |it: Service| Client::new(node, it.name()).with_timeout(OPERATION_TIMEOUT);
         let store = client(Service::Store).pinned().await?;
@@ -56,6 +58,7 @@ impl StandbyGroups {
         Some(usize::from(group_of(topic, count)) + 1)
     }
 
+    #[erased]
     pub(super) async fn submit(
         &self,
         group: usize,
@@ -77,6 +80,7 @@ impl StandbyGroups {
     }
 
     /// How much of each topic the cluster has.
+    #[erased]
     pub(super) async fn positions(&self) -> Result<Vec<TopicPosition>, kv::Error> {
         let mut all = Vec::new();
         for client in &self.0[1..] {

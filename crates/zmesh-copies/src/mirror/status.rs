@@ -8,6 +8,7 @@ mod standby;
 use std::fmt;
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
 
 use super::What;
@@ -149,6 +150,7 @@ pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
 /// # Cancel safety
 ///
 /// Dropping the future has no effect.
+#[erased]
 pub async fn reports(target: &Node) -> Result<Vec<Report>, kv::Error> {
     let store = Kv::new(target);
     let standby = state_of(&store).await?;
@@ -177,6 +179,7 @@ pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
 /// # Cancel safety
 ///
 /// Dropping the future has no effect.
+#[erased]
 pub async fn known_with_log(store: &Replica, log: &[Replica], now: u64) -> Vec<Report> {
     // Log time stands still on a replica without a leader, which must not look like contact.
     let now = now.saturating_add_signed(store.clock_skew_ms().unwrap_or(0).saturating_neg());

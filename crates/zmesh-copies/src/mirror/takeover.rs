@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use zmesh_base::erased;
 use zmesh_base::feature::LEVEL_MAX;
 
 use super::checkpoint::{self, Promoted};
@@ -41,6 +42,7 @@ pub(super) async fn standby(
 }
 
 /// Appends the held records that the keys depend on to a topic that is still a mirror.
+#[erased]
 pub(super) async fn append_tail(
     store: &Kv,
     topic: &Topic,
@@ -102,6 +104,7 @@ async fn copy(
 }
 
 /// Adds entries of the source to this store's outbox, once.
+#[erased]
 pub(super) async fn requeue(store: &Kv, entries: Vec<WaitingEntry>) -> Result<(), kv::Error> {
     for entry in entries {
         store.change_outbox(&entry.into_command(store.client().node().unique_id())).await?;
@@ -111,6 +114,7 @@ pub(super) async fn requeue(store: &Kv, entries: Vec<WaitingEntry>) -> Result<()
 
 /// Records in the store which copied jobs already have their effects in the copied keys, so that
 /// they are not applied again. Only the pairs of mirrors that include `what` are handled.
+#[erased]
 pub(super) async fn adopt_jobs(
     store: &Kv,
     what: &What,

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::OPERATION_TIMEOUT;
@@ -149,6 +150,7 @@ async fn submit(topic: &Topic, id: u64, action: MirrorAction) -> Result<(NodeId,
 
 /// Appends records, preserving offsets and timestamps, to the topic with this id, provided
 /// that its next offset is still `next`. Returns the new next offset.
+#[erased]
 pub(crate) async fn copy(
     topic: &Topic,
     id: u64,

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_base::watch;
 
 use super::checkpoint::{self, MirrorCheckpoint};
@@ -121,6 +122,7 @@ impl TopicMirror<'_> {
     }
 
     /// Copies the records and the scheduled records.
+    #[erased]
     async fn follow(&self) -> Result<Infallible, MirrorError> {
         let mut tombstones = Tombstones::default();
         let mut tail = self.source.tail_at(&self.origin.at(self.next()));

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use zmesh_base::erased;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::standby_groups::state_of;
@@ -20,6 +21,7 @@ struct Upstream {
 }
 
 /// Fails if any of the data came from the target. Otherwise stores where it came from.
+#[erased]
 pub(super) async fn trace(
     mirror: &Mirror,
     source_id: Option<Uuid>,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use zmesh_base::erased;
 use zmesh_protocol::join::{Contact, Token};
 use zmesh_transport::__private::{OTHER_KEY, look_up};
 
@@ -25,6 +26,7 @@ pub(super) async fn replacement(token: &Token, address: &Address) -> Option<Cont
 
 /// The member to dial at `address` after its link has closed for this reason. Behind a load balancer
 /// that can be the same one again, since each connection may reach another.
+#[erased]
 pub async fn member_to_dial(token: &Token, address: &Address, reason: &str) -> Option<Contact> {
     let (node, key) = look_up(address, token.cluster_key()?).await?;
     (address.key() != Some(key) || reason == OTHER_KEY)

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use zmesh_base::erased;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
 
@@ -52,6 +53,7 @@ pub struct Rotated {
 /// # Cancel safety
 ///
 /// Dropping the future may replace the credentials with tokens that nobody has. Rotate them again.
+#[erased]
 pub async fn rotate(
     access: &Access,
     name: &NodeId,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_protocol::access::{Change, Policy, Redemption, Rejected};
 use zmesh_protocol::join::{Admission, Application, SUBJECT};
 
@@ -32,6 +33,7 @@ pub fn serve(node: &Node, log_groups: u16) -> Result<(), RegisterError> {
     Ok(())
 }
 
+#[erased]
 async fn admit(call: Call, log_groups: u16) -> Result<Bytes, HandlerError> {
     let node = call.peer.node();
     let malformed = || HandlerError::refused("the application is malformed");

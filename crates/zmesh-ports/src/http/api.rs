@@ -1,6 +1,7 @@
 //! Dispatches each route to its handler.
 
 use hyper::{Response, StatusCode};
+use zmesh_base::erased;
 
 use super::contract;
 use super::health::{self, Health};
@@ -38,6 +39,7 @@ mod whoami;
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// Handles a request that meets the [contract] of its route.
+#[erased]
 pub(super) async fn handle(
     mesh: &Mesh,
     traffic: &RouteMetrics,

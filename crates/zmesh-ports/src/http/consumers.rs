@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_node::log::consumers::table::{ListOldest, ListPaused};
 
 use crate::codec::{Malformed, Row};
@@ -87,6 +88,7 @@ impl GroupSource {
 
 impl Consumers {
     /// Queries the given Raft groups of the log, and skips those that do not respond.
+    #[erased]
     pub(super) async fn of(
         sources: &[GroupSource],
         mirrors: &[Report],

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
+use zmesh_base::future::boxed;
 
 use super::output::ReplyBudget;
 use super::watchers::{ChangeBacklog, WatchedKeys, Watchers};
@@ -55,7 +56,8 @@ impl WatchFeed {
         let before = watchers.prefix.clone();
         let result = change(&mut watchers);
         if watchers.prefix != before {
-            let start = |prefix| tokio::spawn(Arc::clone(self).run(KeyRange::prefix(prefix)));
+            let start =
+                |prefix| tokio::spawn(boxed(Arc::clone(self).run(KeyRange::prefix(prefix))));
             let task = watchers.prefix.clone().map(|prefix| start(prefix).abort_handle());
             std::mem::replace(&mut *self.task.lock(), task).inspect(AbortHandle::abort);
         }

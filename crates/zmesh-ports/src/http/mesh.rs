@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use zmesh_base::erased;
 use zmesh_node::__private::is_stalled;
 use zmesh_protocol::codec::Row;
 
@@ -125,6 +126,7 @@ impl Mesh {
     }
 
     /// Returns the node's status, plus missing links and latencies.
+    #[erased]
     pub(super) async fn overview(&self) -> Overview {
         let log = self.host.as_ref().map(Host::log).unwrap_or_default();
         let store = self.host.as_ref().map(Host::store);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use zmesh_base::erased;
 
 use super::decoder::Message;
 use super::headers;
@@ -215,6 +216,7 @@ pub(super) fn offer(
 }
 
 /// Sends a call to NATS clients as a request, and waits for the first reply.
+#[erased]
 async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answer, HandlerError> {
     let gone = || HandlerError::declined("the NATS client has unsubscribed");
     let failed = |problem: Problem| HandlerError::new(problem.code, problem.message);

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::yield_now;
 use tokio::time::timeout;
+use zmesh_base::erased;
 
 use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};
@@ -332,6 +333,7 @@ impl Router {
         }
     }
 
+    #[erased]
     async fn pass_on_queued(&self) {
         let (strays, _) = std::mem::take(&mut *self.strays.lock());
         let mut dropped = 0_u64;

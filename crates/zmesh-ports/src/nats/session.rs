@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Buf;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use zmesh_base::erased;
 
 use super::calls::ClientCalls;
 use super::decoder::{self, Message, NatsInput, Operation};
@@ -226,6 +227,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    #[erased]
     async fn serve(&mut self, mut stop: watch::Receiver<()>) -> Result<Infallible, CloseReason> {
         let port = self.port;
         let client = self.client;

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
+use zmesh_base::future::boxed;
 use zmesh_node::__private::report_certificate;
 
 use super::caller::{Caller, Gate};
@@ -102,10 +103,10 @@ impl Listening {
         let (stop, stopping) = watch::channel(());
         let (ended, stopped) = oneshot::channel();
         let run = move || {
-            runtime.spawn(background);
-            runtime.spawn(Arc::clone(&gate).follow());
+            runtime.spawn(boxed(background));
+            runtime.spawn(boxed(Arc::clone(&gate).follow()));
             if let Some(certificate) = &certificate {
-                runtime.spawn(Arc::clone(certificate).follow(P::NAME));
+                runtime.spawn(boxed(Arc::clone(certificate).follow(P::NAME)));
             }
             runtime.block_on(async {
                 match tokio::net::TcpListener::from_std(listener) {
@@ -164,7 +165,13 @@ async fn accept<P: Port>(
                 tune(&stream);
                 let stream = ClientStream::new(stream, address, certificate.clone());
                 let (caller, evicted) = gate.enter();
-                connections.spawn(serve(Arc::clone(&port), stream, caller, evicted, stop.clone()));
+                connections.spawn(boxed(serve(
+                    Arc::clone(&port),
+                    stream,
+                    caller,
+                    evicted,
+                    stop.clone(),
+                )));
             }
             Err(error) if lacks_descriptors(&error) && gate.evict() => {}
             Err(error) => {

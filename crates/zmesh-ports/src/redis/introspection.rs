@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::decoder::COMMAND_BYTES_MAX;
@@ -49,6 +50,7 @@ pub(super) fn policy(usage: &Usage) -> &'static str {
     if usage.eviction == Eviction::Off { "noeviction" } else { "volatile-lru" }
 }
 
+#[erased]
 pub(super) async fn config(port: &Shared, args: &mut Args<'_>) -> Answer {
     if args.option(&["GET", "SET"]).ok_or_else(|| args.unknown_subcommand())? == "SET" {
         return configure(port, args.pairs()?).await.map(|()| OK);

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, yield_now};
 use uuid::Uuid;
+use zmesh_base::erased;
+use zmesh_base::future::boxed;
 
 pub(super) use self::coverage::DeliveredBy;
 use self::coverage::FeedCoverage;
@@ -110,6 +112,7 @@ pub(super) fn may_match(prefix: &[u8], is_pattern: bool) -> bool {
 
 impl NotificationFeeds {
     /// Starts at the current revision. Only [`FeedSource::Keyspace`] fails without the store.
+    #[erased]
     pub(super) async fn join(&self, kv: &Kv, source: FeedSource) -> Answer<Notifications> {
         let slot = &self.0[source as usize];
         let running = || slot.lock().upgrade().filter(|it| it.routes.lock().end.is_none());
@@ -149,11 +152,12 @@ impl NotificationFeed {
         let progress = watch::Sender::new(());
         let budget = kv.client().node().budget().clone();
         let clock = kv.client().node().clock();
-        task.spawn(distribute(reader, Arc::clone(&routes), progress.clone(), budget, clock));
+        task.spawn(boxed(distribute(reader, Arc::clone(&routes), progress.clone(), budget, clock)));
         Self { routes, progress, kv: kv.clone(), _task: task }
     }
 }
 
+#[erased]
 async fn distribute(
     mut reader: NotificationReader,
     routes: Arc<Mutex<NotificationRoutes>>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::codec::Row;
 
@@ -50,17 +51,16 @@ pub(super) async fn run(
     is_write: bool,
     cluster: Option<Uuid>,
 ) -> Answer<Outcome> {
-    // The futures are boxed, because they are large and rarely needed.
     if !port.store.is_extended()
         && batch.commands.iter().any(|words| is_about_scripts(words))
-        && !Box::pin(learns_extension(&port.store)).await?
-        && let Some(outcome) = Box::pin(run_at_port(port, batch)).await?
+        && !learns_extension(&port.store).await?
+        && let Some(outcome) = run_at_port(port, batch).await?
     {
         return Ok(outcome);
     }
     let mut outcome = port.store.run(batch, is_write, cluster).await?;
     if outcome.end == BatchEnd::Failed(NO_LUA) && batch.watched.is_none() {
-        let outcome = Box::pin(run_at_port(port, batch)).await?;
+        let outcome = run_at_port(port, batch).await?;
         return Ok(outcome.unwrap_or_else(|| outcome_of(&NO_LUA.into(), batch)));
     }
     if !outcome.published.is_empty() {
@@ -74,7 +74,7 @@ pub(super) async fn run(
 /// may run the script again.
 pub(super) async fn kill(store: &Store) -> Answer {
     if !store.has(Feature::LargeRedis) {
-        Box::pin(learns_extension(store)).await?;
+        learns_extension(store).await?;
     }
     let was_killed = if !store.has(Feature::LargeRedis) {
         query(store, &KillScript {}).await?
@@ -127,12 +127,14 @@ fn is_about_scripts(words: &[Bytes]) -> bool {
 }
 
 /// Whether the store has level 4. A client learns the level with its first response.
+#[erased]
 async fn learns_extension(store: &Store) -> Answer<bool> {
     transact(store, Vec::new(), Vec::new(), false).await.map(|_| store.is_extended())
 }
 
 /// Runs a pipeline up to its first command about scripts, or that command if nothing precedes it.
 /// Returns `None` if the port cannot run it.
+#[erased]
 async fn run_at_port(port: &Shared, batch: &RedisBatch) -> Answer<Option<Outcome>> {
     if batch.watched.is_some() {
         return Ok(None);

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
+use zmesh_base::erased;
 
 use super::channels::Channels;
 use super::clients::ClientEntry;
@@ -54,6 +55,7 @@ const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
 
 /// Serves a connection until it closes.
+#[erased]
 pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }: Connection<'_>) {
     let Ok(local_address) = stream.local_address() else { return };
     let (registered, killed) =

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
 use zmesh_node::__private::{
@@ -196,9 +197,8 @@ impl Store {
                 kept_seed.map_or_else(|| self.time_and_seed(batch, is_write, now), |it| (now, it));
             batch.allows_spooling = self.has(Feature::LargeRedis);
             batch.commits_messages = (is_slow && is_write) && self.has(Feature::CommittedMessages);
-            // The future is boxed, because it is large and rarely needed.
             let applied = if is_slow {
-                Box::pin(request_slowly(client, batch, is_write, self.leader_timeout)).await
+                request_slowly(client, batch, is_write, self.leader_timeout).await
             } else {
                 request(client, batch, is_write).await
             };
@@ -214,7 +214,7 @@ impl Store {
                 problem => problem,
             })?;
             if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
-                applied.response = Box::pin(spool::fetch(client, spooled, only_reads)).await?;
+                applied.response = spool::fetch(client, spooled, only_reads).await?;
             }
             if !only_reads && applied.response.len() > SMALL_BYTES_MAX {
                 let secured = self.pops.secure(client.node().budget(), batch, applied.response);
@@ -311,6 +311,7 @@ async fn request(client: &Client, batch: &RedisBatch, is_write: bool) -> Result<
 }
 
 /// Like [`request`], for a batch that may be slow or larger than a message.
+#[erased]
 async fn request_slowly(
     client: &Client,
     batch: &RedisBatch,
@@ -348,7 +349,7 @@ async fn attempt_slowly(
     };
     let work = pin!(async {
         if batch.allows_spooling && spool::is_needed(batch) {
-            Box::pin(spool::run(client, batch, has_script(batch))).await
+            spool::run(client, batch, has_script(batch)).await
         } else {
             request(client, batch, is_write).await
         }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use zmesh_base::erased;
 
 use crate::access::{Identity, Verb};
 use crate::kv::VALUE_BYTES_MAX;
@@ -89,6 +90,7 @@ impl Topics {
         Ok(self.topic(key)?.group(String::from_utf8_lossy(name)))
     }
 
+    #[erased]
     pub(super) async fn run(
         &self,
         caller: &Caller,
@@ -98,6 +100,7 @@ impl Topics {
         self.execute(caller, name, args).await.map_err(|Failure(error)| error)
     }
 
+    #[erased]
     async fn execute(&self, caller: &Caller, name: &str, args: &mut Args<'_>) -> Answer {
         match name {
             "xadd" => add(&self.topic(args.word()?)?, args).await,
@@ -180,6 +183,7 @@ impl Topics {
         Ok((entries, true))
     }
 
+    #[erased]
     async fn read(&self, caller: &Caller, reading: &Reading<'_>) -> Answer {
         let ([key], [id]) = (reading.keys, reading.ids) else {
             return Err("ERR a topic is read by itself".into());

@@ -75,8 +75,9 @@ pub(super) async fn drain(store: Leader, clients: RelayClients, lane: Lane) -> L
         has_relayed: false,
         is_empty: false,
     };
-    store.run(|| new.clone()).await;
-    new.lane
+    let lane = new.lane.clone();
+    store.run(move || new.clone()).await;
+    lane
 }
 
 impl LeaderTask for LaneRelay {

@@ -137,7 +137,9 @@ async fn dump(
     }
     let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
-    let out = BufWriter::with_capacity(BUFFER_BYTES, &mut *target);
+    let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, &mut *target);
+    // Backups write to the same type, so the export is compiled once.
+    let out: &mut dyn Write = &mut buffered;
     with_deadline(client, export.write_with_report(out, &mut on_progress))
         .await?
         .map_err(|error| failed(&error, args))

@@ -11,6 +11,7 @@ use zmesh::mirror::{
     Report, State, Status, What,
 };
 use zmesh::{Address, Effect, ErrorCode, Node};
+use zmesh_base::future::boxed;
 
 use crate::cli::connect::client::{self, Client};
 use crate::cli::output::failure::{Exit, Failure};
@@ -163,7 +164,7 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     let source = start_source(&args.source, &args.connect)?;
     let target = client::start(cluster, connect, access)?;
     for node in [&source, &target] {
-        tokio::spawn(client::report_refusals(node.events()));
+        tokio::spawn(boxed(client::report_refusals(node.events())));
     }
     let copying = async {
         let Some(what) = args.what.what() else {

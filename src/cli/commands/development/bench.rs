@@ -16,6 +16,7 @@ use zmesh::report::usage::{self, Machine};
 use zmesh::transport::Kind;
 use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Node, NodeId};
+use zmesh_base::future::boxed;
 
 use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
@@ -233,10 +234,10 @@ struct BenchTarget {
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let plans = plans(args, context)?;
     let (stop_sender, stop) = tokio::sync::watch::channel(false);
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         interrupted().await;
         stop_sender.send_replace(true);
-    });
+    }));
     let mut reports = Vec::new();
     let mut panels = Vec::new();
     let mut target = None::<BenchTarget>;

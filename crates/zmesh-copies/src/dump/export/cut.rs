@@ -15,6 +15,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use zmesh_base::erased;
+
 use super::ExportError;
 use super::groups::DumpedGroups;
 use super::queues::DumpedQueues;
@@ -81,6 +83,7 @@ impl Cut {
 
     /// Returns `None` if the log cannot be cut at the view's revision. `earlier` and `groups` were
     /// read before the view was taken.
+    #[erased]
     async fn at(
         kv: &Kv,
         log: &Log,
@@ -146,6 +149,7 @@ impl Cut {
 
     /// Returns the current state of a topic, if the dump may include all of it: it is the same
     /// topic, and the outbox has appended nothing to it since the cut.
+    #[erased]
     pub(super) async fn latest(&self, topic: &Topic) -> Result<Option<TopicView>, ExportError> {
         let Some((noted, mark)) = self.topics.get(topic.name()) else { return Ok(None) };
         if self.standby.end_of(topic.name()).is_some() {
@@ -190,6 +194,7 @@ fn flatten(error: kv::Error) -> ExportError {
     if let kv::Error::Log(error) = error { error.into() } else { error.into() }
 }
 
+#[erased]
 async fn list(log: &Log) -> Result<Vec<(String, TopicView)>, log::Error> {
     let mut all = Vec::new();
     let mut after = String::new();

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::subjects::history;
@@ -38,6 +39,7 @@ pub(super) struct Numbering<'a> {
 
 impl DumpedGroups {
     /// Reads the positions, unless the cluster's own release could not restore them.
+    #[erased]
     pub(super) async fn read(
         kv: &Kv,
         log: &Log,

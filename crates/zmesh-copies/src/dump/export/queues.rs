@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use zmesh_base::erased;
+use zmesh_base::future::boxed;
 
 use crate::dump::line::{Line, QueueLine};
 use crate::kv::whole::concurrently;
@@ -30,6 +32,7 @@ pub(super) struct DumpedQueues {
 
 impl DumpedQueues {
     /// Finds the queues among these topics.
+    #[erased]
     pub(super) async fn find(log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
         let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
         let lines = concurrently(reads).await?.into_iter().flatten();
@@ -54,12 +57,12 @@ impl DumpedQueues {
         let topics = held.clone();
         let holder = name.clone();
         let mut renewal = JoinSet::new();
-        renewal.spawn(async move {
+        renewal.spawn(boxed(async move {
             loop {
                 tokio::time::sleep(HOLD_DURATION / 4).await;
                 hold_all(&topics, &holder, HOLD_DURATION).await;
             }
-        });
+        }));
         Self { lines, held, name, renewal: renewal.into() }
     }
 

@@ -3,6 +3,7 @@
 //! Small collections are read ahead concurrently, and large ones page by page, so neither the
 //! number of keys nor the size of one determines how much memory is used.
 
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_base::future::{BoxFuture, boxed};
 
 use super::key::{
     ElementsCost, Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, string_cost,
@@ -88,16 +91,17 @@ pub(crate) struct Rows {
 
 impl PinnedView {
     /// Pins the current state. See [`Kv::snapshot`] for stores that cannot do that.
+    #[erased]
     pub(crate) async fn pinned(kv: &Kv) -> Result<(Self, Pin), Error> {
         let mut snapshot = kv.snapshot().await?;
         let view = Self::of_history(kv, snapshot.revision, snapshot.time);
         let (stop, mut stopped) = oneshot::channel();
-        let task = kv.client().node().spawn(async move {
+        let task = kv.client().node().spawn(boxed(async move {
             while tokio::time::timeout(PIN_INTERVAL, &mut stopped).await.is_err() {
                 snapshot.keep_alive().await;
             }
             snapshot.release().await;
-        });
+        }));
         Ok((view, Pin { stop, task }))
     }
 
@@ -237,6 +241,7 @@ impl PinnedView {
 
     /// Reads the rows with these sorted names, and possibly others. One scan finds all of them if
     /// few other rows lie between them.
+    #[erased]
     async fn rows_named(&self, mut names: Vec<Bytes>) -> Result<BTreeMap<Bytes, Entry>, Error> {
         let (Some(first), Some(last), 1..) = (names.first(), names.last(), self.revision.number)
         else {
@@ -290,6 +295,7 @@ impl Keys {
         Self { has_shadowed: true, ..self }
     }
 
+    #[erased]
     pub(crate) async fn next(&mut self) -> Result<Option<Key>, Error> {
         if self.ahead.is_empty() {
             let mut bytes = 0;
@@ -337,6 +343,7 @@ impl Keys {
 }
 
 impl Elements {
+    #[erased]
     pub(crate) async fn next(&mut self) -> Result<Option<StoredElement>, Error> {
         if let Some(index) = self.index.take() {
             return Ok(Some(index));
@@ -356,6 +363,7 @@ impl Elements {
 }
 
 impl Rows {
+    #[erased]
     pub(crate) async fn next(&mut self) -> Result<Option<Entry>, Error> {
         self.peek().await?;
         Ok(self.page.pop_front())
@@ -406,6 +414,21 @@ fn element_rows(header: &Header) -> KeyRange {
 pub(crate) async fn concurrently<T: Send + 'static>(
     operations: Vec<impl Future<Output = Result<T, Error>> + Send + 'static>,
 ) -> Result<Vec<T>, Error> {
+    let mut erased = Vec::new();
+    for operation in operations {
+        erased.push(boxed(async { Ok(Box::new(operation.await?) as AnyResult) }));
+    }
+    let results = run_concurrently(erased).await?.into_iter();
+    Ok(results.map(|result| *result.downcast().expect("each operation returns a `T`")).collect())
+}
+
+/// A result of any type, so that the tasks and their order are compiled once.
+type AnyResult = Box<dyn Any + Send>;
+
+#[erased]
+async fn run_concurrently(
+    operations: Vec<BoxFuture<'static, Result<AnyResult, Error>>>,
+) -> Result<Vec<AnyResult>, Error> {
     let mut waiting = operations.into_iter().enumerate();
     let mut running = JoinSet::new();
     let mut results = BTreeMap::new();

@@ -11,6 +11,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::key::{Key, KeyContent, StoredElement};
@@ -108,6 +109,7 @@ impl Writer {
     }
 
     /// Applies the steps that were pushed, if there are any.
+    #[erased]
     pub(crate) async fn flush(&mut self) -> Result<(), Error> {
         if self.steps.is_empty() {
             self.written += take(&mut self.pending);
@@ -117,6 +119,7 @@ impl Writer {
     }
 
     /// Applies the steps that were pushed, and the mark even if there are none.
+    #[erased]
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         let mut edit = KvEdit::default();
         let pending = take(&mut self.pending);
@@ -147,6 +150,7 @@ impl Writer {
     }
 
     /// Returns the steps that make `name` a copy of `key`, which is read from `view`.
+    #[erased]
     pub(crate) async fn copy(
         &mut self,
         view: &PinnedView,

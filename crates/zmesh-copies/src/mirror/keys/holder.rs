@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::row_events;
 
@@ -203,6 +204,7 @@ impl<'a> OutboxHolder<'a> {
 
     /// Handles the change of one row. Returns the key that holds it, unless it is ignored or joins
     /// a chunk. The topic of an acknowledgement is added to `consumed`.
+    #[erased]
     async fn take(
         &mut self,
         event: Event,
@@ -251,6 +253,7 @@ impl<'a> OutboxHolder<'a> {
         Ok(None)
     }
 
+    #[erased]
     async fn finish(
         &mut self,
         revision: u64,

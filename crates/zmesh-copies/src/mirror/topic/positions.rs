@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use crate::log::control::MirrorAction;
@@ -129,6 +130,7 @@ impl Positions {
 
 impl PositionSender {
     /// Sets the positions in the copy, which has this id and ends at `end`.
+    #[erased]
     pub(super) async fn send(
         &mut self,
         positions: &Positions,

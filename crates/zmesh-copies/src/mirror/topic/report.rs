@@ -4,6 +4,8 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use zmesh_base::erased;
+
 use super::positions::{PositionSender, Positions};
 use super::scheduled::ScheduleVersion;
 use super::{POLL_INTERVAL, TopicMirror, start};
@@ -49,6 +51,7 @@ impl<'a> TopicReporter<'a> {
         }
     }
 
+    #[erased]
     pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
         let copy = self.copy;
         let has_controls = self.check_controls().await?;

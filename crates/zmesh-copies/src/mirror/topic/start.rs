@@ -1,5 +1,6 @@
 //! Shell: Decides whether a topic mirror resumes, begins or replaces the target's topic.
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use crate::kv::{Condition, Kv, Operation, Revision};
@@ -21,6 +22,7 @@ pub(super) struct StartedCopy {
 }
 
 /// Makes the target's topic a mirror of the source's, unless it is one.
+#[erased]
 pub(super) async fn start(
     mirror: &Mirror,
     store: &Kv,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_replica::digest::RULES;
 
 use super::of_member;
@@ -48,6 +49,7 @@ pub struct ClusterComparison {
 /// # Cancel safety
 ///
 /// Dropping the future has no effect.
+#[erased]
 pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     let source_id =

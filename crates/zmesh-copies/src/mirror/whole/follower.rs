@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
+use zmesh_base::erased;
 use zmesh_base::time::{Clock, Time};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
@@ -160,6 +161,7 @@ impl StandbyRun {
         }
     }
 
+    #[erased]
     async fn take(
         &mut self,
         piece: StreamPiece,

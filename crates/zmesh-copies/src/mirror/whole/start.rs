@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
@@ -89,6 +90,7 @@ impl<'a> WholeMirror<'a> {
     }
 
     /// Begins a run and copies until an error occurs, or returns why no run has begun.
+    #[erased]
     pub(in crate::mirror) async fn attempt(&mut self) -> Result<NoRun, MirrorError> {
         let groups = StandbyGroups::of(self.target).await?;
         let state = state_of(&self.store).await?;
@@ -194,6 +196,7 @@ impl<'a> WholeMirror<'a> {
     }
 
     /// Prepares a target that is not yet a standby of this source, and returns its first note.
+    #[erased]
     async fn prepare(
         &self,
         groups: &StandbyGroups,
@@ -366,6 +369,7 @@ impl<'a> WholeMirror<'a> {
         Ok(StandbyRun::new(self.target, groups, &states, stored))
     }
 
+    #[erased]
     async fn follow(
         &self,
         mut follower: StandbyRun,

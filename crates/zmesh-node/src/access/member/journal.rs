@@ -1,5 +1,6 @@
 //! Shell: Appends the journal of policy changes to the audit topic, each change once.
 
+use zmesh_base::erased;
 use zmesh_protocol::access::AUDIT_TOPIC;
 
 use crate::access::audit::{AuditEvent, create, encode};
@@ -8,6 +9,7 @@ use crate::log::{self, Log, Refusal, Topic, TopicView};
 
 /// Appends the changes of the journal that the topic lacks. It may have some, because a leader can
 /// fail between its append and the removal of the changes from the journal.
+#[erased]
 pub(super) async fn append_changes(log: &Log, journal: &[PolicyChange]) -> Result<(), log::Error> {
     let topic = log.topic(AUDIT_TOPIC).existing();
     let view = match topic.view().await {

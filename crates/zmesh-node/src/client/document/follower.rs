@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::AbortHandle;
+use zmesh_base::erased;
 use zmesh_base::watch;
 
 use super::error::Error;
@@ -164,6 +165,7 @@ impl SharedDocument {
     }
 
     /// Loads all of the document's stored changes.
+    #[erased]
     async fn load(&self) -> Result<(), Error> {
         let kv = self.kv.pinned().await?;
         let mut pages = kv.list(record::changes(self.state.lock().holder.name())).pages();

@@ -1,5 +1,6 @@
 //! Shell: Moves a consumer group in the log, and then fences its earlier jobs in the store.
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::Jobs;
@@ -21,6 +22,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
+    #[erased]
     pub async fn move_to(&self, start: Start) -> Result<(), GroupError> {
         self.move_in_log(start).await?;
         let Jobs { kv, topic } = Jobs::beside(self.topic());

@@ -4,6 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use serde::Serialize;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::{Error, Jobs, Timing, encode};
@@ -204,6 +205,7 @@ impl StoredSchedule {
     }
 }
 
+#[erased]
 async fn list(kv: &Kv, prefix: Bytes, with_records: bool) -> Result<Vec<PeriodicStatus>, Error> {
     let mut all = Vec::new();
     let mut next = Some(Bytes::new());

@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::erased;
 
 use super::{Error, Jobs, decode, encode};
 use crate::error::ErrorCode;
@@ -164,6 +165,7 @@ impl JobHandle {
     /// # Cancel safety
     ///
     /// Safe to drop and to call again.
+    #[erased]
     pub async fn result_bytes(&self, wait: Duration) -> Result<Bytes, Error> {
         let watched = async {
             let result = self.stored().await?;
@@ -234,6 +236,7 @@ impl JobHandle {
     }
 
     /// Returns `None` while the job is unfinished.
+    #[erased]
     async fn check(&self) -> Result<Option<Bytes>, Error> {
         let get = async || Ok::<_, Error>(self.jobs.kv.get(self.key()).await?.map(|it| it.value));
         // In this order, because a result is stored before the log learns of its acknowledgement.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::erased;
 
 use super::results::is_empty_result;
 use super::{Error, Jobs, ResultKey, encode};
@@ -75,6 +76,7 @@ impl Jobs {
     /// # Cancel safety
     ///
     /// If the future is dropped, the job is either complete or retried.
+    #[erased]
     pub async fn complete(&self, delivery: Delivery, result: Bytes) -> Result<(), Error> {
         let Some(wanted) = result_key(&delivery) else { return Ok(delivery.ack().await?) };
         let Err(error) = self.store(&delivery, wanted, result).await else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Identity;
 
@@ -231,6 +232,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn pinned(&self) -> Result<Self, Error> {
         Ok(Self { client: self.client.pinned().await?, ..self.clone() })
     }
@@ -406,6 +408,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn state(&self) -> Result<State, Error> {
         Ok(self.ask(Respondent::Leader, &GetState {}, 0, None).await?.found)
     }
@@ -450,6 +453,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the grant. An unused lease simply expires.
+    #[erased]
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         loop {
             let kv = self.pinned().await?;

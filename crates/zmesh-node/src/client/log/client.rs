@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_base::erased;
 use zmesh_protocol::access::Identity;
 
 use super::command::answer::TopicView;
@@ -188,6 +189,7 @@ impl Log {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn topics(
         &self,
         prefix: &str,
@@ -219,6 +221,7 @@ impl Log {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn group_count(&self) -> Result<u16, Error> {
         if let Some(groups) = self.groups.get() {
             return Ok(*groups);

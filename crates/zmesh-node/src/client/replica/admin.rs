@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;
@@ -144,6 +145,7 @@ impl Admin {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
+    #[erased]
     pub async fn remove(&self, member: &NodeId, timeout: Duration) -> Result<Applied, ClientError> {
         let deadline = self.clock.now() + timeout;
         let roster = self.members(timeout).await?;
@@ -249,6 +251,7 @@ impl Admin {
 
     /// Asks the replica that the locator chooses, until one responds or the timeout expires. The
     /// request may be executed twice.
+    #[erased]
     async fn ask(
         &self,
         subject: &str,

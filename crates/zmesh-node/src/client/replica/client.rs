@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use uuid::Uuid;
+use zmesh_base::erased;
 use zmesh_protocol::access::Identity;
 
 use super::ack::{self, Acknowledged, Acks, Applied};
@@ -302,6 +303,7 @@ impl Client {
 
     /// Waits until a replica of a formed cluster is connected, and returns what the replicas have
     /// announced.
+    #[erased]
     async fn await_cluster(&self, deadline: Time) -> Result<ClusterInfo, ClientError> {
         let mut attempts = RetryState::read_only();
         loop {
@@ -534,6 +536,7 @@ impl Client {
     }
 
     /// Submits something other than a command, until it is answered.
+    #[erased]
     pub(crate) async fn submit_repeatable(&self, bytes: Bytes) -> Result<Bytes, ClientError> {
         let deadline = self.clock.now() + self.timeout;
         let mut attempts = RetryState::numbered().of(self.cluster);
@@ -617,6 +620,7 @@ impl Client {
     }
 
     /// Sends a read-only operation.
+    #[erased]
     async fn query_as(
         &self,
         operation: OperationKind,

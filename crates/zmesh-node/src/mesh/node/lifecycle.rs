@@ -22,6 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::task::JoinHandle;
+use zmesh_base::future::boxed;
 use zmesh_base::watch;
 
 use self::pending_count::{Counted, Tally};
@@ -185,7 +186,7 @@ impl Node {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.spawn(self.internal(future))
+        self.spawn(self.internal(boxed(future)))
     }
 
     /// Runs `future` on the runtime that started the node, whichever thread or runtime calls this.

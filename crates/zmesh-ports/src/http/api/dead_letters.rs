@@ -3,6 +3,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::topics::fields;
 use crate::error::{Effect, ErrorCode};
@@ -17,6 +18,7 @@ use crate::log::groups::{DeadRecord, Group, GroupError, Outcome};
 const PAGE_SIZE: usize = 100;
 
 /// Reads, requeues or discards one dead letter.
+#[erased]
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
@@ -43,6 +45,7 @@ pub(super) async fn one(
 }
 
 /// Lists a page of dead letters, or requeues or discards several.
+#[erased]
 pub(super) async fn many(
     mesh: &Mesh,
     request: &Request,

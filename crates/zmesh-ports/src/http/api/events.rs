@@ -17,6 +17,7 @@ use hyper::{Method, Response};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
+use zmesh_base::future::boxed;
 
 use crate::error::ErrorCode;
 use crate::http::mesh::Mesh;
@@ -115,12 +116,12 @@ where
     let slot = Arc::clone(slots).try_acquire_owned();
     let slot = slot.map_err(|_| HttpProblem::busy("too many streams are open"))?;
     let (to, from) = mpsc::channel(1);
-    tokio::spawn(write(EventSender {
+    tokio::spawn(boxed(write(EventSender {
         to,
         credentials: request.credentials.clone(),
         replies: mesh.replies.clone(),
         _slot: slot,
-    }));
+    })));
     Ok(response::events(Bytes::from(RETRY).into(), from))
 }
 

@@ -2,6 +2,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::topics::fields;
 use crate::http::mesh::Mesh;
@@ -27,6 +28,7 @@ pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Http
 }
 
 /// Creates, changes or deletes a consumer group, or returns its status.
+#[erased]
 pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, HttpProblem> {
     match request.method {
         Method::GET | Method::HEAD => {
@@ -117,6 +119,7 @@ fn policy(request: &Request, base: GroupPolicy) -> Result<GroupPolicy, HttpProbl
 }
 
 /// Delivers records to a consumer.
+#[erased]
 pub(super) async fn fetch(
     mesh: &Mesh,
     request: &Request,
@@ -140,6 +143,7 @@ pub(super) async fn fetch(
 }
 
 /// Settles a delivery with the consumer's verdict.
+#[erased]
 pub(super) async fn settle(
     request: &Request,
     group: Group,

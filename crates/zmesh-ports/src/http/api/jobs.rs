@@ -2,6 +2,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
+use zmesh_base::erased;
 use zmesh_node::jobs::{Error, Jobs, PeriodicStatus, Timing};
 
 use super::{idempotency, topics};
@@ -15,6 +16,7 @@ use crate::log::{Stored, WithHeaders};
 use crate::protocol::headers::Headers;
 
 /// Appends a job whose worker stores a result.
+#[erased]
 pub(super) async fn enqueue(
     mesh: &Mesh,
     request: &Request,
@@ -34,6 +36,7 @@ pub(super) async fn enqueue(
 }
 
 /// Returns the result of a job. A failed job is no HTTP error, which a proxy would retry.
+#[erased]
 pub(super) async fn result(
     mesh: &Mesh,
     request: &Request,
@@ -56,6 +59,7 @@ pub(super) async fn result(
 }
 
 /// Lists the periodic jobs of a topic.
+#[erased]
 pub(super) async fn list_periodic(mesh: &Mesh, topic: &str) -> Result<Response<Body>, HttpProblem> {
     let all = named(mesh, topic)?.periodic_jobs().await.map_err(problem)?;
     Ok(response::written(&mesh.replies, |writer| {
@@ -66,6 +70,7 @@ pub(super) async fn list_periodic(mesh: &Mesh, topic: &str) -> Result<Response<B
 }
 
 /// Reads, declares or deletes a periodic job.
+#[erased]
 pub(super) async fn periodic(
     mesh: &Mesh,
     request: &Request,

@@ -7,6 +7,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::conditional::{Guarded, in_one_cluster, tagged};
 use super::idempotency;
@@ -36,6 +37,7 @@ const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
 const PAGE_SIZE: u32 = 1_000;
 
 /// Lists or watches the keys with a prefix.
+#[erased]
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     if request.form() == Form::Events {
         let parameters = request.query()?;
@@ -81,6 +83,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 }
 
 /// Gets, watches, sets or deletes one key.
+#[erased]
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
@@ -134,6 +137,7 @@ async fn get(
     Ok(tagged(response, &kv, found.revision))
 }
 
+#[erased]
 async fn put(
     mesh: &Mesh,
     kv: Kv,
@@ -186,6 +190,7 @@ fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
 }
 
 /// Runs a transaction.
+#[erased]
 pub(super) async fn transaction(
     mesh: &Mesh,
     request: &Request,

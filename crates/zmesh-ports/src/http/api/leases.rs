@@ -2,6 +2,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
@@ -12,6 +13,7 @@ use crate::http::response::{self, Body};
 use crate::kv::{Error, Fence, Kv, Lease, Revision};
 
 /// Grants a lease.
+#[erased]
 pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let ttl = request.query()?.duration("ttl")?;
     let ttl = ttl.ok_or_else(|| HttpProblem::invalid("a TTL is required, such as ?ttl=30s"))?;
@@ -20,6 +22,7 @@ pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Bod
 }
 
 /// Renews or revokes a lease.
+#[erased]
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
@@ -36,6 +39,7 @@ pub(super) async fn one(
 
 /// Acquires or releases a lock, or returns its holder. All three are idempotent and need no
 /// `Idempotency-Key`.
+#[erased]
 pub(super) async fn lock(
     mesh: &Mesh,
     request: &Request,

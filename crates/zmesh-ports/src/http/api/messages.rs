@@ -4,6 +4,7 @@ use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use crate::error::{Effect, ErrorCode};
 use crate::http::input::{self, HttpPayload};
@@ -46,6 +47,7 @@ impl Recipient {
 }
 
 /// Sends a request to a server of its subject, and responds with the reply.
+#[erased]
 pub(super) async fn call(
     mesh: &Mesh,
     request: &Request,
@@ -69,6 +71,7 @@ pub(super) async fn call(
 }
 
 /// Sends a request and responds with its reply.
+#[erased]
 pub(super) async fn request(
     mesh: &Mesh,
     request: &Request,

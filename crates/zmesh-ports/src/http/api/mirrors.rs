@@ -2,6 +2,7 @@
 
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use crate::access::Verb;
 use crate::error::{Effect, ErrorCode};
@@ -12,6 +13,7 @@ use crate::http::response::{self, Body};
 use crate::mirror::{self, MirrorError, Report};
 
 /// Lists the present and promoted mirrors.
+#[erased]
 pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     let reports = mirror::reports(&mesh.node).await?;
     let mirrors = Vec::from_iter(reports.iter().map(Report::to_json));
@@ -19,6 +21,7 @@ pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
 }
 
 /// Promotes all mirrors. Repeating it completes an interrupted promotion.
+#[erased]
 pub(super) async fn promote(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     // A missing right must not stop the promotion halfway.
     request.credentials.rights().check_unrestricted(Verb::Manage, "all mirrors")?;

@@ -5,6 +5,7 @@
 
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use crate::access::Verb;
 use crate::http::entries::milliseconds;
@@ -17,6 +18,7 @@ use crate::http::response::{self, Body};
 use crate::port::credentials::is_visible;
 
 /// Returns the nodes of the mesh, and the warnings.
+#[erased]
 pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.attend();
     mesh.monitor.survey_nodes().await;
@@ -42,6 +44,7 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
 }
 
 /// Returns the topics with their consumer groups.
+#[erased]
 pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.attend();
     mesh.monitor.survey_topics().await;

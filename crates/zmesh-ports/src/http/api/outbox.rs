@@ -2,6 +2,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
@@ -11,12 +12,14 @@ use crate::http::response::{self, Body};
 use crate::kv::Feed;
 
 /// Lists the feeds.
+#[erased]
 pub(super) async fn feeds(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     let feeds: Vec<_> = mesh.kv.feeds().await?.iter().map(Feed::to_json).collect();
     Ok(response::json(StatusCode::OK, &json!({ "feeds": feeds })))
 }
 
 /// Creates, returns or deletes a feed. All three are idempotent.
+#[erased]
 pub(super) async fn feed(
     mesh: &Mesh,
     request: &Request,
@@ -43,6 +46,7 @@ pub(super) async fn feed(
 }
 
 /// Lists the topics for which something waits.
+#[erased]
 pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     let topics = mesh.kv.outbox().await?;
     let scheduled = mesh.kv.scheduled_counts().await?;
@@ -50,6 +54,7 @@ pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem>
 }
 
 /// Returns or discards the oldest records that wait for a topic.
+#[erased]
 pub(super) async fn pending(
     mesh: &Mesh,
     request: &Request,

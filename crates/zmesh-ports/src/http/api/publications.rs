@@ -2,6 +2,7 @@
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::topics::start_position;
@@ -25,6 +26,7 @@ const QUEUED_MAX: (usize, usize) = (1_000, 4 << 20);
 const LIVE: &str = "live";
 
 /// Publishes to a subject, or subscribes to a subject pattern.
+#[erased]
 pub(super) async fn subject(
     mesh: &Mesh,
     request: &Request,
@@ -91,6 +93,7 @@ async fn subscribe(
     }
 }
 
+#[erased]
 async fn follow(
     mut messages: Subscription,
     topic: Option<Topic>,

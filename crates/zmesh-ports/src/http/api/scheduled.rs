@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 use zmesh_base::timestamp::parse_due;
 
 use super::idempotency;
@@ -68,6 +69,7 @@ pub(super) async fn add(
 }
 
 /// Lists the pending records of a topic.
+#[erased]
 pub(super) async fn list(
     mesh: &Mesh,
     request: &Request,
@@ -102,6 +104,7 @@ pub(super) async fn list(
 }
 
 /// Cancels a pending record.
+#[erased]
 pub(super) async fn cancel(
     mesh: &Mesh,
     name: &str,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use tokio::task::JoinSet;
+use zmesh_base::erased;
 
 use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
@@ -21,6 +22,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const PEERS_MAX: usize = 64;
 
 /// Returns this node's status and, with `all`, that of every peer that has an address.
+#[erased]
 pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let rights = request.credentials.rights();
     let own = mesh.overview().await.seen_with(&rights);

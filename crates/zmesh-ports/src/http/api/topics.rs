@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
+use zmesh_base::erased;
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
@@ -35,6 +36,7 @@ enum ReadFrom {
 }
 
 /// Lists topics.
+#[erased]
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.get("prefix")?.unwrap_or_default();
@@ -51,6 +53,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 }
 
 /// Describes one topic.
+#[erased]
 pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpProblem> {
     let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
@@ -72,6 +75,7 @@ pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpP
 }
 
 /// Returns a topic's state as a job queue, after making it one or a plain topic.
+#[erased]
 pub(super) async fn queue(
     mesh: &Mesh,
     request: &Request,
@@ -94,6 +98,7 @@ pub(super) async fn queue(
 }
 
 /// Reads, tails or appends to a topic.
+#[erased]
 pub(super) async fn records(
     mesh: &Mesh,
     request: &Request,
@@ -111,6 +116,7 @@ pub(super) async fn records(
 }
 
 /// Reads one record.
+#[erased]
 pub(super) async fn record(
     mesh: &Mesh,
     request: &Request,

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use hyper::Response;
 use serde_json::{Value, json};
+use zmesh_base::erased;
 
 use super::keys::quoted;
 use crate::http::entries::with_attributes;
@@ -24,6 +25,7 @@ const READ_BYTES: u32 = 128 << 10;
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// Lists the keys and folders directly under a prefix.
+#[erased]
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
+use zmesh_base::erased;
 
 use super::conditional::{Guarded, in_one_cluster, tagged};
 use super::keys::not_found;
@@ -17,6 +18,7 @@ use crate::http::response::{self, Body};
 use crate::kv::{Error, Kv, StepResult, Txn};
 
 /// Returns, sets or removes a key's TTL.
+#[erased]
 pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use zmesh_base::erased;
 
 use super::conditions::MirrorFact;
 use super::roster::{Answer, Sighting};
@@ -39,6 +40,7 @@ impl Surveyor {
     }
 
     /// Returns this node and those that it reaches. Nodes of other sites are not queried.
+    #[erased]
     pub(super) async fn nodes(&self) -> Vec<Sighting> {
         let log = self.host.as_ref().map(Host::log).unwrap_or_default();
         let store = self.host.as_ref().map(Host::store);

@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use zmesh_base::erased;
 
 use super::appender::StreamAppender;
 use super::backend::StreamTopic;
@@ -57,9 +58,7 @@ impl ApiCall<'_> {
             ticket.insert(turn.await).end_turn();
             let _running = self.calls.turn().await?;
             match ApiRoute::parse(&self.request.subject) {
-                Some(ApiRoute::Call(operation, path)) => {
-                    Box::pin(self.run(operation, path)).await.map(Some)
-                }
+                Some(ApiRoute::Call(operation, path)) => self.run(operation, path).await.map(Some),
                 Some(ApiRoute::DirectGet { stream, subject }) => {
                     Box::pin(self.direct_get(stream, subject)).await.map(|()| None)
                 }
@@ -99,6 +98,7 @@ impl ApiCall<'_> {
         self.requester.respond(b"", &json::encode(&json::without_nulls(response))).await;
     }
 
+    #[erased]
     async fn run(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {
         if self.appender.catalog.is_outdated() {
             return Err(log::Error::from(Refusal::Outdated).into());
@@ -115,6 +115,7 @@ impl ApiCall<'_> {
         Err(ApiError::CONTENDED)
     }
 
+    #[erased]
     async fn attempt(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {
         match operation {
             ApiOperation::AccountInfo => self.account_info().await,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_base::erased;
 
 use super::backend::{StreamLog, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog};
@@ -105,6 +106,7 @@ impl StreamAppender {
         queue.push_back(captured);
     }
 
+    #[erased]
     async fn drain(self: Arc<Self>, key: AppendQueueKey, topic: StreamTopic) {
         while let Some(batch) = self.next_batch(&key) {
             let mut results = self.store_unless_down(&topic, &batch).await;

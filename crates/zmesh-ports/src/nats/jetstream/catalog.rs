@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_base::future::boxed;
 use zmesh_node::__private::has_leader;
 
 use super::backend::{self, POLL_TIMEOUT, RecordReader, StreamLog, StreamTopic};
@@ -155,6 +157,7 @@ impl StreamCatalog {
     }
 
     /// Learns all changes that were complete before the call. Concurrent calls share the work.
+    #[erased]
     pub(super) async fn refresh(&self, raft_group: usize) -> ApiResult<()> {
         let part = &self.parts[raft_group];
         let client = &self.clients()[raft_group];
@@ -197,12 +200,12 @@ impl StreamCatalog {
         let refreshed = timeout(REFRESH_TIMEOUT, self.refresh_where(is_available)).await;
         if !matches!(refreshed, Ok(Ok(()))) && !self.is_cut_off.swap(true, Ordering::Relaxed) {
             let catalog = Arc::clone(self);
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 while let Err(error) = catalog.refresh_where(is_available).await {
                     sleep(if error.is_temporary() { RETRY_MAX } else { REFUSAL_PAUSE }).await;
                 }
                 catalog.is_cut_off.store(false, Ordering::Relaxed);
-            });
+            }));
         }
     }
 
@@ -211,7 +214,7 @@ impl StreamCatalog {
         loop {
             if let Some(log) = self.find_log().await {
                 for raft_group in 0..log.clients.len() {
-                    tokio::spawn(Arc::clone(self).follow(raft_group));
+                    tokio::spawn(boxed(Arc::clone(self).follow(raft_group)));
                 }
                 return log;
             }

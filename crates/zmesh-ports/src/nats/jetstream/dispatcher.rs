@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{sleep, sleep_until, timeout};
+use zmesh_base::erased;
 use zmesh_base::limit::OUTAGE_MAX;
 
 use super::acks::{self, AckedDelivery};
@@ -213,6 +214,7 @@ impl ConsumerDispatcher {
     }
 
     /// Does what is due. Returns whether that has involved the log.
+    #[erased]
     async fn round(&mut self) -> ApiResult<bool> {
         let stream = self.appender.catalog.get(&self.topic.name);
         let stream = stream.filter(|it| !self.is_stale && self.seen.is_current(Some(it)));
@@ -393,6 +395,7 @@ impl ConsumerDispatcher {
     }
 
     /// Reads and delivers at least the first record. Returns how many it has handled.
+    #[erased]
     async fn deliver(&mut self, records: &[TakenRecord], bytes_max: u32) -> ApiResult<usize> {
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
         let ascending =

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
+use zmesh_base::future::boxed;
 
 use super::appender::StreamAppender;
 use super::backend::PAGE_BYTES;
@@ -72,7 +73,7 @@ impl ConsumerDispatchers {
                     identity.clone(),
                     inputs,
                 );
-                tokio::spawn(Arc::clone(self).run(key(), identity.clone(), dispatcher));
+                tokio::spawn(boxed(Arc::clone(self).run(key(), identity.clone(), dispatcher)));
                 queue
             });
         let _port_has_stopped = queue.send(input);

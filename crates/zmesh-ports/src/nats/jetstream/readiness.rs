@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
+use zmesh_base::future::boxed;
 
 use super::backend::{self, POLL_TIMEOUT, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog};
@@ -72,7 +73,7 @@ impl ConsumerReadiness {
         let Some(log) = self.catalog.log().filter(|_| is_current) else { return receiver };
         let AwaitedStream { ready, waiters } =
             streams.entry(Bytes::clone(topic)).or_insert_with(|| {
-                tokio::spawn(Arc::clone(self).follow(log.topic(topic.clone())));
+                tokio::spawn(boxed(Arc::clone(self).follow(log.topic(topic.clone()))));
                 AwaitedStream::default()
             });
         let listed = ready.groups.binary_search_by_key(&seen.id, |(id, _)| *id);

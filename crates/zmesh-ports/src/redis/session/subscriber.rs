@@ -1,6 +1,7 @@
 //! Shell: The subscriptions of a connection, and the delivery of their messages.
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use super::super::channels::{Channels, Kind, Subscribed};
 use super::Session;
@@ -9,6 +10,7 @@ use crate::kv::redis::reply::{Answer, Reply};
 impl Session<'_> {
     /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
     /// returned, and the earlier ones are written to the output buffer.
+    #[erased]
     pub(super) async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
         let kind = Kind::of(command);
         let names = if names.is_empty() { self.state.channels.names(kind) } else { names.to_vec() };

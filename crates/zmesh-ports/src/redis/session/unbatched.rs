@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use super::super::request::{Executor, Request};
 use super::super::socket::MustClose;
@@ -67,6 +68,7 @@ impl Session<'_> {
         })
     }
 
+    #[erased]
     pub(super) async fn answer(&mut self, name: &str, words: &[Bytes]) -> Answer {
         let port = &Arc::clone(&self.port);
         let args = &mut Args::new(words);

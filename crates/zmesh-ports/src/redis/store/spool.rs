@@ -2,6 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
+use zmesh_base::erased;
+use zmesh_base::future::boxed;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
 
 use super::reply_memory;
@@ -22,6 +24,7 @@ pub(super) fn is_needed(batch: &RedisBatch) -> bool {
 }
 
 /// Sends a batch in parts, and runs it.
+#[erased]
 pub(super) async fn run(
     client: &Client,
     batch: &RedisBatch,
@@ -53,6 +56,7 @@ pub(super) async fn run(
 }
 
 /// Takes an outcome out of the spool. Only a read can be repeated, so a write waits through an outage.
+#[erased]
 pub(super) async fn fetch(
     client: &Client,
     spooled: SpooledOutcome,
@@ -62,9 +66,9 @@ pub(super) async fn fetch(
     let reader = client.clone().with_timeout(if only_reads { SPOOL_TTL } else { OUTAGE_MAX });
     let outcome = if whole.is_empty() { read(&reader, id, bytes).await } else { Ok(whole) };
     // The reply does not wait for this, and its client may leave.
-    client.node().spawn(async move {
+    client.node().spawn(boxed(async move {
         let _expires_anyway = command(&reader.with_timeout(SPOOL_TTL), &DropSpooled { id }).await;
-    });
+    }));
     outcome.map_err(if only_reads { Problem::of_read } else { Problem::in_part })
 }
 

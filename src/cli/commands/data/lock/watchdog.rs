@@ -29,6 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 use zmesh::config::Period;
+use zmesh_base::future::boxed;
 
 use super::members::{JobProcesses, MARK};
 use super::terminal::Terminal;
@@ -227,11 +228,11 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
 async fn watch(args: &Args) -> io::Result<()> {
     for handled in HANDLED_SIGNALS {
         let mut stream = signal(SignalKind::from_raw(handled.as_raw()))?;
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             while stream.recv().await.is_some() {
                 write_line(&format!("{} {}", handled.as_raw(), now_ms()));
             }
-        });
+        }));
     }
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     let mut input = BufReader::new(pipe::Receiver::from_owned_fd(input)?).lines();

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use zmesh::__private::has_ambiguous_unit;
 use zmesh::config::Period;
 use zmesh::log::{Bookmark, Error, ReadLimits, Start, Topic};
+use zmesh_base::erased;
 use zmesh_base::timestamp::parse_timestamp;
 
 use super::count;
@@ -29,6 +30,7 @@ pub(crate) enum StartPosition {
 
 impl StartPosition {
     /// Resolves the position against a topic.
+    #[erased]
     pub(super) async fn resolve(self, topic: &Topic) -> Result<Start, Error> {
         match self {
             Self::Bookmark(bookmark) => {

@@ -14,6 +14,7 @@ use zmesh::config::Preset;
 use zmesh::kv::Kv;
 use zmesh::publish::{Loss, Subscription};
 use zmesh::{Address, Clock, HandlerError, Node, Peer, RequestError};
+use zmesh_base::future::boxed;
 
 use super::report::{Reporter, millis};
 use super::{ClusterPlan, LocalCluster, POLL_INTERVAL, STEP_TIMEOUT, timed_out};
@@ -221,13 +222,13 @@ impl SiteProxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(io)?;
         let address = Address::tcp("127.0.0.1", listener.local_addr().map_err(io)?.port());
         let (is_cut, cut) = watch::channel(false);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             // The loop ends when the `Link` is dropped, which closes the channel.
             while cut.has_changed().is_ok() {
                 let Ok((inbound, _)) = listener.accept().await else { continue };
                 let host = host.to_string();
                 let mut cut = cut.clone();
-                tokio::spawn(async move {
+                tokio::spawn(boxed(async move {
                     let relay = async {
                         let mut inbound = inbound;
                         if let Ok(mut outbound) = TcpStream::connect((host.as_str(), port)).await {
@@ -239,9 +240,9 @@ impl SiteProxy {
                         () = relay => {}
                         _is_cut = cut.wait_for(|is_cut| *is_cut) => {}
                     }
-                });
+                }));
             }
-        });
+        }));
         Ok(Self { address, is_cut })
     }
 

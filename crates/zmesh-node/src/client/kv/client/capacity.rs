@@ -1,5 +1,7 @@
 //! Shell: How full the store is, and what it does when it is full.
 
+use zmesh_base::erased;
+
 use super::Kv;
 use super::requests::{Respondent, decode};
 use crate::codec::Row;
@@ -19,6 +21,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn usage(&self) -> Result<Usage, Error> {
         self.usage_from(Respondent::Leader).await
     }

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use zmesh_base::erased;
 
 use super::requests::{Respondent, decode, unexpected_answer};
 use super::{Kv, Revision, Task};
@@ -131,6 +132,7 @@ impl GetMany {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn with_attributes(mut self) -> Result<Vec<Option<(Entry, Attributes)>>, Error> {
         let count = self.keys.len();
         if count > KEYS_MAX {

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::erased;
 
 use super::Kv;
 use crate::error::{Effect, ErrorCode};
@@ -112,6 +113,7 @@ impl Kv {
 
     /// Like [`elect`](Self::elect), but gives up after `wait`. With zero, it only tries.
     #[doc(hidden)]
+    #[erased]
     pub async fn elect_within(
         &self,
         name: &str,

@@ -6,6 +6,7 @@ mod transaction;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::{Kv, Task};
@@ -201,6 +202,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// If the future is dropped, some of the records may have been discarded.
+    #[erased]
     pub async fn discard_scheduled(&self, topic: &str) -> Result<u64, Error> {
         self.require(Feature::JobTransactions).await?;
         // Records that are scheduled from now on must not keep the loop going.

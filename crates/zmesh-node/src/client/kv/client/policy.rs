@@ -1,5 +1,6 @@
 //! Shell: Reads and changes the access policy in the store.
 
+use zmesh_base::erased;
 use zmesh_protocol::access::amendment::Amendment;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::{Definition, Rejected};
@@ -12,6 +13,7 @@ use crate::replica::Acks;
 
 impl Kv {
     /// Reads the policy from the leader. A leader of an earlier release has none.
+    #[erased]
     pub(crate) async fn policy(&self) -> Result<Definition, Error> {
         Ok(self.query(&GetPolicy {}).await?.unwrap_or_default())
     }

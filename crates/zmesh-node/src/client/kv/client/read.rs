@@ -1,6 +1,7 @@
 //! Shell: Reads of single keys and paginated lists, at the current or an earlier revision.
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use super::requests::{Respondent, StoreAnswer};
 use super::{Kv, Revision, Task};
@@ -116,6 +117,7 @@ impl Get {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn with_attributes(self) -> Result<Option<(Entry, Attributes)>, Error> {
         let Self { kv, key, revision, at_least, replica } = self;
         let respondent =
@@ -195,6 +197,7 @@ impl List {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn with_attributes(self) -> Result<(Page, Vec<Attributes>), Error> {
         let Self { kv, selection } = self;
         Ok(kv.page(kv.ask(Respondent::Leader, &ListKeys { selection }, 0, None).await?))
@@ -225,6 +228,7 @@ impl Pages {
     /// # Cancel safety
     ///
     /// Dropping the future does not skip a page.
+    #[erased]
     pub async fn next(&mut self) -> Result<Option<Page>, Error> {
         Ok(self.next_with_attributes().await?.map(|(page, _)| page))
     }

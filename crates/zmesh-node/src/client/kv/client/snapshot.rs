@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use zmesh_base::erased;
+
 use super::{Kv, List, Revision};
 use crate::codec::Row;
 use crate::kv::command::replies::Pinned;
@@ -34,6 +36,7 @@ impl Kv {
     /// Pins the current state. A store that accepts no writes, or has members of an earlier release,
     /// cannot pin it and relies on its history.
     #[doc(hidden)]
+    #[erased]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let kv = self.pinned().await?;
         let node = self.client.node();

@@ -1,6 +1,7 @@
 //! Shell: Cursors: named, durable offsets in a topic.
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
@@ -45,6 +46,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn cursors(&self, after: &str, limit: u16) -> Result<Vec<(String, u64)>, Error> {
         let began = self.clock().now();
         // Look up the topic's incarnation first, because the response does not include it.
@@ -75,6 +77,7 @@ impl Cursor {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn load(&self) -> Result<Option<u64>, Error> {
         let topic = self.topic.valid_name()?;
         let cursor = self.name.clone().try_into()?;
@@ -137,6 +140,7 @@ impl Cursor {
         self.topic.command(Some(origin), ClearCursor { topic, cursor }).await
     }
 
+    #[erased]
     async fn set(&self, expected: Expected, offset: u64) -> Result<(), Error> {
         let origin = self.origin().await?;
         let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;

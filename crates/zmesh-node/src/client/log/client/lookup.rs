@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::legacy;
@@ -72,16 +73,19 @@ impl Topic {
 
     /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of
     /// an operation that started at `began`.
+    #[erased]
     pub(super) async fn lookup(&self, began: Time) -> Result<(TopicOrigin, TopicView), Error> {
         self.lookup_with(&self.client_of(None, began).await?).await
     }
 
+    #[erased]
     async fn lookup_with(&self, client: &Client) -> Result<(TopicOrigin, TopicView), Error> {
         let view = request::query(client, GetTopic { topic: self.valid_name()? }).await?;
         Ok((origin(client, view.id), view))
     }
 
     /// Fails if the topic was deleted or recreated.
+    #[erased]
     pub(super) async fn check(&self, origin: TopicOrigin, began: Time) -> Result<(), Error> {
         let (is, _) = self.lookup_with(&self.client_of(Some(origin), began).await?).await?;
         if is.id == origin.id {
@@ -93,6 +97,7 @@ impl Topic {
 
     /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`.
     /// Also returns the incarnation that was read.
+    #[erased]
     pub(in crate::client::log) async fn read_of(
         &self,
         of: Option<TopicOrigin>,
@@ -125,6 +130,7 @@ impl Topic {
         }
     }
 
+    #[erased]
     async fn page_of(
         &self,
         of: Option<TopicOrigin>,
@@ -168,6 +174,7 @@ impl Topic {
     }
 
     /// Like [`command`](Self::command), without encoding and decoding.
+    #[erased]
     pub(super) async fn propose(
         &self,
         of: Option<TopicOrigin>,
@@ -213,6 +220,7 @@ where
 }
 
 /// Reads the page at offset `from`, from another replica if the chosen one lacks it.
+#[erased]
 async fn current_page(client: &Client, read: Bytes, from: u64) -> Result<Page, Error> {
     match page(client.query(read.clone()).await?) {
         Err(behind @ Error::Refused(Refusal::Behind { .. })) => {

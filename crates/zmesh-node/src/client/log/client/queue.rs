@@ -1,5 +1,6 @@
 //! Shell: Makes a topic a job queue, and reads its state as one.
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::Topic;
@@ -22,6 +23,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
+    #[erased]
     pub async fn configure_queue(&self, options: QueueOptions) -> Result<QueueStatus, Error> {
         if !self.gains(Feature::Queues).await? {
             return Err(Refusal::Outdated.into());
@@ -76,6 +78,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn queue_status(&self) -> Result<QueueStatus, Error> {
         match request::query(&*self.client().await?, GetQueue { topic: self.valid_name()? }).await {
             // A leader of an earlier release does not know the query, and has no queues.

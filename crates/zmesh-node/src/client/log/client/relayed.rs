@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use uuid::Uuid;
+use zmesh_base::erased;
 
 use super::Topic;
 use crate::codec::Row;
@@ -88,6 +89,7 @@ impl Topic {
 
     /// The lineage of a consumer group, if it exists.
     #[doc(hidden)]
+    #[erased]
     pub async fn lineage(&self, group: &str) -> Result<Option<Lineage>, Error> {
         self.lineage_in(&self.client().await?.pinned().await?, group).await
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::Log;
@@ -243,6 +244,7 @@ impl Topic {
 
     /// Runs [`ListScheduled`].
     #[doc(hidden)]
+    #[erased]
     pub async fn list_schedule(
         &self,
         after: u64,
@@ -259,6 +261,7 @@ impl Topic {
 
     /// Submits a command that is answered with a number.
     #[doc(hidden)]
+    #[erased]
     pub async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
         let client = self.schedule_client().await?;
         match command.clone() {
@@ -297,6 +300,7 @@ impl Log {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn scheduled_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
         let mut all = BTreeMap::new();
         for group in 0..self.group_count().await? {

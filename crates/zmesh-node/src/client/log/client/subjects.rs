@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::consumers::error::GroupError;
@@ -57,6 +58,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Refusal::NoSubjects`] if the topic has none.
+    #[erased]
     pub async fn subject_status(&self) -> Result<SubjectStatus, Error> {
         let query = GetSubjects { topic: self.valid_name()? };
         match request::query(&*self.client().await?, query).await {
@@ -86,6 +88,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Refusal::NoSubjects`] if the topic has no subject index.
+    #[erased]
     pub async fn last_of(&self, pattern: &str) -> Result<Option<(Stored, Headers)>, Error> {
         let query = FindRecords {
             topic: self.valid_name()?,
@@ -106,6 +109,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Refusal::NoSubjects`] if the topic has no subject index.
+    #[erased]
     pub async fn subject_counts(&self, filter: SubjectFilter) -> Result<Vec<(Bytes, u64)>, Error> {
         let mut rows = Vec::new();
         loop {
@@ -194,6 +198,7 @@ impl Group {
 /// # Errors
 ///
 /// [`Refusal::SubjectsOverlap`], [`Refusal::OptionsChanged`] or [`Refusal::NoSubjects`].
+#[erased]
 pub async fn define_subjects(
     topic: &Topic,
     options: SubjectOptions,
@@ -208,6 +213,7 @@ pub async fn define_subjects(
 /// # Errors
 ///
 /// As for [`define_subjects`].
+#[erased]
 pub async fn define_subjects_as(
     topic: &Topic,
     options: SubjectOptions,
@@ -268,6 +274,7 @@ pub async fn define_subjects_as(
 }
 
 /// Sends a definition. If records have come first, it reads them and sends it again with their outlines.
+#[erased]
 async fn define_or_adopt(topic: &Topic, define: DefineSubjects) -> Result<SubjectStatus, Error> {
     match topic.command(None, define.clone()).await {
         Err(Error::Refused(Refusal::NoSubjects)) => {}

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::Log;
@@ -268,14 +269,14 @@ impl Topic {
     async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
         let bytes = check(records)?;
         let has_headers = records.iter().any(|record| !record.headers.is_empty());
-        // Boxed, because it would be most of the future of every append.
-        if has_headers && !Box::pin(self.gains(Feature::RecordHeaders)).await? {
+        if has_headers && !self.gains(Feature::RecordHeaders).await? {
             return Err(Error::NoHeaders);
         }
         Ok(bytes)
     }
 
     /// Whether the members agree on this feature. Those of a new cluster get a moment to.
+    #[erased]
     pub(super) async fn gains(&self, feature: Feature) -> Result<bool, Error> {
         let began = self.clock().now();
         while !feature.is_enabled_at(self.client_of(None, began).await?.agreed_level()) {
@@ -335,6 +336,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn read_with_headers(
         &self,
         from: u64,
@@ -497,6 +499,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn view(&self) -> Result<TopicView, Error> {
         let (origin, view) = self.lookup(self.clock().now()).await?;
         self.known_topic.set(origin);

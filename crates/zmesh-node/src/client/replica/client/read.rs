@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_base::erased;
 
 use super::binding::ClusterRoute;
 use super::parallel::Parallel;
@@ -36,9 +37,7 @@ impl Client {
     ) -> Result<(NodeId, Applied), ClientError> {
         let is_only_read = self.shared.parallel.lock().begin();
         let _counted = ReadGuard(&self.shared.parallel);
-        // Boxed to keep this future small, since a busy client has many reads in flight.
-        if is_only_read
-            && let Some(answer) = Box::pin(self.read_in_parallel(route, &query, deadline)).await?
+        if is_only_read && let Some(answer) = self.read_in_parallel(route, &query, deadline).await?
         {
             return Ok(answer);
         }
@@ -46,6 +45,7 @@ impl Client {
     }
 
     /// Returns `None` if the caller must fall back to a regular read.
+    #[erased]
     async fn read_in_parallel(
         &self,
         route: &ClusterRoute,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::erased;
 
 use super::attempts::{BACKOFF, RetryState};
 use super::binding::{ClusterRoute, Undecided};
@@ -89,8 +90,7 @@ impl Client {
             let cluster = replica.cluster();
             ClientError::check(belongs_to, cluster)?;
             if operation == OperationKind::Wait {
-                // Boxed to keep the future of reads and writes small.
-                let (node, applied) = Box::pin(self.wait_locally(&**replica, bytes, limit)).await?;
+                let (node, applied) = self.wait_locally(&**replica, bytes, limit).await?;
                 return Ok(ReplicaAnswer { node, cluster, applied });
             }
             let done = replica.operate(&self.node, operation, bytes, limit).await;
@@ -114,6 +114,7 @@ impl Client {
     }
 
     /// Runs a blocking query on the local replica, and on another if the local one refuses.
+    #[erased]
     async fn wait_locally(
         &self,
         replica: &dyn LocalReplica,
@@ -200,6 +201,7 @@ impl Client {
     /// Sends a request to the given replica, which must belong to this client's cluster. If the
     /// client's cluster is undecided, for example because two clusters are connected, any replica
     /// is accepted.
+    #[erased]
     pub(super) async fn request_replica(
         &self,
         replica: &NodeId,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 
 use super::attempts::{Overtime, RetryState};
 use super::identity::{CommandIdentity, CommandName};
@@ -57,6 +58,7 @@ impl Client {
     }
 
     /// Submits a command at a level above `none`. Below the quorum level, the response is empty.
+    #[erased]
     pub(super) async fn write(
         &self,
         command: Bytes,

@@ -12,6 +12,8 @@ use tokio::task::AbortHandle;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::replica::error::ReplicaError;
 
+use zmesh_base::erased;
+use zmesh_base::future::BoxFuture;
 use zmesh_replica::__private::DiskShortage;
 
 use super::handle::{Replica, WeakReplica};
@@ -51,6 +53,24 @@ pub trait LeaderTask: Send {
     }
 }
 
+/// A [`LeaderTask`] of any type, so that the code that runs it is compiled once.
+trait AnyTask: Send {
+    fn step<'a>(&'a mut self, leader: &'a Leader) -> BoxFuture<'a, Result<(), TaskError>>;
+    fn is_done(&self) -> bool;
+}
+
+impl<T: LeaderTask> AnyTask for T {
+    fn step<'a>(&'a mut self, leader: &'a Leader) -> BoxFuture<'a, Result<(), TaskError>> {
+        Box::pin(LeaderTask::step(self, leader))
+    }
+
+    fn is_done(&self) -> bool {
+        LeaderTask::is_done(self)
+    }
+}
+
+type TaskFactory = dyn FnMut() -> Box<dyn AnyTask> + Send;
+
 /// A task's access to its replica. It holds the replica for one operation at a time, so a task
 /// does not keep it running.
 #[derive(Clone)]
@@ -65,6 +85,14 @@ pub fn spawn_leader_task<T: LeaderTask + 'static>(
     replica: &Replica,
     mut create: impl FnMut() -> T + Send + 'static,
 ) -> AbortHandle {
+    spawn_in_each_term(replica, T::NAME, Box::new(move || Box::new(create())))
+}
+
+fn spawn_in_each_term(
+    replica: &Replica,
+    name: &'static str,
+    mut create: Box<TaskFactory>,
+) -> AbortHandle {
     let mut leadership = replica.leadership_in_order();
     let leader = Leader { replica: replica.downgrade(), idle_max: IDLE_MAX };
     let task = replica.handle.node.spawn_task(async move {
@@ -78,7 +106,7 @@ pub fn spawn_leader_task<T: LeaderTask + 'static>(
             let changed = async { drop(leadership.wait_for(|now| *now != seen).await) };
             let work = async {
                 if seen.role == Some(Role::Leader) {
-                    leader.clone().run(&mut create).await;
+                    leader.clone().repeat_steps(name, &mut *create).await;
                 }
                 std::future::pending().await
             };
@@ -95,7 +123,15 @@ pub fn spawn_leader_task<T: LeaderTask + 'static>(
 impl Leader {
     /// Repeats the steps of a task until it is done. A task can run subtasks in this way, in a
     /// `JoinSet` that it owns, so that they fail separately and end with it.
-    pub async fn run<T: LeaderTask>(mut self, mut create: impl FnMut() -> T + Send) {
+    pub async fn run<T: LeaderTask + 'static>(
+        self,
+        mut create: impl FnMut() -> T + Send + 'static,
+    ) {
+        self.repeat_steps(T::NAME, &mut move || Box::new(create())).await;
+    }
+
+    #[erased]
+    async fn repeat_steps(mut self, name: &'static str, create: &mut TaskFactory) {
         let mut task = create();
         let mut failures = 0_u32;
         // The status shows the failure for as long as this exists.
@@ -118,9 +154,9 @@ impl Leader {
             let delay = BACKOFF.delay(failures, fastrand::f64());
             failures = failures.saturating_add(1);
             if has_panicked || failures >= REPORTED_FAILURES_MIN || reported.is_some() {
-                reported = self.report(TaskFailure { task: T::NAME, failures, error });
+                reported = self.report(TaskFailure { task: name, failures, error });
             } else {
-                tracing::debug!(task = T::NAME, error, "a leader task failed");
+                tracing::debug!(task = name, error, "a leader task failed");
             }
             tokio::time::sleep(delay).await;
         }

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use zmesh_base::future::boxed;
+
 use super::job::HandlerJob;
 use super::{QueuedJob, run_queue, start_next};
 use crate::id::RequestId;
@@ -33,16 +35,16 @@ pub(super) fn pause(
     }
     let shared = Arc::clone(shared);
     let queue = Arc::clone(queue);
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         shared.until(|core, _| (!core.holds_replies_for(route)).then_some(())).await;
         for message in queue.resume(&peer) {
             let shared = Arc::clone(&shared);
             let queue = Arc::clone(&queue);
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 if let Some(started) = start_next(&shared, &queue, message) {
                     run_queue(shared, queue, started).await;
                 }
-            });
+            }));
         }
-    });
+    }));
 }

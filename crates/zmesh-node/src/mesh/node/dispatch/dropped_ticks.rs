@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::future::boxed;
 
 use crate::id::NodeId;
 use crate::node::core::Message;
@@ -58,7 +59,7 @@ impl Drops {
             }
         }
         if !std::mem::replace(&mut state.is_reported, true) {
-            tokio::spawn(report(Arc::clone(self), Arc::clone(shared)));
+            tokio::spawn(boxed(report(Arc::clone(self), Arc::clone(shared))));
         }
     }
 

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use zmesh_base::erased;
+
 use super::keeper::LeaseKeeper;
 use crate::error::Effect;
 use crate::kv::client::{Kv, Revision};
@@ -23,6 +25,7 @@ pub struct KeptLease {
 impl Kv {
     /// [Grants](Self::grant) a lease, and renews it in the background.
     #[doc(hidden)]
+    #[erased]
     pub async fn grant_kept(&self, ttl: Duration) -> Result<KeptLease, Error> {
         loop {
             let kv = self.pinned().await?;

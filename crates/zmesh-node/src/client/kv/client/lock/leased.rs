@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
+use zmesh_base::erased;
 
 use super::{Fence, keeper, key_of};
 use crate::kv::client::Kv;
@@ -17,6 +18,7 @@ impl Kv {
     /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`,
     /// leaves the queue and returns `None`.
     #[doc(hidden)]
+    #[erased]
     pub async fn lock_by(
         &self,
         name: &str,

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use crate::kv::client::write::issued_number;
@@ -308,6 +309,7 @@ impl OutboxTxn {
 
 /// Fills in the outputs and the revocations. Returns the positions of the deliveries that are known
 /// to count as processed.
+#[erased]
 async fn prepare(
     command: &mut TransactJobs,
     branches: [&Branch; 2],
@@ -325,7 +327,7 @@ async fn prepare(
             let Some(count) = count else { continue };
             // A later job must fence all earlier ones, and an earlier one must be fenced.
             if *revocations.entry(job.group.clone()).or_insert(count) != count && may_be_cached {
-                return Box::pin(prepare(command, branches, false)).await;
+                return prepare(command, branches, false).await;
             }
         }
         first += branch.claims.len();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
@@ -33,6 +34,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn group_ages(&self) -> Result<Vec<GroupAges>, GroupError> {
         let mut ages = Vec::new();
         if !self.has_job_control().await? {

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use zmesh_base::erased;
+
 use super::error::GroupError;
 use super::group::Group;
 use crate::codec::{Malformed, Row};
@@ -82,6 +84,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn dead_records(&self, from: u64, max: usize) -> Result<Vec<DeadRecord>, GroupError> {
         let (origin, _) = self.topic().lookup(self.topic().clock().now()).await?;
         let mut page = Vec::new();
@@ -133,6 +136,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// If the future is dropped, any part of the operation may still take effect.
+    #[erased]
     pub async fn requeue(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
         self.in_batches(offsets, |group, offsets| RequeueDead { group, offsets }).await
     }
@@ -161,6 +165,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// As [`requeue`](Self::requeue).
+    #[erased]
     pub async fn drop_dead(&self, offsets: &[u64]) -> Result<Vec<Outcome>, GroupError> {
         self.in_batches(offsets, |group, offsets| DropDead { group, offsets }).await
     }
@@ -219,6 +224,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn failures(
         &self,
         from: u64,

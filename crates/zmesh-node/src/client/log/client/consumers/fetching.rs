@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::erased;
 
 use super::consumer::{JoinedConsumer, join};
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
@@ -199,6 +200,7 @@ impl FetchTask {
     ///
     /// The next records are assigned while the previous ones are read, so a busy consumer takes
     /// part in every commit.
+    #[erased]
     async fn fetch(
         &self,
         max: u32,
@@ -255,6 +257,7 @@ impl FetchTask {
     }
 
     /// Buffers the assigned records, and reads those that are not `recent` from the topic.
+    #[erased]
     async fn read(
         &self,
         member: u64,

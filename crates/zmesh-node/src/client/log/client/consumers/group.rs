@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
@@ -60,6 +61,7 @@ impl Topic {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, GroupError> {
         let mut all = Vec::<GroupStatus>::new();
         loop {
@@ -141,6 +143,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn status(&self) -> Result<GroupStatus, GroupError> {
         self.topic.query_groups(GetGroup { group: self.name.clone() }).await
     }
@@ -191,6 +194,7 @@ impl Group {
     }
 
     /// Settles deliveries of the consumer `member`.
+    #[erased]
     pub(super) async fn report(
         &self,
         member: u64,

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
+use zmesh_base::erased;
 use zmesh_base::watch;
 
 use super::consumer::{DemandGuard, JoinedConsumer, join};
@@ -110,6 +111,7 @@ impl MemberBuilder {
     ///
     /// Dropping the future does not cancel the join: an orphaned consumer may remain in the
     /// consumer group until its session times out.
+    #[erased]
     pub async fn join(self) -> Result<Member, GroupError> {
         let Self { group, name, prefetch } = self;
         let node = group.topic().log().node.clone();

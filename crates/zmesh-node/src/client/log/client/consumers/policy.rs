@@ -1,5 +1,6 @@
 //! Shell: Creates consumer groups with a policy, and reads their policies.
 
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
@@ -24,6 +25,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
+    #[erased]
     pub async fn create_with(
         &self,
         start: Start,
@@ -52,6 +54,7 @@ impl Group {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
+    #[erased]
     pub async fn policy_status(&self) -> Result<PolicyStatus, GroupError> {
         let Some(mut policies) = self.topic().policies().await? else {
             return self.status().await.map(|_| PolicyStatus::default());

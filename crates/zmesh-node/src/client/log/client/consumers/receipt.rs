@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use zmesh_base::erased;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
@@ -53,6 +54,7 @@ impl Group {
     /// Fetches up to `max` records as the consumer `name`, joining if necessary. Waits up to `wait`
     /// if none are available.
     #[doc(hidden)]
+    #[erased]
     pub async fn fetch_as(
         &self,
         name: &str,
@@ -132,6 +134,7 @@ impl Group {
 
     /// Returns the id of the consumer called `name` in an existing consumer group. Joins only if
     /// there is no such consumer, because rejoining would release the records assigned to it.
+    #[erased]
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         match self.members().await?.iter().find(|member| member.name == name) {
             Some(member) => Ok(member.id),
@@ -140,6 +143,7 @@ impl Group {
     }
 
     /// A consumer group that a poll recreated would deliver the whole topic again.
+    #[erased]
     async fn join_unless_deleted(&self, name: &str) -> Result<u64, GroupError> {
         if !self.has_changes().await? {
             return Ok(join(self, name).await?.0);
