@@ -26,7 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["link"],
     &["mesh"],
     &["wal"],
-    &["consensus"],
+    &["client_error", "consensus"],
     &["client", "replica"],
     &["kv", "log", "publish", "restriction"],
     &["access"],

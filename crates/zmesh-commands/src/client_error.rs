@@ -2,14 +2,13 @@
 
 use uuid::Uuid;
 use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_protocol::replica::submission::CommandId;
 
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
-use crate::node::{HandlerError, Node, RequestError};
-use crate::replica::submission::{CommandId, SessionError, is_name};
 
-/// The reason a [`Client`](super::Client) operation, or a membership change through a
-/// [`Replica`](super::Replica), failed. [`Self::effect`] reports whether it may have taken effect.
+/// The reason a `Client` operation, or a membership change through a
+/// `Replica`, failed. [`Self::effect`] reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -20,7 +19,7 @@ pub enum ClientError {
         node: NodeId,
     },
     /// No peer running a replica connected within the timeout. Nothing was sent.
-    /// [`Node::unlinked`](crate::node::Node::unlinked) has the cause for each address.
+    /// `Node::unlinked` has the cause for each address.
     #[error(
         "no peer runs a replica: check that the address is right, that the member is up and (for \
          topics) has log groups, that this key is allowed, and that no other node has this name"
@@ -60,7 +59,7 @@ pub enum ClientError {
         code: ErrorCode,
         /// The message of the first error.
         message: String,
-        /// The id with which [`Client::inquire`](super::Client::inquire) can look up the outcome
+        /// The id with which `Client::inquire` can look up the outcome
         /// later; `None` for a command without a session.
         command: Option<CommandId>,
     },
@@ -111,105 +110,18 @@ impl ClientError {
             Self::Refused { code, .. } => code.is_retryable(),
         }
     }
-
-    /// Replaces [`NoReplica`](Self::NoReplica) with a permanent error if the members refuse `node`.
-    pub(crate) fn or_shut_out(self, node: &Node) -> Self {
-        if self != Self::NoReplica || !node.is_refused_for_good() {
-            return self;
-        }
-        let message = "the cluster refuses this node: its key or join token is revoked, has \
-                       expired or is unknown, so it needs new credentials";
-        Self::Refused { code: ErrorCode::Refused, message: message.to_owned() }
-    }
-
-    /// Converts an error response from a replica.
-    pub(super) fn answered(code: ErrorCode, message: String) -> Self {
-        match code.effect() {
-            Effect::None => Self::Refused { code, message },
-            Effect::Unknown => Self::Unknown { code, message, command: None },
-        }
-    }
-
-    pub(super) fn refused_by_session(error: SessionError) -> Self {
-        Self::Refused { code: error.code(), message: error.to_string() }
-    }
-
-    /// The error for a command whose last submission was rejected, although an earlier submission
-    /// may have been applied.
-    pub(super) fn unknown_by_session(error: SessionError, id: CommandId) -> Self {
-        let message = if error == SessionError::Expired && is_name(id) {
-            "the replicas have evicted its result because of later writes".to_owned()
-        } else {
-            error.to_string()
-        };
-        Self::Unknown { code: error.code(), message, command: Some(id) }
-    }
-
-    /// The error for a command that may have been applied in a cluster that no longer exists.
-    pub(super) fn unknown_in(was: Uuid, is: Uuid) -> Self {
-        let message = format!(
-            "it may have been applied in cluster {was}; nothing was done in the current cluster {is}"
-        );
-        Self::Unknown { code: ErrorCode::OtherCluster, message, command: None }
-    }
-
-    /// Checks that an operation bound to the cluster `was` (`None` if unbound) may be sent to a
-    /// replica of the cluster `is` (`None` if not yet formed).
-    pub(super) fn check(was: Option<Uuid>, is: Option<Uuid>) -> Result<(), Self> {
-        match (was, is) {
-            (Some(was), Some(is)) if was != is => Err(Self::OtherCluster { was, is }),
-            (Some(_), None) => Err(ReplicaError::NotFormed { missing: Vec::new() }.into()),
-            (None, _) | (_, Some(_)) => Ok(()),
-        }
-    }
-
-    /// The error for a deadline that passed before anything was sent.
-    pub(super) fn late() -> Self {
-        let error = ReplicaError::NoQuorum;
-        Self::Refused { code: error.code(), message: error.to_string() }
-    }
-
-    /// Adds the id of the command.
-    pub(super) fn of(mut self, id: CommandId) -> Self {
-        if let Self::Unknown { command, .. } = &mut self {
-            *command = Some(id);
-        }
-        self
-    }
-
-    /// Turns an unknown outcome into a rejection, for operations without side effects.
-    pub(super) fn without_effect(self) -> Self {
-        if let Self::Stopped { .. } = self {
-            return Self::Stopped { effect: Effect::None };
-        }
-        let Self::Unknown { message, .. } = self else { return self };
-        Self::Refused { code: ErrorCode::NoQuorum, message }
-    }
-}
-
-impl From<RequestError> for ClientError {
-    fn from(error: RequestError) -> Self {
-        if let RequestError::Handler { code, message, .. } = error {
-            return Self::answered(code, message);
-        }
-        let code = error.code();
-        let message = error.to_string();
-        match error.effect() {
-            Effect::None => Self::Refused { code, message },
-            Effect::Unknown => Self::Unknown { code, message, command: None },
-        }
-    }
 }
 
 impl From<ReplicaError> for ClientError {
     fn from(error: ReplicaError) -> Self {
-        Self::answered(error.code(), error.to_string())
+        answered(error.code(), error.to_string())
     }
 }
 
-/// Lets handlers propagate the error with `?`.
-impl From<ClientError> for HandlerError {
-    fn from(error: ClientError) -> Self {
-        Self::caused(&error)
+/// Converts an error response from a replica.
+pub fn answered(code: ErrorCode, message: String) -> ClientError {
+    match code.effect() {
+        Effect::None => ClientError::Refused { code, message },
+        Effect::Unknown => ClientError::Unknown { code, message, command: None },
     }
 }

@@ -41,7 +41,7 @@ mod wheel;
 pub use legacy::{AlarmChange, GroupAlarm};
 pub(crate) use machine::GroupContext;
 pub use machine::Groups;
-pub(crate) use zmesh_node::log::consumers::*;
+pub(crate) use zmesh_commands::log::consumers::*;
 
 #[cfg(test)]
 mod tests;

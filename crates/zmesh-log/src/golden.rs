@@ -13,7 +13,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::LogMachine;
-use crate::groups::{GroupCommand, GroupQuery, GroupResponse};
+use crate::log::groups::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::{Answer, Command, Query};
 use crate::replica::{
     AppliedCommands, AppliedLog, AppliedLogError, Effects, FEATURE_LEVEL, Machine, Stamp,

@@ -1,8 +1,8 @@
 //! The state machine of the log: topics, consumer groups and scheduled records.
 //!
 //! Records stay in the Raft log that has replicated them. A `topic` only has an `index` into it, and
-//! its `consumers` only offsets. The `machine` leads from each command to its handler, and `upkeep` is
-//! what the leader does in the background. Commands and client are in `zmesh-node`.
+//! its `consumers` only offsets. The `machine` leads from each command to its handler, and `upkeep` has
+//! what the leader tasks of `zmesh-server` need. The commands are in `zmesh-commands`.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
@@ -21,23 +21,17 @@ mod schedule;
 pub mod scope;
 mod subjects;
 mod topic;
-mod upkeep;
+pub mod upkeep;
 
-/// Consumer groups: the replicated state, and the client side from `zmesh-node`.
-pub mod groups {
-    pub use zmesh_node::log::groups::*;
-
-    pub use super::consumers::{AlarmChange, GroupAlarm, Groups};
-}
-
+pub use consumers::{AlarmChange, GroupAlarm, Groups};
 pub use hosted::HostedLog;
 pub use machine::{
     CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX, copy,
 };
 pub use schedule::payloads;
-pub use upkeep::{Upkeep, keep, start, start_on, try_start_on};
-use zmesh_node::{log, node, replica};
+use zmesh_commands::log;
 use zmesh_protocol::{codec, protocol};
+use zmesh_replica as replica;
 use zmesh_storage::{cow, wal};
 
 #[cfg(test)]

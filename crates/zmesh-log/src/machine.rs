@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use zmesh_node::__private::Copying;
+use zmesh_replica::__private::Copying;
 
 use crate::codec::Row;
 use crate::index::ages::Ages;

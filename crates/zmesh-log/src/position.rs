@@ -5,18 +5,16 @@
 //!
 //! Pure; decoding never panics.
 
-pub mod client;
-
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
+use zmesh_commands::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
 
 use crate::codec::{Name, Plain, Trailing, Wire};
 use crate::log::name::is_name;
 
 /// The encoding of the response to a query for a position: the lineage and the position, if any.
-pub(crate) type AsPosition = Trailing<(Plain, Plain)>;
+pub type AsPosition = Trailing<(Plain, Plain)>;
 
 /// The cursor with which a restore keeps a topic's consumer groups from receiving records, from
 /// before the first record until they have their positions. From feature level 6, other

@@ -7,4 +7,4 @@ pub mod payloads;
 pub(crate) mod pending;
 pub(crate) mod release;
 
-pub(crate) use zmesh_node::log::schedule::*;
+pub(crate) use zmesh_commands::log::schedule::*;

@@ -1,7 +1,7 @@
-//! The clients of the store and the log, their commands, and what is built on them.
+//! The clients of the store and the log, and what is built on them.
 //!
-//! [`replica`] has what they share: finding the leader, sessions and retries. The state machines are
-//! in `zmesh-store` and `zmesh-log`.
+//! [`replica`] has what they share: finding the leader, sessions and retries. The commands are in
+//! `zmesh-commands`, and the state machines in `zmesh-store` and `zmesh-log`.
 
 pub mod backup;
 pub(crate) mod copy_request;

@@ -14,9 +14,6 @@ mod mesh;
 mod pending;
 pub mod publish;
 mod redis_clients;
-#[cfg(feature = "replica")]
-#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
-pub mod restriction;
 mod start;
 pub mod status;
 

@@ -47,6 +47,7 @@ pub use options::{Options, ReplicaSettings, SyncMode};
 pub use preparation::{Attempt, Preparer, Stage};
 pub use sessions::{SessionLimits, Sessions};
 pub use setup::Setup;
+pub use stamp::{Logged, Stamp};
 pub use status::{
     Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,
 };

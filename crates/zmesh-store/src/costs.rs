@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use zmesh_base::limit::SLOW_ROWS;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 use zmesh_protocol::replica::merged;
 
 use crate::KvMachine;

@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 
 use crate::cow::MapPath;
 use crate::features::StoreFeatures;

@@ -44,7 +44,8 @@ pub(crate) struct LeaseTable {
 /// A lease's TTL and last renewal.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct LeaseTerms {
-    /// That of the [restriction](zmesh_node::restriction::Restriction) under which it was granted, or 0.
+    /// That of the [restriction](zmesh_commands::restriction::Restriction) under which it was
+    /// granted, or 0.
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
     /// The revision of the command that last granted or renewed the lease.

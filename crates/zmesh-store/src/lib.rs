@@ -22,10 +22,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::__private::Copying;
-use zmesh_node::restriction::Restriction;
-use zmesh_node::{kv, log, replica};
+use zmesh_commands::restriction::Restriction;
+use zmesh_commands::{kv, log};
 use zmesh_protocol::{codec, protocol};
+use zmesh_replica as replica;
+use zmesh_replica::__private::Copying;
 use zmesh_storage::cow;
 
 use crate::codec::Row as _;

@@ -9,8 +9,8 @@ mod batches;
 mod queries;
 
 use bytes::Bytes;
-use zmesh_node::restriction;
-use zmesh_node::restriction::{ByteAllowance, Restriction};
+use zmesh_commands::restriction;
+use zmesh_commands::restriction::{ByteAllowance, Restriction};
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 

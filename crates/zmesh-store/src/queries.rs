@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 use zmesh_protocol::replica::merged::{self, MergedWriter};
 
 use crate::clock::ClockReading;

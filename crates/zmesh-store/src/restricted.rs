@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::restriction::{ByteAllowance, Restriction, within};
+use zmesh_commands::restriction::{ByteAllowance, Restriction, within};
 use zmesh_protocol::access::Ranges;
 
 use crate::KvMachine;

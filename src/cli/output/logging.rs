@@ -105,6 +105,8 @@ fn in_every_crate(directive: &str) -> Vec<String> {
         ("zmesh::kv::machine", "zmesh_store"),
         ("zmesh::kv=", "zmesh_store="),
         ("zmesh::log", "zmesh_log"),
+        ("zmesh_log::upkeep", "zmesh_server::log::upkeep"),
+        ("zmesh_log=", "zmesh_server::log="),
         ("zmesh_node::", "zmesh_node::client::"),
         ("zmesh_node::", "zmesh_node::mesh::"),
         ("zmesh::copies", "zmesh_copies::cuts"),

@@ -143,7 +143,7 @@ pub enum InvalidCommand {
     #[wire(tag = 1)]
     Key,
     /// The transaction has too many conditions and operations, or another operation beside
-    /// [`then_clear_all`](super::Txn::then_clear_all).
+    /// `Txn::then_clear_all`.
     #[error(
         "a transaction is limited to {OPERATIONS_MAX} conditions and operations, and one that clears \
          a whole range can have no other operation"

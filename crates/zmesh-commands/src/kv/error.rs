@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 
+use crate::client_error::ClientError;
 use crate::error::{Effect, ErrorCode};
 use crate::log::{self, groups::GroupError};
-use crate::node::HandlerError;
 use crate::protocol::payload::PayloadError;
-use crate::replica::ClientError;
 
 use super::command::{Failure, InvalidCommand, Kind, Response};
 
@@ -77,7 +76,7 @@ pub enum Error {
         /// The limit for this operation with its options.
         keys_max: usize,
     },
-    /// One of the keys of [`Kv::get_many`](super::Kv::get_many) holds a collection, which has no
+    /// One of the keys of `Kv::get_many` holds a collection, which has no
     /// single value. The code is that of [`Failure::WrongType`].
     #[error("the key {} holds a {kind}: read it through the Redis port", key.escape_ascii())]
     Collection {
@@ -170,12 +169,5 @@ impl Failure {
             Self::ResultsTooLarge => ErrorCode::PayloadTooLarge,
             Self::WrongType { .. } => ErrorCode::WrongType,
         }
-    }
-}
-
-/// Allows `?` in handlers.
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }

@@ -275,8 +275,8 @@ impl Append {
         Self::with_headers(topic, timestamp, &records)
     }
 
-    /// Like [`new`](Self::new), but for records with headers, which require [feature
-    /// level](crate::replica::FEATURE_LEVEL) 3.
+    /// Like [`new`](Self::new), but for records with headers, which require feature
+    /// level 3.
     ///
     /// # Errors
     ///
@@ -286,17 +286,7 @@ impl Append {
         timestamp: u64,
         records: &[WithHeaders],
     ) -> Result<Self, InvalidRecord> {
-        Self::of(topic.into(), timestamp, records)
-    }
-
-    pub(super) fn of(
-        topic: Bytes,
-        timestamp: u64,
-        records: &[impl Borrow<WithHeaders>],
-    ) -> Result<Self, InvalidRecord> {
-        let bytes = record::encode_borrowed(records)?;
-        let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
-        Ok(Self { topic, expected: None, must_exist: false, timestamp, count, records: bytes })
+        append_of(topic.into(), timestamp, records)
     }
 
     /// Decodes `command` if it is an append.
@@ -373,8 +363,23 @@ impl Wire for TopicOptions {
     }
 }
 
+/// Like [`Append::with_headers`], for records that may be borrowed.
+///
+/// # Errors
+///
+/// As [`Append::new`].
+pub fn append_of(
+    topic: Bytes,
+    timestamp: u64,
+    records: &[impl Borrow<WithHeaders>],
+) -> Result<Append, InvalidRecord> {
+    let bytes = record::encode_borrowed(records)?;
+    let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
+    Ok(Append { topic, expected: None, must_exist: false, timestamp, count, records: bytes })
+}
+
 /// Restricts an encoded command to the topic with this id.
-pub(super) fn with_topic_id(command: Bytes, id: u64) -> Bytes {
+pub fn with_topic_id(command: Bytes, id: u64) -> Bytes {
     let mut out = BytesMut::from(command);
     out.put_u64_le(id);
     out.freeze()

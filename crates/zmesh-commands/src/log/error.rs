@@ -5,9 +5,8 @@ use std::time::Duration;
 use super::command::InvalidCommand;
 use super::command::refusal::Refusal;
 use super::record::InvalidRecord;
+use crate::client_error::ClientError;
 use crate::error::{Effect, ErrorCode};
-use crate::node::HandlerError;
-use crate::replica::ClientError;
 
 /// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -96,13 +95,6 @@ impl Error {
             | Self::NoSchedule
             | Self::TooSlow { .. } => false,
         }
-    }
-}
-
-/// Allows `?` in handlers.
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }
 

@@ -3,8 +3,6 @@
 use crate::error::{Effect, ErrorCode};
 use crate::log::Error;
 use crate::log::consumers::Refusal;
-use crate::node::HandlerError;
-use crate::replica::ClientError;
 
 /// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken
 /// effect.
@@ -57,11 +55,6 @@ pub enum GroupError {
 }
 
 impl GroupError {
-    /// The error of a consumer whose node is shutting down.
-    pub(super) const fn stopped(effect: Effect) -> Self {
-        Self::Log(Error::Client(ClientError::Stopped { effect }))
-    }
-
     /// The stable code of this error.
     pub const fn code(&self) -> ErrorCode {
         match self {
@@ -103,12 +96,5 @@ impl GroupError {
             | Self::Stale { .. }
             | Self::TopicRemade { .. } => self.code().is_retryable(),
         }
-    }
-}
-
-/// Allows `?` in handlers.
-impl From<GroupError> for HandlerError {
-    fn from(error: GroupError) -> Self {
-        Self::caused(&error)
     }
 }

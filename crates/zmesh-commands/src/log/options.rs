@@ -15,7 +15,7 @@ pub const AGE_MIN: Duration = Duration::from_secs(1);
 pub const AGE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The retention policy and limits of a topic. Without limits, records are retained until the topic
-/// is [trimmed](super::Topic::trim).
+/// is trimmed with `Topic::trim`.
 ///
 /// Size and count limits are enforced on the next append, and the age limit shortly after it is
 /// reached. Records are never removed early. They are removed in whole index intervals: a few KiB,
@@ -84,17 +84,6 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
-    /// Replaces [`Duration::MAX`], which means no limit, with values that can be stored.
-    pub(crate) fn normalized(self) -> Self {
-        let longest = |time| if time == Duration::MAX { AGE_MAX } else { time };
-        let compaction = self.compaction.map(|it| Compaction {
-            after: longest(it.after),
-            tombstones_for: longest(it.tombstones_for),
-            ..it
-        });
-        Self { age: self.age.filter(|age| *age != Duration::MAX), compaction, ..self }
-    }
-
     /// Checks that every option is in range.
     ///
     /// # Errors

@@ -5,8 +5,8 @@
 //! headers   bytes u16 | header...                               follows the value if bit 15 of key bytes is set
 //! ```
 //!
-//! [Headers](crate::protocol::headers) are encoded as in envelopes. Below [feature
-//! level](crate::replica::FEATURE_LEVEL) 3, bit 15 is read as part of the key length, so a record
+//! [Headers](zmesh_protocol::protocol::headers) are encoded as in envelopes. Below feature
+//! level 3, bit 15 is read as part of the key length, so a record
 //! with headers is rejected for its key size.
 //!
 //! Numbers are little endian. Records are proposed, logged and returned to readers exactly as the
@@ -45,13 +45,10 @@ pub struct Record {
     pub value: Bytes,
 }
 
-/// A record with headers, accepted by [`Topic::append`](super::Topic::append) and the other append
-/// methods.
+/// A record with headers, accepted by `Topic::append` and the other append methods.
 ///
-/// Readers get the headers from [`Tail::headers`](super::Tail::headers),
-/// [`Topic::read_with_headers`](super::Topic::read_with_headers) and
-/// [`Delivery::headers`](super::groups::Delivery::headers). Clients on older zmesh releases receive
-/// the record without them.
+/// Readers get the headers from `Tail::headers`, `Topic::read_with_headers` and
+/// `Delivery::headers`. Clients on older zmesh releases receive the record without them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct WithHeaders {
     /// The record.
@@ -98,11 +95,12 @@ impl Record {
     /// Adds headers.
     ///
     /// ```
-    /// # async fn example(orders: zmesh::log::Topic) -> Result<(), Box<dyn std::error::Error>> {
+    /// # mod zmesh { pub use {zmesh_commands::log, zmesh_protocol::protocol::headers::Headers}; }
     /// use zmesh::{Headers, log::Record};
     /// let headers = Headers::from_pairs([("tenant", "a")])?;
-    /// orders.append(Record::new("two apples").with_headers(headers)).await?;
-    /// # Ok(()) }
+    /// let order = Record::new("two apples").with_headers(headers);
+    /// assert_eq!(order.headers.get("tenant"), Some("a"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn with_headers(self, headers: Headers) -> WithHeaders {
         WithHeaders { record: self, headers }
@@ -116,6 +114,7 @@ impl Record {
 
 impl WithHeaders {
     /// The size of the key, value and headers, in bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         let headers = match self.headers.as_bytes().len() {
             0 => 0,
@@ -126,17 +125,9 @@ impl WithHeaders {
 
     /// The encoded size of the record in a batch.
     #[doc(hidden)]
+    #[inline]
     pub fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.bytes()
-    }
-
-    /// Checks the key and record size limits.
-    pub(super) fn check(&self) -> Result<(), InvalidRecord> {
-        let key_bytes = self.record.key.as_ref().map(Bytes::len);
-        if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
-            return Err(InvalidRecord::Key);
-        }
-        if self.bytes() > RECORD_BYTES_MAX { Err(InvalidRecord::TooLarge) } else { Ok(()) }
     }
 
     fn put(&self, out: &mut BytesMut) {
@@ -173,9 +164,23 @@ impl WithHeaders {
             input.advance(bytes);
         }
         let record = Self { record, headers };
-        record.check()?;
+        check(&record)?;
         Ok(record)
     }
+}
+
+/// Checks the limits of a record's key and size.
+///
+/// # Errors
+///
+/// [`InvalidRecord`]: the record exceeds one.
+#[inline]
+pub fn check(record: &WithHeaders) -> Result<(), InvalidRecord> {
+    let key_bytes = record.record.key.as_ref().map(Bytes::len);
+    if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
+        return Err(InvalidRecord::Key);
+    }
+    if record.bytes() > RECORD_BYTES_MAX { Err(InvalidRecord::TooLarge) } else { Ok(()) }
 }
 
 /// The length of the key, and whether headers follow the value.
@@ -202,7 +207,7 @@ pub(super) fn encode_borrowed(
     }
     let mut bytes = 0;
     for record in records.iter().map(Borrow::borrow) {
-        record.check()?;
+        check(record)?;
         bytes += record.encoded_bytes();
     }
     if bytes > BATCH_BYTES_MAX {
@@ -220,7 +225,7 @@ pub(super) fn encode_borrowed(
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub(crate) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
+pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, LEVEL_MAX, |record| records.push(record))?;
     Ok(records)
@@ -310,9 +315,9 @@ mod tests {
     #[test]
     fn records_are_checked_on_both_sides() {
         let key = |bytes| plain(Record::with_key(vec![0; bytes], "v"));
-        assert_eq!(key(0).check(), Err(InvalidRecord::Key));
-        assert_eq!(key(KEY_BYTES_MAX).check(), Ok(()));
-        assert_eq!(key(KEY_BYTES_MAX + 1).check(), Err(InvalidRecord::Key));
+        assert_eq!(check(&key(0)), Err(InvalidRecord::Key));
+        assert_eq!(check(&key(KEY_BYTES_MAX)), Ok(()));
+        assert_eq!(check(&key(KEY_BYTES_MAX + 1)), Err(InvalidRecord::Key));
         let value = |bytes| encode(&[plain(Record::new(vec![0; bytes]))]).map(|it| it.len());
         assert_eq!(value(RECORD_BYTES_MAX), Ok(BATCH_BYTES_MAX));
         assert_eq!(value(RECORD_BYTES_MAX + 1), Err(InvalidRecord::TooLarge));

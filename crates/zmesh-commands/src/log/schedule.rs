@@ -11,7 +11,7 @@ use super::options::AGE_MAX;
 use crate::codec::Wire;
 
 /// The header that a scheduled record gets when it is appended to its topic. It holds the record's
-/// [id](super::Scheduled::id).
+/// id.
 pub const SCHEDULED_HEADER: &str = "zmesh-scheduled";
 /// Maximum pending scheduled records per Raft group, across all topics.
 ///
@@ -37,11 +37,11 @@ pub enum Due {
 }
 
 impl Due {
-    pub(crate) fn after(delay: Duration) -> Self {
+    pub fn after(delay: Duration) -> Self {
         Self::After(millis(delay))
     }
 
-    pub(crate) fn at(time: SystemTime) -> Self {
+    pub fn at(time: SystemTime) -> Self {
         Self::At(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()))
     }
 }

@@ -7,8 +7,6 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::consumers::delivery::Delivery;
-use super::topic::Stored;
 use crate::log::record::Record;
 use crate::protocol::envelope::Format;
 use crate::protocol::payload::{self, PayloadError};
@@ -52,27 +50,5 @@ impl Record {
     /// [`PayloadError`]: the value is not JSON, or not a `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         decode(&self.value)
-    }
-}
-
-impl Stored {
-    /// Decodes the record's value as JSON.
-    ///
-    /// # Errors
-    ///
-    /// As [`Record::decode`].
-    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        self.record.decode()
-    }
-}
-
-impl Delivery {
-    /// Decodes the record's value as JSON.
-    ///
-    /// # Errors
-    ///
-    /// As [`Record::decode`].
-    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        self.record.decode()
     }
 }

@@ -13,7 +13,7 @@ use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
 use crate::kv::outbox::{SOURCE, entry_row, number};
 use crate::kv::table::{AddFeed, DeclareSchedule};
 use crate::kv::{self, KeyRange, Kv, OutboxCommand};
-use crate::log::position::client::note_deleted;
+use crate::log::positions::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{self, Log, QueueOptions, Record, Refusal, TopicOptions, is_name};
 use crate::mirror::WaitingEntry;

@@ -4,20 +4,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_log::position::{AsPosition, GroupPosition};
 use zmesh_node::log::consumers::BATCH_MAX;
 use zmesh_node::log::consumers::failure::JobFailure;
 use zmesh_node::log::consumers::table::{
     ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted, RestoreFailures,
 };
 
-use super::{AsPosition, GroupPosition};
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
 use crate::log::table::{ChangeGroups, HoldRecords, QueryGroups};
 use crate::log::{Error, Refusal, Topic, request};
 
 /// Returns `None` if the leader runs a release that does not report positions.
-pub async fn positions(topic: &Topic) -> Result<Option<Vec<(Lineage, GroupPosition)>>, Error> {
+pub(crate) async fn positions(
+    topic: &Topic,
+) -> Result<Option<Vec<(Lineage, GroupPosition)>>, Error> {
     let mut all = Vec::<(Lineage, GroupPosition)>::new();
     loop {
         let after = all.last().map(|(_, position)| position.name.clone()).unwrap_or_default();
@@ -37,7 +39,7 @@ pub async fn positions(topic: &Topic) -> Result<Option<Vec<(Lineage, GroupPositi
 }
 
 /// The names of the paused consumer groups. A leader of an earlier release has none.
-pub async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
+pub(crate) async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
     let query = ListPaused {}.request().expect("the row has no check");
     let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
     let response = request::query(&*topic.client().await?, query).await?;
@@ -45,7 +47,7 @@ pub async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
 }
 
 /// The names of the deleted consumer groups. A leader of an earlier release has none.
-pub async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
+pub(crate) async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
     let query = ListDeleted {}.request().expect("the row has no check");
     let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
     let response = request::query(&*topic.client().await?, query).await?;
@@ -53,14 +55,19 @@ pub async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
 }
 
 /// Keeps a poll from creating this consumer group.
-pub async fn note_deleted(topic: &Topic, group: String) -> Result<(), Error> {
+pub(crate) async fn note_deleted(topic: &Topic, group: String) -> Result<(), Error> {
     let command = NoteDeleted { group }.request().map_err(|_| Refusal::Name)?;
     let command = ChangeGroups { topic: topic.name_bytes().try_into()?, command };
     request::command(&*topic.client().await?, command).await.map(drop)
 }
 
 /// Keeps the records of a queue from `offset` on for the copy `name`, even if they are consumed.
-pub async fn hold(topic: &Topic, name: &str, offset: u64, duration: Duration) -> Result<(), Error> {
+pub(crate) async fn hold(
+    topic: &Topic,
+    name: &str,
+    offset: u64,
+    duration: Duration,
+) -> Result<(), Error> {
     let name = Bytes::from(name.to_owned()).try_into()?;
     let duration_ms = duration.as_secs() * 1_000;
     let hold = HoldRecords { topic: topic.name_bytes().try_into()?, name, offset, duration_ms };
@@ -68,7 +75,10 @@ pub async fn hold(topic: &Topic, name: &str, offset: u64, duration: Duration) ->
 }
 
 /// The failures of a consumer group's dead letters. An earlier release has none.
-pub async fn failures(topic: &Topic, group: &str) -> Result<BTreeMap<u64, JobFailure>, Error> {
+pub(crate) async fn failures(
+    topic: &Topic,
+    group: &str,
+) -> Result<BTreeMap<u64, JobFailure>, Error> {
     let mut all = BTreeMap::new();
     loop {
         let from = all.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -83,7 +93,7 @@ pub async fn failures(topic: &Topic, group: &str) -> Result<BTreeMap<u64, JobFai
     }
 }
 
-pub async fn restore_failures(
+pub(crate) async fn restore_failures(
     topic: &Topic,
     group: &str,
     all: BTreeMap<u64, JobFailure>,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::LogMachine;
-use crate::groups::GroupResponse;
+use crate::log::groups::GroupResponse;
 use crate::log::{Answer, Command};
 
 const START: u64 = 1_800_000_000_000;

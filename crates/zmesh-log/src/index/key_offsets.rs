@@ -18,10 +18,10 @@ use crate::log::record::{self, InvalidRecord, Record};
 
 /// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early,
 /// and the next one continues from there.
-pub(crate) const KEYS_MAX: usize = 1 << 20;
+pub const KEYS_MAX: usize = 1 << 20;
 
 /// The latest offset of each key.
-pub(crate) struct Latest<S> {
+pub struct Latest<S> {
     /// Two 64-bit hashers, whose results are combined into one 128-bit hash.
     hashes: [S; 2],
     keys: HashMap<u128, u64>,
@@ -29,7 +29,7 @@ pub(crate) struct Latest<S> {
 }
 
 impl<S: BuildHasher> Latest<S> {
-    pub(crate) fn new(hashes: [S; 2], keys_max: usize) -> Self {
+    pub fn new(hashes: [S; 2], keys_max: usize) -> Self {
         Self { hashes, keys: HashMap::new(), keys_max }
     }
 

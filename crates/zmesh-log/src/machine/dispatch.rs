@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 
 use super::paging::Paging;
 use super::subjects::check_patterns;

@@ -7,7 +7,7 @@
 //!
 //! The round rewrites the topic without the record, so no entry after the
 //! [barrier](crate::replica::Machine::last_barrier) has it. Once nothing refers to an earlier entry,
-//! each replica deletes those. The [leader](crate::upkeep) proposes the steps.
+//! each replica deletes those. The leader proposes the steps.
 //!
 //! Pure and deterministic.
 

@@ -23,9 +23,9 @@ const SCAN_BYTES: u32 = 1024 * 1024;
 
 /// The keys that the leader has read for one consumer group.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
-pub(crate) struct KeyScan {
+pub struct KeyScan {
     #[wire(with = Name)]
-    pub(crate) topic: Bytes,
+    pub topic: Bytes,
     /// The id of the consumer group, which is unique in the Raft group.
     group: u64,
     ranges: Vec<ScannedKeys>,
@@ -33,19 +33,19 @@ pub(crate) struct KeyScan {
 
 impl KeyScan {
     /// Decodes `command` if it is a valid scan.
-    pub(crate) fn peek(command: &Bytes) -> Option<Self> {
+    pub fn peek(command: &Bytes) -> Option<Self> {
         Self::from_bytes(table::peek::<LearnKeys>(command)?.scan).ok()
     }
 
     /// The query for the scan after this one. Consumer groups take turns.
-    pub(crate) fn next_query(&self) -> Bytes {
+    pub fn next_query(&self) -> Bytes {
         let topic = self.topic.clone();
         let group = self.group;
         NextKeyScan { topic, group, ignored: Bytes::new() }.request().expect("the row has no check")
     }
 
     /// Whether the leader could read none of the records.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 }

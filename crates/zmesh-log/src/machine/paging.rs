@@ -19,7 +19,7 @@ use crate::replica::{AppliedCommands, AppliedLog};
 use crate::topic::SPAN_ENTRIES;
 
 /// The query for the commands that are due.
-pub(crate) const QUERY: &[u8] = NextIndexPages::OPCODE;
+pub const QUERY: &[u8] = NextIndexPages::OPCODE;
 
 /// Maximum commands per answer, because a query blocks the replica.
 const COMMANDS_MAX: usize = 32;
@@ -77,7 +77,7 @@ impl LogMachine {
 }
 
 /// Splits the answer to the [`QUERY`] into its commands.
-pub(crate) fn commands(answer: Bytes) -> impl Iterator<Item = Bytes> {
+pub fn commands(answer: Bytes) -> impl Iterator<Item = Bytes> {
     NextIndexPages::response(&answer).into_iter().flatten()
 }
 

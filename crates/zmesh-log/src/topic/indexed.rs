@@ -19,7 +19,7 @@ use crate::replica::Logged;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
 
 /// How long the bytes of removed records stay at least.
-pub(crate) const TRIM_DELAY_MS: u64 = 5_000;
+pub const TRIM_DELAY_MS: u64 = 5_000;
 
 impl TopicState {
     /// The offset of the oldest record that exists.

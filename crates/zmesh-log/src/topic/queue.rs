@@ -18,7 +18,7 @@ use crate::subjects::SubjectIndex;
 /// A topic with a subject index is not compacted for less garbage than this.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
 /// While a disk is nearly full, the garbage that a round waits for is halved so many times.
-pub(crate) const SHORTAGE_HALVINGS: u32 = 5;
+pub const SHORTAGE_HALVINGS: u32 = 5;
 
 /// The state of a topic as a queue.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -37,20 +37,20 @@ pub(crate) struct CopyHold {
 
 /// A queue in which offsets below `until` are finished, but not the first.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
-pub(crate) struct PinnedQueue {
+pub struct PinnedQueue {
     #[wire(with = Name)]
-    pub(crate) topic: Bytes,
-    pub(crate) id: u64,
-    pub(crate) first: u64,
-    pub(crate) until: u64,
+    pub topic: Bytes,
+    pub id: u64,
+    pub first: u64,
+    pub until: u64,
     /// How many of those offsets are not finished, at most.
-    pub(crate) unfinished: u64,
+    pub unfinished: u64,
     /// Whether it rejects appends for its size.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
     /// Grows by one or more with every record that becomes dispensable.
-    pub(crate) progress: u64,
+    pub progress: u64,
     /// About how many records a round would rewrite.
-    pub(crate) survivors: u64,
+    pub survivors: u64,
 }
 
 impl TopicState {

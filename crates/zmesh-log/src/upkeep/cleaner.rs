@@ -31,7 +31,7 @@ const READ_BYTES: u32 = 256 * 1024;
 
 /// The cleaner's next action.
 #[derive(Debug)]
-pub(crate) enum CleanerStep {
+pub enum CleanerStep {
     Query(Query),
     Propose(Command),
     /// The round is finished.
@@ -40,7 +40,7 @@ pub(crate) enum CleanerStep {
 
 /// Why a round was aborted.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub(crate) enum RoundError {
+pub enum RoundError {
     #[error("unexpected response from the state machine")]
     UnexpectedAnswer,
     #[error(transparent)]
@@ -48,16 +48,16 @@ pub(crate) enum RoundError {
 }
 
 /// Drives one compaction round of one topic.
-pub(crate) struct Cleaner<S> {
+pub struct Cleaner<S> {
     dirty: Dirty,
     survivors: RoundSurvivors<S>,
     state: RoundPhase,
     /// The total size of the batches processed so far, before and after compaction.
-    pub(crate) bytes: (u64, u64),
+    pub bytes: (u64, u64),
 }
 
 /// The records that a round keeps.
-pub(crate) enum RoundSurvivors<S> {
+pub enum RoundSurvivors<S> {
     /// These runs of offsets, which have rows in a subject index.
     Present(Vec<Range<u64>>),
     Latest(Latest<S>),
@@ -100,24 +100,19 @@ enum RoundPhase {
 
 impl<S: BuildHasher> Cleaner<S> {
     /// Prepares the round that the state machine reported as due.
-    pub(crate) fn new(dirty: Dirty, latest: Latest<S>) -> Self {
+    pub fn new(dirty: Dirty, latest: Latest<S>) -> Self {
         Self::keeping(dirty, RoundSurvivors::Latest(latest))
     }
 
     /// Prepares a round that discards what all consumer groups of a queue have finished.
-    pub(crate) fn of_queue(queue: PinnedQueue, survivors: RoundSurvivors<S>) -> Self {
+    pub fn of_queue(queue: PinnedQueue, survivors: RoundSurvivors<S>) -> Self {
         let PinnedQueue { topic, id, until, .. } = queue;
         let dirty = Dirty { topic, id, from: until, until, tombstones: 0 };
         Self::keeping(dirty, survivors)
     }
 
     /// Prepares a round that keeps the `present` records of a subject index, and all from `end` on.
-    pub(crate) fn of_whole_topic(
-        topic: Bytes,
-        id: u64,
-        mut present: Vec<Range<u64>>,
-        end: u64,
-    ) -> Self {
+    pub fn of_whole_topic(topic: Bytes, id: u64, mut present: Vec<Range<u64>>, end: u64) -> Self {
         present.retain(|run| run.start < end);
         present.push(end..u64::MAX);
         let dirty = Dirty { topic, id, from: end, until: WHOLE_TOPIC, tombstones: 0 };
@@ -128,7 +123,7 @@ impl<S: BuildHasher> Cleaner<S> {
         Self { dirty, survivors, state: RoundPhase::Rest { is_before: true }, bytes: (0, 0) }
     }
 
-    pub(crate) fn step(&self) -> CleanerStep {
+    pub fn step(&self) -> CleanerStep {
         let Dirty { topic, id, .. } = &self.dirty;
         let sweep =
             |until| CleanerStep::Query(Query::Sweep { topic: topic.clone(), id: *id, until });
@@ -146,7 +141,7 @@ impl<S: BuildHasher> Cleaner<S> {
     }
 
     /// Consumes the result of a step: the response, and the log index if the step was a command.
-    pub(crate) fn take(&mut self, index: u64, answer: Answer) -> Result<(), RoundError> {
+    pub fn take(&mut self, index: u64, answer: Answer) -> Result<(), RoundError> {
         if let Answer::Refused(refusal) = answer {
             return Err(refusal.into());
         }

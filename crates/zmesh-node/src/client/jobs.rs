@@ -23,11 +23,11 @@ mod results;
 mod serving;
 
 pub use error::Error;
-pub use periodic::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Periodic, PeriodicStatus};
+pub use periodic::{Periodic, PeriodicStatus};
 pub use results::{Enqueue, JobHandle, ResultKey};
 
 use crate::kv::Kv;
-pub use crate::kv::command::schedules::Timing;
+pub use crate::kv::command::schedules::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing};
 use crate::log::groups::WorkerBuilder;
 pub use crate::log::typed::{decode, encode};
 use crate::log::{Log, Topic};

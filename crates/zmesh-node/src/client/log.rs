@@ -1,69 +1,34 @@
-//! The commands and the client of the log. Its state machine is in `zmesh-log`.
+//! The client of the log, with its commands from `zmesh-commands`.
 
-pub mod batch;
 mod bookmark;
 mod client;
-pub mod command;
-pub mod consumers;
 mod error;
-pub mod name;
-pub mod options;
-pub mod placement;
-mod queue;
-pub mod record;
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
-pub mod relayed;
+mod normalized;
 pub mod request;
-#[allow(missing_docs, reason = "not exported by `zmesh`")]
-pub mod schedule;
-pub mod subjects;
-pub mod table;
 
-pub use batch::Batch;
-pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
 /// The client side of consumer groups.
 pub mod groups {
     pub use super::client::consumers::ages::GroupAges;
     pub use super::client::consumers::dead_letters::DeadRecord;
     pub use super::client::consumers::delivery::Delivery;
-    pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
     pub use super::client::consumers::member::{Consumer, ConsumerBuilder, Member, MemberBuilder};
     #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};
     pub use super::client::consumers::worker::{Worker, WorkerBuilder};
-    pub use super::consumers::failure::JobFailure;
-    pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
-    pub use super::consumers::{
-        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
-        GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
-        Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
-        WheelKind,
-    };
+    pub use zmesh_commands::log::groups::*;
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
 #[doc(hidden)]
-pub use client::consumers::claim::{Claim, ClaimedJob, GroupId};
-pub(crate) use client::typed;
+pub use client::consumers::claim::Claim;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
 pub use client::{ScheduleCommand, define_subjects, define_subjects_as, log_clients};
-pub use command::query::{PAGE_ROWS_MAX, Query, Read};
-pub use command::refusal::Refusal;
-pub use command::valid_name::{NamePrefix, ValidName};
-pub use command::{Append, Command, Expected, InvalidCommand};
-pub use consumers::Start;
 pub use error::Error;
-pub use name::{NAME_BYTES_MAX, is_name};
-pub use options::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
-pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
-pub use queue::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
-pub use record::{
-    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
-    WithHeaders,
-};
-pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
+#[doc(hidden)]
+pub use zmesh_commands::kv::command::outbox::{ClaimedJob, GroupId};
+pub use zmesh_commands::log::*;

@@ -45,6 +45,7 @@ pub use crate::member::{FollowerState, Role};
 pub(crate) use caller::{Departure, delegate};
 pub(crate) use client::Mergeable;
 pub(crate) use client::local::{LocalFuture, LocalReplica};
+pub(crate) use error::ClientErrorExt;
 pub(crate) use labels::{agreed, understood};
 pub(crate) use locator::Locators;
 

@@ -4,7 +4,6 @@
 //! This module polls it periodically and proposes the commands. Failures are retried on the next
 //! pass.
 
-pub(crate) mod cleaner;
 mod disk_space;
 mod eraser;
 mod key_scans;
@@ -17,19 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_log::upkeep::cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
+use zmesh_log::upkeep::{KEYS_MAX, Latest};
+use zmesh_log::{HostedLog, LogMachine};
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
-use crate::index::key_offsets::{KEYS_MAX, Latest};
 use crate::log::command::Command;
 use crate::log::command::answer::Answer;
 use crate::log::command::query::Query;
 use crate::log::placement::service;
-use crate::machine::LogMachine;
 use crate::node::{Node, RegisterError};
 use crate::replica::{Replica, ReplicaError, ReplicaSettings};
-use crate::subjects::IndexPager;
 use crate::wal::{Disk, RealDisk};
-use cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
 
 /// Maximum consecutive relocation commands, so that other maintenance can run.
 const ROUNDS_MAX: usize = 1_000;
@@ -95,8 +93,7 @@ pub fn try_start_on(
     group: u16,
     settings: ReplicaSettings,
 ) -> Result<Replica, RegisterError> {
-    let machine =
-        LogMachine::with_pager(IndexPager::new(Arc::clone(&disk), settings.data_dir.clone()));
+    let machine = LogMachine::paging_to(Arc::clone(&disk), settings.data_dir.clone());
     let replica = Replica::try_start_on(disk, node, service(group), settings, machine)?;
     let keys_max = (node.budget().limit() / BUDGET_BYTES_PER_KEY).clamp(1, KEYS_MAX);
     maintain(&replica, Upkeep::default(), keys_max);
@@ -123,7 +120,7 @@ fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     });
 }
 
-/// Paging, compaction and relocation. Each command is complete in itself, and the [`cleaner`] of the
+/// Paging, compaction and relocation. Each command is complete in itself, and the [`Cleaner`] of the
 /// next leader finishes an interrupted round, so a step can be cancelled anywhere.
 struct Maintenance {
     upkeep: Upkeep,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use zmesh_node::restriction::ByteAllowance;
+use zmesh_commands::restriction::ByteAllowance;
 use zmesh_protocol::access::Span;
 
 use crate::draft::{RowChanges, size};

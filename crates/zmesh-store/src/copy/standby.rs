@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::account::STORE_COPIES;
-use zmesh_node::__private::Copying;
 use zmesh_protocol::replica::copy::{CLOCK_SHIFT_MIN, CopyVerdict};
+use zmesh_replica::__private::Copying;
 
 use super::{CopiedRow, ListedRow, StoreChange};
 use crate::clock::ClockReading;

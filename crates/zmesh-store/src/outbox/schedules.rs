@@ -3,7 +3,7 @@
 //! Commands are pure. Invariant: a run enters the outbox together with the progress that counts it.
 
 use bytes::Bytes;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 
 use super::{BYTES_MAX, EntryStamp, Maintained};
 use crate::capacity::SpacePriority;

@@ -6,7 +6,7 @@
 //! Pure.
 
 use bytes::Bytes;
-use zmesh_node::restriction;
+use zmesh_commands::restriction;
 use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
 use zmesh_protocol::access::{Denied, Ranges};
 use zmesh_protocol::replica::merged;

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::restriction::within;
+use zmesh_commands::restriction::within;
 use zmesh_protocol::access::Ranges;
 
 use super::batch::{BatchEnd, Blocked, size};

@@ -11,8 +11,8 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_node::__private::pinned_bytes_max;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
+use zmesh_replica::__private::pinned_bytes_max;
 
 use super::batch::{BatchEnd, Outcome, RedisBatch};
 use super::cost;

@@ -3,7 +3,7 @@
 //! Pure.
 
 use bytes::{Bytes, BytesMut};
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 use zmesh_protocol::access::Verb;
 
 use super::batch::{BatchEnd, Outcome, RedisBatch};

@@ -6,8 +6,8 @@ use super::timed::{NOON, Timed};
 use crate::KvMachine;
 use crate::kv::command::VALUE_BYTES_MAX;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
-use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
-use crate::replica::{CommandId, Effects, FEATURE_LEVEL, Machine, Stamp, image_bytes};
+use crate::replica::{Effects, FEATURE_LEVEL, Machine, Sessions, Stamp, image_bytes};
+use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
 
 /// A leader and a follower.
 struct Pair {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
-use zmesh_node::restriction::{ByteAllowance, Restriction};
+use zmesh_commands::restriction::{ByteAllowance, Restriction};
 use zmesh_protocol::access::{Ranges, Span};
 
 use crate::KvMachine;

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::replica::Sessions;
-use crate::replica::session::{Outcome, Submission};
+use zmesh_protocol::replica::submission::{Outcome, Submission};
 
 /// The state machine before its first stamp, wrapped in the session layer as it is on a replica.
 struct World {

@@ -3,10 +3,13 @@
 //! Pure.
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 
 use super::encodings::RowName;
 use super::query::Position;
 use crate::codec::{NonDefault, Value, Wire};
+use crate::protocol::payload::PayloadError;
+use crate::protocol::stored;
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
@@ -68,4 +71,26 @@ pub struct Event {
     pub entry: Option<Entry>,
     /// The previous entry, if requested.
     pub previous: Option<Entry>,
+}
+
+impl Entry {
+    /// Decodes the value as JSON.
+    ///
+    /// # Errors
+    ///
+    /// [`PayloadError`]: the value is not JSON, or not a `T`.
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
+        stored::decode(&self.value)
+    }
+}
+
+impl Event {
+    /// Decodes the new value as JSON. Returns `None` if the key was deleted.
+    ///
+    /// # Errors
+    ///
+    /// As [`Entry::decode`].
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<Option<T>, PayloadError> {
+        self.entry.as_ref().map(Entry::decode).transpose()
+    }
 }

@@ -8,8 +8,8 @@ use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
 use crate::codec::{Key, List, Malformed, Name, NonDefault, Optional, Plain, Reader, Tagged, Wire};
 use crate::log::relayed::Parcel;
 use crate::log::schedule::Due;
-pub use crate::log::{ClaimedJob, GroupId};
 use crate::log::{ValidName, is_name};
+use crate::protocol::json::encoded;
 
 /// Maximum topics per branch of a transaction, and maximum deliveries.
 pub const OUTPUTS_MAX: usize = zmesh_base::limit::TRANSACTION_OUTPUTS;
@@ -41,26 +41,40 @@ pub struct Feed {
     pub copying: Option<Bytes>,
 }
 
-/// What the outbox holds for one topic.
-#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize, Wire)]
-#[non_exhaustive]
-pub struct Backlog {
-    /// The topic.
+/// What the outbox holds for one topic. The public `Backlog` of `zmesh-node` describes the fields.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub struct TopicBacklog {
     #[wire(with = Name)]
     pub topic: String,
-    /// The number of records that wait to be appended.
     pub records: u64,
-    /// The number of acknowledgements that wait to reach the topic's consumer groups.
     pub acks: u64,
-    /// The size of both, as counted against the store's limit.
     pub bytes: u64,
-    /// When the oldest of them was committed, in milliseconds since the Unix epoch, or 0.
     pub oldest_ms: u64,
-    /// Whether a feed is still copying its initial keys to the topic.
     pub is_copying: bool,
-    /// Why the log does not accept the oldest record or acknowledgement, if it has refused it.
     #[wire(with = NonDefault<Key>)]
     pub blocked: Option<String>,
+}
+
+/// One incarnation of a consumer group.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
+#[wire(ensure = |it: &Self| is_name(&it.topic))]
+#[doc(hidden)]
+pub struct GroupId {
+    #[wire(with = Name)]
+    pub topic: Bytes,
+    #[wire(with = Name)]
+    pub name: String,
+    pub id: u64,
+}
+
+/// A record as one consumer group processes it. All deliveries of the record have the same job.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+#[doc(hidden)]
+pub struct ClaimedJob {
+    pub group: GroupId,
+    /// See [`Lineage`](crate::log::relayed::Lineage).
+    pub epoch: u64,
+    pub offset: u64,
 }
 
 /// What one branch of a transaction adds to the outbox.
@@ -111,7 +125,7 @@ pub enum LaneItem {
 #[wire(tag = [17, 0])]
 pub struct BacklogList {
     pub revision: u64,
-    pub backlogs: Vec<Backlog>,
+    pub backlogs: Vec<TopicBacklog>,
 }
 
 /// The next entries of a lane, each with its sequence number.
@@ -181,6 +195,15 @@ impl LaneEntry {
 }
 
 impl Feed {
+    /// Converts the feed to JSON. A prefix that is not UTF-8 is in base64.
+    pub fn to_json(&self) -> serde_json::Value {
+        let (prefix, encoding) = encoded(&self.prefix);
+        serde_json::json!({
+            "name": self.name, "topic": self.topic, "prefix": prefix, "key_encoding": encoding,
+            "is_copying": self.copying.is_some(),
+        })
+    }
+
     /// Creates a feed that copies no keys.
     #[doc(hidden)]
     pub fn new(name: String, topic: String, prefix: Bytes, record_bytes_max: u32) -> Self {

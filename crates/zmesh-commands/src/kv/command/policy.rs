@@ -185,7 +185,7 @@ mod tests {
     use zmesh_protocol::access::{Account, Token, TokenHash};
 
     use super::*;
-    use crate::keys::Role;
+    use zmesh_transport::keys::Role;
 
     const EXPIRY: u64 = 5_000;
 

@@ -9,7 +9,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{Key, Name, Optional, Value, Wire};
-use crate::log::is_name;
+use crate::log::relayed::Parcel;
+use crate::log::{InvalidRecord, WithHeaders, is_name, record};
+use crate::protocol::headers::InvalidHeader;
+
+/// The header with the name of the schedule that has appended a record.
+pub const PERIODIC_HEADER: &str = "zmesh-periodic";
+/// The header with the due time of a run, in milliseconds since the Unix epoch.
+pub const DUE_HEADER: &str = "zmesh-due";
+/// The header with the number of due times that were missed since the previous run, unless that is 0.
+pub const MISSED_HEADER: &str = "zmesh-missed";
 
 /// When a periodic job is due.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, Wire)]
@@ -95,6 +104,17 @@ pub struct SchedulePage {
     pub next: Option<Bytes>,
 }
 
+/// Why a schedule has no record for a due time.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRun {
+    #[error("the record is invalid")]
+    Damaged,
+    #[error(transparent)]
+    Header(#[from] InvalidHeader),
+    #[error(transparent)]
+    Record(#[from] InvalidRecord),
+}
+
 impl Timing {
     /// Due every `interval`, which is at least 100 ms.
     pub fn every(interval: Duration) -> Self {
@@ -125,5 +145,27 @@ impl ScheduleId {
 
     pub fn is_valid(&self) -> bool {
         is_name(self.topic.as_bytes()) && is_name(self.name.as_bytes())
+    }
+}
+
+impl StoredSchedule {
+    /// Its record, unless that was left out or is invalid.
+    pub fn decoded(&self) -> Option<WithHeaders> {
+        record::decode(&self.record, 1).ok()?.pop()
+    }
+
+    /// The record for a due time.
+    ///
+    /// # Errors
+    ///
+    /// If the record is invalid, or has no space for the headers.
+    pub fn run(&self, due: u64, missed: u64) -> Result<Parcel, InvalidRun> {
+        let mut record = self.decoded().ok_or(InvalidRun::Damaged)?;
+        let missed = (missed > 0).then(|| (MISSED_HEADER, missed.to_string()));
+        let headers = [(PERIODIC_HEADER, self.id.name.clone()), (DUE_HEADER, due.to_string())];
+        for (name, value) in headers.into_iter().chain(missed) {
+            record.headers.insert(name, &value)?;
+        }
+        Ok(Parcel::new(self.id.topic.clone().into(), false, &[record])?)
     }
 }

@@ -147,7 +147,7 @@ pub enum Operation {
         wants_previous: bool,
     },
     /// Deletes the keys in a range, up to the first 4,096.
-    /// [`Txn::then_clear_all`](crate::kv::Txn::then_clear_all) has no such limit.
+    /// `Txn::then_clear_all` has no such limit.
     #[wire(tag = 3)]
     ClearRange {
         /// The keys to delete.

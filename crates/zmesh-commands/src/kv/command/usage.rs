@@ -75,7 +75,7 @@ impl Eviction {
 }
 
 impl Usage {
-    /// The limits as they were [set](crate::kv::Kv::limits). Those in [`state`](Self::state) are in
+    /// The limits as they were set with `Kv::limits`. Those in [`state`](Self::state) are in
     /// force, and are lower if a member has too little memory.
     pub fn configured(&self) -> Limits {
         self.configured_limits.unwrap_or(self.state.limits)

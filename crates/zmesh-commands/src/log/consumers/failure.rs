@@ -75,6 +75,6 @@ impl JobFailure {
 }
 
 /// The start of an error.
-pub(crate) fn shortened(error: &str) -> &str {
+pub fn shortened(error: &str) -> &str {
     (0..=error.len().min(ERROR_BYTES_MAX)).rev().find_map(|end| error.get(..end)).unwrap_or("")
 }

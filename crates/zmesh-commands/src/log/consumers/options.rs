@@ -90,13 +90,6 @@ impl Default for GroupOptions {
 }
 
 impl GroupOptions {
-    /// Replaces [`Duration::MAX`] with the longest timeout.
-    pub(crate) fn normalized(self) -> Self {
-        let longest = |timeout| if timeout == Duration::MAX { TIMEOUT_MAX } else { timeout };
-        let [ack_timeout, session_timeout] = [self.ack_timeout, self.session_timeout].map(longest);
-        Self { ack_timeout, session_timeout, ..self }
-    }
-
     /// Checks that every option is in range and that durations are whole milliseconds.
     ///
     /// # Errors

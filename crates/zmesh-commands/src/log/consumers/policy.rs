@@ -13,11 +13,12 @@ use super::refusal::Refusal;
 use crate::codec::{Malformed, Reader, Wire};
 
 /// How a consumer group retries and orders its records. The ordering is fixed when the consumer
-/// group is [created](crate::log::groups::Group::create_with).
+/// group is created with `Group::create_with`.
 ///
 /// # Examples
 ///
 /// ```
+/// # mod zmesh { pub use zmesh_commands::log; }
 /// use std::time::Duration;
 /// use zmesh::log::groups::{Backoff, GroupPolicy};
 ///
@@ -37,7 +38,7 @@ pub struct GroupPolicy {
 }
 
 /// The delay before a record is redelivered after a failure that names no delay: a
-/// [retried](crate::log::groups::Delivery::retry), dropped or timed-out delivery, or a lost consumer.
+/// retried, dropped or timed-out delivery, or a lost consumer.
 ///
 /// After attempt `n`, the delay is `initial * factor^(n - 1)`, plus jitter, and at most `maximum`.
 #[derive(Clone, Copy, Debug, Wire, serde::Serialize)]
@@ -76,7 +77,7 @@ pub struct PolicyStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub repeats: u64,
-    /// Whether the consumer group is [paused](crate::log::groups::Group::pause).
+    /// Whether the consumer group is paused with `Group::pause`.
     #[wire(skip)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,

@@ -16,7 +16,7 @@ use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
 use crate::log::control::MARK;
 use crate::log::position::HOLD;
-use crate::log::position::client::{failures, paused, positions};
+use crate::log::positions::{failures, paused, positions};
 use crate::log::relayed::{Lineage, Run};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 use crate::subjects::group_terms;

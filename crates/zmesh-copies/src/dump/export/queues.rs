@@ -15,7 +15,7 @@ use zmesh_base::future::boxed;
 use crate::dump::line::{Line, QueueLine};
 use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
-use crate::log::position::client::{deleted, hold};
+use crate::log::positions::{deleted, hold};
 use crate::log::{self, Log, QueueOptions, Refusal, Topic, TopicOptions};
 
 /// How long a hold lasts. It is renewed four times within that.

@@ -9,7 +9,7 @@ use zmesh_base::feature::Feature;
 use crate::log::control::MirrorAction;
 use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
 use crate::log::position::GroupPosition;
-use crate::log::position::client::{deleted, note_deleted, paused, positions};
+use crate::log::positions::{deleted, note_deleted, paused, positions};
 use crate::log::relayed::Lineage;
 use crate::log::table::ConfigureQueue;
 use crate::log::{Error, QueueOptions, Topic, request};

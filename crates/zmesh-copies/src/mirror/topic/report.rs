@@ -10,7 +10,7 @@ use super::positions::{PositionSender, Positions};
 use super::scheduled::ScheduleVersion;
 use super::{POLL_INTERVAL, TopicMirror, start};
 use crate::kv;
-use crate::log::position::client::hold;
+use crate::log::positions::hold;
 use crate::log::{Error, QueueOptions};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::outbox::RelayedRevision;

@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use zmesh_node::__private::Copying;
 use zmesh_protocol::replica::copy::{CLOCK_SHIFT_MIN, CopyVerdict};
+use zmesh_replica::__private::Copying;
 
 use crate::changes::{NamedChange, TopicChange, TopicHead, TopicSource};
 use crate::codec::{Malformed, Name, Row, Wire};

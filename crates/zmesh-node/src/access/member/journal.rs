@@ -62,12 +62,9 @@ mod tests {
 
     #[test]
     fn new_leader_skips_the_changes_that_are_recorded() {
-        let change = |revision, time| PolicyChange {
-            revision,
-            time,
-            by: "ops".to_owned(),
-            differences: Vec::new(),
-            session_changes: 0,
+        let change = |revision: u64, time: u64| {
+            let json = serde_json::json!({ "revision": revision, "time": time, "by": "ops", "differences": [] });
+            serde_json::from_value::<PolicyChange>(json).unwrap()
         };
         let journal = [change(6, 60), change(7, 70)];
         assert_eq!(unrecorded(&journal, &[change(5, 50), change(6, 60)]), &journal[1..]);

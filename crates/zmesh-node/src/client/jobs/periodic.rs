@@ -8,18 +8,12 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::{Error, Jobs, Timing, encode};
-use crate::kv::command::schedules::{ListedSchedule, ScheduleId, ScheduleProgress, StoredSchedule};
+use crate::kv::command::schedules::{
+    InvalidRun, ListedSchedule, ScheduleId, ScheduleProgress, StoredSchedule,
+};
 use crate::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
 use crate::kv::{self, InvalidCommand, Kv};
-use crate::log::relayed::Parcel;
 use crate::log::{self, Record, WithHeaders, is_name, record};
-
-/// The header with the name of the schedule that has appended a record.
-pub const PERIODIC_HEADER: &str = "zmesh-periodic";
-/// The header with the due time of a run, in milliseconds since the Unix epoch.
-pub const DUE_HEADER: &str = "zmesh-due";
-/// The header with the number of due times that were missed since the previous run, unless that is 0.
-pub const MISSED_HEADER: &str = "zmesh-missed";
 
 /// A periodic job that is declared when it is awaited. See [`Jobs::periodic`].
 #[derive(Debug)]
@@ -167,7 +161,7 @@ impl Periodic {
         let record = record::encode(&[record]).map_err(log::Error::from)?;
         let progress = ScheduleProgress::default();
         let schedule = StoredSchedule { id, timing, skips_overlap, record, progress };
-        topic.check_parcel(&schedule.run(u64::MAX, u64::MAX)?).await?;
+        topic.check_parcel(&schedule.run(u64::MAX, u64::MAX).map_err(invalid_run)?).await?;
         let source = topic.log().node.unique_id();
         let declare = DeclareSchedule { source, is_restored: false, schedule };
         Ok(kv.command(&declare).await?.found.removed > 0)
@@ -183,25 +177,10 @@ impl IntoFuture for Periodic {
     }
 }
 
-impl StoredSchedule {
-    /// Its record, unless that was left out or is invalid.
-    pub fn decoded(&self) -> Option<WithHeaders> {
-        record::decode(&self.record, 1).ok()?.pop()
-    }
-
-    /// The record for a due time.
-    ///
-    /// # Errors
-    ///
-    /// If the record is invalid, or has no space for the headers.
-    pub fn run(&self, due: u64, missed: u64) -> Result<Parcel, Error> {
-        let mut record = self.decoded().ok_or_else(|| Error::invalid("the record is invalid"))?;
-        let missed = (missed > 0).then(|| (MISSED_HEADER, missed.to_string()));
-        let headers = [(PERIODIC_HEADER, self.id.name.clone()), (DUE_HEADER, due.to_string())];
-        for (name, value) in headers.into_iter().chain(missed) {
-            record.headers.insert(name, &value).map_err(Error::invalid)?;
-        }
-        Ok(Parcel::new(self.id.topic.clone().into(), false, &[record]).map_err(log::Error::from)?)
+fn invalid_run(error: InvalidRun) -> Error {
+    match error {
+        InvalidRun::Damaged | InvalidRun::Header(_) => Error::invalid(error),
+        InvalidRun::Record(error) => log::Error::from(error).into(),
     }
 }
 

@@ -42,7 +42,9 @@ use requests::Respondent;
 pub use get_many::GetMany;
 pub use key_ref::KeyRef;
 pub use lock::{Fence, Guard, KeptLease};
-pub use outbox::{Committed, CreateFeed, DeliveryTime, OutboxCommand, OutboxTxn, PendingRecord};
+pub use outbox::{
+    Backlog, Committed, CreateFeed, DeliveryTime, OutboxCommand, OutboxTxn, PendingRecord,
+};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::StoreSnapshot;

@@ -16,6 +16,7 @@ use crate::error::Effect;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
 use crate::node::route::Filter;
+use crate::replica::ClientErrorExt;
 use crate::replica::{Acks, Client, ClientError, LocalReplica};
 
 mod appended;
@@ -33,7 +34,7 @@ mod schedule;
 mod subjects;
 mod tail;
 mod topic;
-pub(crate) mod typed;
+mod typed;
 
 pub use appended::{Accepted, Appended};
 pub use appending::Appending;

@@ -13,7 +13,7 @@ use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;
 use super::client::{RetryState, TimeBudget};
-use super::error::ClientError;
+use super::error::{ClientError, ClientErrorExt};
 use super::labels;
 use super::locator::Locators;
 use super::operation::{self, MemberVerb, OperationKind};

@@ -22,7 +22,7 @@ use zmesh_base::erased;
 use zmesh_protocol::access::Identity;
 
 use super::ack::{self, Acknowledged, Acks, Applied};
-use super::error::ClientError;
+use super::error::{ClientError, ClientErrorExt};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::request_mark::Kind;

@@ -1,4 +1,4 @@
-//! Shell: Proposes the steps of an [erasure](crate::machine::erasure).
+//! Shell: Proposes the steps of an erasure: see `machine/erasure.rs` of `zmesh-log`.
 //!
 //! A pass rewrites all records of the Raft group. So it serves all requests so far, and the interval
 //! between passes grows with the records.
@@ -6,15 +6,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_log::upkeep::TRIM_DELAY_MS;
+use zmesh_log::upkeep::cleaner::Cleaner;
 use zmesh_node::__private::{Leader, TaskError};
 
-use super::cleaner::Cleaner;
 use super::{ROUNDS_MAX, clean, disk_space, queues};
 use crate::codec::Row;
 use crate::log::Refusal;
 use crate::log::command::Command;
 use crate::log::table::{ErasureReport, GetErasure, PlaceBarrier};
-use crate::topic::indexed::TRIM_DELAY_MS;
 
 /// How long a request waits for others, and a failed pass for its retry.
 const DELAY: Duration = Duration::from_secs(60);

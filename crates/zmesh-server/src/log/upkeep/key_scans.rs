@@ -1,8 +1,7 @@
-//! Proposes the [key scans](crate::machine::key_scans) of ordered consumer groups.
+//! Proposes the [key scans](KeyScan) of ordered consumer groups.
 
+use zmesh_log::upkeep::KeyScan;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError};
-
-use crate::machine::key_scans::KeyScan;
 
 /// A scan that is proposed twice changes nothing, so a step can be cancelled anywhere.
 #[derive(Default)]

@@ -1,14 +1,14 @@
-//! Shell: Proposes the [paging](crate::machine::paging) commands that are due.
+//! Shell: Proposes the index paging commands that are due: see `machine/paging.rs` of `zmesh-log`.
 
 use std::task::Poll;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_log::upkeep::{PAGING_QUERY, paging_commands};
 use zmesh_node::__private::Leader;
 
 use super::{PAUSE, ROUNDS_MAX};
 use crate::log::command::answer::Answer;
-use crate::machine::paging;
 use crate::replica::ReplicaError;
 
 /// Pages index points in and out until nothing is due.
@@ -17,8 +17,8 @@ pub(super) async fn run(leader: &Leader) -> Result<(), ReplicaError> {
         if !Feature::IndexPaging.is_enabled_at(leader.replica()?.agreed_level()) {
             break;
         }
-        let due = leader.query(Bytes::from_static(paging::QUERY)).await?;
-        if !propose_all(leader, paging::commands(due).collect()).await? {
+        let due = leader.query(Bytes::from_static(PAGING_QUERY)).await?;
+        if !propose_all(leader, paging_commands(due).collect()).await? {
             break;
         }
         tokio::time::sleep(PAUSE).await;

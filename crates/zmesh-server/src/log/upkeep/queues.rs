@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_log::position::{AsPosition, GroupPosition};
+use zmesh_log::upkeep::{PinnedQueue, SHORTAGE_HALVINGS};
 use zmesh_node::__private::{Leader, TaskError};
 
 use crate::codec::{Encoding, Row, Wire};
-use crate::consumers::table::NextPosition;
+use crate::log::consumers::table::NextPosition;
 use crate::log::relayed::Lineage;
 use crate::log::table::{ListPresent, NextPinnedQueue, QueryGroups};
-use crate::position::{AsPosition, GroupPosition};
-use crate::topic::queue::{PinnedQueue, SHORTAGE_HALVINGS};
 
 /// What this leader has seen of each pinned queue, by topic id.
 #[derive(Debug, Default)]

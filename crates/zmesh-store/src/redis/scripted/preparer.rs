@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use zmesh_node::restriction::Restriction;
+use zmesh_commands::restriction::Restriction;
 
 use super::super::spool::{Spool, SpoolSize};
 use crate::clock::ClockReading;

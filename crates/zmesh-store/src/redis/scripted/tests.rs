@@ -6,10 +6,10 @@ use crate::KvMachine;
 use crate::kv::table::{CancelScript, FindScript, KillFoundScript};
 use crate::kv::{Command, Limits};
 use crate::redis::batch::RedisBatch;
-use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
 use crate::replica::{
-    Attempt, CommandId, Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Stamp, image_bytes,
+    Attempt, Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Sessions, Stamp, image_bytes,
 };
+use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
 
 const COUNT: &str =
     "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";

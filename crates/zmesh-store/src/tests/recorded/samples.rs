@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::log::schedule::Due;
+use zmesh_commands::log::schedule::Due;
 use zmesh_protocol::access::Change;
 use zmesh_protocol::access::amendment::Amendment;
 
@@ -11,8 +11,8 @@ use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, LargeEdit, Step};
 use crate::kv::command::outbox::{
-    Backlog, BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem,
-    LanePage, OutboxResponse, Output, Transacted,
+    BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage,
+    OutboxResponse, Output, TopicBacklog, Transacted,
 };
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::command::replies::{Lookup, Pinned};
@@ -161,7 +161,9 @@ pub(super) fn queries_of_level_6() -> Vec<Bytes> {
     vec![
         bytes(ListSchedules { prefix: TOPIC, from: TOPIC, changed_after: 1, with_records: true }),
         bytes(LastDeclaration { seen: 1 }),
-        bytes(CheckTiming { timing: zmesh_node::jobs::Timing::Every { millis: 1_000 } }),
+        bytes(CheckTiming {
+            timing: crate::kv::command::schedules::Timing::Every { millis: 1_000 },
+        }),
     ]
 }
 
@@ -355,14 +357,15 @@ fn failures() -> Vec<Bytes> {
 }
 
 fn outbox_responses() -> Vec<Bytes> {
-    let mut backlog = Backlog::default();
-    backlog.records = 1;
-    backlog.acks = 2;
-    backlog.bytes = 3;
-    backlog.oldest_ms = 4;
-    backlog.topic = "t".into();
-    backlog.is_copying = true;
-    backlog.blocked = Some("no".into());
+    let backlog = TopicBacklog {
+        topic: "t".into(),
+        records: 1,
+        acks: 2,
+        bytes: 3,
+        oldest_ms: 4,
+        is_copying: true,
+        blocked: Some("no".into()),
+    };
     let items = [LaneItem::Records(parcel()), LaneItem::Change(parcel()), LaneItem::Ack(job())];
     let entries = items.map(|item| (7, LaneEntry { time: 8, item })).into();
     let settled = Settled { revision: 7, unmet: None, results: Vec::new() };

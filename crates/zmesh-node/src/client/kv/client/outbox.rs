@@ -1,5 +1,6 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
+mod backlog;
 mod json;
 mod transaction;
 
@@ -12,7 +13,7 @@ use zmesh_base::feature::Feature;
 use super::{Kv, Task};
 use crate::id::NodeId;
 use crate::kv::command::InvalidCommand;
-use crate::kv::command::outbox::{Backlog, Feed, GroupId, Lane, OutboxResponse};
+use crate::kv::command::outbox::{Feed, GroupId, Lane, OutboxResponse};
 use crate::kv::error::Error;
 use crate::kv::table::{
     AddFeed, AddProcessed, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed, DiscardRecords,
@@ -21,6 +22,7 @@ use crate::kv::table::{
 use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
+pub use backlog::Backlog;
 
 pub use transaction::{Committed, DeliveryTime, OutboxTxn};
 
@@ -126,7 +128,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn outbox(&self) -> Result<Vec<Backlog>, Error> {
-        Ok(self.query(&ListBacklogs { after: 0 }).await?.map(|it| it.backlogs).unwrap_or_default())
+        Ok(self.query(&ListBacklogs { after: 0 }).await?.map(Backlog::all).unwrap_or_default())
     }
 
     /// Returns the oldest records that wait for a topic: up to about 1 MiB.
@@ -249,20 +251,6 @@ impl Kv {
             OutboxCommand::RestoreParcel(command) => self.command(command).await?,
         };
         Ok((answer.node, answer.found))
-    }
-}
-
-#[cfg(feature = "replica")]
-impl Backlog {
-    /// Reads the backlogs from a replica of the store, so that they are also known without a quorum.
-    #[doc(hidden)]
-    pub async fn local(store: &crate::replica::Replica) -> Vec<Self> {
-        use crate::codec::Row;
-
-        let Ok(query) = (ListBacklogs { after: 0 }).request() else { return Vec::new() };
-        let applied = store.read_stale(query).await.ok();
-        let found = applied.and_then(|applied| ListBacklogs::response(&applied.response));
-        found.map(|it| it.backlogs).unwrap_or_default()
     }
 }
 

@@ -12,6 +12,7 @@ use super::consumers::group::Group;
 use super::{Log, Stored, Topic};
 use crate::codec::Wire;
 use crate::log::consumers::{self, GroupOptions, GroupPolicy, Start};
+use crate::log::normalized::Normalized;
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict,
     OUTLINES_BYTES_MAX, PurgeRange, RecordOutline, RecordSearch, SubjectFilter, SubjectOptions,

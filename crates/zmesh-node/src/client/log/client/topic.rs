@@ -18,10 +18,11 @@ use crate::id::NodeId;
 use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::command::answer::{AppendedRange, TopicView};
 use crate::log::command::valid_name::ValidName;
-use crate::log::command::{Append, InvalidCommand};
+use crate::log::command::{Append, InvalidCommand, append_of};
 use crate::log::error::Error;
+use crate::log::normalized::Normalized;
 use crate::log::options::TopicOptions;
-use crate::log::record::{InvalidRecord, Record, WithHeaders};
+use crate::log::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::log::request;
 use crate::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
 use crate::node::context::Context;
@@ -104,7 +105,7 @@ impl Default for ReadLimits {
 
 impl BatchAppender for Topic {
     async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
-        let append = Append::of(self.name_bytes(), self.unix_ms(), records)?;
+        let append = append_of(self.name_bytes(), self.unix_ms(), records)?;
         let count = u64::from(append.count);
         let command = Append { must_exist: self.must_exist, ..append }.request()?;
         let (node, applied) = self.client().await?.command(command).await?;
@@ -581,7 +582,7 @@ fn check(records: &[WithHeaders]) -> Result<usize, Error> {
     }
     let mut bytes = 0;
     for record in records {
-        record.check()?;
+        record::check(record)?;
         bytes += record.encoded_bytes();
     }
     if bytes > crate::log::BATCH_BYTES_MAX {

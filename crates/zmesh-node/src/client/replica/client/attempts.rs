@@ -166,6 +166,7 @@ impl Overtime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::error::ClientErrorExt;
 
     #[test]
     fn overtime_ends_one_timeout_after_the_last_outage() {

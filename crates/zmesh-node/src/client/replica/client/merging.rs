@@ -22,7 +22,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::feature::Feature;
 use crate::replica::ack::Applied;
 use crate::replica::caller::may_caller_leave;
-use crate::replica::error::ClientError;
+use crate::replica::error::{ClientError, ClientErrorExt};
 use crate::replica::merged::{self, MergedWriter};
 use crate::replica::operation::OperationKind;
 use crate::replica::submission;

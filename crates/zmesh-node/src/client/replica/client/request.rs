@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::node::request_mark::Kind;
 use crate::replica::ack::Applied;
 use crate::replica::caller::caller_presence;
-use crate::replica::error::ClientError;
+use crate::replica::error::{ClientError, ClientErrorExt};
 use crate::replica::locator::{Locators, kind_of};
 use crate::replica::operation::OperationKind;
 use crate::time::{Clock, Time};

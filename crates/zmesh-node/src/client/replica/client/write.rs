@@ -16,7 +16,7 @@ use crate::feature::Feature;
 use crate::id::NodeId;
 use crate::replica::ack::{self, Acks, Applied};
 use crate::replica::caller::{CallerPresence, caller_presence};
-use crate::replica::error::ClientError;
+use crate::replica::error::{ClientError, ClientErrorExt};
 use crate::replica::operation::OperationKind;
 use crate::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
 use crate::time::Time;

@@ -11,7 +11,7 @@ use super::handle::Replica;
 use crate::id::NodeId;
 use crate::replica::ack::Applied;
 use crate::replica::client::local::LocalReplica;
-use crate::replica::error::ClientError;
+use crate::replica::error::{ClientError, ClientErrorExt};
 use crate::replica::operation::{MemberVerb, OperationKind};
 
 impl Replica {

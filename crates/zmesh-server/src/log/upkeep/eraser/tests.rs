@@ -27,7 +27,7 @@ impl ErasingMember {
             wal: wal::Options { segment_bytes: 64 << 10, reserve_bytes: 0, ..Default::default() },
             ..ReplicaSettings::new(DATA_DIR, vec![node.id().clone()])
         };
-        let replica = crate::start_on(Arc::new(disk.clone()), &node, 0, settings);
+        let replica = crate::log::start_on(Arc::new(disk.clone()), &node, 0, settings);
         sleep(Duration::from_secs(3)).await;
         Self { disk, node, replica }
     }

@@ -8,6 +8,7 @@ use crate::codec::{Malformed, Row};
 use crate::log::Error;
 use crate::log::consumers::table::{ConfigureGroup, ConsumerCommand, MoveGroup, PauseGroup};
 use crate::log::consumers::{GroupOptions, GroupPolicy, Refusal, Start};
+use crate::log::normalized::Normalized;
 
 impl Group {
     /// Replaces the options and the backoff. The position, the dead letters and what was processed

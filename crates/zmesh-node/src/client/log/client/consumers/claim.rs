@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::codec::{Name, Wire};
 use crate::log::consumers::table::{CheckJob, JobCheck};
-use crate::log::{Bookmark, Error, ReadLimits, Refusal};
+use crate::log::{Bookmark, ClaimedJob, Error, GroupId, ReadLimits, Refusal};
 
 /// A delivery, without the right to settle it.
 #[derive(Clone, Debug)]
@@ -30,28 +29,6 @@ pub(super) enum Claimed {
         is_processed: Arc<AtomicBool>,
     },
     Receipt(Bookmark),
-}
-
-/// One incarnation of a consumer group.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
-#[wire(ensure = |it: &Self| crate::log::is_name(&it.topic))]
-#[doc(hidden)]
-pub struct GroupId {
-    #[wire(with = Name)]
-    pub topic: bytes::Bytes,
-    #[wire(with = Name)]
-    pub name: String,
-    pub id: u64,
-}
-
-/// A record as one consumer group processes it. All deliveries of the record have the same job.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[doc(hidden)]
-pub struct ClaimedJob {
-    pub group: GroupId,
-    /// See [`Lineage`](crate::log::relayed::Lineage).
-    pub epoch: u64,
-    pub offset: u64,
 }
 
 impl Claim {

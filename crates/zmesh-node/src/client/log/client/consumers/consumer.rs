@@ -8,7 +8,7 @@ use tokio::sync::{Notify, mpsc};
 use zmesh_base::watch;
 
 use super::delivery::Delivery;
-use super::error::GroupError;
+use super::error::{GroupError, node_stopped};
 use super::group::Group;
 use crate::error::Effect;
 use crate::log::consumers::GroupOptions;
@@ -81,7 +81,7 @@ impl JoinedConsumer {
         let mut left = self.left.clone();
         async move {
             let left = left.wait_for(Option::is_some).await.ok().and_then(|left| left.clone());
-            left.ok_or(GroupError::stopped(Effect::Unknown))?
+            left.ok_or(node_stopped(Effect::Unknown))?
         }
     }
 
@@ -89,7 +89,7 @@ impl JoinedConsumer {
     pub(super) fn why_ended(&self) -> GroupError {
         match &mut *self.failure.lock() {
             Some(failure) => std::mem::replace(failure, GroupError::Left),
-            None => GroupError::stopped(Effect::None),
+            None => node_stopped(Effect::None),
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::claim::{Claim, Claimed};
-use super::error::GroupError;
+use super::error::{GroupError, node_stopped};
 use super::group::{DeliveryReport, Group};
 use crate::error::Effect;
 use crate::log::bookmark::TopicOrigin;
@@ -106,7 +106,7 @@ impl Future for Confirmation {
             Self::Known(error) => Poll::Ready(error.take().map_or(Ok(()), Err)),
             Self::Pending(answer) => Pin::new(answer)
                 .poll(cx)
-                .map(|answer| answer.map_err(|_| GroupError::stopped(Effect::Unknown))?),
+                .map(|answer| answer.map_err(|_| node_stopped(Effect::Unknown))?),
         }
     }
 }
@@ -387,7 +387,7 @@ impl DeliveryTicket {
         match settler.send(request) {
             Ok(()) => Confirmation::Pending(answer),
             // Only a stop of the node ends the queue while a delivery exists.
-            Err(_) => Confirmation::Known(Some(GroupError::stopped(Effect::None))),
+            Err(_) => Confirmation::Known(Some(node_stopped(Effect::None))),
         }
     }
 }

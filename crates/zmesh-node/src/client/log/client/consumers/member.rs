@@ -20,7 +20,7 @@ use zmesh_base::watch;
 
 use super::consumer::{DemandGuard, JoinedConsumer, join};
 use super::delivery::Delivery;
-use super::error::GroupError;
+use super::error::{GroupError, node_stopped};
 use super::fetching;
 use super::group::Group;
 use crate::error::Effect;
@@ -116,7 +116,7 @@ impl MemberBuilder {
         let Self { group, name, prefetch } = self;
         let node = group.topic().log().node.clone();
         if node.has_reached(Phase::Leaving) {
-            return Err(GroupError::stopped(Effect::None));
+            return Err(node_stopped(Effect::None));
         }
         // Consumer ids are valid in one cluster only; another cluster requires a new join.
         let group = group.pinned().await?;
@@ -238,7 +238,7 @@ impl Member {
         let consumer = &self.consumer;
         let mut buffer = consumer.buffer.lock();
         if consumer.node.has_reached(Phase::Leaving) {
-            return Poll::Ready(Err(GroupError::stopped(Effect::None)));
+            return Poll::Ready(Err(node_stopped(Effect::None)));
         }
         self.error.take().map_or(Ok(()), Err)?;
         loop {

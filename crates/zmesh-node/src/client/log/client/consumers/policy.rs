@@ -10,6 +10,7 @@ use crate::log::consumers::table::{
     CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
 };
 use crate::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal, Start};
+use crate::log::normalized::Normalized;
 use crate::log::table::QueryGroups;
 use crate::log::{Error, Topic, request};
 

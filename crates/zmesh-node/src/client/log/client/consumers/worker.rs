@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use zmesh_base::watch;
 
-use super::error::GroupError;
+use super::error::{GroupError, node_stopped};
 use super::group::Group;
 use crate::error::{Effect, ErrorCode};
 use crate::log::consumers::BATCH_MAX;
@@ -146,7 +146,7 @@ impl WorkerBuilder {
             // A drain of the node also waits for a worker whose handle was dropped.
             let _participant = participant;
             let ended = own_node.internal(pool.run(&mut member, modes)).await;
-            let ended = ended.unwrap_or(Err(GroupError::stopped(Effect::Unknown)));
+            let ended = ended.unwrap_or(Err(node_stopped(Effect::Unknown)));
             if let (Err(error), Ok(())) = (member.leave().await, &ended) {
                 tracing::warn!(%error, "failed to leave the consumer group; the session times out");
             }
@@ -223,7 +223,7 @@ impl WorkerControl {
     async fn wait(&self) -> Result<(), GroupError> {
         let mut ended = self.ended.clone();
         let ended = ended.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
-        ended.ok_or(GroupError::stopped(Effect::Unknown))?
+        ended.ok_or(node_stopped(Effect::Unknown))?
     }
 }
 

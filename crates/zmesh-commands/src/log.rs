@@ -1,0 +1,50 @@
+//! The commands, queries, responses and errors of the log.
+
+pub mod batch;
+pub mod command;
+pub mod consumers;
+mod error;
+mod group_error;
+pub mod name;
+pub mod options;
+pub mod placement;
+mod queue;
+pub mod record;
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
+pub mod relayed;
+#[allow(missing_docs, reason = "not exported by `zmesh`")]
+pub mod schedule;
+pub mod subjects;
+pub mod table;
+pub mod typed;
+
+pub use batch::Batch;
+pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
+pub use command::query::{PAGE_ROWS_MAX, Query, Read};
+pub use command::refusal::Refusal;
+pub use command::valid_name::{NamePrefix, ValidName};
+pub use command::{Append, Command, Expected, InvalidCommand};
+pub use consumers::Start;
+pub use error::Error;
+pub use name::{NAME_BYTES_MAX, is_name};
+pub use options::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
+pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
+pub use queue::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
+pub use record::{
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
+    WithHeaders,
+};
+pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
+
+/// The public types of consumer groups.
+pub mod groups {
+    pub use super::consumers::failure::JobFailure;
+    pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
+    pub use super::consumers::{
+        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
+        GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
+        Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
+        WheelKind,
+    };
+    pub use super::group_error::GroupError;
+}
