@@ -24,7 +24,7 @@ fn anchors(text: &str) -> Vec<String> {
 #[test]
 fn links_in_the_documents_lead_somewhere() {
     let mut documents = files("docs", ".md");
-    for name in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"] {
+    for name in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"] {
         documents.push((name.to_owned(), fs::read_to_string(root().join(name)).expect(name)));
     }
     let mut broken = Vec::new();
