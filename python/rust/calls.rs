@@ -8,10 +8,11 @@ use zmesh::call::{Calling, Replies, Reply};
 
 use crate::convert::{Pairs, Seconds};
 use crate::handlers::{self, Within};
-use crate::messages::{self, explained};
+use crate::messages;
 use crate::node::Node;
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
+use crate::peer::explained;
 use crate::source::{Items, Source};
 
 /// A call that has not been sent. It is used once.

@@ -21,6 +21,7 @@ mod messages;
 mod node;
 mod operation;
 mod payload;
+mod peer;
 mod publish;
 mod source;
 mod store;

@@ -1,69 +1,15 @@
 //! Shell: Sends requests and ticks to nodes that are chosen by id or by labels.
 
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use zmesh::TickError;
 use zmesh::route::{Choice, Filter};
-use zmesh::{ErrorCode, RequestError, TickError};
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;
-use crate::node::{self, Node, Peer};
+use crate::node::Node;
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
-
-/// A destination.
-pub(crate) enum To {
-    Id(String),
-    /// One run of a node.
-    Incarnation(String, u64),
-    Labels(Pairs),
-}
-
-impl<'py> FromPyObject<'_, 'py> for To {
-    type Error = PyErr;
-
-    fn extract(to: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
-        if to.is_instance_of::<PyString>() {
-            return to.extract().map(Self::Id);
-        }
-        match to.getattr_opt("incarnation")? {
-            Some(number) => Ok(Self::Incarnation(to.getattr("id")?.extract()?, number.extract()?)),
-            None => to.extract().map(Self::Labels),
-        }
-    }
-}
-
-impl To {
-    /// Returns a matching node, linked or in another site.
-    pub(crate) fn find(&self, node: &zmesh::Node) -> Option<Peer> {
-        match self {
-            Self::Id(id) => node::find(node, id),
-            Self::Incarnation(id, number) => node::find(node, id).filter(|it| it.1 == *number),
-            Self::Labels(labels) => {
-                let remote = node.reachable().into_iter().map(Peer::from);
-                let mut all = node.peers().into_iter().map(Peer::from).chain(remote);
-                all.find(|it| labels.0.iter().all(|(name, value)| it.3.get(name) == Some(value)))
-            }
-        }
-    }
-
-    /// The error for a destination that no node matches.
-    pub(crate) fn missing(&self, node: &zmesh::Node) -> Failure {
-        let error = match self {
-            Self::Id(id) | Self::Incarnation(id, _) => RequestError::NoPeer { peer: id.clone() },
-            Self::Labels(_) => RequestError::NoNodesMatchFilter,
-        };
-        explained(node, error)
-    }
-
-    /// Fails if the destination is an incarnation that has ended.
-    fn check(&self, node: &zmesh::Node) -> Result<(), Failure> {
-        match self {
-            Self::Incarnation(..) if self.find(node).is_none() => Err(self.missing(node)),
-            Self::Id(_) | Self::Incarnation(..) | Self::Labels(_) => Ok(()),
-        }
-    }
-}
+use crate::peer::{To, explained};
 
 #[pyfunction]
 pub(crate) fn request(
@@ -151,19 +97,6 @@ pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node,
     match node.inner.get()? {
         node if node.is_stopped() => Err(Failure::stopped()),
         node => Ok(node.with_headers(convert::headers(headers)?)),
-    }
-}
-
-/// Converts an error. If the destination is missing, it adds why addresses have no link.
-pub(crate) fn explained(node: &zmesh::Node, error: RequestError) -> Failure {
-    use RequestError::{NoNodesMatchFilter, NoPeer, NotServed};
-    if matches!(error, NotServed { .. }) && node.peers().is_empty() && !node.unlinked().is_empty() {
-        let message = format!("{error}: this node has no link");
-        Failure::new(ErrorCode::NodeNotFound, message).unlinked(node)
-    } else if matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
-        Failure::from(error).unlinked(node)
-    } else {
-        error.into()
     }
 }
 

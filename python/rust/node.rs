@@ -9,13 +9,13 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use zmesh::__private::{MirrorRequest, Turns, timing};
 use zmesh::keys::{AllowList, KeyPair};
-use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, PeerView, StartError};
+use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
 
 use crate::convert::{Pairs, Seconds};
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
-use crate::messages::To;
 use crate::operation::Operation;
+use crate::peer::{self, Peer, To};
 
 /// The counters that have another name in Python.
 const PYTHON_COUNTERS: [(&str, &str); 3] = [
@@ -68,15 +68,6 @@ struct Settings {
     ping_interval: Option<Seconds>,
     ghost_timeout: Option<Seconds>,
 }
-
-/// The fields of a `zmesh.Peer`.
-#[derive(IntoPyObject)]
-pub(crate) struct Peer(
-    pub(crate) String,
-    pub(crate) u64,
-    pub(crate) Option<String>,
-    pub(crate) BTreeMap<String, String>,
-);
 
 /// Waits until each configured address has been tried once.
 pub(crate) async fn first_links(node: &zmesh::Node) {
@@ -140,7 +131,7 @@ impl Node {
     }
 
     fn peer(&self, id: &str) -> PyResult<Option<Peer>> {
-        Ok(find(self.inner.get()?, id))
+        Ok(peer::find(self.inner.get()?, id))
     }
 
     fn peers_revision(&self) -> PyResult<u64> {
@@ -309,25 +300,6 @@ fn current(list: &AllowList) -> AllowList {
 #[pyfunction]
 pub(crate) fn public_key(secret: &[u8]) -> PyResult<Vec<u8>> {
     Ok(KeyPair::from_secret(secret).map_err(invalid)?.public().as_bytes().to_vec())
-}
-
-/// Finds a linked node, or one in another site.
-pub(crate) fn find(node: &zmesh::Node, id: &str) -> Option<Peer> {
-    let remote = || node.reachable().into_iter().find(|it| it.node.as_str() == id).map(Peer::from);
-    node.peer(id).map(Peer::from).or_else(remote)
-}
-
-impl From<PeerView> for Peer {
-    fn from(peer: PeerView) -> Self {
-        let address = peer.address.as_ref().map(ToString::to_string);
-        Self(peer.node.to_string(), peer.incarnation.0, address, peer.labels)
-    }
-}
-
-impl From<FarView> for Peer {
-    fn from(peer: FarView) -> Self {
-        Self(peer.node.to_string(), peer.incarnation.0, None, peer.labels)
-    }
 }
 
 /// The fields of `counters` that are numbers.

@@ -18,6 +18,7 @@ use crate::messages;
 use crate::node::{Node, first_links};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
+use crate::peer::explained;
 use crate::source::{Items, Source};
 
 /// The most bytes that a subscription queues.
@@ -74,7 +75,7 @@ async fn send(
     let publish = if needs_link { via_legacy_relay(publish) } else { publish };
     match tokio::time::timeout(timeout, publish).await {
         Ok(Ok(subscribers)) => Ok(subscribers),
-        Ok(Err(PublishError::Via(error))) => Err(messages::explained(from, error)),
+        Ok(Err(PublishError::Via(error))) => Err(explained(from, error)),
         Ok(Err(error)) => Err(Failure::new(error.code(), &error).effect(error.effect())),
         Err(_) => {
             let message = format!("not all subscribers were reached within {timeout:?}");
