@@ -15,10 +15,8 @@ use zmesh::jobs::ResultKey;
 use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
 use zmesh::log::{Claim, Stored};
 
-use super::jobs::TopicJobs;
 use super::rows::{Record, record};
 use crate::convert::Seconds;
-use crate::data::Data;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
 use crate::operation::Operation;
@@ -90,7 +88,7 @@ impl Job {
     }
 
     /// Takes the right to settle the record.
-    pub(super) async fn take(&self) -> Result<groups::Delivery, GroupError> {
+    pub(crate) async fn take(&self) -> Result<groups::Delivery, GroupError> {
         self.delivery.lock().await.take().ok_or_else(|| self.stale())
     }
 
@@ -179,7 +177,7 @@ impl Delivery {
         Ok(Arc::clone(&self.0.get()?.0))
     }
 
-    fn with_job<F>(&self, call: impl FnOnce(Arc<Job>) -> F) -> PyResult<Operation>
+    pub(crate) fn with_job<F>(&self, call: impl FnOnce(Arc<Job>) -> F) -> PyResult<Operation>
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
@@ -240,11 +238,6 @@ impl Delivery {
     /// The key and the TTL of the result, if the producer wants one.
     fn result_key(&self) -> PyResult<Option<(String, f64)>> {
         Ok(self.0.get()?.0.result.clone().map(|it| (it.key, it.ttl.as_secs_f64())))
-    }
-
-    fn complete(&self, jobs: &TopicJobs, result: Data) -> PyResult<Operation> {
-        let jobs = jobs.0.get()?.clone();
-        self.with_job(|job| async move { Ok(jobs.complete(job.take().await?, result.0).await?) })
     }
 
     fn bury(&self) -> PyResult<Operation> {

@@ -7,7 +7,7 @@ use zmesh::__private::split_job_payload;
 use zmesh::ErrorCode;
 use zmesh::jobs::{self, PeriodicStatus, Timing};
 
-use super::{Log, NewRecord, within};
+use super::{Delivery, Log, NewRecord, within};
 use crate::convert::{Once, Seconds};
 use crate::data::Data;
 use crate::engine::Owned;
@@ -18,7 +18,7 @@ use crate::store::Store;
 
 /// The jobs of one topic.
 #[pyclass(frozen, module = "zmesh._native")]
-pub(super) struct TopicJobs(pub(super) Owned<jobs::Jobs>);
+pub(super) struct TopicJobs(Owned<jobs::Jobs>);
 
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
@@ -48,6 +48,12 @@ impl TopicJobs {
             let enqueue = jobs.enqueue_record(record.0).keep_result(keep.0);
             Ok(once.into_iter().fold(enqueue, |it, key| it.once(key.0)).await?.id())
         })
+    }
+
+    fn complete(&self, delivery: &Delivery, result: Data) -> PyResult<Operation> {
+        let jobs = self.0.get()?.clone();
+        delivery
+            .with_job(|job| async move { Ok(jobs.complete(job.take().await?, result.0).await?) })
     }
 
     fn result(&self, id: String, wait: Seconds) -> PyResult<Operation> {

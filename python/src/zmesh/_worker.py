@@ -154,7 +154,7 @@ class Worker:
             except Exception as error:  # Another attempt would only repeat the job's effects.
                 await job.bury(f"the job has run, but its result cannot be stored: {error}")
                 raise
-            await job._settle(job._native.complete(self._jobs, encoded))
+            await job._settle(self._jobs.complete(job._native, encoded))
         elif not job._has_result:
             key, ttl = wanted
             await self._log._node.kv.transact(
