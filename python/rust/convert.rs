@@ -68,3 +68,7 @@ pub(crate) fn headers(pairs: Option<Pairs>) -> Result<Headers, Failure> {
 pub(crate) fn header_pairs(headers: &Headers) -> BTreeMap<String, String> {
     headers.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
+
+pub(crate) fn seconds(millis: u64) -> f64 {
+    Duration::from_millis(millis).as_secs_f64()
+}

@@ -16,6 +16,7 @@ mod error;
 mod events;
 mod feed;
 mod handlers;
+mod jobs;
 mod log;
 mod messages;
 mod node;
@@ -52,6 +53,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(warnings::take_warnings, module)?)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     documents::register(module)?;
+    jobs::register(module)?;
     log::register(module)?;
     store::register(module)
 }

@@ -12,7 +12,7 @@ use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, 
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
 
-use crate::convert::{Once, Seconds};
+use crate::convert::{Once, Seconds, seconds};
 use crate::data::Unsigned;
 use crate::engine::Owned;
 use crate::error::Failure;
@@ -22,7 +22,6 @@ use crate::operation::Operation;
 
 mod consumer;
 mod job;
-mod jobs;
 mod rows;
 mod subjects;
 mod tail;
@@ -416,7 +415,7 @@ impl Log {
         self.on_topic(topic, timeout, |topic| async move {
             let dead = topic.group(group).dead_records(offset.0, limit.0).await?.into_iter();
             let rows = dead.map(|it| {
-                let failure = it.failure.map(|it| (it.error, it.consumer, jobs::seconds(it.time)));
+                let failure = it.failure.map(|it| (it.error, it.consumer, seconds(it.time)));
                 (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)), failure)
             });
             Ok(rows.collect::<Vec<_>>())
@@ -519,9 +518,6 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(rows::group_options_of, module)?)?;
     module.add_function(wrap_pyfunction!(rows::topic_options_data, module)?)?;
     module.add_function(wrap_pyfunction!(rows::topic_options_of, module)?)?;
-    module.add_function(wrap_pyfunction!(jobs::decode_job, module)?)?;
-    module.add_function(wrap_pyfunction!(jobs::encode_job, module)?)?;
-    module.add_class::<jobs::TopicJobs>()?;
     module.add_class::<subjects::TopicSubjects>()?;
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;

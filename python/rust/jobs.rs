@@ -1,24 +1,22 @@
 //! Shell: Typed jobs, their results, and periodic jobs.
 
-use std::time::Duration;
-
 use pyo3::prelude::*;
 use zmesh::__private::split_job_payload;
 use zmesh::ErrorCode;
 use zmesh::jobs::{self, PeriodicStatus, Timing};
 
-use super::{Delivery, Log, NewRecord, within};
-use crate::convert::{Once, Seconds};
+use crate::convert::{Once, Seconds, seconds};
 use crate::data::Data;
 use crate::engine::Owned;
 use crate::error::Failure;
+use crate::log::{Delivery, Log, NewRecord, within};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
 
 /// The jobs of one topic.
 #[pyclass(frozen, module = "zmesh._native")]
-pub(super) struct TopicJobs(Owned<jobs::Jobs>);
+struct TopicJobs(Owned<jobs::Jobs>);
 
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
@@ -107,19 +105,15 @@ fn row(it: PeriodicStatus) -> PeriodicRow {
     )
 }
 
-pub(super) fn seconds(millis: u64) -> f64 {
-    Duration::from_millis(millis).as_secs_f64()
-}
-
 #[pyfunction]
-pub(super) fn encode_job(value: &Bound<'_, PyAny>) -> PyResult<Data> {
+fn encode_job(value: &Bound<'_, PyAny>) -> PyResult<Data> {
     let encoded = jobs::encode(&Value::new(value));
     Ok(Data(encoded.map_err(|error| Failure::new(ErrorCode::InvalidPayload, error))?))
 }
 
 /// Unless `as_value`, what is not MessagePack stays raw.
 #[pyfunction]
-pub(super) fn decode_job(data: Data, as_value: bool) -> Received {
+fn decode_job(data: Data, as_value: bool) -> Received {
     let (format, bytes) = split_job_payload(&data.0);
     Received::new(format, data.0.slice_ref(bytes)).expecting_value(as_value)
 }
@@ -141,4 +135,11 @@ impl From<jobs::Error> for Failure {
             _ => failure,
         }
     }
+}
+
+/// Adds the class and the functions of jobs to the module.
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(decode_job, module)?)?;
+    module.add_function(wrap_pyfunction!(encode_job, module)?)?;
+    module.add_class::<TopicJobs>()
 }
