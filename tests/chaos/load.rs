@@ -13,8 +13,9 @@ use zmesh::{Clock, Node};
 use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::processes::Processes;
+use zmesh_testkit::schema::{CLIENTS, TOPIC};
 use zmesh_testkit::trace::Trace;
-use zmesh_testkit::workload::{CLIENTS, TOPIC, Workload};
+use zmesh_testkit::workload::Workload;
 
 /// A timeout that expires only if something is broken.
 const TIMEOUT: Duration = Duration::from_secs(60);

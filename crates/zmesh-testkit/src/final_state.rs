@@ -6,8 +6,8 @@ use zmesh::replica::Admin;
 use zmesh::{ErrorCode, Node, NodeId};
 
 use crate::plan::ms;
+use crate::schema::{COUNTER, GROUP, LAST, TOPIC};
 use crate::trace::Trace;
-use crate::workload::{COUNTER, GROUP, LAST, TOPIC};
 
 /// The replicated services under test.
 pub const SERVICES: [&str; 2] = ["kv", "log0"];

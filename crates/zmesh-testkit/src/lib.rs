@@ -3,7 +3,8 @@
 //! - Running tests: [`scale`], [`claim_core`], [`waiting`].
 //! - Isolation: [`command`], [`PrivateNetwork`], [`rerun_in_own_process`].
 //! - Real processes: [`processes`], and [`shim`] for disk and clock faults.
-//! - The workload of simulations and chaos tests: [`workload`], checked by [`oracle`].
+//! - The workload of simulations and chaos tests: [`workload`], checked by [`oracle`]. Both use
+//!   the names of [`schema`].
 //! - History checkers: [`checker`] for single keys, [`lists`] for transactions.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the calling test")]
@@ -28,6 +29,7 @@ mod preload;
 mod private_network;
 pub mod processes;
 pub mod raw;
+pub mod schema;
 pub mod shim;
 pub mod small_disk;
 mod target;

@@ -19,8 +19,8 @@ use crate::appender::Appender;
 use crate::checker::{Action, Operation, Verdict, check};
 use crate::final_state::FinalState;
 use crate::lists::{self, Transaction};
+use crate::schema::{COUNTER, FENCED, LAST, READER, WATCHES, number, register_of};
 use crate::trace::Trace;
-use crate::workload::{COUNTER, FENCED, LAST, READER, WATCHES, number, register_of};
 
 /// A handle to the oracle. Clones share state.
 #[derive(Clone)]

@@ -18,31 +18,11 @@ use crate::appender::Appender;
 use crate::lists::Transaction;
 use crate::oracle::{Oracle, Outcome, Span};
 use crate::plan::{Mutant, ms};
+use crate::schema::{COUNTER, ECHO, FENCED, GROUP, NOTE, READER, REGISTER, TOPIC, WATCHES, number};
 
 mod recreated_topic;
 
-/// The number of clients.
-pub const CLIENTS: usize = 4;
-/// The number of clients that watch all keys.
-pub const WATCHES: usize = 2;
-/// The client that reads the topic from the start.
-pub const READER: usize = 1;
-/// The subject of the requests that clients send and every member answers.
-pub const ECHO: &str = "echo";
-/// The subject of the ticks that clients send.
-pub const NOTE: &str = "note";
 const REGISTERS: usize = 4;
-const REGISTER: &str = "register-";
-/// The topic that clients append to.
-pub const TOPIC: &str = "events";
-/// The consumer group of [`TOPIC`].
-pub const GROUP: &str = "workers";
-/// The key that clients increment.
-pub const COUNTER: &str = "counter";
-/// The key of the final write. A watch that has seen this key has seen all writes.
-pub const LAST: &str = "last";
-/// The key that the lock holder writes.
-pub const FENCED: &str = "fenced";
 /// Two accounts. Transfers between them must preserve the total.
 const ACCOUNTS: [&str; 2] = ["bank/a", "bank/b"];
 const MONEY: i64 = 1_000;
@@ -587,15 +567,6 @@ impl Workload {
 
 fn records(values: &[Bytes]) -> Vec<Record> {
     values.iter().cloned().map(Record::new).collect()
-}
-
-/// The index of the register with this key, if any.
-pub(crate) fn register_of(key: &[u8]) -> Option<usize> {
-    std::str::from_utf8(key).ok()?.strip_prefix(REGISTER)?.parse().ok()
-}
-
-pub(crate) fn number(value: &[u8]) -> u64 {
-    std::str::from_utf8(value).expect("text").parse().expect("a number")
 }
 
 fn signed(value: &[u8]) -> i64 {

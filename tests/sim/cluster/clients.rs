@@ -8,7 +8,8 @@ use tokio::task::JoinHandle;
 use zmesh::replica::{AckLevel, SyncMode};
 use zmesh::transport::memory::Station;
 use zmesh::{Node, Time, Wall};
-use zmesh_testkit::workload::{CLIENTS, Workload};
+use zmesh_testkit::schema::CLIENTS;
+use zmesh_testkit::workload::Workload;
 
 use crate::cluster::bank::Bank;
 use crate::cluster::server::{Site, VirtualRuntime, wire};

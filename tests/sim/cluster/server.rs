@@ -24,8 +24,8 @@ use zmesh::wal::{Disk, Keep, MemoryDisk};
 use zmesh::{Address, Node, NodeId, Time, Wall, transport};
 use zmesh_testkit::oracle::Oracle;
 use zmesh_testkit::plan::Plan;
+use zmesh_testkit::schema::{ECHO, NOTE};
 use zmesh_testkit::trace::Trace;
-use zmesh_testkit::workload::{ECHO, NOTE};
 
 use crate::cluster::clients::START_OF_2020;
 use crate::cluster::slow_disk::{SlowDisk, Slowness};
