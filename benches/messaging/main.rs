@@ -25,8 +25,10 @@ mod policy;
 mod process;
 mod raw;
 mod report;
+mod rules;
 mod serve;
 mod soak;
+mod subjects;
 
 use std::error::Error;
 use std::time::Duration;

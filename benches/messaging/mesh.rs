@@ -11,7 +11,7 @@ use zmesh::{Builder, Node, RequestError, TickError};
 use zmesh_testkit::bench::usage::Usage;
 
 use crate::process::Server;
-use crate::serve::{COUNT, ECHO, TICK, subjects};
+use crate::subjects::{COUNT, ECHO, TICK, subjects};
 use crate::{Case, Load, Outcome, Sample};
 
 /// The name of the case that sends to an absent peer.

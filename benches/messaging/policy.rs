@@ -3,17 +3,14 @@
 //! All rules belong to the client, and both of its nodes check them. Consecutive messages have
 //! different subjects.
 
-use std::sync::Arc;
-use std::time::SystemTime;
-
-use zmesh::access::{Account, Definition, Policy};
-use zmesh::keys::{KeyPair, PublicKey, Role};
-use zmesh::{Builder, Node};
+use zmesh::Node;
+use zmesh::keys::KeyPair;
 
 use crate::mesh::Client;
 use crate::process::Server;
 use crate::report::Report;
-use crate::serve::{COUNT, ECHO, SUBJECTS_MAX, TICK, subjects};
+use crate::rules::enforce;
+use crate::subjects::SUBJECTS_MAX;
 use crate::{Case, Load, Options, Outcome};
 
 const RULES: usize = 1_000;
@@ -61,31 +58,4 @@ async fn pair(options: &Options, rules: usize) -> Outcome<Client> {
     client.subjects = SUBJECTS_MAX;
     enforce(&client.node, key, rules)?;
     Ok(client)
-}
-
-/// Starts a server that accepts only `client`.
-pub(crate) fn start_server(server: Builder, client: PublicKey, rules: usize) -> Outcome<Node> {
-    let list = format!("client client {client}").parse()?;
-    let node = server.keys(KeyPair::generate()?).allow(list).start()?;
-    enforce(&node, client, rules)?;
-    Ok(node)
-}
-
-fn enforce(node: &Node, client: PublicKey, rules: usize) -> Outcome<()> {
-    if rules == 0 {
-        return Ok(());
-    }
-    let mut definition = Definition::default();
-    let mut account = Account::new(Role::Client);
-    definition.revision = 1;
-    definition.enforced = true;
-    account.keys.insert(client);
-    definition.identities.insert("client".parse()?, account);
-    let others = (0..).map(|number| format!("bench.other{number}.*"));
-    let used = [subjects(ECHO, SUBJECTS_MAX), subjects(TICK, SUBJECTS_MAX), vec![COUNT.to_owned()]];
-    for subject in used.into_iter().flatten().chain(others).take(rules) {
-        definition.rules.insert(format!("client call {subject}").parse()?);
-    }
-    node.set_policy(Arc::new(Policy::new(definition, SystemTime::now())));
-    Ok(())
 }

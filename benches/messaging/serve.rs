@@ -5,19 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use zmesh::{Call, HandlerError, Node};
+use zmesh::keys::{KeyPair, PublicKey};
+use zmesh::{Builder, Call, HandlerError, Node};
 
+use crate::rules::enforce;
+use crate::subjects::{COUNT, ECHO, SUBJECTS_MAX, TICK, subjects};
 use crate::{Options, Outcome, Side};
-
-/// The subject of echo requests.
-pub(crate) const ECHO: &str = "bench.echo";
-/// The subject of ticks that are counted.
-pub(crate) const TICK: &str = "bench.tick";
-/// The subject of requests for the number of ticks.
-pub(crate) const COUNT: &str = "bench.count";
-
-/// How many subjects of each kind the server handles.
-pub(crate) const SUBJECTS_MAX: usize = 16;
 
 /// The first byte of a raw echo request.
 pub(crate) const RAW_ECHO: u8 = 0;
@@ -25,12 +18,6 @@ pub(crate) const RAW_ECHO: u8 = 0;
 pub(crate) const RAW_TICK: u8 = 1;
 /// The first byte of a raw request for the count.
 pub(crate) const RAW_COUNT: u8 = 2;
-
-/// [`ECHO`] or [`TICK`], followed by its numbered variants.
-pub(crate) fn subjects(first: &str, count: usize) -> Vec<String> {
-    let others = (1..count).map(|number| format!("{first}{number}"));
-    std::iter::once(first.to_owned()).chain(others).collect()
-}
 
 /// Prints the listening address, and serves until standard input closes.
 pub(crate) fn serve(side: Side, options: &Options) -> Outcome<()> {
@@ -78,7 +65,7 @@ async fn serve_mesh(options: Options) -> Outcome<()> {
     let server =
         Node::builder("server").transport_kind(options.transport).bind("tcp://127.0.0.1:0");
     let node = match options.client_key {
-        Some(client) => crate::policy::start_server(server, client, options.rules)?,
+        Some(client) => start_server(server, client, options.rules)?,
         None => server.start()?,
     };
     let counted = Arc::new(AtomicU64::new(0));
@@ -99,4 +86,12 @@ async fn serve_mesh(options: Options) -> Outcome<()> {
     println!("{}", node.address().ok_or("the server is not listening")?);
     // The thread above ends the process.
     std::future::pending().await
+}
+
+/// Starts a server that accepts only `client`.
+fn start_server(server: Builder, client: PublicKey, rules: usize) -> Outcome<Node> {
+    let list = format!("client client {client}").parse()?;
+    let node = server.keys(KeyPair::generate()?).allow(list).start()?;
+    enforce(&node, client, rules)?;
+    Ok(node)
 }

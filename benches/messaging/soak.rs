@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use zmesh::RequestError;
 
 use crate::process::Server;
-use crate::serve::{ECHO, TICK};
+use crate::subjects::{ECHO, TICK};
 use crate::{Options, Outcome, Side, mesh};
 
 /// A gap this long is a stall.
