@@ -128,14 +128,15 @@ fn code(text: &str) -> String {
     uncommented.collect::<Vec<_>>().join("\n")
 }
 
+/// The import graph of the crate whose sources are in `folder`.
+fn read_imports(folder: &str) -> Imports {
+    let files = sources(folder);
+    Imports::read(files.iter().map(|(file, text)| (&file[folder.len() + 1..], text.as_str())))
+}
+
 /// The import graph of each published crate.
-static IMPORTS: LazyLock<Vec<Imports>> = LazyLock::new(|| {
-    let read = |folder: String| {
-        let files = sources(&folder);
-        Imports::read(files.iter().map(|(file, text)| (&file[folder.len() + 1..], text.as_str())))
-    };
-    source_folders().map(read).collect()
-});
+static IMPORTS: LazyLock<Vec<Imports>> =
+    LazyLock::new(|| source_folders().map(|folder| read_imports(&folder)).collect());
 
 /// A program that inherits the developer's settings may reach the developer's servers.
 #[test]
@@ -217,8 +218,14 @@ fn layers_import_downwards_only() {
 
 #[test]
 fn no_modules_need_each_other() {
-    let cycle = IMPORTS.iter().find_map(Imports::cycle);
-    assert!(cycle.is_none(), "modules form a cycle: {cycle:#?}");
+    let benches = files("benches", "/main.rs");
+    let benches = benches.iter().map(|(file, _)| file.trim_end_matches("/main.rs"));
+    let others = ["crates/zmesh-testkit/src", "python/rust"].into_iter().chain(benches);
+    let others = others.map(|folder| (folder.to_owned(), read_imports(folder).cycle()));
+    let published = source_folders().zip(IMPORTS.iter().map(Imports::cycle));
+    for (folder, cycle) in published.chain(others) {
+        assert!(cycle.is_none(), "modules of {folder} form a cycle: {cycle:#?}");
+    }
 }
 
 /// Shows that the two tests above can fail.

@@ -21,10 +21,16 @@ pub(crate) struct Imports {
 }
 
 impl Imports {
-    /// Reads source files: for each, its path under `src` and its text.
+    /// Reads source files: for each, its path under `src` and its text. Without a `lib.rs`,
+    /// `main.rs` is the crate's root.
     pub(crate) fn read<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        let files: BTreeMap<Names, &str> =
+        let mut files: BTreeMap<Names, &str> =
             files.map(|(path, text)| (module_of(path), text)).collect();
+        if !files.contains_key(&Names::new())
+            && let Some(root) = files.remove(&module_of("main.rs"))
+        {
+            files.insert(Names::new(), root);
+        }
         let known: BTreeSet<Names> = files.keys().cloned().collect();
         let read = |(name, text): (&Names, &&str)| {
             let mut reader = Reader::new(&known, name);
