@@ -15,6 +15,7 @@ mod mutant;
 pub mod origin;
 pub mod platform;
 pub mod polling;
+pub mod small;
 pub mod text;
 pub mod tier;
 pub mod time;
@@ -23,5 +24,6 @@ pub mod watch;
 
 pub use error::{Effect, ErrorCode};
 pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};
+pub use small::{SmallMap, SmallSet};
 pub use time::{Clock, Time, Wall, earliest};
 pub use zmesh_derive::erased;
