@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::SmallSet;
 
 use super::change::{Change, Redemption, Rejected, SessionLimit};
 use super::definition::{Account, Definition};
@@ -187,11 +188,11 @@ impl StoredPolicy {
     fn prune(&mut self) {
         let Self { definition, ledger } = self;
         let accounts = definition.identities.values();
-        let keys = BTreeSet::from_iter(accounts.flat_map(|it| &it.keys));
+        let keys = SmallSet::from_iter(accounts.flat_map(|it| &it.keys));
         ledger.sessions.retain(|key, _| keys.contains(key));
         ledger.derived.retain(|key| keys.contains(key));
         let tokens = definition.join_tokens.iter().map(|it| CredentialId::from(&it.key));
-        let tokens = BTreeSet::from_iter(tokens);
+        let tokens = SmallSet::from_iter(tokens);
         let holders = key_holders(definition);
         for key in &mut ledger.cluster_keys {
             key.is_retired |= key.sealed.keys().any(|holder| !holders.contains(holder));

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::SmallSet;
 use zmesh_base::limit::{PROCESS_KEY_IDLE, PROCESS_KEY_IDLE_MAX};
 use zmesh_transport::__private::SealedKey;
 
@@ -81,8 +82,8 @@ impl StoredPolicy {
         let Self { definition, ledger } = self;
         let is_crowded = self.is_crowded();
         let valid = || definition.join_tokens.iter().filter(|it| !it.has_expired(now));
-        let ids = BTreeSet::from_iter(valid().map(|it| CredentialId::from(&it.key)));
-        let names = BTreeSet::from_iter(valid().map(|it| it.program().0));
+        let ids = SmallSet::from_iter(valid().map(|it| CredentialId::from(&it.key)));
+        let names = SmallSet::from_iter(valid().map(|it| it.program().0));
         let mut all = Vec::new();
         for (name, account) in &definition.identities {
             all.extend(account.temporary_keys.iter().map(|key| {

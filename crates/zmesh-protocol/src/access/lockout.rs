@@ -3,8 +3,10 @@
 //! Pure: the leader passes in what it sees of the members. A credential that is going to expire
 //! counts as lost, since the cluster would then be locked out later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
+
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::definition::JoinToken;
 use super::ledger::StoredPolicy;
@@ -77,7 +79,7 @@ impl LeaderView {
             self.listed.get(key).is_none() && standing(next, key) < standing(before, key)
         };
         let lost = self.running.iter().filter(|(_, key)| is_cut_off(key)).map(|(name, _)| name);
-        let lost = BTreeSet::from_iter(lost);
+        let lost = SmallSet::from_iter(lost);
         // A member that an earlier change has cut off may still count as responding.
         let is_accepted = |key: &PublicKey| {
             self.listed.get(key).is_some() || standing(next, key) > Standing::Expiring
@@ -136,9 +138,9 @@ fn standing(StoredPolicy { definition, ledger }: &StoredPolicy, key: &PublicKey)
 }
 
 /// The administrators that can connect, and whether each has a credential that does not expire.
-fn administrators(policy: &StoredPolicy, now: SystemTime) -> BTreeMap<NodeId, bool> {
+fn administrators(policy: &StoredPolicy, now: SystemTime) -> SmallMap<NodeId, bool> {
     let StoredPolicy { definition, ledger } = policy;
-    let mut all = BTreeMap::new();
+    let mut all = SmallMap::new();
     for (name, account) in
         definition.identities.iter().filter(|(_, it)| it.role_at(now) == Role::Admin)
     {

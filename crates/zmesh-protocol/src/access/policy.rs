@@ -3,10 +3,11 @@
 //! Pure. The rules of a name are compiled when it is first asked about, so a large policy costs a
 //! node only what its own peers need.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use zmesh_base::SmallMap;
 
 use super::definition::{Definition, JoinToken, has_expired};
 use super::denied::{Cause, Denied};
@@ -27,11 +28,11 @@ pub struct Policy {
     is_pending: bool,
     /// The time at which expiry was evaluated.
     pub(super) now: SystemTime,
-    keys: BTreeMap<PublicKey, Identity>,
-    tokens: BTreeMap<TokenHash, Identity>,
+    keys: SmallMap<PublicKey, Identity>,
+    tokens: SmallMap<TokenHash, Identity>,
     /// The names and the prefixes that rules or quotas mention. An identity has the grants of the
     /// most specific one that matches it.
-    names: BTreeMap<String, OnceLock<Arc<Grants>>>,
+    names: SmallMap<String, OnceLock<Arc<Grants>>>,
     prefixes: Prefixes<(Who, OnceLock<Arc<Grants>>)>,
     quotas: Arc<PrefixQuotas>,
 }
@@ -54,22 +55,22 @@ impl Policy {
     /// Compiles a definition. It must be compiled again at its [next expiry](Self::next_expiry).
     pub fn new(definition: impl Into<Arc<Definition>>, now: SystemTime) -> Self {
         let definition: Arc<Definition> = definition.into();
-        let mut keys = BTreeMap::new();
-        let mut tokens = BTreeMap::new();
+        let mut keys = Vec::new();
+        let mut tokens = Vec::new();
         for (name, account) in &definition.identities {
             let identity = Identity::new(name.clone(), account.role_at(now));
             keys.extend(account.keys.iter().map(|key| (*key, identity.clone())));
             for (hash, token) in &account.tokens {
                 if identity.role() != Role::Revoked && !has_expired(token.until, now) {
-                    tokens.insert(*hash, identity.clone());
+                    tokens.push((*hash, identity.clone()));
                 }
             }
         }
-        let mut names = BTreeMap::new();
+        let mut names = Vec::new();
         let mut prefixes = Prefixes::default();
         let mut mention = |who: &Who| match who.prefix() {
             Some(prefix) => prefixes.insert(prefix, (who.clone(), OnceLock::new())),
-            None => drop(names.insert(who.as_str().to_owned(), OnceLock::new())),
+            None => names.push((who.as_str().to_owned(), OnceLock::new())),
         };
         definition.rules.iter().for_each(|rule| mention(rule.who()));
         let mut quotas = PrefixQuotas::default();
@@ -79,8 +80,16 @@ impl Policy {
                 Scope::Prefix(prefix) => add_quota(&mut quotas, prefix, quota),
             }
         }
-        let quotas = Arc::new(quotas);
-        Self { definition, is_pending: false, now, keys, tokens, names, prefixes, quotas }
+        Self {
+            definition,
+            is_pending: false,
+            now,
+            keys: keys.into_iter().collect(),
+            tokens: tokens.into_iter().collect(),
+            names: names.into_iter().collect(),
+            prefixes,
+            quotas: Arc::new(quotas),
+        }
     }
 
     /// Stands in for a policy that exists, but has not arrived. It allows clients nothing.

@@ -2,12 +2,14 @@
 //!
 //! Pure. A lookup tries each length that a prefix has, and not each prefix.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use zmesh_base::SmallSet;
 
 #[derive(Debug)]
 pub(super) struct Prefixes<T> {
     entries: BTreeMap<Box<[u8]>, T>,
-    lengths: BTreeSet<usize>,
+    lengths: SmallSet<usize>,
 }
 
 impl<T> Prefixes<T> {
@@ -32,6 +34,6 @@ impl<T> Prefixes<T> {
 
 impl<T> Default for Prefixes<T> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), lengths: BTreeSet::new() }
+        Self { entries: BTreeMap::new(), lengths: SmallSet::new() }
     }
 }

@@ -6,8 +6,9 @@
 //!
 //! Pure and deterministic. Invariant: a credential that has been revoked is in no later definition.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
+
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::change::{Change, Rejected};
 use super::definition::{Account, Definition, has_expired};
@@ -78,10 +79,10 @@ impl StoredPolicy {
         // A key that leaves during its overlap would otherwise be missed when that ends.
         let retiring = |it: &Definition| {
             let keys = it.identities.values().flat_map(Account::lasting_keys);
-            BTreeSet::from_iter(keys.filter(|key| ledger.retiring.contains_key(&key.into())))
+            SmallSet::from_iter(keys.filter(|key| ledger.retiring.contains_key(&key.into())))
         };
-        let gone = &retiring(before) - &retiring(definition);
-        definition.revoked_keys.extend(gone);
+        let remaining = retiring(definition);
+        definition.revoked_keys.extend(retiring(before).difference(&remaining));
         let sessions = before.identities.values().flat_map(|it| &it.temporary_keys);
         let revoked = sessions.filter(|key| definition.revoked_keys.contains(*key));
         ledger.announced.extend(revoked.map(|key| (*key, millis(now + SESSION_ANNOUNCED))));
@@ -204,7 +205,7 @@ pub fn revived(earlier: &Definition, next: &Definition) -> Vec<PublicKey> {
 }
 
 /// The join tokens and the bearer tokens, each with its expiry.
-pub(super) fn tokens(definition: &Definition) -> BTreeMap<PublicKey, u64> {
+pub(super) fn tokens(definition: &Definition) -> SmallMap<PublicKey, u64> {
     let bearers = definition.identities.values().flat_map(|it| &it.tokens);
     let bearers = bearers.filter_map(|(hash, token)| Some((as_key(hash)?, token.until)));
     let all = bearers.chain(definition.join_tokens.iter().map(|it| (it.key, it.until)));

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::SmallSet;
 
 use super::definition::{Account, Definition};
 use crate::id::NodeId;
@@ -80,7 +81,7 @@ impl Account {
 
     /// The keys that are not temporary.
     pub(super) fn lasting_keys(&self) -> impl Iterator<Item = PublicKey> {
-        let temporary = BTreeSet::from_iter(&self.temporary_keys);
+        let temporary = SmallSet::from_iter(&self.temporary_keys);
         self.keys.iter().filter(move |key| !temporary.contains(key)).copied()
     }
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::SmallSet;
 
 use super::Contact;
 use crate::access::ledger::{CredentialId, CredentialLedger};
@@ -68,7 +69,7 @@ impl TokenAddresses {
     /// Forgets the tokens that have left the definition.
     pub fn prune(&mut self, definition: &Definition) {
         let tokens = definition.join_tokens.iter().map(|it| CredentialId::from(&it.key));
-        let tokens = BTreeSet::from_iter(tokens);
+        let tokens = SmallSet::from_iter(tokens);
         self.0.retain_mut(|record| {
             record.tokens.retain(|token| tokens.contains(token));
             !record.tokens.is_empty()

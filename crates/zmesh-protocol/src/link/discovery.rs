@@ -14,8 +14,10 @@
 //! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
 //! address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::greeting::PeerInfo;
 use super::trust::{NotDialed, Trust};
@@ -63,15 +65,15 @@ pub struct Discovery {
     dials_gossiped: bool,
     trust: Trust,
     rng: fastrand::Rng,
-    targets: BTreeMap<Address, DialTarget>,
+    targets: SmallMap<Address, DialTarget>,
     /// Addresses in other sites, whose nodes do not join this site.
-    outside: BTreeSet<Address>,
+    outside: SmallSet<Address>,
     /// Addresses removed by the user, which must not be relearned from gossip.
-    avoided: BTreeSet<Address>,
+    avoided: SmallSet<Address>,
     /// Peers we are linked to, in either direction or both.
-    linked: BTreeMap<NodeId, LinkedTarget>,
+    linked: SmallMap<NodeId, LinkedTarget>,
     /// What we gossip about those of them that listen. Thousands of others may only dial.
-    entries: BTreeMap<NodeId, KnownPeer>,
+    entries: SmallMap<NodeId, KnownPeer>,
     gossip_at: Option<Time>,
     /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects
     /// which part of the peers gets the next round.
@@ -92,11 +94,11 @@ impl Discovery {
             dials_gossiped: true,
             trust: Trust::Open { insecure: true },
             rng,
-            targets: BTreeMap::new(),
-            outside: BTreeSet::new(),
-            avoided: BTreeSet::new(),
-            linked: BTreeMap::new(),
-            entries: BTreeMap::new(),
+            targets: SmallMap::new(),
+            outside: SmallSet::new(),
+            avoided: SmallSet::new(),
+            linked: SmallMap::new(),
+            entries: SmallMap::new(),
             gossip_at: None,
             has_changes: false,
             turn: 0,
@@ -690,7 +692,7 @@ impl DialTarget {
     }
 
     /// Whether the node at this address is linked by another address.
-    fn is_reached(&self, linked: &BTreeMap<NodeId, LinkedTarget>) -> bool {
+    fn is_reached(&self, linked: &SmallMap<NodeId, LinkedTarget>) -> bool {
         self.node.as_ref().and_then(|node| linked.get(node)).is_some_and(|linked| linked.up)
     }
 

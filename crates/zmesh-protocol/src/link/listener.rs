@@ -29,6 +29,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
+
 use super::greeting::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::{
@@ -79,7 +81,7 @@ pub struct Listener {
     /// No peer times out before this time.
     no_ghosts_before: Time,
     incarnations: Incarnations,
-    unknown_routes: BTreeMap<RoutingId, Time>,
+    unknown_routes: SmallMap<RoutingId, Time>,
     stopping: bool,
     outputs: VecDeque<Output>,
 }
@@ -99,7 +101,7 @@ impl Listener {
             deferred: false,
             no_ghosts_before: now,
             incarnations,
-            unknown_routes: BTreeMap::new(),
+            unknown_routes: SmallMap::new(),
             stopping: false,
             outputs: VecDeque::new(),
         }
