@@ -8,6 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::SystemTime;
 
+use zmesh_base::{SmallMap, SmallSet};
+
 use super::PublicKey;
 use crate::id::NodeId;
 
@@ -92,7 +94,7 @@ impl Allowed {
 pub struct AllowList {
     keys: BTreeMap<PublicKey, Allowed>,
     /// For each relaying node, the names it may relay for; a trailing `*` makes a name a prefix.
-    speakers: BTreeMap<NodeId, BTreeSet<Box<str>>>,
+    speakers: SmallMap<NodeId, SmallSet<Box<str>>>,
     /// The keys that are listed only because an address or a join token names them.
     implied: BTreeSet<PublicKey>,
     /// The keys that are dialed and gossiped although they lack the peer role.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::SmallMap;
 
 use super::{Faults, Station};
 use crate::time::Time;
@@ -33,7 +34,7 @@ pub(super) struct Core {
     /// The bandwidth of each direction in bytes per second, if limited.
     pub(super) rate: Option<u32>,
     cuts: BTreeSet<(Station, Station)>,
-    stations: BTreeMap<Station, MemoryNode>,
+    stations: SmallMap<Station, MemoryNode>,
     connections: BTreeMap<u64, Connection>,
     timers: BTreeMap<(Time, u64), Timer>,
     touched: BTreeSet<Station>,
@@ -44,7 +45,7 @@ pub(super) struct Core {
 struct MemoryNode {
     options: Options,
     listener: Option<Address>,
-    links: BTreeMap<LinkId, MemoryLink>,
+    links: SmallMap<LinkId, MemoryLink>,
     downstream: BTreeMap<RoutingId, u64>,
     inbox: VecDeque<Item>,
     reports: Reports,
@@ -118,7 +119,7 @@ impl Core {
             faults: Faults::default(),
             rate: None,
             cuts: BTreeSet::new(),
-            stations: BTreeMap::new(),
+            stations: SmallMap::new(),
             connections: BTreeMap::new(),
             timers: BTreeMap::new(),
             touched: BTreeSet::new(),
@@ -133,7 +134,7 @@ impl Core {
         let node = MemoryNode {
             options,
             listener: None,
-            links: BTreeMap::new(),
+            links: SmallMap::new(),
             downstream: BTreeMap::new(),
             inbox: VecDeque::new(),
             reports: Reports::default(),

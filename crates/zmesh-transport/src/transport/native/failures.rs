@@ -4,9 +4,10 @@
 //! Pure: time is passed in as `now`. Successful handshakes do not count. A peer that shares its
 //! address with an attacker may need several attempts.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+
+use zmesh_base::SmallMap;
 
 /// Leaky bucket parameters: the time for one failure to drain, and the capacity per address.
 const WEIGHT: Duration = Duration::from_millis(50);
@@ -18,7 +19,7 @@ const ADDRESSES_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// When each address's bucket will be empty.
-    clear_at: BTreeMap<IpAddr, Instant>,
+    clear_at: SmallMap<IpAddr, Instant>,
 }
 
 impl Failures {
