@@ -57,6 +57,7 @@ use outbox::RaftOutbox;
 use report::Report;
 use storage::{RaftWindow, entry_to_log, membership_entry};
 use wire::Envelope;
+use zmesh_base::SmallMap;
 
 /// The Raft state machine of one replica. The [module documentation](self) describes how to drive
 /// it.
@@ -109,7 +110,7 @@ pub struct Consensus<L: Log> {
     refusals: Refusals,
     room: report::DiskRoom,
     /// The last status report from each other member, by raft id.
-    reports: BTreeMap<u64, Report>,
+    reports: SmallMap<u64, Report>,
     /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that
     /// announced they do not.
     synced: bool,
@@ -173,7 +174,7 @@ impl<L: Log> Consensus<L> {
             offered: Vec::new(),
             refusals: Refusals::default(),
             room: report::DiskRoom::default(),
-            reports: BTreeMap::new(),
+            reports: SmallMap::new(),
             synced: true,
             unsynced: BTreeSet::new(),
         };

@@ -13,10 +13,10 @@
 //! Pure. Invariant: a follower that keeps up with it is sent entries at least twice as fast as the
 //! log grows, so it catches up under any load.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::ProgressState;
+use zmesh_base::SmallMap;
 
 use super::storage::TURN_BYTES_MAX;
 use super::{Consensus, Log, Role};
@@ -40,7 +40,7 @@ pub(super) struct CatchUp {
     recent: u64,
     checkpoint_due: Time,
     /// The followers that lack old entries, by raft id.
-    followers: BTreeMap<u64, FlowControl>,
+    followers: SmallMap<u64, FlowControl>,
 }
 
 /// Decides how many bytes one follower is sent, and when.

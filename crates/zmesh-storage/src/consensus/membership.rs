@@ -10,13 +10,13 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protobuf::Message as _;
 use raft::prelude::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
 use uuid::Uuid;
+use zmesh_base::SmallMap;
 
 pub use crate::feature::{LEVEL_MAX, LEVEL_MIN};
 use crate::id::NodeId;
@@ -78,7 +78,7 @@ pub enum Change {
 /// The members as of the last applied entry, and their agreed feature level.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Membership {
-    names: BTreeMap<u64, NodeId>,
+    names: SmallMap<u64, NodeId>,
     conf: ConfState,
     level: u32,
 }
@@ -193,7 +193,7 @@ impl Membership {
     /// An empty membership, used as a placeholder until one is read.
     #[doc(hidden)]
     pub fn none() -> Self {
-        Self { names: BTreeMap::new(), conf: ConfState::default(), level: LEVEL_MIN }
+        Self { names: SmallMap::new(), conf: ConfState::default(), level: LEVEL_MIN }
     }
 
     /// The agreed feature level. All members support it, and every new member must.
@@ -272,7 +272,7 @@ impl Membership {
         let mut input = data.clone();
         let count = input.try_get_u8().ok()?;
         let flags = input.try_get_u8().ok()?;
-        let mut names = BTreeMap::new();
+        let mut names = SmallMap::new();
         let mut conf = ConfState::default();
         let level = match flags & 2 {
             0 => LEVEL_MIN,

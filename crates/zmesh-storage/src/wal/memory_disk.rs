@@ -7,12 +7,12 @@
 //! Pure and deterministic: randomness is passed to [`MemoryDisk::crash`].
 //! Invariant: synced data changes only if a test corrupts it explicitly.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::disk::{Disk, DiskFile, DiskLock, OpenMode, parent};
 use super::zeros;
@@ -82,20 +82,20 @@ pub struct MemoryDisk {
 struct State {
     /// Incremented by each crash, which invalidates all earlier handles.
     incarnation: u64,
-    directories: BTreeSet<PathBuf>,
-    files: BTreeMap<u64, FileState>,
+    directories: SmallSet<PathBuf>,
+    files: SmallMap<u64, FileState>,
     next_file: u64,
     /// The directory entries as programs see them. `durable_names` has them as they are on disk.
-    names: BTreeMap<PathBuf, u64>,
-    durable_names: BTreeMap<PathBuf, u64>,
+    names: SmallMap<PathBuf, u64>,
+    durable_names: SmallMap<PathBuf, u64>,
     /// The unsynced changes from `durable_names` to `names`.
     pending_names: Vec<NameChange>,
-    locks: BTreeSet<PathBuf>,
+    locks: SmallSet<PathBuf>,
     capacity: Option<u64>,
-    faults: BTreeMap<Operation, (u64, Fault)>,
+    faults: SmallMap<Operation, (u64, Fault)>,
     /// Operations that fail on every attempt.
-    persistent_faults: BTreeMap<Operation, Fault>,
-    counts: BTreeMap<Operation, u64>,
+    persistent_faults: SmallMap<Operation, Fault>,
+    counts: SmallMap<Operation, u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ impl NameChange {
         }
     }
 
-    fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
+    fn apply(&self, names: &mut SmallMap<PathBuf, u64>) {
         match self {
             Self::Create(path, id) => {
                 names.insert(path.clone(), *id);
@@ -306,7 +306,7 @@ impl MemoryDisk {
             }
         }
         state.names = state.durable_names.clone();
-        let live: BTreeSet<u64> = state.names.values().copied().collect();
+        let live: SmallSet<u64> = state.names.values().copied().collect();
         state.files.retain(|id, _| live.contains(id));
         for file in state.files.values_mut() {
             file.crash(rng, keep);
