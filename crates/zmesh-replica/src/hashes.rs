@@ -10,9 +10,11 @@
 //!
 //! Pure. Memory: a few numbers for each member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use zmesh_base::SmallMap;
 
 use super::machine::Image;
 use super::roster::Divergence;
@@ -40,7 +42,7 @@ type Sum = (u32, StateHash);
 pub(super) struct HashHistory {
     own: VecDeque<Sum>,
     /// The hashes received from other members, by Raft id.
-    peers: BTreeMap<u64, VecDeque<Sum>>,
+    peers: SmallMap<u64, VecDeque<Sum>>,
     /// The number of comparisons in which the states were equal.
     pub(super) equal: u64,
     /// The latest comparison in which the states differed.
@@ -100,7 +102,7 @@ impl HashHistory {
             self.equal += u64::from(!theirs.is_empty());
             return HashComparison::NoDivergence;
         }
-        let mut counts: BTreeMap<(u64, u64), usize> = BTreeMap::new();
+        let mut counts: SmallMap<(u64, u64), usize> = SmallMap::new();
         for (_, hash) in &theirs {
             *counts.entry(*hash).or_default() += 1;
         }

@@ -2,8 +2,9 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::consensus::{Consensus, Log};
 use crate::status::Repair;
@@ -15,13 +16,13 @@ pub(super) struct CatchUpMeter {
     interval: Duration,
     due: Time,
     /// The matched index of each follower that lagged in the last sample.
-    lagging: BTreeMap<u64, u64>,
+    lagging: SmallMap<u64, u64>,
     totals: Repair,
 }
 
 impl CatchUpMeter {
     pub(super) fn new(now: Time, interval: Duration) -> Self {
-        Self { interval, due: now + interval, lagging: BTreeMap::new(), totals: Repair::default() }
+        Self { interval, due: now + interval, lagging: SmallMap::new(), totals: Repair::default() }
     }
 
     /// Takes a sample if one is due.

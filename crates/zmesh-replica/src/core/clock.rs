@@ -26,8 +26,9 @@
 //!
 //! Pure: both clocks are passed in. Invariant: within a term, log time never decreases.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 use crate::time::Time;
@@ -51,7 +52,7 @@ pub(super) struct ClusterClock {
     /// The offset of the local wall clock.
     own: Option<i64>,
     /// Bounds on the offsets of the other members' wall clocks, by Raft id.
-    peers: BTreeMap<u64, (i64, i64)>,
+    peers: SmallMap<u64, (i64, i64)>,
     estimate: Option<Estimate>,
     /// When the measurements first disagreed.
     undecided_since: Option<Time>,

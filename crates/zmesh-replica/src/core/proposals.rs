@@ -22,6 +22,7 @@ use crate::submission::CommandId;
 use crate::time::Time;
 use crate::wal::Point;
 use preparing::Preparing;
+use zmesh_base::SmallMap;
 
 mod pauses;
 mod preparing;
@@ -37,7 +38,7 @@ pub(super) struct Proposals<T> {
     /// Proposed commands and membership changes, by index and term.
     proposed: BTreeMap<(u64, u64), OpenOperation<T>>,
     /// The cuts that are being taken, and when each pause ends.
-    pauses: BTreeMap<u64, Time>,
+    pauses: SmallMap<u64, Time>,
     bytes: usize,
 }
 
@@ -48,7 +49,7 @@ impl<T> Proposals<T> {
         let slow = VecDeque::new();
         let last_slow = (0, 0);
         let preparing = Preparing::default();
-        let pauses = BTreeMap::new();
+        let pauses = SmallMap::new();
         Self { preparing, queued, slow, last_slow, proposed, pauses, bytes: 0 }
     }
 

@@ -11,11 +11,12 @@
 mod frame;
 mod window;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::SmallMap;
 
 pub(crate) use self::frame::{FrameContent, PeerFrame};
 use self::window::{ChunkRequest, PROBE_INTERVAL, RequestWindow};
@@ -101,7 +102,7 @@ pub(crate) struct Transfers {
     /// A transfer fails after this long without a frame from the receiver.
     timeout: Duration,
     incoming: Option<Incoming>,
-    outgoing: BTreeMap<u64, OutgoingTransfer>,
+    outgoing: SmallMap<u64, OutgoingTransfer>,
     work: VecDeque<FileWork>,
     reads: usize,
     frames: Vec<(u64, Bytes)>,
@@ -127,7 +128,7 @@ impl Transfers {
             part_bytes: part_bytes.clamp(1, PART_BYTES_MAX) as u64,
             timeout,
             incoming: None,
-            outgoing: BTreeMap::new(),
+            outgoing: SmallMap::new(),
             work: VecDeque::new(),
             reads: 0,
             frames: Vec::new(),

@@ -2,9 +2,10 @@
 //!
 //! Pure except for disk reads.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+
+use zmesh_base::SmallMap;
 
 use super::snapshot::SnapshotFiles;
 use super::store::SharedLog;
@@ -33,12 +34,12 @@ pub(crate) fn last(
     bootstrap: &Bootstrap,
     snapshot: Option<&Snapshot>,
     log: &impl Log,
-) -> Result<BTreeMap<u64, Member>, LogError> {
+) -> Result<SmallMap<u64, Member>, LogError> {
     let (mut at, first): (u64, Vec<Member>) = match snapshot {
         Some(snapshot) => (snapshot.point.index, snapshot.membership.members().collect()),
         None => (0, bootstrap.members().to_vec()),
     };
-    let mut members: BTreeMap<_, _> =
+    let mut members: SmallMap<_, _> =
         first.into_iter().map(|member| (member.raft_id, member)).collect();
     at = at.max(log.first_index() - 1);
     while at < log.last_index() {

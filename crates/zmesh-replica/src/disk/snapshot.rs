@@ -20,7 +20,6 @@ mod codec;
 mod error;
 mod job;
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use uuid::Uuid;
+use zmesh_base::SmallMap;
 
 pub use error::SnapshotError;
 pub use job::{Job, JobDone};
@@ -56,7 +56,7 @@ struct SnapshotDirectory {
     cluster: Uuid,
     cancelled: AtomicBool,
     /// The block checksums of each verified file, by snapshot index.
-    sums: Mutex<BTreeMap<u64, (Point, Sums)>>,
+    sums: Mutex<SmallMap<u64, (Point, Sums)>>,
     incoming: Mutex<Option<Box<dyn DiskFile>>>,
 }
 

@@ -4,12 +4,12 @@
 //! keeps each pin for as long as the node holds a reference to it.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use zmesh_base::SmallMap;
 use zmesh_protocol::replica::copy::{CopiedKey, StandbyState};
 
 use super::names::NameCache;
@@ -39,8 +39,8 @@ pub struct PinnedCuts(Arc<Mutex<CutTable>>);
 #[derive(Default)]
 struct CutTable {
     /// The cuts that the node waits for, each with its waiter and whether its pause has begun.
-    expected: BTreeMap<u64, (oneshot::Sender<Arc<PinnedState>>, bool)>,
-    pinned: BTreeMap<u64, Weak<PinnedState>>,
+    expected: SmallMap<u64, (oneshot::Sender<Arc<PinnedState>>, bool)>,
+    pinned: SmallMap<u64, Weak<PinnedState>>,
 }
 
 impl PinnedState {

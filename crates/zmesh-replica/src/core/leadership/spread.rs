@@ -7,9 +7,9 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
 use zmesh_base::backoff::ExponentialBackoff;
 
 use crate::id::{Incarnation, NodeId};
@@ -32,7 +32,7 @@ pub struct LeaderCandidates {
 #[derive(Debug, Default)]
 pub(super) struct LeaderSpread {
     /// The last incarnation of each candidate. A lost link alone changes nothing here.
-    known: BTreeMap<NodeId, Incarnation>,
+    known: SmallMap<NodeId, Incarnation>,
     /// The time of the last restart, and the number of those that closely preceded it.
     restarts: Option<(Time, u32)>,
     /// Whether a caller has named the leader since the members were last observed.

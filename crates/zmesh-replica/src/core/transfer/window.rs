@@ -9,8 +9,10 @@
 //!
 //! Pure. Invariant: each byte before `next` was received or is requested, once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::time::Time;
 
@@ -43,7 +45,7 @@ pub(super) struct RequestWindow {
     part_bytes: u64,
     part_bytes_max: u64,
     /// The outstanding chunks, by offset.
-    outstanding: BTreeMap<u64, OutstandingChunk>,
+    outstanding: SmallMap<u64, OutstandingChunk>,
     /// The number of probes so far, the unanswered ones, and when the last was sent.
     probe_count: u64,
     probes: VecDeque<u64>,
@@ -67,7 +69,7 @@ impl RequestWindow {
             next: 0,
             part_bytes: PART_BYTES_MIN.min(part_bytes_max),
             part_bytes_max,
-            outstanding: BTreeMap::new(),
+            outstanding: SmallMap::new(),
             probe_count: 0,
             probes: VecDeque::new(),
             probed: Time::ZERO,
