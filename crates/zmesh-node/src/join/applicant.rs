@@ -4,11 +4,11 @@
 //! always the native one, which also talks to libzmq. An application is idempotent, so it is
 //! repeated at other members until one of them decides.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use zmesh_base::SmallMap;
 use zmesh_protocol::join::{Admission, Application, SUBJECT, Token};
 
 use super::replacements::replacement;
@@ -62,7 +62,7 @@ struct MemberLink {
     problem: String,
 }
 
-type MemberLinks = BTreeMap<LinkId, MemberLink>;
+type MemberLinks = SmallMap<LinkId, MemberLink>;
 
 impl Applicant<'_> {
     /// Applies to the members that the token names, and at the `others` that have a key.

@@ -40,6 +40,7 @@ use receipts::IncompleteNodes;
 pub(super) use receipts::{AwaitedReceipt, ReceiptState};
 use replay::ReplayBuffer;
 pub(super) use replay::{HoldFor, RecentTick, TickContent, replay_bytes};
+use zmesh_base::SmallMap;
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
 pub const SUBSCRIPTIONS_MAX: usize = 200_000;
@@ -59,7 +60,7 @@ pub(super) struct Publisher {
     expected: BTreeMap<NodeId, ExpectedInterest>,
     index: Index<Key>,
     /// The linked nodes that the access policy limits.
-    restricted: BTreeMap<NodeId, Principal>,
+    restricted: SmallMap<NodeId, Principal>,
     denials: Vec<Denied>,
     /// The number of subscriptions of all peers.
     served: usize,
@@ -220,7 +221,7 @@ impl Publisher {
     // ---- subscriptions ---------------------------------------------------------------------
 
     /// Updates the set of linked nodes.
-    pub(super) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, LinkedNode>) {
+    pub(super) fn linked(&mut self, now: Time, linked: &SmallMap<NodeId, LinkedNode>) {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
@@ -295,7 +296,7 @@ impl Publisher {
         let removed = match interest.base {
             0 => {
                 let seen =
-                    BTreeMap::from_iter(interest.added.iter().map(|it| (it.id, it.counts.sent)));
+                    SmallMap::from_iter(interest.added.iter().map(|it| (it.id, it.counts.sent)));
                 peer.replay.rewind(now, |id, last| seen.get(&id).is_some_and(|seen| *seen < last));
                 peer.subscriptions.keys().copied().filter(|id| !seen.contains_key(id)).collect()
             }

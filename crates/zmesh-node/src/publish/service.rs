@@ -5,7 +5,6 @@
 //!
 //! Lock order: publisher, subscriber, node.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -44,6 +43,7 @@ mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
+use zmesh_base::SmallMap;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -91,8 +91,8 @@ struct LinkedNodes {
     /// The revision of the node's peer table from which these links were read.
     revision: Option<u64>,
     refreshed: Time,
-    nodes: BTreeMap<NodeId, LinkedNode>,
-    announced: BTreeMap<NodeId, RequiredLabel>,
+    nodes: SmallMap<NodeId, LinkedNode>,
+    announced: SmallMap<NodeId, RequiredLabel>,
     /// The nodes that follow relays, which those of earlier releases do not.
     current: Vec<NodeId>,
     own: OwnRights,
@@ -484,10 +484,10 @@ fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
 
 impl LinkedNodes {
     /// Reads the links, and the nodes that the policy limits.
-    fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Principal>) {
-        let mut restricted = BTreeMap::new();
-        let mut nodes = BTreeMap::new();
-        let mut announced = BTreeMap::new();
+    fn of(node: &Node, now: Time) -> (Self, SmallMap<NodeId, Principal>) {
+        let mut restricted = Vec::new();
+        let mut nodes = Vec::new();
+        let mut announced = Vec::new();
         let mut current = Vec::new();
         let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
@@ -498,20 +498,20 @@ impl LinkedNodes {
             current.extend(follows_relays(labels).then(|| peer.clone()));
             let subscribes = labels.get(SUBSCRIBES_LABEL).map_or(0, |it| it.parse().unwrap_or(1));
             let incarnation = Incarnation(incarnation);
-            nodes.insert(peer.clone(), LinkedNode { incarnation, subscribes, distance });
+            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance }));
             let label = PUBLISH_LABEL.into();
-            announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
+            announced.push((peer.clone(), RequiredLabel { label, value: value.as_str().into() }));
         });
         let links = Self {
             revision: Some(revision),
             refreshed: now,
-            nodes,
-            announced,
+            nodes: nodes.into_iter().collect(),
+            announced: announced.into_iter().collect(),
             current,
             own: node.own_rights(),
             awaits_relay: node.awaits_relay(),
             legacy_relay: OnceLock::new(),
         };
-        (links, restricted)
+        (links, restricted.into_iter().collect())
     }
 }

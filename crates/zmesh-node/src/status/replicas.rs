@@ -1,9 +1,9 @@
 //! Shell: The status of a node that runs replicas, including the status of each replica.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
 use zmesh_base::account::StatePlan;
 use zmesh_protocol::join::addresses::MemberAddress;
 
@@ -197,7 +197,7 @@ impl From<Progress> for ReplicaStatus {
 
 impl From<replica::Status> for Running {
     fn from(status: replica::Status) -> Self {
-        let names: BTreeMap<u64, NodeId> =
+        let names: SmallMap<u64, NodeId> =
             status.members.iter().map(|member| (member.raft_id, member.node.clone())).collect();
         let named = |voter| {
             let members = status.members.iter().filter(move |member| member.voter == voter);

@@ -3,11 +3,12 @@
 //!
 //! A new leader counts idle time from zero, so a key is removed late, but never early.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::SmallMap;
 use zmesh_base::limit::PROCESS_KEY_IDLE;
 use zmesh_base::watch;
 use zmesh_protocol::access::amendment::LedgerStep;
@@ -31,7 +32,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 pub(super) struct CredentialUpkeep {
     node: Node,
     tables: watch::Receiver<Arc<PolicyTable>>,
-    idle_since: BTreeMap<PublicKey, Time>,
+    idle_since: SmallMap<PublicKey, Time>,
 }
 
 /// Answers the leader's surveys.
@@ -45,7 +46,7 @@ pub(in crate::access) fn serve(node: &Node) -> Result<(), RegisterError> {
 
 impl CredentialUpkeep {
     pub(super) fn new(node: &Node, tables: watch::Receiver<Arc<PolicyTable>>) -> Self {
-        Self { node: node.weak(), tables, idle_since: BTreeMap::new() }
+        Self { node: node.weak(), tables, idle_since: SmallMap::new() }
     }
 
     /// The temporary keys that have been unused for too long.

@@ -3,12 +3,12 @@
 //! The node needs no local replica: it sends requests to the leader, or to another replica that
 //! forwards them. Every change is idempotent, so it can be retried when a response is lost.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_base::SmallSet;
 use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;
@@ -59,7 +59,7 @@ impl Admin {
     /// The replicated services that this node and its peers run, sorted by name. A node that has
     /// just started may not have discovered all of its peers.
     pub fn services(node: &Node) -> Vec<String> {
-        let mut services = BTreeSet::new();
+        let mut services = SmallSet::new();
         node.for_each_node(|_, labels| {
             services.extend(labels.keys().filter_map(|label| {
                 let service = label.strip_prefix('_')?.strip_suffix(".cluster")?;

@@ -53,6 +53,7 @@ use parallel::Parallel;
 use request::ReplicaAnswer;
 pub(super) use request::TimeBudget;
 use sequence::Sequencer;
+use zmesh_base::SmallMap;
 
 /// Maximum number of entries in [`ClientState::numbers`]. The lowest numbers are evicted first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
@@ -144,7 +145,7 @@ struct ClientState {
     /// Held while a session is being opened.
     opening: tokio::sync::Mutex<()>,
     /// The state of the clients that act on behalf of others.
-    delegated: Mutex<BTreeMap<Identity, Arc<Self>>>,
+    delegated: Mutex<SmallMap<Identity, Arc<Self>>>,
 }
 
 impl Client {

@@ -6,7 +6,6 @@
 
 mod selector;
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use crate::node::{Node, RequestError, RequiredLabel, Response};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 use selector::{PROBE_TIMEOUT, Probed, ReplicaSelector, STEP};
+use zmesh_base::SmallMap;
 
 /// The payload of a probe: an inquiry about the command id zero, which no command has.
 pub(super) const PROBE: &[u8] = &[0; 16];
@@ -43,7 +43,7 @@ type GroupKey = (Box<str>, Option<Uuid>);
 /// The locators of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Locators {
-    all: Mutex<BTreeMap<GroupKey, Arc<Locator>>>,
+    all: Mutex<SmallMap<GroupKey, Arc<Locator>>>,
     created: AtomicU32,
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
 use zmesh_protocol::access::Verb;
 
 use super::watchers::Exchange;
@@ -37,7 +38,7 @@ pub(super) struct Directory {
     seed: u64,
     nodes: BTreeMap<NodeId, KnownServers>,
     /// The nodes that the access policy limits.
-    restricted: BTreeMap<NodeId, Principal>,
+    restricted: SmallMap<NodeId, Principal>,
     index: Index<(NodeId, u64)>,
     servers: usize,
     /// The number of choices so far.
@@ -131,17 +132,17 @@ pub(super) enum Unapplied {
 impl Directory {
     pub(super) fn new(own: NodeId, seed: u64) -> Self {
         let nodes = BTreeMap::new();
-        let restricted = BTreeMap::new();
+        let restricted = SmallMap::new();
         Self { own, seed, nodes, restricted, index: Index::default(), servers: 0, turns: 0 }
     }
 
     /// Sets the nodes that the access policy limits.
-    pub(super) fn restrict(&mut self, restricted: BTreeMap<NodeId, Principal>) {
+    pub(super) fn restrict(&mut self, restricted: SmallMap<NodeId, Principal>) {
         self.restricted = restricted;
     }
 
     /// Updates the set of reachable nodes, which includes this one.
-    pub(super) fn reachable(&mut self, now: Time, all: &BTreeMap<NodeId, Reach>) {
+    pub(super) fn reachable(&mut self, now: Time, all: &SmallMap<NodeId, Reach>) {
         let gone = self.nodes.iter().filter(|(node, known)| {
             all.get(*node).is_none_or(|reach| reach.incarnation != known.reach.incarnation)
         });

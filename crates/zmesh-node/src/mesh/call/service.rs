@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+use zmesh_base::SmallMap;
 
 use super::directory::{Chosen, Directory, Query, Unapplied};
 use super::inboxes::Inboxes;
@@ -47,7 +48,7 @@ struct State {
     directory: Directory,
     watchers: ServerWatchers,
     /// The nodes that may support calls, including this one.
-    reachable: BTreeMap<NodeId, Reach>,
+    reachable: SmallMap<NodeId, Reach>,
     /// The revision of the node's peer table from which `reachable` was read.
     seen: Option<u64>,
     /// Since when this node follows the servers of others.
@@ -369,15 +370,16 @@ impl State {
         if self.seen == Some(node.peers_revision()) {
             return;
         }
-        self.reachable = BTreeMap::from([(node.id().clone(), node.own_reach())]);
-        let mut restricted = BTreeMap::new();
+        let mut reachable = vec![(node.id().clone(), node.own_reach())];
+        let mut restricted = Vec::new();
         self.seen = Some(node.for_each_reachable(|peer, _, reach, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             if !reach.lacks_calls {
-                self.reachable.insert(peer.clone(), reach);
+                reachable.push((peer.clone(), reach));
             }
         }));
-        self.directory.restrict(restricted);
+        self.reachable = reachable.into_iter().collect();
+        self.directory.restrict(restricted.into_iter().collect());
         if self.follows_since.is_some() {
             self.directory.reachable(now, &self.reachable);
         }

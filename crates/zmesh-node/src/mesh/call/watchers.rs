@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
+
 use crate::id::{Incarnation, NodeId};
 use crate::node::distance::Reach;
 use crate::time::Time;
@@ -53,7 +55,7 @@ impl ServerWatchers {
     pub(super) fn poll_updates(
         &mut self,
         now: Time,
-        reachable: &BTreeMap<NodeId, Reach>,
+        reachable: &SmallMap<NodeId, Reach>,
         revision: u64,
     ) -> Vec<(NodeId, Incarnation, u64)> {
         let mut due = Vec::new();

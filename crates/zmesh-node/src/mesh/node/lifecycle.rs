@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::task::JoinHandle;
 use zmesh_base::future::boxed;
+use zmesh_base::SmallMap;
 use zmesh_base::watch;
 
 use self::pending_count::{Counted, Tally};
@@ -72,7 +73,7 @@ pub(crate) type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) type LastTick = (NodeId, &'static str, Bytes);
 
 /// The runtimes of the replicas that do not run on their node's, by name.
-pub(super) type ReplicaRuntimes = Mutex<std::collections::BTreeMap<&'static str, runtime::Handle>>;
+pub(super) type ReplicaRuntimes = Mutex<SmallMap<&'static str, runtime::Handle>>;
 
 /// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
 /// handlers between them.

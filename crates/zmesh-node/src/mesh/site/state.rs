@@ -1,9 +1,10 @@
 //! Shell: What the [service](super::service) knows of a node's links, and what follows from it: the
 //! site of each neighbour, the labels to announce, and the neighbours to poll.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use zmesh_base::SmallMap;
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
 use super::relays::{self, RelayCandidate};
@@ -27,7 +28,7 @@ pub(super) struct State {
     pub(super) table: RouteTable,
     pub(super) uplinks: Option<Uplinks>,
     /// The nodes that use this node as their hub.
-    pub(super) joined: BTreeMap<NodeId, Behind>,
+    pub(super) joined: SmallMap<NodeId, Behind>,
     /// Neighbours that are being polled.
     pub(super) polled: BTreeSet<(NodeId, Incarnation)>,
     /// The relays that this node follows, if it only dials.

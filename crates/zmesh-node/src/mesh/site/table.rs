@@ -36,6 +36,8 @@ mod offers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use zmesh_base::SmallMap;
+
 pub(super) use self::offers::is_hidden;
 use self::offers::{TUNNELS_LABEL, needs};
 use crate::id::{Incarnation, NodeId};
@@ -113,7 +115,7 @@ pub(crate) struct Duplicate {
 #[derive(Debug)]
 pub(crate) struct RouteTable {
     own: NodeId,
-    neighbours: BTreeMap<NodeId, Offering>,
+    neighbours: SmallMap<NodeId, Offering>,
     /// The neighbours that have offered something; most never do.
     offering: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, KnownRoutes>,
@@ -158,7 +160,7 @@ impl RouteTable {
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
-            neighbours: BTreeMap::new(),
+            neighbours: SmallMap::new(),
             offering: BTreeSet::new(),
             nodes: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -175,7 +177,7 @@ impl RouteTable {
     // ---- incoming offers -------------------------------------------------------------------
 
     /// Replaces the set of linked nodes.
-    pub(crate) fn linked(&mut self, linked: BTreeMap<NodeId, Neighbour>) {
+    pub(crate) fn linked(&mut self, linked: SmallMap<NodeId, Neighbour>) {
         let is_same = |known: &Neighbour, new: &Neighbour| {
             known.incarnation == new.incarnation && known.side == new.side
         };

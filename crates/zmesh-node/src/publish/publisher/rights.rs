@@ -5,8 +5,7 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
-
+use zmesh_base::SmallMap;
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::{Publisher, SubscribedNode};
@@ -17,7 +16,7 @@ use crate::protocol::handlers::Pattern;
 impl Publisher {
     /// Sets the linked nodes that the policy limits, after [`linked`](Self::linked). A node without
     /// a link is checked again when it returns.
-    pub(in crate::publish) fn restrict(&mut self, restricted: BTreeMap<NodeId, Principal>) {
+    pub(in crate::publish) fn restrict(&mut self, restricted: SmallMap<NodeId, Principal>) {
         self.restricted = restricted;
         let is_outdated = |(node, peer): &(&NodeId, &SubscribedNode)| {
             peer.disconnected.is_none() && !peer.subscriber.is_same(&self.subscriber(node))

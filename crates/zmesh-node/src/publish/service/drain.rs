@@ -1,9 +1,10 @@
 //! Shell: The part of pub/sub in a node's lifecycle.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use super::receipts::ReceiptsOf;
 use super::{CONFIRM_TIMEOUT, Service};
@@ -63,7 +64,7 @@ impl Participant for Service {
     fn last_ticks(&self) -> Vec<LastTick> {
         let mut publishing = self.publishing.lock();
         let links = Arc::clone(&publishing.links);
-        let mut counts = BTreeMap::from_iter(publishing.counted().final_counts());
+        let mut counts = SmallMap::from_iter(publishing.counted().final_counts());
         if self.has_task.load(Ordering::Acquire) {
             // The same tick tells the publishers that the subscriptions have ended.
             for node in &links.current {

@@ -12,6 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
+
 use super::{InterestUpdate, Subscriber};
 use crate::id::{Incarnation, NodeId};
 use crate::publish::inbox::PublisherFeed;
@@ -83,7 +85,7 @@ pub(super) struct Departed {
 
 impl Subscriber {
     /// Updates the set of linked nodes and their incarnations.
-    pub(in crate::publish) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, LinkedNode>) {
+    pub(in crate::publish) fn linked(&mut self, now: Time, linked: &SmallMap<NodeId, LinkedNode>) {
         let gone = self.publishers.iter().filter(|(node, publisher)| {
             linked.get(*node).is_none_or(|link| link.incarnation != publisher.incarnation)
         });

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use uuid::Uuid;
+use zmesh_base::SmallSet;
 
 use crate::feature::LEVEL_MIN;
 use crate::id::NodeId;
@@ -228,7 +229,7 @@ impl ClusterBinding {
             }
             self.move_to(next);
         }
-        let clusters: BTreeSet<Uuid> = seen.iter().filter_map(|it| it.cluster).collect();
+        let clusters: SmallSet<Uuid> = seen.iter().filter_map(|it| it.cluster).collect();
         if let Some(current) = self.cluster().filter(|current| clusters.contains(current)) {
             return Ok(Some(current));
         }

@@ -8,11 +8,11 @@
 //! new Raft id is not in the list must have lost its disk, and does not participate unless it
 //! [enrolls](crate::replica::Admin::enroll) as a new member.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
 use zmesh_protocol::replica::error::StopCause;
 use zmesh_replica::__private::{JOIN_MARK, Rejoin, ReplicaPhase, must_join, stop_cause};
 use zmesh_replica::{Confidence, ReplicaSettings, Store, StoreError};
@@ -341,10 +341,10 @@ async fn check_peer_clusters(
 }
 
 /// The Raft ids announced by all connected peers, plus our own, by node.
-fn announced(node: &Node, name: &str, raft_id: u64) -> BTreeMap<NodeId, u64> {
+fn announced(node: &Node, name: &str, raft_id: u64) -> SmallMap<NodeId, u64> {
     let label = raft_id_label(name);
     let parse = |text: &String| u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
-    let mut seen: BTreeMap<NodeId, u64> = node
+    let mut seen: SmallMap<NodeId, u64> = node
         .peers()
         .into_iter()
         .filter_map(|peer| Some((peer.node, peer.labels.get(&label).and_then(parse)?)))

@@ -2,11 +2,11 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::SmallMap;
 
 use crate::time::Time;
 
@@ -24,7 +24,7 @@ pub(crate) struct TaskFailure {
 /// The latest failure under each task name. Subtasks share a name, so their number adds neither
 /// entries nor warnings.
 #[derive(Debug, Default)]
-pub(super) struct TaskFailures(Mutex<BTreeMap<&'static str, TaskRecord>>);
+pub(super) struct TaskFailures(Mutex<SmallMap<&'static str, TaskRecord>>);
 
 #[derive(Debug, Default)]
 struct TaskRecord {

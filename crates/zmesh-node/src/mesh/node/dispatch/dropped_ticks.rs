@@ -3,12 +3,12 @@
 //!
 //! The first loss is reported immediately, and further losses once a second.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use zmesh_base::future::boxed;
+use zmesh_base::SmallMap;
 
 use crate::id::NodeId;
 use crate::node::core::Message;
@@ -31,7 +31,7 @@ pub(super) struct Drops {
 
 #[derive(Debug, Default)]
 struct State {
-    senders: BTreeMap<NodeId, DroppedTicks>,
+    senders: SmallMap<NodeId, DroppedTicks>,
     /// Whether the reporting task is running.
     is_reported: bool,
 }
@@ -63,7 +63,7 @@ impl Drops {
         }
     }
 
-    fn take(&self) -> BTreeMap<NodeId, DroppedTicks> {
+    fn take(&self) -> SmallMap<NodeId, DroppedTicks> {
         let mut state = self.state.lock();
         state.is_reported = !state.senders.is_empty();
         std::mem::take(&mut state.senders)

@@ -5,10 +5,11 @@
 //! discards the data in its send buffer if the peer sends anything afterwards, so the sockets stay
 //! open until the peers have closed them or have been quiet for a while.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::SmallMap;
 
 use crate::time::Time;
 use crate::transport::{Linger, Route, SendError, Transport};
@@ -40,7 +41,7 @@ impl Transit {
 #[derive(Debug)]
 pub(super) struct Closing {
     /// The frames that the transport has not accepted yet.
-    frames: BTreeMap<Route, VecDeque<Bytes>>,
+    frames: SmallMap<Route, VecDeque<Bytes>>,
     transit: Transit,
     /// How long the peers must be quiet, and since when they have been.
     quiet: (Duration, Time),
@@ -51,7 +52,7 @@ pub(super) struct Closing {
 
 impl Closing {
     pub(super) fn new(now: Time, unsent: Vec<(Route, Bytes)>, transit: Transit) -> Self {
-        let mut frames: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+        let mut frames: SmallMap<_, VecDeque<_>> = SmallMap::new();
         for (route, frame) in unsent {
             frames.entry(route).or_default().push_back(frame);
         }

@@ -5,9 +5,10 @@
 //!
 //! Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::SmallSet;
 
 use super::journal::Journal;
 use crate::codec::{Malformed, Reader, Writer};
@@ -83,7 +84,7 @@ impl<H> Served<H> {
     /// The patterns of the oldest `limit` servers, sorted and without duplicates.
     pub(crate) fn patterns(&self, limit: usize) -> Vec<String> {
         let patterns = self.servers.values().take(limit).map(|(entry, _)| &*entry.pattern);
-        BTreeSet::from_iter(patterns).into_iter().map(str::to_owned).collect()
+        SmallSet::from_iter(patterns).into_iter().map(str::to_owned).collect()
     }
 
     pub(crate) fn revision(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! How far away each reachable node is. Queue groups and calls prefer the nearest.
 
-use std::collections::BTreeSet;
+use zmesh_base::SmallSet;
 
 use crate::id::{Incarnation, NodeId};
 use crate::node::Node;
@@ -39,7 +39,7 @@ impl Node {
             let zone = core.identity().labels.get(ZONE_LABEL);
             let site = core.neighbours().filter(|link| link.uplink.is_none());
             let site = site.filter(|link| !link.labels.contains_key(UPLINK_LABEL));
-            let site: BTreeSet<&NodeId> = site.map(|link| link.node).collect();
+            let site: SmallSet<&NodeId> = site.map(|link| link.node).collect();
             for (node, labels) in core.peers().announcing() {
                 let Some(incarnation) = core.peers().labels_of(node) else { continue };
                 let distance = Distance {

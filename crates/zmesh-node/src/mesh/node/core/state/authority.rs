@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use zmesh_base::{SmallMap, SmallSet};
 use zmesh_protocol::access::{Identity, Policy};
 
 use super::key_refusals::KeyRefusals;
@@ -48,11 +49,11 @@ pub(crate) struct Authority {
     /// Whether this node dials nothing, because its key would be refused.
     is_held: bool,
     /// By the key of a token on the allow-list.
-    application_rates: BTreeMap<PublicKey, Rate>,
+    application_rates: SmallMap<PublicKey, Rate>,
     /// The authenticated keys of peers that dialed us, if the node has keys.
     inbound_keys: BTreeMap<RoutingId, PublicKey>,
     /// The discoverable nodes that a node without an allow-list has heard of.
-    discoverable: BTreeMap<PublicKey, NodeId>,
+    discoverable: SmallMap<PublicKey, NodeId>,
 }
 
 impl Authority {
@@ -68,9 +69,9 @@ impl Authority {
             refusals: KeyRefusals::default(),
             accepts_applications: false,
             is_held: false,
-            application_rates: BTreeMap::new(),
+            application_rates: SmallMap::new(),
             inbound_keys: BTreeMap::new(),
-            discoverable: BTreeMap::new(),
+            discoverable: SmallMap::new(),
         }
     }
 
@@ -301,7 +302,7 @@ impl Authority {
         if matches!(self.trust, Trust::Told) {
             if self.discoverable.len() > TARGETS_MAX {
                 // A key that discovery has forgotten can only return with the second list.
-                let keys: BTreeSet<_> = discovery.keys().collect();
+                let keys: SmallSet<_> = discovery.keys().collect();
                 self.discoverable.retain(|key, _| keys.contains(key));
             }
             for key in known.peers.iter().filter_map(|peer| peer.address.key()) {

@@ -6,9 +6,9 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
 use zmesh_base::backoff::jitter;
 
 use crate::id::NodeId;
@@ -33,7 +33,7 @@ const LIST_GAP: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     repair_interval: Duration,
-    partners: BTreeMap<NodeId, GossipPartner>,
+    partners: SmallMap<NodeId, GossipPartner>,
     /// The peer to compare with next, and when.
     next: Option<(NodeId, Time)>,
     not_before: Time,

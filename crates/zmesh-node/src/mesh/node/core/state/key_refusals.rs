@@ -3,8 +3,9 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::time::Time;
 use crate::transport::Address;
@@ -18,7 +19,7 @@ const GAP_MAX: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(crate) struct KeyRefusals {
     /// The first and the latest refusal of each seed.
-    seeds: BTreeMap<Address, (Time, Time)>,
+    seeds: SmallMap<Address, (Time, Time)>,
     /// Whether the last application with the join token was refused; `None` without one.
     pub(crate) is_token_refused: Option<bool>,
 }

@@ -2,8 +2,9 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::id::NodeId;
 use crate::node::event::unlinked::Unlinked;
@@ -89,7 +90,7 @@ pub(crate) fn is_transient(reason: RefuseReason) -> bool {
 /// The current failures of several links, by key.
 #[derive(Debug)]
 struct LinkFailures<K> {
-    open: BTreeMap<K, LinkFailure>,
+    open: SmallMap<K, LinkFailure>,
     /// The start of the current minute, and the number of warnings in it.
     minute: Time,
     lines: u32,
@@ -106,7 +107,7 @@ struct LinkFailure {
 
 impl<K> Default for LinkFailures<K> {
     fn default() -> Self {
-        Self { open: BTreeMap::new(), minute: Time::ZERO, lines: 0 }
+        Self { open: SmallMap::new(), minute: Time::ZERO, lines: 0 }
     }
 }
 

@@ -3,8 +3,9 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::KnownPeer;
@@ -19,7 +20,7 @@ const MENTION_TTL: Duration = Duration::from_secs(90);
 pub(crate) struct NameConflicts {
     /// For how long a process must be mentioned.
     lasting: Duration,
-    mentioned: BTreeMap<NodeId, Mention>,
+    mentioned: SmallMap<NodeId, Mention>,
     /// When another process with our name was last gossiped, and its address.
     namesake: Option<(Time, Address)>,
 }
@@ -33,7 +34,7 @@ struct Mention {
 
 impl NameConflicts {
     pub(crate) const fn new(lasting: Duration) -> Self {
-        Self { lasting, mentioned: BTreeMap::new(), namesake: None }
+        Self { lasting, mentioned: SmallMap::new(), namesake: None }
     }
 
     /// Records a mention; returns whether it has lasted long enough to be a conflict.

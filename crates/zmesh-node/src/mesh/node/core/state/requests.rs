@@ -3,8 +3,10 @@
 //! Pure. Invariant: a request counts towards its peer's load, and towards the limits of forwarding,
 //! exactly while it is in the table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallSet;
 
 use crate::id::{NodeId, RequestId};
 use crate::node::core::message::{LOOPBACK, ReplyTo};
@@ -174,7 +176,7 @@ impl<T> RequestTable<T> {
     }
 
     /// The routes on which a reply is awaited.
-    pub(crate) fn routes(&self) -> BTreeSet<Route> {
+    pub(crate) fn routes(&self) -> SmallSet<Route> {
         self.requests.iter().filter_map(|(id, ..)| self.route(id)).collect()
     }
 

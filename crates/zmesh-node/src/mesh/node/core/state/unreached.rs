@@ -3,8 +3,9 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use zmesh_base::SmallMap;
 
 use crate::id::NodeId;
 use crate::link::discovery::TARGETS_MAX;
@@ -21,7 +22,7 @@ const GONE_AFTER: Duration = Duration::from_secs(90);
 #[derive(Debug, Default)]
 pub(crate) struct Unreached {
     /// When each was first named, and when last.
-    nodes: BTreeMap<NodeId, (Time, Time)>,
+    nodes: SmallMap<NodeId, (Time, Time)>,
     needs_relays: bool,
     check_at: Option<Time>,
     /// The last node whose link went silent, and when.
