@@ -2,9 +2,10 @@
 
 mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::SmallSet;
 
 use super::decoder::{self, Message, NatsInput, Operation, is_space};
 use super::headers;
@@ -130,7 +131,7 @@ impl SessionHub {
             patterns.iter().filter_map(|it| self.table.interest(*self.by_pattern.get(it)?));
         let clients =
             interests.filter(|it| !it.is_retired && it.group.is_none()).flat_map(|it| it.clients());
-        let clients = BTreeSet::from_iter(clients);
+        let clients = SmallSet::from_iter(clients);
         clients.iter().for_each(|client| self.outboxes.hang_up(*client));
         clients.len()
     }

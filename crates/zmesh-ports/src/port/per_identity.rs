@@ -2,10 +2,10 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use zmesh_base::SmallMap;
 
 use crate::access::Identity;
 
@@ -13,7 +13,7 @@ use crate::access::Identity;
 const KEPT_MAX: usize = 1_024;
 
 /// Values that all connections of an identity share.
-pub(crate) struct PerIdentity<T>(Mutex<BTreeMap<Identity, Arc<T>>>);
+pub(crate) struct PerIdentity<T>(Mutex<SmallMap<Identity, Arc<T>>>);
 
 impl<T> PerIdentity<T> {
     /// Returns the value of an identity, which `create` makes on first use.

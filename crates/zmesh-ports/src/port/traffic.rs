@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::SmallMap;
 
 use crate::time::histogram::{Durations, Histogram};
 
@@ -78,7 +79,7 @@ impl Traffic {
     }
 
     /// Returns the request latencies so far, by request name and outcome.
-    pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
+    pub(crate) fn requests(&self) -> SmallMap<(&'static str, &'static str), Durations> {
         self.0.requests.totals()
     }
 }
@@ -143,7 +144,7 @@ impl<K: Copy + Ord> Latencies<K> {
     }
 
     /// Returns the totals so far.
-    pub(crate) fn totals(&self) -> BTreeMap<K, Durations> {
+    pub(crate) fn totals(&self) -> SmallMap<K, Durations> {
         self.0.lock().iter().map(|(kind, times)| (*kind, times.totals())).collect()
     }
 }

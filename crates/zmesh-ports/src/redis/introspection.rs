@@ -2,11 +2,11 @@
 
 mod key_arguments;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_base::SmallMap;
 use zmesh_base::feature::Feature;
 
 use super::decoder::COMMAND_BYTES_MAX;
@@ -157,7 +157,7 @@ pub(super) fn command(args: &mut Args<'_>) -> Answer {
     let of_store = commands::all()
         .map(|it| (it.name, (it.arity, Some(if it.is_write { "write" } else { "readonly" }))));
     let all = of_store.chain(PORT_COMMANDS.iter().map(|&(name, arity)| (name, (arity, None))));
-    let all: BTreeMap<_, _> = all.filter(|(name, _)| !name.starts_with('_')).collect();
+    let all: SmallMap<_, _> = all.filter(|(name, _)| !name.starts_with('_')).collect();
     let describe = |name: &str| {
         let (arity, flag) = *all.get(name)?;
         let known = [

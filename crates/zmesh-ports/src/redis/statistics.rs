@@ -2,7 +2,7 @@
 //!
 //! Pure. Metrics never decrease, so a reset only remembers their values.
 
-use std::collections::BTreeMap;
+use zmesh_base::SmallMap;
 
 use crate::port::traffic::Traffic;
 
@@ -16,10 +16,10 @@ const CODE_BYTES_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct Statistics {
     /// The number of error replies, by code.
-    pub(super) errors: BTreeMap<String, u64>,
-    rejected: BTreeMap<&'static str, u64>,
-    calls_at_reset: BTreeMap<&'static str, CommandTotals>,
-    counters_at_reset: BTreeMap<&'static str, u64>,
+    pub(super) errors: SmallMap<String, u64>,
+    rejected: SmallMap<&'static str, u64>,
+    calls_at_reset: SmallMap<&'static str, CommandTotals>,
+    counters_at_reset: SmallMap<&'static str, u64>,
 }
 
 /// The totals of one command.
@@ -56,7 +56,7 @@ impl Statistics {
     }
 
     /// The commands that were called since the last reset.
-    pub(super) fn calls(&self, traffic: &Traffic) -> BTreeMap<&'static str, CommandTotals> {
+    pub(super) fn calls(&self, traffic: &Traffic) -> SmallMap<&'static str, CommandTotals> {
         let mut by_name = totals(traffic);
         for (name, before) in &self.calls_at_reset {
             let calls = by_name.entry(*name).or_default();
@@ -72,8 +72,8 @@ impl Statistics {
     }
 }
 
-fn totals(traffic: &Traffic) -> BTreeMap<&'static str, CommandTotals> {
-    let mut by_name = BTreeMap::<_, CommandTotals>::new();
+fn totals(traffic: &Traffic) -> SmallMap<&'static str, CommandTotals> {
+    let mut by_name = SmallMap::<_, CommandTotals>::new();
     for ((name, outcome), durations) in traffic.requests() {
         let calls = by_name.entry(name).or_default();
         let count = durations.counts.iter().sum::<u64>();

@@ -11,10 +11,11 @@
 //! Pure: time enters as `now`. Invariant: a worker is assigned nothing while it owes that answer,
 //! and never more than its concurrency.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::SmallSet;
 
 use super::request::{ERROR, OK, quoted};
 use crate::error::ErrorCode;
@@ -214,9 +215,9 @@ pub(super) fn parse_reply(subject: &[u8], reply: &[Bytes]) -> Result<Bytes, Prob
 }
 
 /// Returns the patterns and the concurrency that a worker names in its answer to the question.
-pub(super) fn parse_subjects(answer: &[u8]) -> Result<(BTreeSet<&str>, usize), Problem> {
+pub(super) fn parse_subjects(answer: &[u8]) -> Result<(SmallSet<&str>, usize), Problem> {
     let text = std::str::from_utf8(answer).map_err(|_| Problem::invalid("subjects are text"))?;
-    let mut patterns = BTreeSet::new();
+    let mut patterns = SmallSet::new();
     let mut concurrency = 1;
     for word in text.split_ascii_whitespace() {
         if let Some(number) = word.strip_prefix("concurrency=") {

@@ -1,10 +1,10 @@
 //! Shell: The state that the connections of the ZeroMQ port share.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::SmallMap;
 
 use super::peer::ZmqPeer;
 use super::pools::Pools;
@@ -25,7 +25,7 @@ pub(super) struct Shared {
     pub(super) kv: Kv,
     pub(super) log: Log,
     pub(super) pools: Arc<Pools>,
-    warnings: Arc<Mutex<BTreeMap<&'static str, LogLimit>>>,
+    warnings: Arc<Mutex<SmallMap<&'static str, LogLimit>>>,
 }
 
 impl Shared {

@@ -1,6 +1,5 @@
 //! Shell: Offers the subjects of a worker to the mesh, and passes calls to it.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep_until;
+use zmesh_base::SmallSet;
 
 use super::assignments::{
     AnsweredItem, Assignments, DeadlineAction, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
@@ -160,7 +160,7 @@ impl ZmqWorker<'_> {
         let answer = parse_reply(&QUESTION, reply)?;
         let (patterns, concurrency) = parse_subjects(&answer)?;
         self.assignments.concurrency = concurrency;
-        if patterns == self.served.iter().map(|it| &*it.pattern).collect::<BTreeSet<_>>() {
+        if patterns == self.served.iter().map(|it| &*it.pattern).collect::<SmallSet<_>>() {
             return Ok(());
         }
         // The old offers last until the new ones exist, so that waiting calls keep their pool.

@@ -1,7 +1,6 @@
 //! Metrics of the access policy and of certificates.
 
-use std::collections::BTreeMap;
-
+use zmesh_base::SmallMap;
 use zmesh_node::access::StaleToken;
 use zmesh_node::node::Node;
 use zmesh_node::status::{CertificateStatus, PolicyStatus};
@@ -17,7 +16,7 @@ pub(super) fn access(node: &Node, text: &mut MetricsText) {
     text.gauge("zmesh_policy_enforced", help).value(policy.enforced);
     let help = "Operations that the node has denied by the access policy or a quota.";
     text.counter("zmesh_access_denied_total", help).value(policy.denied);
-    let mut soonest = BTreeMap::new();
+    let mut soonest = SmallMap::new();
     for credential in node.access().expiring() {
         soonest.entry((credential.identity, credential.kind)).or_insert(credential.seconds);
     }
@@ -31,7 +30,7 @@ pub(super) fn access(node: &Node, text: &mut MetricsText) {
 
 /// Writes the worst stale token of each identity. They are sorted, the worst first.
 pub(super) fn stale_tokens(all: &[StaleToken], text: &mut MetricsText) {
-    let fewest = BTreeMap::from_iter(all.iter().rev().map(|it| (&it.identity, it.addresses)));
+    let fewest = SmallMap::from_iter(all.iter().rev().map(|it| (&it.identity, it.addresses)));
     let help = "Members whose address a join token of an identity has, if none or one of several.";
     let mut addresses = text.gauge("zmesh_token_addresses", help);
     for (identity, count) in fewest {

@@ -2,8 +2,9 @@
 //!
 //! Pure. Each function mirrors the PromQL expression of the rule with its name.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::figures::{LOST, TERM};
 use super::history::{FigureHistory, SeriesSubject};
@@ -16,7 +17,7 @@ use crate::status::{Overview, ReplicaStatus, Running, StoreStatus};
 const TREND_SECONDS_MIN: f64 = 600.0;
 
 /// The labels of an alert, such as `instance`, `service` and `topic`.
-pub(super) type AlertLabels = BTreeMap<&'static str, String>;
+pub(super) type AlertLabels = SmallMap<&'static str, String>;
 
 /// What the conditions are evaluated on.
 #[derive(Clone, Copy, Debug)]
@@ -80,12 +81,12 @@ pub(super) fn no_targets(_: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn no_leader(facts: &Facts<'_>) -> Vec<Finding> {
-    let services = |has_leader: bool| -> BTreeSet<_> {
+    let services = |has_leader: bool| -> SmallSet<_> {
         let running = facts.roster.running().filter(|(.., it)| it.leader.is_some() == has_leader);
         running.map(|(_, service, _)| service).collect()
     };
-    let leaderless = &services(false) - &services(true);
-    leaderless.into_iter().map(|service| Finding::new(&[("service", service)], "")).collect()
+    let finding = |service: &&str| Finding::new(&[("service", service)], "");
+    services(false).difference(&services(true)).map(finding).collect()
 }
 
 pub(super) fn replica_stopped(facts: &Facts<'_>) -> Vec<Finding> {
@@ -301,7 +302,7 @@ pub(super) fn outbox_blocked(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn credential_expires(facts: &Facts<'_>) -> Vec<Finding> {
-    let mut soonest = BTreeMap::new();
+    let mut soonest = SmallMap::new();
     for credential in facts.roster.reports().flat_map(|it| &it.expiring_credentials) {
         soonest.entry((&credential.identity, &credential.kind)).or_insert(credential);
     }
@@ -318,7 +319,7 @@ pub(super) fn credential_expires(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn token_without_address(facts: &Facts<'_>) -> Vec<Finding> {
     let tokens = facts.roster.reports().flat_map(|it| &it.stale_tokens);
     let ids = tokens.filter(|it| it.addresses == 0).map(|it| (it.identity.as_str(), &it.id));
-    let found = BTreeMap::from_iter(ids).into_iter();
+    let found = SmallMap::from_iter(ids).into_iter();
     found.map(|(identity, id)| Finding::new(&[("identity", identity)], id.clone())).collect()
 }
 

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
+
 use crate::time::Time;
 
 /// The time between two points.
@@ -15,7 +17,7 @@ const POINTS: usize = 360;
 const SERIES_MAX: usize = 8_192;
 
 /// Rates, gauges and latencies by name. Rates are per second, and latencies in seconds.
-pub(super) type NamedFigures = BTreeMap<String, f64>;
+pub(super) type NamedFigures = SmallMap<String, f64>;
 
 /// What a series describes.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -29,7 +31,7 @@ pub(in crate::http) enum SeriesSubject {
 /// The points of each figure, oldest first. All series end at the current step; a gap is NaN.
 #[derive(Debug, Default)]
 pub(in crate::http) struct FigureHistory {
-    series: BTreeMap<SeriesSubject, BTreeMap<String, VecDeque<f32>>>,
+    series: BTreeMap<SeriesSubject, SmallMap<String, VecDeque<f32>>>,
     count: usize,
     step: u64,
 }
@@ -56,7 +58,7 @@ impl FigureHistory {
             });
         }
         self.series.retain(|_, series| !series.is_empty());
-        self.count = self.series.values().map(BTreeMap::len).sum();
+        self.count = self.series.values().map(|series| series.len()).sum();
     }
 
     /// Sets the points of the current step.
@@ -80,7 +82,7 @@ impl FigureHistory {
     pub(in crate::http) fn of(
         &self,
         subject: &SeriesSubject,
-    ) -> Option<&BTreeMap<String, VecDeque<f32>>> {
+    ) -> Option<&SmallMap<String, VecDeque<f32>>> {
         self.series.get(subject)
     }
 

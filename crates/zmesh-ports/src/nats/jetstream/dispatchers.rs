@@ -1,7 +1,7 @@
 //! Shell: The [dispatchers](super::dispatcher) of a port. One starts with its first input, or when a
 //! client subscribes to the deliver subject of a push consumer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use zmesh_base::future::boxed;
+use zmesh_base::{SmallMap, SmallSet};
 
 use super::appender::StreamAppender;
 use super::backend::PAGE_BYTES;
@@ -32,7 +33,7 @@ const RESTART_INTERVAL_STEP: Duration = Duration::from_millis(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queues of one consumer's dispatchers. The tickets of their inputs bound them.
-type DispatcherQueues = BTreeMap<Identity, mpsc::UnboundedSender<DispatcherInput>>;
+type DispatcherQueues = SmallMap<Identity, mpsc::UnboundedSender<DispatcherInput>>;
 
 pub(super) struct ConsumerDispatchers {
     appender: Arc<StreamAppender>,
@@ -97,7 +98,7 @@ impl ConsumerDispatchers {
     /// Ends the pull requests of a client.
     pub(super) async fn dismiss(&self, client: ClientId) {
         let (done, mut all_done) = mpsc::channel(1);
-        for queue in self.running.lock().values().flat_map(BTreeMap::values) {
+        for queue in self.running.lock().values().flat_map(|it| it.values()) {
             let _has_ended = queue.send(DispatcherInput::Dismiss(client, done.clone()));
         }
         drop(done);
@@ -134,7 +135,7 @@ impl ConsumerDispatchers {
                     let bound = router.with(|hub| hub.bound_identities(to, None));
                     let wakes = restarts || bound != before;
                     for identity in
-                        BTreeSet::from_iter(bound.iter().chain(&before).filter(|_| wakes))
+                        SmallSet::from_iter(bound.iter().chain(&before).filter(|_| wakes))
                     {
                         let Ok(group) = Bytes::from(pushed.name.clone()).try_into() else { break };
                         self.send(&stream.topic, &group, identity, DispatcherInput::Subscribers);

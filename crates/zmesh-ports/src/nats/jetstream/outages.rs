@@ -3,13 +3,13 @@
 //! Waiting work takes memory, and a session that has used up its [part](super::workload) stops reading,
 //! even core messages. So work waits through an election, but not through an outage.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::sleep;
+use zmesh_base::SmallSet;
 
 use super::catalog::{StreamCatalog, is_available};
 use crate::error::{Effect, ErrorCode};
@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct LogOutages {
     catalog: Arc<StreamCatalog>,
     /// The Raft groups that have had no leader for too long.
-    down: Mutex<BTreeSet<usize>>,
+    down: Mutex<SmallSet<usize>>,
 }
 
 impl LogOutages {

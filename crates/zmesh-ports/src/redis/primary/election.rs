@@ -7,11 +7,11 @@
 //! Pure. Invariant: whenever a client may be using a port that has failed, there is a [`PrimarySwitch`]
 //! from it. Some clients never ask a second time.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::SmallMap;
 
 use crate::id::NodeId;
 use crate::time::Time;
@@ -50,7 +50,7 @@ pub(super) struct PrimarySwitch {
 /// The working ports, as one of them knows them.
 #[derive(Debug, Default)]
 pub(super) struct PrimaryElection {
-    candidates: BTreeMap<NodeId, (Candidacy, Time)>,
+    candidates: SmallMap<NodeId, (Candidacy, Time)>,
     /// The primary that the clients know.
     announced: Option<PortAddress>,
     /// The addresses that clients may still be using, although their ports have failed.

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::Notify;
+use zmesh_base::SmallMap;
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::NodeId;
@@ -55,7 +56,7 @@ struct WaitLine {
     /// Whether the key may have changed since the first client looked.
     is_changed: bool,
     /// The log index of the first client of each other port.
-    remote: BTreeMap<NodeId, u64>,
+    remote: SmallMap<NodeId, u64>,
 }
 
 /// The lines in which a blocked command stands.

@@ -1,9 +1,9 @@
 //! Shell: The requests that define and describe streams.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use zmesh_base::SmallSet;
 
 use super::super::advisories::StreamAdvisory;
 use super::super::backend::StreamTopic;
@@ -192,7 +192,7 @@ impl ApiCall<'_> {
 
     /// A stream receives what a subscription would, so new subjects need that right.
     fn check_captures(&self, config: &StreamConfig, old: &[String]) -> ApiResult<()> {
-        let old = BTreeSet::from_iter(old);
+        let old = SmallSet::from_iter(old);
         config.subjects.iter().filter(|it| !old.contains(it)).try_for_each(|it| {
             let name = if is_inbox(it.as_bytes()) { it } else { &escape_pattern(it.as_bytes()) };
             self.user().require(Verb::Subscribe, name)
