@@ -4,12 +4,12 @@
 //! the other lines stay in effect. The problem is reported repeatedly, in the log output and in the
 //! node's status, until it is fixed.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use zmesh_base::SmallSet;
 use zmesh_transport::keys::{AllowList, InvalidAllowList, KeyFileError, read_sound_allow_list};
 
 use crate::node::Node;
@@ -182,7 +182,7 @@ impl AllowListProblem {
 
 /// Logs every role change, because roles determine permissions.
 fn report(before: &AllowList, now: &AllowList) {
-    let keys: BTreeSet<_> = before.iter().chain(now.iter()).map(|(key, _)| key).collect();
+    let keys: SmallSet<_> = before.iter().chain(now.iter()).map(|(key, _)| key).collect();
     for key in keys {
         let was = before.role(key);
         let is = now.role(key);
