@@ -16,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::SmallMap;
+
 use crate::transport::Kind;
 use crate::{Address, NodeId};
 
@@ -457,7 +459,7 @@ impl fmt::Display for Origin {
 
 /// The origin of each value, by `group.key`. Keys without an entry have their default.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Origins(BTreeMap<String, Origin>);
+struct Origins(SmallMap<String, Origin>);
 
 impl Origins {
     fn set(&mut self, key: String, origin: Origin) {

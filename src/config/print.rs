@@ -1,10 +1,10 @@
 //! Renders a resolved configuration as TOML or JSON.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
+use zmesh_base::SmallMap;
 
 use super::{Config, Label, LogFormat, PeerAddress, Period, Preset, Size, Sync};
 use crate::transport::Kind;
@@ -92,7 +92,7 @@ impl Print for Label {
     }
 
     fn print_all(all: &[Self]) -> Value {
-        json!(all.iter().map(|label| (&label.name, &label.value)).collect::<BTreeMap<_, _>>())
+        json!(all.iter().map(|label| (&label.name, &label.value)).collect::<SmallMap<_, _>>())
     }
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use zmesh_base::SmallMap;
+
 use super::error::{Error, ErrorKind};
 #[cfg(any(feature = "http", feature = "tcp"))]
 use crate::Listening;
@@ -44,7 +46,7 @@ struct PortSetup<'a> {
 
 /// The running ports, by name.
 #[derive(Debug, Default)]
-pub(super) struct Ports(BTreeMap<&'static str, Listening>);
+pub(super) struct Ports(SmallMap<&'static str, Listening>);
 
 impl Ports {
     /// Starts the configured ports.

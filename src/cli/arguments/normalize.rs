@@ -5,11 +5,12 @@
 //! safely modify its own environment, so it re-executes itself with the normalized environment. The
 //! second run finds nothing to change and continues.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+
+use zmesh_base::{SmallMap, SmallSet};
 
 /// Returns the arguments with normalized lists, and normalizes the environment.
 pub(crate) fn normalize(command: &clap::Command, args: Vec<OsString>) -> Vec<OsString> {
@@ -43,8 +44,8 @@ fn reexec(args: &[OsString], variables: Vec<(String, OsString)>) {
 /// The flags that take a list, and for each environment variable whether it takes a list.
 #[derive(Debug, Default)]
 struct Lists {
-    flags: BTreeSet<String>,
-    variables: BTreeMap<OsString, bool>,
+    flags: SmallSet<String>,
+    variables: SmallMap<OsString, bool>,
 }
 
 impl Lists {

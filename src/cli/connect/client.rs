@@ -1,7 +1,7 @@
 //! A short-lived client node for one command. It does not listen; it dials the `--connect`
 //! addresses and discovers the rest of the mesh through gossip.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zmesh::__private::KEY_NOT_ALLOWED;
@@ -17,6 +17,7 @@ use zmesh::{
 };
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
+use zmesh_base::{SmallMap, SmallSet};
 use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
 
 use crate::cli::output::failure::{Exit, Failure};
@@ -76,7 +77,7 @@ impl Client {
         let clock = Clock::start();
         let deadline = clock.now() + timeout;
         let node = start(&connect.cluster, &connect.connect, &connect.access)?;
-        let mut refusals = BTreeMap::new();
+        let mut refusals = SmallMap::new();
         let first = first_peer(&node, connect, &mut refusals);
         match tokio::time::timeout(timeout, first).await {
             Ok(Ok(peer)) => {
@@ -292,7 +293,7 @@ pub(crate) fn start_over(
 async fn first_peer(
     node: &Node,
     connect: &Connect,
-    refusals: &mut BTreeMap<Address, String>,
+    refusals: &mut SmallMap<Address, String>,
 ) -> Result<NodeId, Failure> {
     let mut events = node.events();
     while let Some(event) = next(&mut events).await {
@@ -329,7 +330,7 @@ async fn first_peer(
 /// Logs when a node stops accepting this command's key. The command continues for a while, as the
 /// key may be allowed again, or its token file replaced.
 pub(crate) async fn report_refusals(mut events: Events) {
-    let mut reported = BTreeSet::new();
+    let mut reported = SmallSet::new();
     while let Some(event) = next(&mut events).await {
         // A service also refuses when it is revoked itself, so its refusal is not reported.
         if let Event::PeerJoined { peer, .. } = &event
@@ -366,12 +367,12 @@ async fn next(events: &mut Events) -> Option<Event> {
 }
 
 /// The addresses that have not refused the connection.
-fn silent(refusals: &BTreeMap<Address, String>, connect: &Connect) -> BTreeSet<Address> {
+fn silent(refusals: &SmallMap<Address, String>, connect: &Connect) -> SmallSet<Address> {
     let addresses = connect.connect.iter().map(|it| it.clone().with_key(None));
     addresses.filter(|it| !refusals.contains_key(it)).collect()
 }
 
-fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
+fn refused(refusals: &SmallMap<Address, String>, connect: &Connect) -> Failure {
     let silent = silent(refusals, connect);
     let each = refusals.iter().map(|(address, reason)| format!("{address} refused: {reason}"));
     let others = silent.iter().map(|it| format!("{it} did not respond within {}", connect.timeout));
@@ -441,7 +442,7 @@ pub(crate) async fn survey(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,
     within: Duration,
-) -> BTreeMap<NodeId, Status> {
+) -> SmallMap<NodeId, Status> {
     let found = overviews(node, ids, within).await.into_iter();
     found.map(|(id, overview)| (id, overview.status)).collect()
 }
@@ -451,7 +452,7 @@ pub(crate) async fn overviews(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,
     within: Duration,
-) -> BTreeMap<NodeId, Overview> {
+) -> SmallMap<NodeId, Overview> {
     let mut requests = tokio::task::JoinSet::new();
     for id in ids {
         let node = node.clone();
@@ -464,16 +465,16 @@ pub(crate) async fn overviews(
             overview.map(|overview| (id, overview))
         });
     }
-    let mut found = BTreeMap::new();
+    let mut found = Vec::new();
     while let Some(answer) = requests.join_next().await {
         found.extend(answer.ok().flatten());
     }
-    found
+    found.into_iter().collect()
 }
 
 /// Returns the leader among these nodes and its term. If several claim leadership, the highest term
 /// wins.
-pub(crate) fn leader(statuses: &BTreeMap<NodeId, Status>) -> Option<(NodeId, u64)> {
+pub(crate) fn leader(statuses: &SmallMap<NodeId, Status>) -> Option<(NodeId, u64)> {
     let leaders = statuses.iter().filter_map(|(id, status)| Some((status.leads_in()?, id)));
     leaders.max().map(|(term, id)| (id.clone(), term))
 }

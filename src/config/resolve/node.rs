@@ -2,8 +2,10 @@
 //!
 //! Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
+
+use zmesh_base::SmallSet;
 
 use super::{Resolver, Result};
 use crate::Address;
@@ -154,7 +156,7 @@ impl Resolver {
     /// Validates the peer list. The list may include the node itself, so that all nodes can share
     /// one list; a node skips its own entry.
     fn peers(&self, peers: &[PeerAddress]) -> Result<()> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SmallSet::new();
         for PeerAddress { node, address: peer } in peers {
             let reason = if peer.key().is_some() && node.is_none() {
                 format!("{peer} has a key but no node name: use NAME@ADDRESS#KEY")

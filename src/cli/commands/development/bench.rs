@@ -4,7 +4,6 @@
 //! It starts a local multi-process cluster, unless `--connect` names a running one. The clients run
 //! in this process, so on a small machine they compete with the members for CPU time.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ use plot::Panel;
 use report::BenchReport;
 use schedule::BenchSchedule;
 use work::{BenchPlan, RunningLoad, STAMP_BYTES};
+use zmesh_base::SmallMap;
 
 mod baseline;
 mod plot;
@@ -550,10 +550,10 @@ impl BenchTarget {
         leader: &NodeId,
         context: &Context,
         stop: &Stop,
-    ) -> Result<BTreeMap<String, Duration>, Failure> {
+    ) -> Result<SmallMap<String, Duration>, Failure> {
         let shared = std::sync::Arc::clone(&work.shared);
         let mut progress = ProgressMeter::new(context.out);
-        let mut cpu = BTreeMap::new();
+        let mut cpu = SmallMap::new();
         let mut victim = None;
         if plan.scenario == Scenario::Failover {
             victim = Some(leader.clone());
@@ -592,7 +592,7 @@ impl BenchTarget {
         }
     }
 
-    fn cpu(&self) -> BTreeMap<String, Duration> {
+    fn cpu(&self) -> SmallMap<String, Duration> {
         let processes = self.processes().into_iter();
         processes.filter_map(|(name, pid)| Some((name, usage::cpu(pid)?))).collect()
     }

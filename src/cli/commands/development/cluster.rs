@@ -11,6 +11,7 @@ use zmesh::config::{Period, Preset};
 use zmesh::status::Status;
 use zmesh::transport::Kind;
 use zmesh::{Address, Node, NodeId};
+use zmesh_base::SmallMap;
 
 use super::local::{ClusterPlan, LocalCluster, LocalError};
 use crate::cli::commands::node::serve;
@@ -221,7 +222,7 @@ fn progress(text: &str) {
 async fn elected(
     cluster: &LocalCluster,
     within: Duration,
-) -> Result<BTreeMap<NodeId, Status>, Failure> {
+) -> Result<SmallMap<NodeId, Status>, Failure> {
     let node = observer(cluster)?;
     let elected = async {
         loop {
@@ -242,7 +243,7 @@ async fn elected(
 }
 
 /// Returns the status of every node that responds.
-async fn fetch_statuses(cluster: &LocalCluster) -> Result<BTreeMap<NodeId, Status>, Failure> {
+async fn fetch_statuses(cluster: &LocalCluster) -> Result<SmallMap<NodeId, Status>, Failure> {
     let node = observer(cluster)?;
     let statuses = survey(cluster, &node).await;
     node.stop().await;
@@ -254,7 +255,7 @@ fn observer(cluster: &LocalCluster) -> Result<Node, Failure> {
     client::start(cluster.name(), &addresses, &ClientAccess::default())
 }
 
-async fn survey(cluster: &LocalCluster, node: &Node) -> BTreeMap<NodeId, Status> {
+async fn survey(cluster: &LocalCluster, node: &Node) -> SmallMap<NodeId, Status> {
     let running = cluster.nodes().iter().filter(|node| node.pid().is_some());
     let running: Vec<_> = running.map(|node| node.id.clone()).collect();
     client::survey(node, running, REPLY_TIMEOUT).await
@@ -266,7 +267,7 @@ async fn stop(args: &StopArgs, context: &Context) -> Result<(), Failure> {
     for id in &killed {
         tracing::warn!(%id, "did not stop in time and was killed");
     }
-    print_nodes(&cluster, &BTreeMap::new(), context)
+    print_nodes(&cluster, &SmallMap::new(), context)
 }
 
 async fn kill(args: &KillArgs, context: &Context) -> Result<(), Failure> {
@@ -346,7 +347,7 @@ impl TableRow for NodeRecord {
 
 fn print_nodes(
     cluster: &LocalCluster,
-    statuses: &BTreeMap<NodeId, Status>,
+    statuses: &SmallMap<NodeId, Status>,
     context: &Context,
 ) -> Result<(), Failure> {
     let nodes = cluster.nodes().iter();

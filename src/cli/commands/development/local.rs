@@ -29,6 +29,7 @@ use zmesh::{Address, InvalidNodeId, NodeId};
 use crate::cli::connect::cluster_file::{ClusterFile, LocalNode, STATE_FILE};
 use crate::cli::process::Process;
 use ports::PORTS;
+use zmesh_base::SmallMap;
 
 pub(crate) use flush::flush_disk;
 
@@ -83,7 +84,7 @@ pub(crate) struct LocalCluster {
     dir: PathBuf,
     program: PathBuf,
     state: ClusterFile,
-    children: BTreeMap<NodeId, Child>,
+    children: SmallMap<NodeId, Child>,
     attached: bool,
     /// The lock file; `None` if the cluster was opened read-only.
     _lock: Option<File>,
@@ -161,7 +162,7 @@ impl LocalCluster {
     ) -> Result<Self, LocalError> {
         let program = std::env::current_exe()
             .map_err(|source| LocalError::io("find", Path::new("zmesh"), source))?;
-        Ok(Self { dir, program, state, children: BTreeMap::new(), attached, _lock: lock })
+        Ok(Self { dir, program, state, children: SmallMap::new(), attached, _lock: lock })
     }
 
     /// Starts every node that is not running, and returns once each has reported that it is ready.

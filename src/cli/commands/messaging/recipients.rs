@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use zmesh::route::Filter;
 use zmesh::{ErrorCode, NodeId, RequestError, status};
+use zmesh_base::SmallMap;
 
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::{Exit, Failure};
@@ -105,7 +106,7 @@ impl RecipientArgs {
 async fn expected(
     client: &Client,
     filter: &Filter,
-) -> Result<BTreeMap<NodeId, NodePlace>, Failure> {
+) -> Result<SmallMap<NodeId, NodePlace>, Failure> {
     let known = match status::overview(&client.node, &client.peer, client.time_left()).await {
         Ok(overview) => KnownNode::all(&overview),
         // The node runs a program that does not report its status.
@@ -116,7 +117,7 @@ async fn expected(
         Err(error) => return Err(error.into()),
     };
     let known = known.into_iter().filter(|known| known.matches(filter));
-    let mut nodes: BTreeMap<_, _> = known.map(|known| (known.node, known.place)).collect();
+    let mut nodes: SmallMap<_, _> = known.map(|known| (known.node, known.place)).collect();
     nodes.extend(joined(client, filter).await);
     if nodes.is_empty() {
         nodes.extend(
@@ -127,7 +128,7 @@ async fn expected(
 }
 
 /// Returns the matching nodes that this command has already reached.
-async fn joined(client: &Client, filter: &Filter) -> BTreeMap<NodeId, NodePlace> {
+async fn joined(client: &Client, filter: &Filter) -> SmallMap<NodeId, NodePlace> {
     let nodes = client.node.wait_for_peers(filter, 0, Duration::ZERO).await.unwrap_or_default();
     let nodes = nodes.into_iter().filter(|id| !client::is_command(id.as_str()));
     nodes.map(|id| (id, NodePlace::Listening)).collect()

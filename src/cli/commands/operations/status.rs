@@ -1,7 +1,6 @@
 //! `zmesh status`: shows the status of one node or all nodes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -16,6 +15,7 @@ use zmesh::status::{
     self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
 };
 use zmesh::{NodeId, Unlinked};
+use zmesh_base::SmallSet;
 use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 
 use super::unlinked;
@@ -181,7 +181,7 @@ fn policy_remarks(rows: &[Row]) -> Vec<String> {
     });
     let expiring = rows.iter().map(|row| &row.expiring_credentials).max_by_key(|all| all.len());
     let expiring = expiring.into_iter().flatten().map(ToString::to_string);
-    let stale = BTreeSet::from_iter(rows.iter().flat_map(|row| &row.stale_tokens));
+    let stale = SmallSet::from_iter(rows.iter().flat_map(|row| &row.stale_tokens));
     let stale = stale.into_iter().map(ToString::to_string);
     let certificates = rows.iter().flat_map(certificate_remarks);
     each.chain(outdated).chain(expiring).chain(stale).chain(certificates).collect()

@@ -6,13 +6,13 @@
 //! A member has no hash for a mark that it applied while it was hashing for an earlier one, or that
 //! it got as part of a snapshot. So marks are repeated until all members have a hash for one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
 use zmesh::replica::{Admin, HashAt};
 use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh_base::SmallMap;
 use zmesh_base::backoff::ExponentialBackoff;
 
 use crate::cli::connect::client::Client;
@@ -32,7 +32,7 @@ struct ComparedMark<'a> {
     service: &'a str,
     index: u64,
     members: Vec<NodeId>,
-    found: BTreeMap<NodeId, HashAt>,
+    found: SmallMap<NodeId, HashAt>,
 }
 
 /// Compares the replicas of every service.
@@ -72,7 +72,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
                 let admin = admin.clone();
                 polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
             }
-            marks.push(ComparedMark { service, index, members, found: BTreeMap::new() });
+            marks.push(ComparedMark { service, index, members, found: SmallMap::new() });
         }
         let left = client.time_left().saturating_sub(POLL_INTERVAL);
         let wait = WAIT.without_jitter(retries);
@@ -129,9 +129,9 @@ fn rows(
     service: &str,
     index: u64,
     members: &[NodeId],
-    found: &BTreeMap<NodeId, HashAt>,
+    found: &SmallMap<NodeId, HashAt>,
 ) -> Vec<Row> {
-    let mut counts: BTreeMap<(&str, u64), usize> = BTreeMap::new();
+    let mut counts: SmallMap<(&str, u64), usize> = SmallMap::new();
     for at in found.values() {
         *counts.entry((&at.hash, at.bytes)).or_default() += 1;
     }

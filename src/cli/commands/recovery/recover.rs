@@ -5,7 +5,6 @@
 //! directories are left unchanged, and their members cannot join the new cluster. No node starts on
 //! the new directory until every service has been recovered.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -18,6 +17,7 @@ use zmesh::kv::{self, KvMachine};
 use zmesh::log::{self, LogMachine};
 use zmesh::replica::{RecoverError, Recovered, Report, Sessions, new_raft_id, recover};
 use zmesh::wal::{self, Disk, OpenMode, RealDisk};
+use zmesh_base::SmallMap;
 use zmesh_node::service::Service;
 
 use super::{check, credentials};
@@ -49,7 +49,7 @@ pub(crate) struct Args {
 /// One data directory and its replicas, by service name.
 struct SurvivingDirectory {
     dir: PathBuf,
-    replicas: BTreeMap<String, Report>,
+    replicas: SmallMap<String, Report>,
 }
 
 /// Runs `zmesh recover`.
@@ -95,7 +95,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Fails if the directories belong to different clusters, whose terms and indexes say nothing about
 /// which is newer.
 fn require_one_cluster(candidates: &[SurvivingDirectory]) -> Result<(), Failure> {
-    let mut seen = BTreeMap::new();
+    let mut seen = SmallMap::new();
     for (service, report) in candidates.iter().flat_map(|candidate| &candidate.replicas) {
         let Some(cluster) = report.cluster else { continue };
         let (first, dir) = *seen.entry(service).or_insert((cluster, &report.dir));
@@ -208,7 +208,7 @@ fn print_empty(service: &str, context: &Context) -> Result<(), Failure> {
 }
 
 fn inspect(disk: &Arc<dyn Disk>, dir: &Path) -> Result<SurvivingDirectory, Failure> {
-    let mut replicas = BTreeMap::new();
+    let mut replicas = SmallMap::new();
     let reports = check::reports(disk, dir)?;
     check::require_one_node(dir, &reports)?;
     for report in reports {

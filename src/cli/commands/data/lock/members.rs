@@ -8,9 +8,8 @@
 //! such orphans. If `zmesh lock` has exited, orphans are identified by an environment variable
 //! inherited from the command.
 
-use std::collections::BTreeSet;
-
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use zmesh_base::SmallSet;
 
 use crate::cli::process::{self, ProcessEntry};
 
@@ -44,7 +43,7 @@ impl JobProcesses {
             it.group == Some(self.group) || (it.session == self.session && is_marked(it.pid))
         };
         let known = all.iter().filter(is_known).map(|it| it.pid);
-        let mut family: BTreeSet<_> =
+        let mut family: SmallSet<_> =
             known.chain(self.ancestors.iter().copied()).map(Pid::as_raw_pid).collect();
         loop {
             let is_new = |it: &&ProcessEntry| {
@@ -68,7 +67,7 @@ impl JobProcesses {
     /// Suspends all processes with SIGSTOP, so that none can spawn a child that misses the next
     /// signal.
     pub(super) fn stop(&self) {
-        let mut stopped = BTreeSet::new();
+        let mut stopped = SmallSet::new();
         loop {
             let mut new = self.running();
             new.retain(|it| stopped.insert(it.pid.as_raw_pid()));

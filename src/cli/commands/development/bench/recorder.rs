@@ -2,11 +2,11 @@
 //!
 //! Pure. Memory is bounded: histograms have a fixed size and the timeline has a maximum length.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use zmesh_base::SmallMap;
 
 /// The highest trackable latency in nanoseconds, and the number of significant digits.
 const NANOS_MAX: u64 = 600_000_000_000;
@@ -26,7 +26,7 @@ pub(super) struct LatencyRecorder {
     /// The time of the last success, and the longest gap between two successes.
     last: Option<Duration>,
     gap: Duration,
-    errors: BTreeMap<&'static str, u64>,
+    errors: SmallMap<&'static str, u64>,
 }
 
 /// One tenth of a second of the timeline.
@@ -49,7 +49,7 @@ pub(super) struct Figures {
     pub(super) p99_us: f64,
     pub(super) p999_us: f64,
     pub(super) max_us: f64,
-    pub(super) errors: BTreeMap<&'static str, u64>,
+    pub(super) errors: SmallMap<&'static str, u64>,
 }
 
 fn histogram() -> Histogram<u64> {
@@ -64,7 +64,7 @@ impl LatencyRecorder {
             rows: Vec::new(),
             last: None,
             gap: Duration::ZERO,
-            errors: BTreeMap::new(),
+            errors: SmallMap::new(),
         }
     }
 

@@ -1,11 +1,10 @@
 //! Benchmark output: a table, JSON lines and plots.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::report::usage::Machine;
 use zmesh::transport::Kind;
+use zmesh_base::SmallMap;
 
 use super::baseline::Baseline;
 use super::plot::{self, Panel};
@@ -36,9 +35,9 @@ pub(super) struct BenchReport {
     pub(super) baseline: Option<Baseline>,
     pub(super) baseline_us: Option<f64>,
     /// CPU seconds per million operations, by process.
-    pub(super) cpu_s_per_million: BTreeMap<String, f64>,
+    pub(super) cpu_s_per_million: SmallMap<String, f64>,
     /// Resident memory at the end, by process.
-    pub(super) resident_bytes: BTreeMap<String, u64>,
+    pub(super) resident_bytes: SmallMap<String, u64>,
     /// The longest time without a successful operation.
     pub(super) longest_gap_ms: f64,
     /// Acknowledged writes that could not be read back; failover only.

@@ -1,9 +1,8 @@
 //! What `zmesh status` says about the access policy.
 
-use std::collections::BTreeSet;
-
 use zmesh::NodeId;
 use zmesh::status::{PolicyStatus, RemoteNode, Status};
+use zmesh_base::SmallSet;
 
 use crate::cli::connect::client::is_command;
 
@@ -23,7 +22,7 @@ pub(crate) fn remark(node: &NodeId, policy: PolicyStatus, newest: u64) -> Option
 pub(crate) fn outdated<'a>(
     nodes: impl Iterator<Item = (&'a Status, &'a [RemoteNode])>,
 ) -> Option<String> {
-    let mut names = BTreeSet::new();
+    let mut names = SmallSet::new();
     for (status, remote) in nodes {
         let linked = status.peers.iter().map(|peer| (&peer.node, &peer.labels));
         let remote = remote.iter().map(|it| (&it.node, &it.labels));
