@@ -5,8 +5,8 @@ mod key_arguments;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use zmesh_base::erased;
 use zmesh_base::SmallMap;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::decoder::COMMAND_BYTES_MAX;

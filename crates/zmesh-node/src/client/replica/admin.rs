@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::erased;
 use zmesh_base::SmallSet;
+use zmesh_base::erased;
 use zmesh_protocol::replica::error::ReplicaError;
 
 use super::ack::AckLevel;

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::task::JoinHandle;
-use zmesh_base::future::boxed;
 use zmesh_base::SmallMap;
+use zmesh_base::future::boxed;
 use zmesh_base::watch;
 
 use self::pending_count::{Counted, Tally};

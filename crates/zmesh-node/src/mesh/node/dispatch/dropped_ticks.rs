@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use zmesh_base::future::boxed;
 use zmesh_base::SmallMap;
+use zmesh_base::future::boxed;
 
 use crate::id::NodeId;
 use crate::node::core::Message;
