@@ -256,7 +256,7 @@ fn call(
             return scripting.run(db, command, words);
         }
         let reply = (command.run)(db, &mut Args::new(words))?;
-        commands::events::notify(&mut db.draft, mark, command.name, words);
+        commands::events::notify(&mut db.draft, mark, command.events, words);
         Ok(reply)
     });
     if reply.is_err() {

@@ -1,7 +1,5 @@
 //! Shell: The introspection commands: `HELLO`, `CONFIG` and `COMMAND`.
 
-mod key_arguments;
-
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -10,7 +8,7 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::decoder::COMMAND_BYTES_MAX;
-use super::request::PORT_COMMANDS;
+use super::request::{self, PORT_COMMANDS};
 use super::shared::{CONNECTIONS_MAX, Shared};
 use super::slow_log;
 use crate::kv::layout::DATABASE_COUNT;
@@ -152,7 +150,7 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
 
 pub(super) fn command(args: &mut Args<'_>) -> Answer {
     if args.flag("GETKEYS") {
-        return key_arguments::answer(args.rest());
+        return keys_of(args.rest());
     }
     let of_store = commands::all()
         .map(|it| (it.name, (it.arity, Some(if it.is_write { "write" } else { "readonly" }))));
@@ -179,4 +177,17 @@ pub(super) fn command(args: &mut Args<'_>) -> Answer {
         // This includes `DOCS`, so redis-cli falls back to its built-in help.
         _ => Err(args.unknown_subcommand()),
     }
+}
+
+/// Answers `COMMAND GETKEYS` for the command `words`.
+fn keys_of(words: &[Bytes]) -> Answer {
+    let (name, arity) = request::signature(words).ok_or("ERR Invalid command specified")?;
+    let has_arity = Args::new(words).check_arity(arity).is_ok();
+    require(has_arity, "ERR Invalid number of arguments specified for command")?;
+    // Of the port's own commands only `WATCH` has keys, and the store runs it by another name.
+    let name = if name == "watch" { "_watch" } else { name };
+    let keys = commands::named(name.as_bytes()).map_or(Ok(Vec::new()), |it| it.keys(words));
+    let keys = keys.map_err(|_| "ERR Invalid arguments specified for command")?;
+    require(!keys.is_empty(), "ERR The command has no key arguments")?;
+    Ok(Reply::array(keys))
 }

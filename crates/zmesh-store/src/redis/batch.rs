@@ -159,6 +159,47 @@ impl RedisBatch {
         self.write(&mut out);
         out.freeze()
     }
+
+    /// Passes each command of an encoded batch to `visit`, with the database in which the batch
+    /// starts. Unlike decoding, this allocates nothing for a command.
+    pub(super) fn visit_commands(
+        mut input: Bytes,
+        mut visit: impl FnMut(u8, EncodedWords<'_>),
+    ) -> Result<(), Malformed> {
+        let database = Self::read_head(&mut input)?.database.unwrap_or(0);
+        let mut input = &input[..];
+        for _ in 0..input.u32()? {
+            visit(database, EncodedWords::read(&mut input)?);
+        }
+        input.end()
+    }
+
+    /// Reads all that precedes the commands.
+    fn read_head(input: &mut Bytes) -> Result<Self, Malformed> {
+        let now = input.u64()?;
+        let seed = input.u64()?;
+        let mode = input.u8()?;
+        let allows_spooling = mode >= ALLOWS_SPOOLING;
+        let mode = mode % ALLOWS_SPOOLING;
+        let commits_messages = mode >= COMMITS_MESSAGES;
+        let mode = mode % COMMITS_MESSAGES;
+        let is_resp3 = mode % 2 == 1;
+        let database = (mode / 2).checked_sub(1);
+        if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
+            return Err(Malformed);
+        }
+        let watched = Optional::<Numbered>::read(input)?;
+        Ok(Self {
+            now,
+            seed,
+            is_resp3,
+            database,
+            watched,
+            commands: Vec::new(),
+            allows_spooling,
+            commits_messages,
+        })
+    }
 }
 
 impl Wire for RedisBatch {
@@ -178,30 +219,8 @@ impl Wire for RedisBatch {
     }
 
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        let now = input.u64()?;
-        let seed = input.u64()?;
-        let mode = input.u8()?;
-        let allows_spooling = mode >= ALLOWS_SPOOLING;
-        let mode = mode % ALLOWS_SPOOLING;
-        let commits_messages = mode >= COMMITS_MESSAGES;
-        let mode = mode % COMMITS_MESSAGES;
-        let is_resp3 = mode % 2 == 1;
-        let database = (mode / 2).checked_sub(1);
-        if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
-            return Err(Malformed);
-        }
-        let watched = Optional::<Numbered>::read(input)?;
-        let commands = List::<Words>::read(input)?;
-        Ok(Self {
-            now,
-            seed,
-            is_resp3,
-            database,
-            watched,
-            commands,
-            allows_spooling,
-            commits_messages,
-        })
+        let head = Self::read_head(input)?;
+        Ok(Self { commands: List::<Words>::read(input)?, ..head })
     }
 }
 
@@ -248,6 +267,31 @@ impl Contents for Error {
         let error = Self::from(String::from_utf8_lossy(&text).into_owned());
         Ok(if error.text() == Self::EXPIRED.text() { Self::EXPIRED } else { error })
     }
+}
+
+/// [`Words`] that are borrowed from their encoding.
+#[derive(Clone, Copy)]
+pub(super) struct EncodedWords<'a> {
+    pub(super) count: usize,
+    values: &'a [u8],
+}
+
+impl<'a> EncodedWords<'a> {
+    pub(super) fn read(input: &mut &'a [u8]) -> Result<Self, Malformed> {
+        let count = input.u32()? as usize;
+        let values = *input;
+        (0..count).try_for_each(|_| borrow_value(input).map(drop))?;
+        Ok(Self { count, values })
+    }
+
+    pub(super) fn iter(mut self) -> impl Iterator<Item = &'a [u8]> {
+        (0..self.count).map_while(move |_| borrow_value(&mut self.values).ok())
+    }
+}
+
+pub(super) fn borrow_value<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
+    let length = input.u32()? as usize;
+    input.split_off(..length).ok_or(Malformed)
 }
 
 /// The encoded size of `words` in a batch.

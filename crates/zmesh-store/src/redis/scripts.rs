@@ -17,7 +17,7 @@ pub(crate) mod recorder;
 use bytes::Bytes;
 
 use super::args::Args;
-use super::batch::{BatchEnd, Words};
+use super::batch::{BatchEnd, EncodedWords, Words, borrow_value};
 use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
@@ -140,12 +140,16 @@ impl ScriptRecord {
             None
         };
         let count = input.u32()?;
-        let calls = input.clone();
-        for _ in 0..count {
-            // The words, and then the digest.
-            (0..=input.u32()?).try_for_each(|_| input.value().map(drop))?;
-        }
-        input.end().map(|()| Self { reply, cached, calls })
+        let mut calls = &input[..];
+        (0..count).try_for_each(|_| borrow_call(&mut calls).map(drop))?;
+        calls.end()?;
+        Ok(Self { reply, cached, calls: input })
+    }
+
+    /// The commands, without decoding them.
+    pub(super) fn encoded_calls(&self) -> impl Iterator<Item = EncodedWords<'_>> {
+        let mut input = &self.calls[..];
+        std::iter::from_fn(move || borrow_call(&mut input).ok())
     }
 
     /// The commands, each with the [`digest`] of its reply.
@@ -153,6 +157,12 @@ impl ScriptRecord {
         let mut input = self.calls.clone();
         std::iter::from_fn(move || Some((Words::read(&mut input).ok()?, input.value().ok()?)))
     }
+}
+
+/// Reads the words of a call, and skips its digest.
+fn borrow_call<'a>(input: &mut &'a [u8]) -> Result<EncodedWords<'a>, Malformed> {
+    let words = EncodedWords::read(input)?;
+    borrow_value(input).map(|_| words)
 }
 
 /// Whether a command is valid and has to run or compile a script.

@@ -100,6 +100,29 @@ fn every_command_is_found_in_any_case() {
     assert!(commands::named(b"").is_none() && commands::named(b"gex").is_none());
 }
 
+/// The estimate of a batch's cost must see the commands that will run.
+#[test]
+fn visiting_a_batch_agrees_with_decoding_it() {
+    use crate::codec::Wire;
+    let commands = vec![vec!["set".into(), "k".into(), "".into()], vec![], vec!["dbsize".into()]];
+    let watched = Some(vec![(7, "k".into())]);
+    let valid = RedisBatch { watched, commands, ..RedisBatch::default() }.to_bytes();
+    for (at, bit) in (0..valid.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut flipped = valid.to_vec();
+        flipped[at] ^= 1 << bit;
+        for input in [Bytes::from(flipped), valid.slice(..=at)] {
+            let mut visited = Vec::new();
+            let result = RedisBatch::visit_commands(input.clone(), |_, words| {
+                visited.push(Vec::from_iter(words.iter().map(Bytes::copy_from_slice)));
+            });
+            assert_eq!(
+                result.map(|()| visited),
+                RedisBatch::from_bytes(input).map(|it| it.commands)
+            );
+        }
+    }
+}
+
 #[test]
 fn alphabetic_sort_keeps_the_order_of_equal_weights() {
     let mut world = World::new();

@@ -27,6 +27,7 @@ fn only_commands_that_visit_many_rows_are_slow() {
     for text in ["SINTERCARD 2 a b", "GET k; SunionStore c a", "SORT_RO a", "FLUSHALL", "KEYS *"] {
         assert!(is_slow(text), "{text}");
     }
+    assert!(is_slow("; KEYS *") && is_slow("_record x; KEYS *"), "hidden by an invalid command");
     assert!(is_slow("LRANGE list 0 -1") && !is_slow("LRANGE list 0 9"));
     for text in [&restore, "LRANGE list 0 18000", "ZRANGEBYSCORE z -inf 17000", "LPOP list 18000"] {
         assert!(is_slow(text), "{text}");

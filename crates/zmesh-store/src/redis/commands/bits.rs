@@ -10,17 +10,18 @@ use super::super::args::{Args, parsed};
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, Reply, require};
 use super::command::{Command, read, write};
+use super::needs::{Keys, READ, Read, Rest, Second, UPDATE, Write};
 use super::strings::part;
 use crate::kv::command::VALUE_BYTES_MAX;
 
 pub(super) const COMMANDS: &[Command] = &[
-    read("getbit", 3, get),
-    write("setbit", 4, set),
-    read("bitcount", -2, count),
-    read("bitpos", -3, position),
-    write("bitop", -4, combine),
-    write("bitfield", -2, |db, args| fields(db, args, true)),
-    read("bitfield_ro", -2, |db, args| fields(db, args, false)),
+    read("getbit", 3, READ, get).quick(),
+    write("setbit", 4, UPDATE, set).quick(),
+    read("bitcount", -2, READ, count).quick(),
+    read("bitpos", -3, READ, position),
+    write("bitop", -4, Keys(&[(Second, Write), (Rest, Read)]), combine).event("set"),
+    write("bitfield", -2, UPDATE, |db, args| fields(db, args, true)).quick().event("setbit"),
+    read("bitfield_ro", -2, READ, |db, args| fields(db, args, false)),
 ];
 
 fn offset(word: &[u8], unit: usize) -> Answer<usize> {

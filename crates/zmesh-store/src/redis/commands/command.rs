@@ -1,10 +1,13 @@
-//! The descriptor of a Redis command.
+//! The row that describes a Redis command: its keys, rights, events and cost, and its handler.
 //!
 //! Pure.
+
+use bytes::Bytes;
 
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::Answer;
+use super::needs::Uses;
 use crate::capacity::SpacePriority;
 
 type CommandFn = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
@@ -24,17 +27,77 @@ pub struct Command {
     pub is_extended: bool,
     /// Whether the command may run a script.
     pub(crate) is_script: bool,
+    pub(super) uses: Uses,
+    pub(crate) events: Events,
+    pub(crate) reach: Reach,
     pub(crate) run: CommandFn,
 }
 
 impl Command {
+    /// The keys among `words`, which invoke this command.
+    pub fn keys<'a>(&self, words: &'a [Bytes]) -> Answer<Vec<&'a Bytes>> {
+        self.uses.keys(&mut Args::new(words))
+    }
+
     /// Marks a command that feature level 3 does not have.
     pub(super) const fn extended(self) -> Self {
         Self { is_extended: true, ..self }
     }
+
+    pub(super) const fn event(self, name: &'static str) -> Self {
+        self.events(Events::Typed(name))
+    }
+
+    pub(super) const fn events(self, events: Events) -> Self {
+        Self { events, ..self }
+    }
+
+    pub(super) const fn quick(self) -> Self {
+        self.reach(Reach::Arguments)
+    }
+
+    pub(super) const fn reach(self, reach: Reach) -> Self {
+        Self { reach, ..self }
+    }
+
+    pub(super) const fn unbounded(self) -> Self {
+        self.reach(Reach::Unbounded)
+    }
 }
 
-pub(super) const fn read(name: &'static str, arity: i8, run: CommandFn) -> Command {
+/// The keyspace notifications for each key that a command changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Events {
+    /// Like `Typed`, with a name that depends on the words of the command.
+    Chosen(fn(&[Bytes]) -> &'static str),
+    /// `expire` or `persist`, if the expiry has changed.
+    Expiry,
+    /// An event in the generic class.
+    Generic(&'static str),
+    None,
+    /// The generic events of the old key and of the new one.
+    Rename([&'static str; 2]),
+    /// The events of the source and of the target of an element.
+    Transfer(fn(&[Bytes]) -> [&'static str; 2]),
+    /// An event in the class of the key's type. By default, it has the name of the command.
+    Typed(&'static str),
+}
+
+/// What bounds the work of a command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reach {
+    /// Its own size, and that of one value.
+    Arguments,
+    /// `Arguments` if its second argument passes this test, and otherwise `Collections`.
+    ArgumentsIf(fn(Option<&[u8]>) -> bool),
+    /// The rows of the collections that it names. This is the default.
+    Collections,
+    /// The size of a payload, which is decoded before any work is counted.
+    Payload,
+    Unbounded,
+}
+
+pub(super) const fn read(name: &'static str, arity: i8, uses: Uses, run: CommandFn) -> Command {
     Command {
         name,
         arity,
@@ -43,30 +106,38 @@ pub(super) const fn read(name: &'static str, arity: i8, run: CommandFn) -> Comma
         priority: SpacePriority::Ordinary,
         is_extended: false,
         is_script: false,
+        uses,
+        events: Events::Typed(name),
+        reach: Reach::Collections,
         run,
     }
 }
 
-pub(super) const fn write(name: &'static str, arity: i8, run: CommandFn) -> Command {
-    Command { is_write: true, ..read(name, arity, run) }
+pub(super) const fn write(name: &'static str, arity: i8, uses: Uses, run: CommandFn) -> Command {
+    Command { is_write: true, ..read(name, arity, uses, run) }
 }
 
 /// A command about scripts. It counts as a write, because the leader prepares only those.
-pub(super) const fn scripted(name: &'static str, arity: i8, run: CommandFn) -> Command {
-    Command { is_script: true, ..write(name, arity, run).extended() }
+pub(super) const fn scripted(name: &'static str, arity: i8, uses: Uses, run: CommandFn) -> Command {
+    Command { is_script: true, ..write(name, arity, uses, run).extended() }
 }
 
 /// A write that deletes data.
-pub(super) const fn shrink(name: &'static str, arity: i8, run: CommandFn) -> Command {
-    Command { shrinks: true, ..consume(name, arity, run) }
+pub(super) const fn shrink(name: &'static str, arity: i8, uses: Uses, run: CommandFn) -> Command {
+    Command { shrinks: true, ..consume(name, arity, uses, run) }
 }
 
 /// A write by which a consumer drains a queue.
-pub(super) const fn consume(name: &'static str, arity: i8, run: CommandFn) -> Command {
-    Command { priority: SpacePriority::Consumer, ..write(name, arity, run) }
+pub(super) const fn consume(name: &'static str, arity: i8, uses: Uses, run: CommandFn) -> Command {
+    Command { priority: SpacePriority::Consumer, ..write(name, arity, uses, run) }
 }
 
 /// A write that takes a lock or sets an expiry.
-pub(super) const fn transient(name: &'static str, arity: i8, run: CommandFn) -> Command {
-    Command { priority: SpacePriority::Transient, ..write(name, arity, run) }
+pub(super) const fn transient(
+    name: &'static str,
+    arity: i8,
+    uses: Uses,
+    run: CommandFn,
+) -> Command {
+    Command { priority: SpacePriority::Transient, ..write(name, arity, uses, run) }
 }

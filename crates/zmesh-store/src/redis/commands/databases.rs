@@ -3,27 +3,37 @@
 //! Pure.
 
 use zmesh_base::feature::Feature;
+use zmesh_protocol::access::Verb;
 
 use super::super::args::Args;
 use super::super::batch::BatchEnd;
 use super::super::db::Db;
 use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, read, shrink, write};
+use super::command::{Command, Events, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, unprotected, visible};
 use super::legacy;
+use super::needs::{Fixed, LISTING, NOTHING, Need, UPDATE, Uses};
 use crate::index::DatabaseTally;
 use crate::keys::purge;
 use crate::rows::layout::{DATABASE_COUNT, split_key};
 
 pub(super) const COMMANDS: &[Command] = &[
-    read("select", 2, select).extended(),
-    write("move", 3, move_key).extended(),
-    write("swapdb", 3, swap).extended(),
-    read("dbsize", 1, |db, _| Ok(db.size().into())),
-    shrink("flushall", -1, |db, args| flush(db, args, None)),
-    shrink("flushdb", -1, |db, args| flush(db, args, Some(db.draft.database))),
-    read("_keyspace", 1, describe).extended(),
+    read("select", 2, NOTHING, select).unbounded().extended(),
+    write("move", 3, UPDATE, move_key).events(Events::Rename(["move_from", "move_to"])).extended(),
+    write("swapdb", 3, SWAP, swap).unbounded().events(Events::None).extended(),
+    read("dbsize", 1, LISTING, |db, _| Ok(db.size().into())).unbounded(),
+    shrink("flushall", -1, FLUSH, |db, args| flush(db, args, None))
+        .unbounded()
+        .events(Events::None),
+    shrink("flushdb", -1, FLUSH, |db, args| flush(db, args, Some(db.draft.database)))
+        .unbounded()
+        .events(Events::None),
+    read("_keyspace", 1, LISTING, describe).extended(),
 ];
+
+const FLUSH: Uses = Fixed(&[Need::Prefix(Verb::Write, b"")]);
+const SWAP: Uses =
+    Fixed(&[Need::Prefix(Verb::Write, b""), Need::Prefix(Verb::Read, b""), Need::Listing]);
 
 /// Selects a database for the rest of the batch.
 /// The memory of a key that `SWAPDB` has taken out, without its name and value.

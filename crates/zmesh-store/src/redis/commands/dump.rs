@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, Events, Reach, read, write};
 use super::groups::{PendingEntry, StreamGroup};
+use super::needs::{READ, WRITE};
 use super::rdb::{self, RdbValue};
 use super::scores::ScoreRange;
 use super::stream_id::numbers;
@@ -16,8 +17,13 @@ use super::streams::{RedisStream, admit_name};
 use super::{lists, members, scores};
 use crate::kv::command::KeyRange;
 
-pub(super) const COMMANDS: &[Command] =
-    &[read("dump", 2, dump).extended(), write("restore", -4, restore).extended()];
+pub(super) const COMMANDS: &[Command] = &[
+    read("dump", 2, READ, dump).extended(),
+    write("restore", -4, WRITE, restore)
+        .reach(Reach::Payload)
+        .events(Events::Generic("restore"))
+        .extended(),
+];
 
 fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;

@@ -7,21 +7,24 @@ use std::collections::BTreeSet;
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require, shown};
-use super::command::{Command, read, transient, write};
+use super::command::{Command, Events, read, transient, write};
 use super::legacy;
+use super::needs::{NOTHING, READ, WRITE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    transient("expire", -3, |db, args| expire(db, args, "EX")),
-    transient("pexpire", -3, |db, args| expire(db, args, "PX")),
-    transient("expireat", -3, |db, args| expire(db, args, "EXAT")),
-    transient("pexpireat", -3, |db, args| expire(db, args, "PXAT")),
-    write("persist", 2, persist),
-    read("ttl", 2, |db, args| time(db, args, "EX")),
-    read("pttl", 2, |db, args| time(db, args, "PX")),
-    read("expiretime", 2, |db, args| time(db, args, "EXAT")),
-    read("pexpiretime", 2, |db, args| time(db, args, "PXAT")),
-    read("_sweep", 1, |db, _| Ok(legacy::sweep(db).into())),
+    transient("expire", -3, WRITE, |db, args| expire(db, args, "EX")).quick().events(EXPIRE),
+    transient("pexpire", -3, WRITE, |db, args| expire(db, args, "PX")).quick().events(EXPIRE),
+    transient("expireat", -3, WRITE, |db, args| expire(db, args, "EXAT")).quick().events(EXPIRE),
+    transient("pexpireat", -3, WRITE, |db, args| expire(db, args, "PXAT")).quick().events(EXPIRE),
+    write("persist", 2, WRITE, persist).quick().events(Events::Generic("persist")),
+    read("ttl", 2, READ, |db, args| time(db, args, "EX")).quick(),
+    read("pttl", 2, READ, |db, args| time(db, args, "PX")).quick(),
+    read("expiretime", 2, READ, |db, args| time(db, args, "EXAT")),
+    read("pexpiretime", 2, READ, |db, args| time(db, args, "PXAT")),
+    read("_sweep", 1, NOTHING, |db, _| Ok(legacy::sweep(db).into())),
 ];
+
+const EXPIRE: Events = Events::Generic("expire");
 
 /// The expiry formats: seconds or milliseconds, either relative or since the Unix epoch.
 pub(super) const FORMS: &[&str] = &["EX", "PX", "EXAT", "PXAT"];

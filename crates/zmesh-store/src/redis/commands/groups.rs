@@ -17,19 +17,20 @@ use zmesh_base::feature::Feature;
 use super::super::args::Args;
 use super::super::db::{Db, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require, shown};
-use super::command::{Command, consume, read, shrink};
+use super::command::{Command, Events, consume, read, shrink};
+use super::needs::{Keys, READ, Second, Streams, UPDATE, Update, WRITE, Write};
 use super::stream_id::{Id, Reading, numbers, packed};
 use super::streams::{RedisStream, found_or_wait};
 use crate::kv::command::KeyRange;
 use crate::notifications::Flags;
 
 pub(super) const COMMANDS: &[Command] = &[
-    shrink("xgroup", -2, manage),
-    consume("xreadgroup", -7, deliver),
-    shrink("xack", -4, acknowledge),
-    consume("xclaim", -6, claim),
-    consume("xautoclaim", -6, claim_idle),
-    read("xpending", -3, pending),
+    shrink("xgroup", -2, Keys(&[(Second, Write)]), manage).events(Events::Chosen(manage_event)),
+    consume("xreadgroup", -7, Keys(&[(Streams, Update)]), deliver),
+    shrink("xack", -4, WRITE, acknowledge).quick(),
+    consume("xclaim", -6, UPDATE, claim),
+    consume("xautoclaim", -6, UPDATE, claim_idle),
+    read("xpending", -3, READ, pending),
 ];
 
 const USAGE: &[&str] = &[
@@ -284,6 +285,18 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             ids.into_iter().filter(|id| group.settle(db, *id)).count().into()
         }
     })
+}
+
+/// The event of `XGROUP` is named after its subcommand.
+fn manage_event(words: &[Bytes]) -> &'static str {
+    match &words[1].to_ascii_lowercase()[..] {
+        b"create" => "xgroup-create",
+        b"createconsumer" => "xgroup-createconsumer",
+        b"delconsumer" => "xgroup-delconsumer",
+        b"destroy" => "xgroup-destroy",
+        b"setid" => "xgroup-setid",
+        _ => "xgroup",
+    }
 }
 
 fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

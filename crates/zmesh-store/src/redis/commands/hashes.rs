@@ -8,30 +8,34 @@ use super::super::args::{Args, float, integer};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, ListForm, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
+use super::needs::{READ, UPDATE, WRITE};
 use super::{members, strings};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("hset", -4, set),
-    write("hmset", -4, |db, args| set(db, args).map(|_| OK)),
-    write("hsetnx", 4, |db, args| {
+    write("hset", -4, WRITE, set).quick(),
+    write("hmset", -4, WRITE, |db, args| set(db, args).map(|_| OK)).quick().event("hset"),
+    write("hsetnx", 4, UPDATE, |db, args| {
         if field(db, &mut args.clone())?.is_none() { set(db, args) } else { Ok(false.into()) }
-    }),
-    shrink("hdel", -3, delete),
-    write("hgetdel", -5, get_and_delete),
-    write("hincrby", 4, add),
-    write("hincrbyfloat", 4, add_float),
-    read("hget", 3, |db, args| Ok(field(db, args)?.into())),
-    read("hexists", 3, |db, args| Ok(field(db, args)?.is_some().into())),
-    read("hstrlen", 3, |db, args| Ok(field(db, args)?.map_or(0, <[u8]>::len).into())),
-    read("hmget", -3, get_many),
-    read("hlen", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("hkeys", 2, |db, args| all(db, args, ListForm::Array, |[field, _]| [field])),
-    read("hvals", 2, |db, args| all(db, args, ListForm::Array, |[_, value]| [value])),
-    read("hgetall", 2, |db, args| all(db, args, ListForm::Map, |both| both)),
-    read("hrandfield", -2, |db, args| {
+    })
+    .quick()
+    .event("hset"),
+    shrink("hdel", -3, WRITE, delete).quick(),
+    write("hgetdel", -5, UPDATE, get_and_delete).event("hdel"),
+    write("hincrby", 4, UPDATE, add).quick(),
+    write("hincrbyfloat", 4, UPDATE, add_float),
+    read("hget", 3, READ, |db, args| Ok(field(db, args)?.into())).quick(),
+    read("hexists", 3, READ, |db, args| Ok(field(db, args)?.is_some().into())).quick(),
+    read("hstrlen", 3, READ, |db, args| Ok(field(db, args)?.map_or(0, <[u8]>::len).into())),
+    read("hmget", -3, READ, get_many).quick(),
+    read("hlen", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
+    read("hkeys", 2, READ, |db, args| all(db, args, ListForm::Array, |[field, _]| [field])),
+    read("hvals", 2, READ, |db, args| all(db, args, ListForm::Array, |[_, value]| [value])),
+    read("hgetall", 2, READ, |db, args| all(db, args, ListForm::Map, |both| both)),
+    read("hrandfield", -2, READ, |db, args| {
         members::random(db, args, Kind::Hash, &["WITHVALUES"], Reply::Bulk)
-    }),
-    read("hscan", -3, |db, args| {
+    })
+    .unbounded(),
+    read("hscan", -3, READ, |db, args| {
         members::scan(db, args, Kind::Hash, "NOVALUES", |it| Some(it.into()))
     }),
 ];

@@ -9,30 +9,38 @@ use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
-use super::command::{Command, consume, read, shrink, write};
+use super::command::{Command, Events, consume, read, shrink, write};
+use super::needs::{
+    ADMINISTRATOR, Keys, LISTING, MOVE, NOTHING, Next, READ, READ_ALL, Read, Rest, Second, Write,
+};
 use super::streams::admit_name;
 use crate::kv::command::KeyRange;
 use crate::rows::layout::{DATABASE_COUNT, PART_START, WORK_LIMIT};
 use crate::rows::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
-    shrink("del", -2, delete),
-    shrink("unlink", -2, delete),
-    read("exists", -2, exists),
-    read("touch", -2, exists),
-    read("type", 2, |db, args| {
+    shrink("del", -2, Keys(&[(Rest, Write)]), delete).quick().events(Events::Generic("del")),
+    shrink("unlink", -2, Keys(&[(Rest, Write)]), delete).quick().events(Events::Generic("del")),
+    read("exists", -2, READ_ALL, exists).quick(),
+    read("touch", -2, READ_ALL, exists),
+    read("type", 2, READ, |db, args| {
         Ok(Reply::Status(db.find(args.word()?).map_or("none", |it| it.kind.name())))
-    }),
-    write("rename", 3, |db, args| rename(db, args, true).map(|_| OK)),
-    write("renamenx", 3, |db, args| rename(db, args, false)),
-    write("copy", -3, copy),
-    read("keys", 2, keys),
-    read("memory", -2, memory),
-    read("randomkey", 1, random),
-    read("_watch", -2, watch),
-    read("_work.get", 1, |db, _| Ok(db.draft.index.work_limit().to_string().into())).extended(),
-    consume("_work.set", 2, set_work_limit).extended(),
+    })
+    .quick(),
+    write("rename", 3, MOVE, |db, args| rename(db, args, true).map(|_| OK)).events(RENAMED),
+    write("renamenx", 3, MOVE, |db, args| rename(db, args, false)).events(RENAMED),
+    write("copy", -3, Keys(&[(Next, Read), (Next, Write)]), copy)
+        .events(Events::Generic("copy_to")),
+    read("keys", 2, LISTING, keys).unbounded(),
+    read("memory", -2, Keys(&[(Second, Read)]), memory),
+    read("randomkey", 1, LISTING, random),
+    read("_watch", -2, READ_ALL, watch).quick(),
+    read("_work.get", 1, NOTHING, |db, _| Ok(db.draft.index.work_limit().to_string().into()))
+        .extended(),
+    consume("_work.set", 2, ADMINISTRATOR, set_work_limit).extended(),
 ];
+
+const RENAMED: Events = Events::Rename(["rename_from", "rename_to"]);
 
 const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
 pub(super) const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");

@@ -13,8 +13,9 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, positions};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
-use super::command::{Command, consume, read, shrink, write};
-use super::pops::Pop;
+use super::command::{Command, Events, consume, read, shrink, write};
+use super::needs::{MOVE, READ, UPDATE, UPDATE_COUNTED, WRITE};
+use super::pops::{POP_ANY, POP_COUNTED, POP_REACH, Pop, end_of};
 use crate::keys::elements::ElementName;
 use crate::kv::command::KeyRange;
 use crate::rows::layout::Pack;
@@ -22,28 +23,38 @@ use crate::rows::merge::directed;
 use ListSide::{Left, Right};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("lpush", -3, |db, args| push(db, args, Left, true)),
-    write("rpush", -3, |db, args| push(db, args, Right, true)),
-    write("lpushx", -3, |db, args| push(db, args, Left, false)),
-    write("rpushx", -3, |db, args| push(db, args, Right, false)),
-    shrink("lpop", -2, |db, args| pop(db, args, Left)),
-    shrink("rpop", -2, |db, args| pop(db, args, Right)),
-    write("blpop", -3, |db, args| pop_any(db, &Pop::one(args, false)?, only)),
-    write("brpop", -3, |db, args| pop_any(db, &Pop::one(args, true)?, only)),
-    write("lmpop", -4, |db, args| pop_any(db, &Pop::many(args, false, SIDES)?, Reply::array)),
-    write("blmpop", -5, |db, args| pop_any(db, &Pop::many(args, true, SIDES)?, Reply::array)),
-    consume("lmove", 5, move_element),
-    consume("blmove", 6, move_element),
-    consume("rpoplpush", 3, move_element),
-    consume("brpoplpush", 4, move_element),
-    write("lset", 4, set),
-    write("linsert", 5, insert),
-    shrink("lrem", 4, remove),
-    shrink("ltrim", 4, trim),
-    read("llen", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("lindex", 3, get),
-    read("lrange", 4, range),
-    read("lpos", -3, position),
+    write("lpush", -3, WRITE, |db, args| push(db, args, Left, true)).quick(),
+    write("rpush", -3, WRITE, |db, args| push(db, args, Right, true)).quick(),
+    write("lpushx", -3, WRITE, |db, args| push(db, args, Left, false)).event("lpush"),
+    write("rpushx", -3, WRITE, |db, args| push(db, args, Right, false)).event("rpush"),
+    shrink("lpop", -2, UPDATE, |db, args| pop(db, args, Left)).reach(POP_REACH),
+    shrink("rpop", -2, UPDATE, |db, args| pop(db, args, Right)).reach(POP_REACH),
+    write("blpop", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, false)?, only))
+        .quick()
+        .event("lpop"),
+    write("brpop", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, true)?, only))
+        .quick()
+        .event("rpop"),
+    write("lmpop", -4, UPDATE_COUNTED, |db, args| {
+        pop_any(db, &Pop::many(args, false, SIDES)?, Reply::array)
+    })
+    .events(Events::Chosen(pop_event)),
+    write("blmpop", -5, POP_COUNTED, |db, args| {
+        pop_any(db, &Pop::many(args, true, SIDES)?, Reply::array)
+    })
+    .events(Events::Chosen(pop_event)),
+    consume("lmove", 5, MOVE, move_element).quick().events(Events::Transfer(move_events)),
+    consume("blmove", 6, MOVE, move_element).quick().events(Events::Transfer(move_events)),
+    consume("rpoplpush", 3, MOVE, move_element).quick().events(Events::Transfer(move_events)),
+    consume("brpoplpush", 4, MOVE, move_element).quick().events(Events::Transfer(move_events)),
+    write("lset", 4, WRITE, set).quick(),
+    write("linsert", 5, WRITE, insert),
+    shrink("lrem", 4, WRITE, remove),
+    shrink("ltrim", 4, WRITE, trim),
+    read("llen", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
+    read("lindex", 3, READ, get).quick(),
+    read("lrange", 4, READ, range),
+    read("lpos", -3, READ, position),
 ];
 
 const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
@@ -253,6 +264,18 @@ fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     put(db, &mut list, to, &taken);
     db.save(&list);
     Ok(only(taken))
+}
+
+/// `RPOPLPUSH` and `BRPOPLPUSH` name no sides.
+fn move_events(words: &[Bytes]) -> [&'static str; 2] {
+    let [_, _, _, from, to, ..] = words else { return ["rpop", "lpush"] };
+    let pop = if from.eq_ignore_ascii_case(b"LEFT") { "lpop" } else { "rpop" };
+    let push = if to.eq_ignore_ascii_case(b"LEFT") { "lpush" } else { "rpush" };
+    [pop, push]
+}
+
+fn pop_event(words: &[Bytes]) -> &'static str {
+    if end_of(words).eq_ignore_ascii_case(b"LEFT") { "lpop" } else { "rpop" }
 }
 
 fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

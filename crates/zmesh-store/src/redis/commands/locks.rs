@@ -12,14 +12,15 @@ use super::super::db::Db;
 use super::super::reply::{Answer, Error, Reply};
 use super::command::{Command, transient, write};
 use super::expiry::parse_expiry;
+use super::needs::{UPDATE, UPDATE_COUNTED};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("delifeq", 3, |db, args| release(db, args.words(1)?, args.word()?)),
-    transient("_lock.acquire", -5, acquire),
-    write("_lock.release", -4, |db, args| release(db, args.keys()?, args.word()?)),
-    write("_lock.release-or-gone", -4, release_or_gone),
-    transient("_lock.renew", -5, renew),
-    transient("_lock.extend", -5, extend),
+    write("delifeq", 3, UPDATE, |db, args| release(db, args.words(1)?, args.word()?)),
+    transient("_lock.acquire", -5, UPDATE_COUNTED, acquire),
+    write("_lock.release", -4, UPDATE_COUNTED, |db, args| release(db, args.keys()?, args.word()?)),
+    write("_lock.release-or-gone", -4, UPDATE_COUNTED, release_or_gone),
+    transient("_lock.renew", -5, UPDATE_COUNTED, renew),
+    transient("_lock.extend", -5, UPDATE_COUNTED, extend),
 ];
 
 /// Acquires all of the locks or none.

@@ -1,17 +1,20 @@
-//! Which rights each Redis command needs.
+//! Where the keys of a Redis command are, and which rights it needs.
 //!
 //! A command that returns or tests the value of a key reads it. Keys have the names that clients
-//! use, in whichever database. A command that is not listed here is for administrators.
+//! use, in whichever database.
 //!
 //! Pure. Invariant: arguments that cannot be parsed here make the command fail before it uses a key.
 
 use bytes::Bytes;
-use zmesh_protocol::access::Verb::{self, Read, Write};
+use zmesh_protocol::access::Verb;
 
 use super::super::args::Args;
-use super::super::reply::Answer;
+use super::super::reply::{Answer, Error, require};
+use super::find;
 use super::stream_id::Reading;
-use super::{find, sort};
+pub(super) use Access::*;
+pub(super) use Place::*;
+pub(super) use Uses::*;
 
 /// One requirement of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -27,128 +30,155 @@ pub(crate) enum Need<'a> {
     Script(&'a [Bytes]),
 }
 
-const READ: &[Verb] = &[Read];
-const WRITE: &[Verb] = &[Write];
-const BOTH: &[Verb] = &[Write, Read];
+/// What a command uses.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Uses {
+    /// The keys in these places. A function finds its needs.
+    Custom(&'static [Place], for<'a> fn(&mut Args<'a>) -> Answer<Vec<Need<'a>>>),
+    /// It names no keys, and always has these needs.
+    Fixed(&'static [Need<'static>]),
+    /// The keys in these places. Each place begins where the one before it ends.
+    Keys(&'static [(Place, Access)]),
+}
+
+/// Which of the remaining arguments are keys.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Place {
+    /// `... STORE key ...`, of which the last counts.
+    AfterStore,
+    /// `key... timeout`
+    AllButLast,
+    /// `count key...`
+    Counted,
+    /// `count (key value)...`
+    CountedPairs,
+    /// `key`
+    Next,
+    /// `key value`
+    Pair,
+    /// `(key value)...`
+    Pairs,
+    /// `key...`
+    Rest,
+    /// `word [key]`
+    Second,
+    /// `word count key...`
+    SecondCounted,
+    /// `... STREAMS key... id...`
+    Streams,
+}
+
+/// What a command does with a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Access {
+    Read,
+    /// It writes and reads.
+    Update,
+    /// It writes, and also reads if one of these options follows the keys.
+    UpdateIf(&'static [&'static str]),
+    Write,
+}
+
+pub(super) const ADMINISTRATOR: Uses = Fixed(&[Need::Administrator]);
+pub(super) const LISTING: Uses = Fixed(&[Need::Listing]);
+pub(super) const MOVE: Uses = Keys(&[(Next, Update), (Next, Write)]);
+pub(super) const NOTHING: Uses = Fixed(&[]);
+pub(super) const READ: Uses = Keys(&[(Next, Read)]);
+pub(super) const READ_ALL: Uses = Keys(&[(Rest, Read)]);
+pub(super) const READ_COUNTED: Uses = Keys(&[(Counted, Read)]);
+pub(super) const UPDATE: Uses = Keys(&[(Next, Update)]);
+pub(super) const UPDATE_COUNTED: Uses = Keys(&[(Counted, Update)]);
+pub(super) const WRITE: Uses = Keys(&[(Next, Write)]);
 
 /// What a command needs. One that does not exist, or cannot be parsed, needs nothing.
 pub(crate) fn needs(words: &[Bytes]) -> Vec<Need<'_>> {
-    let Ok(command) = find(words) else { return Vec::new() };
-    let args = &mut Args::new(words);
-    match of_first_key(command.name) {
-        Some(verbs) => each(verbs, words.get(1..2).unwrap_or_default()),
-        None => of_several_keys(command.name, args).unwrap_or_default(),
+    find(words).and_then(|command| command.uses.needs(&mut Args::new(words))).unwrap_or_default()
+}
+
+impl Uses {
+    /// The keys that `COMMAND GETKEYS` reports.
+    pub(super) fn keys<'a>(self, args: &mut Args<'a>) -> Answer<Vec<&'a Bytes>> {
+        let places = match self {
+            Custom(places, _) => places.to_vec(),
+            Fixed(_) => Vec::new(),
+            Keys(keys) => keys.iter().map(|(place, _)| *place).collect(),
+        };
+        let mut keys = Vec::new();
+        for place in places {
+            let words = place.words(args)?;
+            require(words.len().is_multiple_of(place.step()), Error::SYNTAX)?;
+            keys.extend(words.iter().step_by(place.step()));
+        }
+        Ok(keys)
+    }
+
+    fn needs<'a>(self, args: &mut Args<'a>) -> Answer<Vec<Need<'a>>> {
+        let keys = match self {
+            Custom(_, needs) => return needs(args),
+            Fixed(needs) => return Ok(needs.to_vec()),
+            Keys(keys) => keys,
+        };
+        let mut needs = Vec::new();
+        for &(place, access) in keys {
+            let words = place.words(args)?;
+            // The command refuses a count of 0, although `COMMAND GETKEYS` accepts it.
+            require(place != Counted || !words.is_empty(), Error::SYNTAX)?;
+            let verbs = access.verbs(args.clone().rest());
+            for key in words.iter().step_by(place.step()) {
+                needs.extend(verbs.iter().map(|verb| Need::Key(*verb, key)));
+            }
+        }
+        Ok(needs)
     }
 }
 
-/// The verbs of a command whose only key is its first argument.
-fn of_first_key(name: &str) -> Option<&'static [Verb]> {
-    match name {
-        "bitcount" | "bitfield_ro" | "bitpos" | "dump" | "expiretime" | "get" | "getbit"
-        | "getrange" | "hexists" | "hget" | "hgetall" | "hkeys" | "hlen" | "hmget"
-        | "hrandfield" | "hscan" | "hstrlen" | "hvals" | "lindex" | "llen" | "lpos" | "lrange"
-        | "pexpiretime" | "pttl" | "scard" | "sismember" | "smembers" | "smismember"
-        | "srandmember" | "sscan" | "strlen" | "substr" | "ttl" | "type" | "xlen" | "xpending"
-        | "xrange" | "xrevrange" | "zcard" | "zcount" | "zlexcount" | "zmscore" | "zrandmember"
-        | "zrange" | "zrangebylex" | "zrangebyscore" | "zrank" | "zrevrange" | "zrevrangebylex"
-        | "zrevrangebyscore" | "zrevrank" | "zscan" | "zscore" => Some(READ),
-        "append" | "expire" | "expireat" | "hdel" | "hmset" | "hset" | "linsert" | "lpush"
-        | "lpushx" | "lrem" | "lset" | "ltrim" | "persist" | "pexpire" | "pexpireat" | "pfadd"
-        | "psetex" | "restore" | "rpush" | "rpushx" | "sadd" | "setex" | "setrange" | "srem"
-        | "xack" | "xadd" | "xdel" | "xsetid" | "xtrim" | "zrem" | "zremrangebylex"
-        | "zremrangebyrank" | "zremrangebyscore" => Some(WRITE),
-        "bitfield" | "decr" | "decrby" | "delifeq" | "getdel" | "getex" | "getset" | "hgetdel"
-        | "hincrby" | "hincrbyfloat" | "hsetnx" | "incr" | "incrby" | "incrbyfloat" | "lpop"
-        | "move" | "rpop" | "setbit" | "setnx" | "spop" | "xautoclaim" | "xclaim" | "zincrby"
-        | "zpopmax" | "zpopmin" => Some(BOTH),
-        _ => None,
+impl Place {
+    /// Consumes the arguments up to the end of this place, and returns the keys with their values.
+    pub(super) fn words<'a>(self, args: &mut Args<'a>) -> Answer<&'a [Bytes]> {
+        match self {
+            AfterStore => last_target(args),
+            AllButLast => args.words(args.len().saturating_sub(1)),
+            Counted | CountedPairs => {
+                let count = args.count()?;
+                args.words(count.saturating_mul(self.step()))
+            }
+            Next | Pair => args.words(self.step()),
+            Pairs | Rest => Ok(args.rest()),
+            Second => args.word().and_then(|_| args.words(args.len().min(1))),
+            SecondCounted => args.word().and_then(|_| Counted.words(args)),
+            Streams => Ok(Reading::read(args)?.keys),
+        }
+    }
+
+    /// The distance from one key to the next.
+    const fn step(self) -> usize {
+        if matches!(self, CountedPairs | Pair | Pairs) { 2 } else { 1 }
     }
 }
 
-fn of_several_keys<'a>(name: &str, args: &mut Args<'a>) -> Answer<Vec<Need<'a>>> {
-    let two = |first: Vec<Need<'a>>, second: Vec<Need<'a>>| [first, second].concat();
-    Ok(match name {
-        "_watch" | "exists" | "mget" | "pfcount" | "sdiff" | "sinter" | "sunion" | "touch" => {
-            each(READ, args.rest())
+impl Access {
+    fn verbs(self, rest: &[Bytes]) -> &'static [Verb] {
+        let has = |option: &&str| rest.iter().any(|it| it.eq_ignore_ascii_case(option.as_bytes()));
+        match self {
+            Read => &[Verb::Read],
+            UpdateIf(options) if !options.iter().any(has) => &[Verb::Write],
+            Update | UpdateIf(_) => &[Verb::Write, Verb::Read],
+            Write => &[Verb::Write],
         }
-        "del" | "unlink" => each(WRITE, args.rest()),
-        "lcs" => each(READ, args.words(2)?),
-        "mset" => each(WRITE, args.rest().iter().step_by(2)),
-        "msetnx" => each(BOTH, args.rest().iter().step_by(2)),
-        "msetex" => {
-            let count = args.count()?.saturating_mul(2);
-            let keys = args.words(count)?.iter().step_by(2);
-            each(reads_if(args.rest(), &["NX", "XX"]), keys)
-        }
-        "set" => {
-            let key = &args.words(2)?[..1];
-            each(reads_if(args.rest(), &["GET", "IFEQ", "IFNE", "NX", "XX"]), key)
-        }
-        "zadd" => {
-            let key = args.words(1)?;
-            each(reads_if(args.rest(), &["CH", "GT", "INCR", "LT", "NX", "XX"]), key)
-        }
-        "copy" => two(each(READ, args.words(1)?), each(WRITE, args.words(1)?)),
-        "blmove" | "brpoplpush" | "lmove" | "rename" | "renamenx" | "rpoplpush" | "smove" => {
-            two(each(BOTH, args.words(1)?), each(WRITE, args.words(1)?))
-        }
-        "pfmerge" => two(each(BOTH, args.words(1)?), each(READ, args.rest())),
-        "sdiffstore" | "sinterstore" | "sunionstore" => {
-            two(each(WRITE, args.words(1)?), each(READ, args.rest()))
-        }
-        "bitop" => two(each(WRITE, &args.words(2)?[1..]), each(READ, args.rest())),
-        "zrangestore" => two(each(WRITE, args.words(1)?), each(READ, args.words(1)?)),
-        "zdiffstore" | "zinterstore" | "zunionstore" => {
-            two(each(WRITE, args.words(1)?), each(READ, args.keys()?))
-        }
-        "sintercard" | "zdiff" | "zinter" | "zintercard" | "zunion" => each(READ, args.keys()?),
-        "blpop" | "brpop" | "bzpopmax" | "bzpopmin" => each(BOTH, args.words(args.len() - 1)?),
-        "blmpop" | "bzmpop" => each(BOTH, args.word().and_then(|_| args.keys())?),
-        "_lock.acquire"
-        | "_lock.extend"
-        | "_lock.release"
-        | "_lock.release-or-gone"
-        | "_lock.renew"
-        | "lmpop"
-        | "zmpop" => each(BOTH, args.keys()?),
-        "memory" | "xinfo" => each(READ, &args.words(2)?[1..]),
-        "xgroup" => each(WRITE, &args.words(2)?[1..]),
-        "xread" => each(READ, Reading::read(args)?.keys),
-        "xreadgroup" => each(BOTH, Reading::read(args)?.keys),
-        "sort" | "sort_ro" => {
-            let (key, prefixes, target) = sort::keys(args)?;
-            let prefixes = prefixes.into_iter().map(|prefix| Need::Prefix(Read, prefix));
-            two(each(WRITE, target), each(READ, [key]).into_iter().chain(prefixes).collect())
-        }
-        _ => of_no_key(name, args),
-    })
-}
-
-fn of_no_key<'a>(name: &str, args: &mut Args<'a>) -> Vec<Need<'a>> {
-    match name {
-        "_notify.get" | "_scripts" | "_sweep" | "_work.get" | "select" => Vec::new(),
-        "_keyspace" | "_scan" | "dbsize" | "keys" | "randomkey" | "scan" => vec![Need::Listing],
-        "flushall" | "flushdb" => vec![Need::Prefix(Write, b"")],
-        "swapdb" => vec![Need::Prefix(Write, b""), Need::Prefix(Read, b""), Need::Listing],
-        "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => {
-            let keys = args.word().and_then(|_| args.keys()).unwrap_or_default();
-            vec![Need::Script(keys)]
-        }
-        "script" if args.option(&["EXISTS", "LOAD"]).is_some() => vec![Need::Script(&[])],
-        _ => vec![Need::Administrator],
     }
 }
 
-fn each<'a>(verbs: &[Verb], keys: impl IntoIterator<Item = &'a Bytes>) -> Vec<Need<'a>> {
-    let of_key = |key: &'a Bytes| verbs.iter().map(move |verb| Need::Key(*verb, key));
-    keys.into_iter().flat_map(of_key).collect()
-}
-
-/// The verbs of a write that also reads if it has one of these options.
-fn reads_if(words: &[Bytes], options: &[&str]) -> &'static [Verb] {
-    let is_option =
-        |word: &Bytes| options.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-    if words.iter().any(is_option) { BOTH } else { WRITE }
+fn last_target<'a>(args: &mut Args<'a>) -> Answer<&'a [Bytes]> {
+    let mut target = None;
+    while !args.is_empty() {
+        // Skips one word: the argument of `BY` or `GET`, or anything else.
+        let option = args.option(&["BY", "GET", "STORE"]);
+        let word = args.words(1)?;
+        if option == Some("STORE") {
+            target = Some(word);
+        }
+    }
+    Ok(target.unwrap_or_default())
 }
 
 #[cfg(test)]

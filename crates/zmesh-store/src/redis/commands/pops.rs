@@ -8,6 +8,15 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error};
+use super::command::Reach;
+use super::needs::{AllButLast, Keys, SecondCounted, Update, Uses};
+
+/// The keys of [`Pop::one`].
+pub(super) const POP_ANY: Uses = Keys(&[(AllButLast, Update)]);
+/// The keys of a [`Pop::many`] that blocks.
+pub(super) const POP_COUNTED: Uses = Keys(&[(SecondCounted, Update)]);
+/// Without a count, a pop from one key takes one element.
+pub(super) const POP_REACH: Reach = Reach::ArgumentsIf(|count| count.is_none());
 
 /// The arguments of a multi-key pop.
 pub(super) struct Pop<'a> {
@@ -48,5 +57,14 @@ impl<'a> Pop<'a> {
             db.block(millis, self.keys, self.words);
         }
         Ok(found)
+    }
+}
+
+/// The `end` of a valid command in the form of [`Pop::many`].
+pub(super) fn end_of(words: &[Bytes]) -> &[u8] {
+    let is_count = |word: &Bytes| word.iter().all(u8::is_ascii_digit);
+    match words {
+        [.., end, option, count] if option.eq_ignore_ascii_case(b"COUNT") && is_count(count) => end,
+        _ => &words[words.len() - 1],
     }
 }

@@ -12,13 +12,18 @@ use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
 use super::legacy;
 use super::members::{ScanOptions, is_wanted};
+use super::needs::LISTING;
 use crate::draft::STEP;
 use crate::index::scan_order::ScanPlace;
 use crate::kv::command::KeyRange;
 use crate::rows::mirror::is_of_system;
 
-pub(super) const COMMANDS: &[Command] =
-    &[read("scan", -2, scan).extended(), read("_scan", -2, legacy::scan)];
+/// They are quick because a page has a limit of its own, and a trial would build the index of the
+/// first scan.
+pub(super) const COMMANDS: &[Command] = &[
+    read("scan", -2, LISTING, scan).quick().extended(),
+    read("_scan", -2, LISTING, legacy::scan).quick(),
+];
 
 /// The number of rows that one query adds to an incomplete index.
 const INDEXED_MAX: usize = 16_384;

@@ -7,16 +7,22 @@ use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::super::script_cache::{self as cache, NO_SCRIPT};
 use super::command::{Command, read, scripted};
+use super::needs::{ADMINISTRATOR, Custom, NOTHING, Need, SecondCounted, Uses};
 
 pub(super) const COMMANDS: &[Command] = &[
-    scripted("eval", -3, |_, _| Err(NO_LUA)),
-    scripted("eval_ro", -3, |_, _| Err(NO_LUA)),
-    scripted("evalsha", -3, |_, _| Err(NO_LUA)),
-    scripted("evalsha_ro", -3, |_, _| Err(NO_LUA)),
-    scripted("script", -2, script),
-    scripted(RECORD, 2, |_, _| Err(NO_LUA)),
-    read("_scripts", 1, describe).extended(),
+    scripted("eval", -3, EVAL, |_, _| Err(NO_LUA)).quick(),
+    scripted("eval_ro", -3, EVAL, |_, _| Err(NO_LUA)),
+    scripted("evalsha", -3, EVAL, |_, _| Err(NO_LUA)).quick(),
+    scripted("evalsha_ro", -3, EVAL, |_, _| Err(NO_LUA)),
+    scripted("script", -2, Custom(&[], needs_of_script), script),
+    scripted(RECORD, 2, ADMINISTRATOR, |_, _| Err(NO_LUA)).quick(),
+    read("_scripts", 1, NOTHING, describe).extended(),
 ];
+
+/// A script whose keys cannot be parsed declares none.
+const EVAL: Uses = Custom(&[SecondCounted], |args| {
+    Ok(vec![Need::Script(SecondCounted.words(args).unwrap_or_default())])
+});
 
 /// The command that replaces a script in a prepared batch.
 pub(in super::super) const RECORD: &str = "_record";
@@ -39,6 +45,11 @@ fn script(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         (Some(_), _) => Err(args.wrong_number()),
         (None, _) => Err(args.unknown_subcommand()),
     }
+}
+
+fn needs_of_script<'a>(args: &mut Args<'a>) -> Answer<Vec<Need<'a>>> {
+    let is_for_users = args.option(&["EXISTS", "LOAD"]).is_some();
+    Ok(vec![if is_for_users { Need::Script(&[]) } else { Need::Administrator }])
 }
 
 /// The number of cached scripts and their size, for `INFO memory`.

@@ -9,33 +9,44 @@ use zmesh_base::feature::Feature;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, ListForm, Reply, require};
-use super::command::{Command, read, shrink, write};
+use super::command::{Command, Events, read, shrink, write};
 use super::members;
+use super::needs::{
+    Keys, MOVE, Next, READ, READ_ALL, READ_COUNTED, Read, Rest, UPDATE, Uses, WRITE, Write,
+};
+use super::pops::POP_REACH;
 use Combination::{Difference, Intersection, Union};
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("sadd", -3, |db, args| {
+    write("sadd", -3, WRITE, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), add))
-    }),
-    shrink("srem", -3, |db, args| {
+    })
+    .quick(),
+    shrink("srem", -3, WRITE, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), members::remove))
-    }),
-    write("smove", 4, move_member),
-    shrink("spop", -2, pop),
-    read("scard", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("sismember", 3, |db, args| Ok(has_each(db, args)?.pop().into())),
-    read("smismember", -3, |db, args| has_each(db, args).map(Reply::array)),
-    read("smembers", 2, |db, args| list(db, args, Union)),
-    read("sunion", -2, |db, args| list(db, args, Union)),
-    read("sinter", -2, |db, args| list(db, args, Intersection)),
-    read("sdiff", -2, |db, args| list(db, args, Difference)),
-    write("sunionstore", -3, |db, args| store(db, args, Union)),
-    write("sinterstore", -3, |db, args| store(db, args, Intersection)),
-    write("sdiffstore", -3, |db, args| store(db, args, Difference)),
-    read("sintercard", -3, count_common),
-    read("srandmember", -2, |db, args| members::random(db, args, Kind::Set, &[], Reply::Bulk)),
-    read("sscan", -3, |db, args| members::scan(db, args, Kind::Set, "NOVALUES", |_| None)),
+    })
+    .quick(),
+    write("smove", 4, MOVE, move_member).events(Events::Transfer(|_| ["srem", "sadd"])),
+    shrink("spop", -2, UPDATE, pop).reach(POP_REACH),
+    read("scard", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
+    read("sismember", 3, READ, |db, args| Ok(has_each(db, args)?.pop().into())).quick(),
+    read("smismember", -3, READ, |db, args| has_each(db, args).map(Reply::array)),
+    read("smembers", 2, READ, |db, args| list(db, args, Union)),
+    read("sunion", -2, READ_ALL, |db, args| list(db, args, Union)),
+    read("sinter", -2, READ_ALL, |db, args| list(db, args, Intersection)),
+    read("sdiff", -2, READ_ALL, |db, args| list(db, args, Difference)),
+    write("sunionstore", -3, STORE, |db, args| store(db, args, Union)),
+    write("sinterstore", -3, STORE, |db, args| store(db, args, Intersection)),
+    write("sdiffstore", -3, STORE, |db, args| store(db, args, Difference)),
+    read("sintercard", -3, READ_COUNTED, count_common),
+    read("srandmember", -2, READ, |db, args| {
+        members::random(db, args, Kind::Set, &[], Reply::Bulk)
+    })
+    .unbounded(),
+    read("sscan", -3, READ, |db, args| members::scan(db, args, Kind::Set, "NOVALUES", |_| None)),
 ];
+
+const STORE: Uses = Keys(&[(Next, Write), (Rest, Read)]);
 
 /// How sets are combined.
 #[derive(Clone, Copy, Eq, PartialEq)]

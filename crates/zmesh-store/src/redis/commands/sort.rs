@@ -3,18 +3,22 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_protocol::access::Verb;
 
 use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, WRONG_TYPE};
 use super::super::reply::{Answer, Error, Reply, require};
 use super::command::{Command, read, write};
+use super::needs::{AfterStore, Custom, Need, Next};
 use super::scores::{ScoreRange, sortable};
 use super::{lists, members};
 use crate::draft::STEP;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("sort", -2, |db, args| sort(db, args, true)).extended(),
-    read("sort_ro", -2, |db, args| sort(db, args, false)).extended(),
+    write("sort", -2, Custom(&[Next, AfterStore], needs), |db, args| sort(db, args, true))
+        .event("sortstore")
+        .extended(),
+    read("sort_ro", -2, Custom(&[Next], needs), |db, args| sort(db, args, false)).extended(),
 ];
 
 const NOT_NUMBER: Error = Error::new("ERR One or more scores can't be converted into double");
@@ -124,17 +128,18 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// The keys of a command: its source, the prefixes of those that it looks up, and its target.
-type SortKeys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
-
-pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<SortKeys<'a>> {
-    let key = args.word()?;
+/// It writes its target, and reads its source and all keys that a pattern can find.
+fn needs<'a>(args: &mut Args<'a>) -> Answer<Vec<Need<'a>>> {
+    let source = args.word()?;
     let SortOptions { by, gets, target, .. } = SortOptions::read(args, true)?;
-    let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {
-        SortPattern::Constant | SortPattern::Element => None,
-        SortPattern::Key { prefix, .. } => Some(prefix),
-    });
-    Ok((key, prefixes.collect(), target))
+    let mut needs = Vec::from_iter(target.map(|target| Need::Key(Verb::Write, target)));
+    needs.push(Need::Key(Verb::Read, source));
+    for pattern in gets.into_iter().chain([by]) {
+        if let SortPattern::Key { prefix, .. } = pattern {
+            needs.push(Need::Prefix(Verb::Read, prefix));
+        }
+    }
+    Ok(needs)
 }
 
 /// The elements of a collection, in its own order.

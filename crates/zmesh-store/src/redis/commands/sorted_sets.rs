@@ -10,78 +10,102 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, ListForm, Reply, double, require};
-use super::command::{Command, read, shrink, write};
+use super::command::{Command, Events, read, shrink, write};
 use super::members;
-use super::pops::Pop;
+use super::needs::{
+    Counted, Keys, Next, READ, READ_COUNTED, Read, UPDATE, UPDATE_COUNTED, UpdateIf, Uses, WRITE,
+    Write,
+};
+use super::pops::{POP_ANY, POP_COUNTED, POP_REACH, Pop, end_of};
 use super::scores::{self, By, ScoreRange};
 use super::sets::Combination::{self, Difference, Intersection, Union};
 use super::sets::limited;
 use crate::keys::elements::ElementName;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("zadd", -4, |db, args| add(db, args, false)),
-    write("zincrby", 4, |db, args| add(db, args, true)),
-    shrink("zrem", -3, |db, args| {
+    write("zadd", -4, ADD, |db, args| add(db, args, false))
+        .quick()
+        .events(Events::Chosen(add_event)),
+    write("zincrby", 4, UPDATE, |db, args| add(db, args, true)).quick().event("zincr"),
+    shrink("zrem", -3, WRITE, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), scores::remove))
-    }),
-    shrink("zremrangebyrank", 4, |db, args| remove_range(db, args, By::Rank)),
-    shrink("zremrangebyscore", 4, |db, args| remove_range(db, args, By::Score)),
-    shrink("zremrangebylex", 4, |db, args| remove_range(db, args, By::Member)),
-    shrink("zpopmin", -2, |db, args| pop(db, args, false)),
-    shrink("zpopmax", -2, |db, args| pop(db, args, true)),
-    write("bzpopmin", -3, |db, args| pop_any(db, &Pop::one(args, false)?, flat)),
-    write("bzpopmax", -3, |db, args| pop_any(db, &Pop::one(args, true)?, flat)),
-    write("zmpop", -4, |db, args| pop_any(db, &Pop::many(args, false, ENDS)?, nested)),
-    write("bzmpop", -5, |db, args| pop_any(db, &Pop::many(args, true, ENDS)?, nested)),
-    read("zcard", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("zscore", 3, |db, args| Ok(score_each(db, args)?.pop().into())),
-    read("zmscore", -3, |db, args| score_each(db, args).map(Reply::array)),
-    read("zrank", -3, |db, args| rank(db, args, false)),
-    read("zrevrank", -3, |db, args| rank(db, args, true)),
-    read("zcount", 4, |db, args| count(db, args, By::Score)),
-    read("zlexcount", 4, |db, args| count(db, args, By::Member)),
-    read("zrange", -4, |db, args| range(db, args, None).map(FoundMembers::reply)),
-    read("zrevrange", -4, |db, args| {
+    })
+    .quick(),
+    shrink("zremrangebyrank", 4, WRITE, |db, args| remove_range(db, args, By::Rank)),
+    shrink("zremrangebyscore", 4, WRITE, |db, args| remove_range(db, args, By::Score)),
+    shrink("zremrangebylex", 4, WRITE, |db, args| remove_range(db, args, By::Member)),
+    shrink("zpopmin", -2, UPDATE, |db, args| pop(db, args, false)).reach(POP_REACH),
+    shrink("zpopmax", -2, UPDATE, |db, args| pop(db, args, true)).reach(POP_REACH),
+    write("bzpopmin", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, false)?, flat))
+        .quick()
+        .event("zpopmin"),
+    write("bzpopmax", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, true)?, flat))
+        .quick()
+        .event("zpopmax"),
+    write("zmpop", -4, UPDATE_COUNTED, |db, args| {
+        pop_any(db, &Pop::many(args, false, ENDS)?, nested)
+    })
+    .events(Events::Chosen(pop_event)),
+    write("bzmpop", -5, POP_COUNTED, |db, args| pop_any(db, &Pop::many(args, true, ENDS)?, nested))
+        .events(Events::Chosen(pop_event)),
+    read("zcard", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
+    read("zscore", 3, READ, |db, args| Ok(score_each(db, args)?.pop().into())).quick(),
+    read("zmscore", -3, READ, |db, args| score_each(db, args).map(Reply::array)),
+    read("zrank", -3, READ, |db, args| rank(db, args, false)).quick(),
+    read("zrevrank", -3, READ, |db, args| rank(db, args, true)),
+    read("zcount", 4, READ, |db, args| count(db, args, By::Score)),
+    read("zlexcount", 4, READ, |db, args| count(db, args, By::Member)),
+    read("zrange", -4, READ, |db, args| range(db, args, None).map(FoundMembers::reply)),
+    read("zrevrange", -4, READ, |db, args| {
         range(db, args, Some((By::Rank, true))).map(FoundMembers::reply)
     }),
-    read("zrangebyscore", -4, |db, args| {
+    read("zrangebyscore", -4, READ, |db, args| {
         range(db, args, Some((By::Score, false))).map(FoundMembers::reply)
     }),
-    read("zrevrangebyscore", -4, |db, args| {
+    read("zrevrangebyscore", -4, READ, |db, args| {
         range(db, args, Some((By::Score, true))).map(FoundMembers::reply)
     }),
-    read("zrangebylex", -4, |db, args| {
+    read("zrangebylex", -4, READ, |db, args| {
         range(db, args, Some((By::Member, false))).map(FoundMembers::reply)
     }),
-    read("zrevrangebylex", -4, |db, args| {
+    read("zrevrangebylex", -4, READ, |db, args| {
         range(db, args, Some((By::Member, true))).map(FoundMembers::reply)
     }),
-    read("zunion", -3, |db, args| combine(db, args, Union).map(FoundMembers::reply)),
-    read("zinter", -3, |db, args| combine(db, args, Intersection).map(FoundMembers::reply)),
-    read("zdiff", -3, |db, args| combine(db, args, Difference).map(FoundMembers::reply)),
-    read("zintercard", -3, |db, args| {
+    read("zunion", -3, READ_COUNTED, |db, args| combine(db, args, Union).map(FoundMembers::reply)),
+    read("zinter", -3, READ_COUNTED, |db, args| {
+        combine(db, args, Intersection).map(FoundMembers::reply)
+    }),
+    read("zdiff", -3, READ_COUNTED, |db, args| {
+        combine(db, args, Difference).map(FoundMembers::reply)
+    }),
+    read("zintercard", -3, READ_COUNTED, |db, args| {
         sources(db, args).and_then(|sets| limited(Intersection.of(db, &sets).len(), args))
     }),
-    write("zrangestore", -5, |db, args| store(args.word()?, range(db, args, None)?.owned()?, db)),
-    write("zunionstore", -4, |db, args| {
+    write("zrangestore", -5, Keys(&[(Next, Write), (Next, Read)]), |db, args| {
+        store(args.word()?, range(db, args, None)?.owned()?, db)
+    }),
+    write("zunionstore", -4, STORE, |db, args| {
         store(args.word()?, combine(db, args, Union)?.owned()?, db)
     }),
-    write("zinterstore", -4, |db, args| {
+    write("zinterstore", -4, STORE, |db, args| {
         store(args.word()?, combine(db, args, Intersection)?.owned()?, db)
     }),
-    write("zdiffstore", -4, |db, args| {
+    write("zdiffstore", -4, STORE, |db, args| {
         store(args.word()?, combine(db, args, Difference)?.owned()?, db)
     }),
-    read("zrandmember", -2, |db, args| {
+    read("zrandmember", -2, READ, |db, args| {
         members::random(db, args, Kind::SortedSet, &["WITHSCORES"], |it| scores::decode(&it).into())
-    }),
-    read("zscan", -3, |db, args| {
+    })
+    .unbounded(),
+    read("zscan", -3, READ, |db, args| {
         members::scan(db, args, Kind::SortedSet, "NOSCORES", |it| {
             Some(double(scores::decode(&it)).into())
         })
     }),
 ];
 
+const ADD: Uses = Keys(&[(Next, UpdateIf(&["CH", "GT", "INCR", "LT", "NX", "XX"]))]);
+const STORE: Uses = Keys(&[(Next, Write), (Counted, Read)]);
 const ENDS: [&str; 2] = ["MIN", "MAX"];
 
 type Scored = Vec<(Bytes, f64)>;
@@ -322,4 +346,14 @@ fn store(key: &Bytes, found: Scored, db: &mut Db<'_>) -> Answer {
     found.iter().for_each(|(member, score)| scores::put(db, &mut set, member, *score));
     db.save(&set);
     Ok(set.length.into())
+}
+
+/// The options of `ZADD` are between its key and its first score.
+fn add_event(words: &[Bytes]) -> &'static str {
+    let mut options = words.iter().skip(2).take_while(|word| float(word).is_err());
+    if options.any(|word| word.eq_ignore_ascii_case(b"INCR")) { "zincr" } else { "zadd" }
+}
+
+fn pop_event(words: &[Bytes]) -> &'static str {
+    if end_of(words).eq_ignore_ascii_case(b"MIN") { "zpopmin" } else { "zpopmax" }
 }

@@ -9,11 +9,12 @@ use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
 use super::groups::{PendingEntry, StreamGroup, help};
+use super::needs::{Keys, Read, Second};
 use super::stream_id::{Id, numbers};
 use super::streams::RedisStream;
 use crate::kv::command::KeyRange;
 
-pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
+pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, Keys(&[(Second, Read)]), info)];
 
 /// The lag of an uncounted group is found by scanning up to this limit, and is unknown beyond it.
 const LAG_MAX: usize = 50_000;

@@ -10,7 +10,8 @@ use super::super::args::Args;
 use super::super::batch::{self};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, shrink, write};
+use super::command::{Command, Reach, read, shrink, write};
+use super::needs::{Keys, READ, Read, Streams, WRITE};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
 use super::stream_progress::StreamExtent;
 use crate::codec::Encoding;
@@ -18,14 +19,16 @@ use crate::draft::{DraftAccess, STEP};
 use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("xadd", -5, add),
-    shrink("xdel", -3, delete),
-    shrink("xtrim", -4, trim),
-    write("xsetid", -3, set_id),
-    read("xlen", 2, |db, args| Ok(db.open(args.word()?, Kind::Stream)?.length.into())),
-    read("xrange", -4, |db, args| range(db, args, false)),
-    read("xrevrange", -4, |db, args| range(db, args, true)),
-    read("xread", -4, follow),
+    // Without options, it does not trim.
+    write("xadd", -5, WRITE, add).reach(Reach::ArgumentsIf(|it| it == Some(b"*"))),
+    shrink("xdel", -3, WRITE, delete).quick(),
+    shrink("xtrim", -4, WRITE, trim),
+    write("xsetid", -3, WRITE, set_id),
+    read("xlen", 2, READ, |db, args| Ok(db.open(args.word()?, Kind::Stream)?.length.into()))
+        .quick(),
+    read("xrange", -4, READ, |db, args| range(db, args, false)),
+    read("xrevrange", -4, READ, |db, args| range(db, args, true)),
+    read("xread", -4, Keys(&[(Streams, Read)]), follow),
 ];
 
 /// The prefix of the streams that the port serves from the log, in every database.

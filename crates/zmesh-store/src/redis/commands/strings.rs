@@ -9,37 +9,43 @@ use bytes::Bytes;
 use super::super::args::{Args, float, integer, positions};
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, write};
+use super::command::{Command, Events, read, write};
 use super::expiry::{FORMS, parse_expiry};
+use super::needs::{
+    CountedPairs, Keys, Pair, Pairs, READ, READ_ALL, UPDATE, Update, UpdateIf, WRITE, Write,
+};
 use crate::capacity::SpacePriority;
 use crate::draft::DraftLimit;
 use crate::kv::command::VALUE_BYTES_MAX;
 
 pub(super) const COMMANDS: &[Command] = &[
-    read("get", 2, |db, args| Ok(db.string(args.word()?)?.into())),
-    read("mget", -2, get_many),
-    read("strlen", 2, |db, args| length(db, args.word()?)),
-    read("getrange", 4, get_range),
-    read("substr", 4, get_range),
-    write("set", -3, set),
-    write("setex", 4, |db, args| set_for(db, args, "EX")),
-    write("psetex", 4, |db, args| set_for(db, args, "PX")),
-    write("mset", -3, set_many),
-    write("msetex", -4, set_many_for),
-    write("setnx", 3, set_if_absent),
-    write("msetnx", -3, set_if_absent),
-    write("getset", 3, get_and_set),
-    write("getdel", 2, get_and_delete),
-    write("getex", -2, get_and_expire),
-    write("append", 3, |db, args| splice(db, args.word()?, None, args.word()?)),
-    write("setrange", 4, set_range),
-    write("incr", 2, |db, args| add(db, args.word()?, 1)),
-    write("decr", 2, |db, args| add(db, args.word()?, -1)),
-    write("incrby", 3, |db, args| add(db, args.word()?, args.integer()?)),
-    write("decrby", 3, |db, args| {
+    read("get", 2, READ, |db, args| Ok(db.string(args.word()?)?.into())).quick(),
+    read("mget", -2, READ_ALL, get_many).quick(),
+    read("strlen", 2, READ, |db, args| length(db, args.word()?)).quick(),
+    read("getrange", 4, READ, get_range).quick(),
+    read("substr", 4, READ, get_range),
+    write("set", -3, Keys(&[(Pair, UpdateIf(&["GET", "IFEQ", "IFNE", "NX", "XX"]))]), set).quick(),
+    write("setex", 4, WRITE, |db, args| set_for(db, args, "EX")).quick().event("set"),
+    write("psetex", 4, WRITE, |db, args| set_for(db, args, "PX")).quick().event("set"),
+    write("mset", -3, Keys(&[(Pairs, Write)]), set_many).quick().event("set"),
+    write("msetex", -4, Keys(&[(CountedPairs, UpdateIf(&["NX", "XX"]))]), set_many_for)
+        .event("set"),
+    write("setnx", 3, UPDATE, set_if_absent).quick().event("set"),
+    write("msetnx", -3, Keys(&[(Pairs, Update)]), set_if_absent).event("set"),
+    write("getset", 3, UPDATE, get_and_set).quick().event("set"),
+    write("getdel", 2, UPDATE, get_and_delete).quick().events(Events::Generic("del")),
+    write("getex", -2, UPDATE, get_and_expire).quick().events(Events::Expiry),
+    write("append", 3, WRITE, |db, args| splice(db, args.word()?, None, args.word()?)).quick(),
+    write("setrange", 4, WRITE, set_range).quick(),
+    write("incr", 2, UPDATE, |db, args| add(db, args.word()?, 1)).quick().event("incrby"),
+    write("decr", 2, UPDATE, |db, args| add(db, args.word()?, -1)).quick().event("incrby"),
+    write("incrby", 3, UPDATE, |db, args| add(db, args.word()?, args.integer()?)).quick(),
+    write("decrby", 3, UPDATE, |db, args| {
         add(db, args.word()?, args.integer()?.checked_neg().ok_or("ERR decrement would overflow")?)
-    }),
-    write("incrbyfloat", 3, add_float),
+    })
+    .quick()
+    .event("incrby"),
+    write("incrbyfloat", 3, UPDATE, add_float).quick(),
 ];
 
 /// The longest value with which `SET NX` and an expiry count as taking a lock.

@@ -8,9 +8,11 @@ use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require};
 use super::command::{Command, read};
+use super::needs::{Keys, Next, Read};
 use crate::draft::DraftLimit;
 
-pub(super) const COMMANDS: &[Command] = &[read("lcs", -3, run).extended()];
+pub(super) const COMMANDS: &[Command] =
+    &[read("lcs", -3, Keys(&[(Next, Read), (Next, Read)]), run).unbounded().extended()];
 
 /// The work of one cell of the table, which also bounds the table's memory.
 const CELL: usize = 8;

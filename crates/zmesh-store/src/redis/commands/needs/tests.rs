@@ -1,4 +1,4 @@
-//! Checks the table of needs against what the commands do.
+//! Checks the needs of the commands against what they do.
 
 use zmesh_base::feature::LEVEL_MAX;
 
@@ -67,7 +67,7 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
             store.run_batch(&mut batch, None, &reading, mode, &mut Scripting::default())
         });
         let is_written = drafted.changes.rows().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
-        assert!(declares(WRITE) || !is_written, "{words:?} writes");
-        assert!(declares(BOTH) || one == other, "{words:?} reads");
+        assert!(declares(&[Verb::Write]) || !is_written, "{words:?} writes");
+        assert!(declares(&[Verb::Read, Verb::Write]) || one == other, "{words:?} reads");
     }
 }
