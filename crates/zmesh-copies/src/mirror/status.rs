@@ -179,7 +179,6 @@ pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
 /// # Cancel safety
 ///
 /// Dropping the future has no effect.
-#[erased]
 pub async fn known_with_log(store: &Replica, log: &[Replica], now: u64) -> Vec<Report> {
     // Log time stands still on a replica without a leader, which must not look like contact.
     let now = now.saturating_add_signed(store.clock_skew_ms().unwrap_or(0).saturating_neg());
