@@ -414,7 +414,7 @@ impl Received {
                 Ok(message) => {
                     let number: u64 = message.unwrap().decode().unwrap();
                     assert!(number >= self.next, "{number} after {}", self.next);
-                    self.delivered = self.delivered + 1;
+                    self.delivered += 1;
                     self.next = number + 1;
                 }
                 Err(Loss::Missed { count, .. }) => self.missing += count,

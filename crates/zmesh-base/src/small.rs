@@ -183,6 +183,11 @@ impl<T> SmallSet<T> {
         self.0.len()
     }
 
+    /// Removes all items.
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+
     /// Whether it has no item.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -473,7 +473,7 @@ fn idle_watch_gets_progress_before_compaction() {
         };
         assert!(found.events.is_empty() && found.next > from);
         from = found.next;
-        notifications = notifications + 1;
+        notifications += 1;
     }
     assert!((1..100).contains(&notifications), "notified {notifications} times");
 }

@@ -47,7 +47,7 @@ fn applied_log_is_read_in_batches_that_make_progress() {
         assert!(past.commands.len() <= 5, "{} commands in one batch", past.commands.len());
         seen.extend(indexes(&past));
         next = past.next;
-        batches = batches + 1;
+        batches += 1;
     }
     assert_eq!(seen, (core.applied() - 19..=core.applied()).collect::<Vec<_>>());
     assert!(batches >= 4);

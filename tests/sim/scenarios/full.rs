@@ -35,8 +35,8 @@ fn compaction_frees_space_automatically() {
             Ok(_) => in_a_row = 0,
             Err(error) => {
                 assert_eq!(error, ReplicaError::NoSpace);
-                refused = refused + 1;
-                in_a_row = in_a_row + 1;
+                refused += 1;
+                in_a_row += 1;
                 assert!(in_a_row < 10, "write {ticket} is refused, like {in_a_row} before it");
             }
         }

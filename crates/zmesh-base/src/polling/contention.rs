@@ -60,8 +60,8 @@ mod tests {
         while now < start + Duration::from_secs(10) {
             if contention.allows_polling(now) {
                 contention.yielded(now, now + SLICE);
-                now = now + SLICE;
-                lost = lost + SLICE;
+                now += SLICE;
+                lost += SLICE;
             }
             now += Duration::from_micros(100);
         }

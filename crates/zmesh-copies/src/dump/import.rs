@@ -342,6 +342,10 @@ impl Import {
         }
         self.end(topic).await?;
         self.complete_indexes().await?;
+        self.clear_holds().await
+    }
+
+    async fn clear_holds(&mut self) -> Result<(), ImportError> {
         for name in std::mem::take(&mut self.ahead.held).into_keys() {
             self.log.topic(name).cursor(HOLD).clear().await?;
         }

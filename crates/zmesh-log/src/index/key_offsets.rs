@@ -105,8 +105,8 @@ impl Survivors<'_> {
         } else {
             self.end(out);
         }
-        self.at = self.at + bytes;
-        self.offset = self.offset + 1;
+        self.at += bytes;
+        self.offset += 1;
     }
 
     fn end(&mut self, out: &mut BytesMut) {

@@ -198,7 +198,7 @@ impl<I: Iterator<Item = u64>> RecordPicker<I> {
             if let Some((start, last)) = run.zip(self.batches.last_mut())
                 && last.timestamp == timestamp
             {
-                last.count = last.count + 1;
+                last.count += 1;
                 last.records = batch.records.slice(start..span.end);
             } else {
                 run = Some(span.start);

@@ -102,7 +102,7 @@ impl RowBlocks {
         let block = self.get(number)?;
         self.slots.insert(number, BlockSlot::Paged(Arc::new(pager.write(&block)?)));
         self.resident.remove(&number);
-        self.resident_bytes = self.resident_bytes - block.memory();
+        self.resident_bytes -= block.memory();
         self.next_out = number + 1;
         Some(())
     }

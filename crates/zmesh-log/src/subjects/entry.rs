@@ -49,7 +49,7 @@ impl SubjectEntry {
             self.listed = PackedColumn::of(&blocks);
         }
         let start = if self.count == 0 { offset } else { self.span.start.min(offset) };
-        self.count = self.count + 1;
+        self.count += 1;
         self.span = start..self.span.end.max(offset + 1);
     }
 

@@ -205,8 +205,8 @@ impl IndexRows {
 
     fn link(&mut self, row: &IndexRow) {
         let offset = row.offset;
-        self.count = self.count + 1;
-        self.bytes = self.bytes + row.bytes;
+        self.count += 1;
+        self.bytes += row.bytes;
         self.first = Some(self.first.map_or(offset, |first| first.min(offset)));
         row.expiry().into_iter().for_each(|expiry| self.expiries.insert((expiry, offset)));
         if row.due > 0 {
@@ -216,8 +216,8 @@ impl IndexRows {
     }
 
     fn unlink(&mut self, row: &IndexRow) {
-        self.count = self.count - 1;
-        self.bytes = self.bytes - row.bytes;
+        self.count -= 1;
+        self.bytes -= row.bytes;
         row.expiry().into_iter().for_each(|expiry| self.expiries.remove(&(expiry, row.offset)));
         if row.due > 0 {
             self.dues.remove(&(row.due, row.offset));

@@ -31,7 +31,7 @@ impl IndexRows {
         std::iter::from_fn(move || {
             while left > 0 {
                 let (offset, id) = near.next()?;
-                left = left - 1;
+                left -= 1;
                 offsets.start = offset + 1;
                 if is_all || filter.matches(self.name(id)) {
                     return Some((offset, id));

@@ -106,7 +106,7 @@ impl Applicant<'_> {
         timeout: Duration,
     ) -> Option<Result<Admission, ApplyError>> {
         // The links that replace these are not replaced again.
-        let named = links.last_key_value().map_or(0, |(id, _)| id.0);
+        let named = links.last().map_or(0, |(id, _)| id.0);
         let mut pause = Box::pin(tokio::time::sleep(Duration::ZERO));
         while !links.values().all(|link| link.is_refused) {
             while let Some(report) = transport.next_report() {
@@ -208,7 +208,7 @@ fn dial(
     address: Address,
     from: Incarnation,
 ) {
-    let id = LinkId(links.last_key_value().map_or(1, |(last, _)| last.0 + 1));
+    let id = LinkId(links.last().map_or(1, |(last, _)| last.0 + 1));
     let dialed = transport.dial_eagerly(id, &address, RoutingId::new(from, id.0));
     let problem = dialed.map_or_else(|it| it.to_string(), |()| "no response".to_owned());
     let is_ready = false;

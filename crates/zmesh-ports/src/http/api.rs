@@ -79,11 +79,7 @@ pub(super) async fn handle(
         HttpRoute::Leases => leases::grant(mesh, request).await,
         HttpRoute::Lock { name } => leases::lock(mesh, request, name).await,
         HttpRoute::Livez => Ok(probe(request, &health::live(&mesh.status().await))),
-        HttpRoute::Readyz => {
-            let usage = mesh.local_usage().await;
-            let overview = mesh.overview().await;
-            Ok(probe(request, &health::ready(&overview, usage.as_ref())))
-        }
+        HttpRoute::Readyz => Ok(readiness(mesh, request).await),
         HttpRoute::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
         HttpRoute::Console => page::respond(page::INDEX),
         HttpRoute::ConsoleFile { path } => page::respond(path),
@@ -115,6 +111,12 @@ pub(super) async fn handle(
         }
     };
     result.map_err(|problem| idempotency::advise(request, problem))
+}
+
+async fn readiness(mesh: &Mesh, request: &Request) -> Response<Body> {
+    let usage = mesh.local_usage().await;
+    let overview = mesh.overview().await;
+    probe(request, &health::ready(&overview, usage.as_ref()))
 }
 
 /// Responds to a health probe. The status code carries the result and the body the reasons.

@@ -137,7 +137,7 @@ impl Input {
             self.arrival = Arrival::Slow;
             return Ok(());
         };
-        stall.checks = stall.checks + 1;
+        stall.checks += 1;
         stall.checked_at = caller.clock().now();
         if stall.checks >= STALL_CHECKS && usage(caller).waiting > 0 {
             return Err(Problem::invalid(format!(

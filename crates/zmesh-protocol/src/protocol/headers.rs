@@ -139,7 +139,7 @@ impl Headers {
             if name <= last || name.contains(|c: char| c.is_ascii_uppercase()) {
                 return Err(InvalidHeader::Damaged);
             }
-            count = count + 1;
+            count += 1;
             last = name;
         }
         if count == 0 || !entries.0.is_empty() {

@@ -288,7 +288,7 @@ impl DriverHandle {
                 if inbox.frames >= FRAMES_MAX || frame_bytes > inbox.frame_bytes_max {
                     return Err(ReplicaError::ProposalsFull);
                 }
-                inbox.frames = inbox.frames + 1;
+                inbox.frames += 1;
                 inbox.frame_bytes = frame_bytes;
             }
             // These are exempt from the limit: an overloaded replica must still report its status

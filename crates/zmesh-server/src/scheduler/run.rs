@@ -82,7 +82,7 @@ async fn pass(times: &DueTimes, through: &mut u64, now: u64) -> u64 {
     let mut count = 0;
     while let Some(due) = times.after(*through).filter(|due| *due <= now) {
         *through = due;
-        count = count + 1;
+        count += 1;
         tokio::task::consume_budget().await;
     }
     count

@@ -280,7 +280,7 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
                 (TreeNode::Branch(children), found) => {
                     path[depth] = through(found);
                     tree = children.value_mut(child(found));
-                    depth = depth + 1;
+                    depth += 1;
                 }
             }
         };

@@ -62,7 +62,7 @@ impl<'a> Chunks<'a> {
             if !zeros::is_zero(&self.bytes[self.at..]) {
                 return Ok(false);
             }
-            self.begin = self.begin + self.bytes.len();
+            self.begin += self.bytes.len();
             self.at = 0;
             self.bytes.clear();
             if self.begin >= self.end {

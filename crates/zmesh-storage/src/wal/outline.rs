@@ -65,7 +65,7 @@ impl Outline {
             Some(_) | None => self.blocks.push(Block { index: at.index, offset: *end, bytes }),
         }
         *last = at;
-        *end = *end + bytes;
+        *end += bytes;
     }
 }
 

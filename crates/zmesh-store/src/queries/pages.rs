@@ -83,8 +83,8 @@ impl PageBuilder<'_> {
                 } else if is_enough || found.is_some_and(|found| !self.take_row(found)) {
                     return ControlFlow::Break(Bytes::copy_from_slice(key));
                 }
-                scanned = scanned + 1;
-                skipped = skipped + usize::from(found.is_none());
+                scanned += 1;
+                skipped += usize::from(found.is_none());
             }
         }
         ControlFlow::Continue(())

@@ -326,7 +326,7 @@ fn positions(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
     let mut last = 0;
     for entry in table.pairs::<Value, Value>() {
         let Some(key) = entry?.0.as_usize().filter(|key| *key > 0) else { return Ok(None) };
-        count = count + 1;
+        count += 1;
         last = key.max(last);
     }
     Ok(Some((count, last)))

@@ -232,7 +232,7 @@ fn number_line<S: Sink + ?Sized>(out: &mut S, kind: &[u8], mut number: u64) {
     loop {
         start -= 1;
         line[start] = b'0' + (number % 10) as u8;
-        number = number / 10;
+        number /= 10;
         if number == 0 {
             break;
         }

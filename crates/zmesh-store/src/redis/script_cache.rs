@@ -74,8 +74,8 @@ pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
     while count > SCRIPTS_MAX || bytes > bytes_max {
         let (.., row, size) = victims.next().ok_or(TOO_LARGE)?;
         db.draft.remove(&row);
-        count = count - 1;
-        bytes = bytes - size;
+        count -= 1;
+        bytes -= size;
     }
     db.draft.put(&own, &value);
     db.check(mark)

@@ -46,7 +46,7 @@ impl World {
 
     /// Starts or advances the store's clock, and runs the timers.
     fn tick(&mut self) {
-        self.index = self.index + 1;
+        self.index += 1;
         self.level = LEVEL_MAX;
         self.machine
             .advance(Stamp { time: self.now, step: None }, &mut Effects::at_level(self.level));

@@ -163,7 +163,7 @@ impl Backoff {
                 growth = f64::min(growth * square, GROWTH_MAX);
             }
             square = f64::min(square * square, GROWTH_MAX);
-            exponent = exponent / 2;
+            exponent /= 2;
         }
         // Fibonacci hashing spreads consecutive seeds evenly.
         let share = u32::try_from(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32).unwrap_or(0);

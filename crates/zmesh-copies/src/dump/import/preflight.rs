@@ -126,12 +126,23 @@ pub(super) async fn check<R: BufRead>(
     if needs.has_long_members {
         zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
     }
+    check_space(kv, &usage, needs.bytes, open).await?;
+    Ok(needs.ahead)
+}
+
+/// Fails unless the store has space for `bytes`, less those of the keys that the dump replaces.
+async fn check_space<R: BufRead>(
+    kv: &Kv,
+    usage: &kv::Usage,
+    mut bytes: u64,
+    open: impl FnOnce() -> Result<Reader<R>, DumpError>,
+) -> Result<(), ImportError> {
+    let state = usage.state;
     let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
     let lowered = (usage.ceiling.zip(usage.configured_limits))
         .filter(|_| Feature::ClusterCopies.is_enabled_at(kv.client().agreed_level()));
     let beyond = if may_exceed { kv::restore_allowance(state.limits, lowered) } else { 0 };
     let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
-    let mut bytes = needs.bytes;
     if state.keys > 0
         && (bytes > free || !Feature::LogicalKeys.is_enabled_at(kv.client().agreed_level()))
     {
@@ -144,7 +155,7 @@ pub(super) async fn check<R: BufRead>(
         let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
         bytes = bytes.saturating_sub(replaced.bytes - twice);
     }
-    if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(needs.ahead) }
+    if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(()) }
 }
 
 impl PresentIndexes {

@@ -369,7 +369,7 @@ impl GroupQueue {
     /// Queues changes of the idempotency keys. They join the last part unless it is full or drops
     /// keys, which must happen before these are added.
     fn push_keys(&mut self, changes: KeyChanges) {
-        self.bytes = self.bytes + changes.size();
+        self.bytes += changes.size();
         self.kept = changes.kept;
         let fits = |it: &QueuedPart| {
             let keys = it.keys.as_ref();

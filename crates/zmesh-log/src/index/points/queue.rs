@@ -35,8 +35,8 @@ impl PointQueue {
 
     pub(super) fn pop_front(&mut self) -> Option<IndexPoint> {
         let front = *self.at(0)?;
-        self.popped = self.popped + 1;
-        self.len = self.len - 1;
+        self.popped += 1;
+        self.len -= 1;
         if self.len == 0 {
             *self = Self::default();
         } else if self.popped == CHUNK {

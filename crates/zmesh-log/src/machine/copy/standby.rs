@@ -431,7 +431,7 @@ fn residue_of(change: TopicChange, index: u64, following: usize) -> Option<Chang
                 .ok()?;
             let bytes = u32::try_from(batch.records.len()).ok()?;
             latest = batch.timestamp.max(latest);
-            count = count + u64::from(batch.count);
+            count += u64::from(batch.count);
             if points.last().is_none_or(|last| last.bytes + bytes > POINT_BYTES) {
                 let offset = batch.base;
                 let timestamp = latest;
@@ -446,7 +446,7 @@ fn residue_of(change: TopicChange, index: u64, following: usize) -> Option<Chang
                 });
             }
             let last = points.last_mut()?;
-            last.bytes = last.bytes + bytes;
+            last.bytes += bytes;
             last.checksum = checksum(last.checksum, batch);
         }
         let end = batches.last()?.end()?;

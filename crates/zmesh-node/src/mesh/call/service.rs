@@ -5,7 +5,6 @@
 //!
 //! Lock order: the service's state, then the node.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +102,7 @@ impl Service {
         let state = State {
             directory: Directory::new(node.id().clone(), node.incarnation().0),
             watchers: ServerWatchers::default(),
-            reachable: BTreeMap::new(),
+            reachable: SmallMap::new(),
             seen: None,
             follows_since: None,
             has_task: false,

@@ -6,7 +6,7 @@
 //!
 //! Lock order: the service's state, then the node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use zmesh_base::SmallMap;
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
 use super::state::{Behind, NO_HUB_LABEL, NodeView, SiteLink, State};
@@ -82,7 +83,7 @@ impl Service {
             state: Mutex::new(State {
                 table: RouteTable::new(node.id().clone()),
                 uplinks,
-                joined: BTreeMap::new(),
+                joined: SmallMap::new(),
                 polled: BTreeSet::new(),
                 relays: BTreeSet::new(),
                 linked: Vec::new(),

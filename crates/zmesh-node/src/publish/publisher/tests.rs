@@ -122,7 +122,7 @@ fn delta_with_a_wrong_base_requests_the_full_list() {
 fn subscriber_without_a_link_is_remembered_for_a_while() {
     let mut publisher = publisher(&[("a", wanted(1, "x"))]);
     publish(&mut publisher, secs(0), "x");
-    publisher.linked(secs(1), &BTreeMap::new());
+    publisher.linked(secs(1), &SmallMap::new());
     assert_eq!(publish(&mut publisher, secs(1), "x"), (Vec::new(), None));
     assert_eq!(publish(&mut publisher, secs(1), "x"), (Vec::new(), None));
     let back = everything(vec![wanted(1, "x")]);
@@ -131,10 +131,10 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     assert_eq!(answer, Answer::Known(vec![(1, SentCounts { sent: 1, dropped: 2 })], continuity));
     assert_eq!(publish(&mut publisher, secs(1), "x").0, ["a1"]);
 
-    publisher.linked(secs(2), &BTreeMap::new());
-    publisher.linked(secs(301), &BTreeMap::new());
+    publisher.linked(secs(2), &SmallMap::new());
+    publisher.linked(secs(301), &SmallMap::new());
     assert_eq!(publisher.served, 1);
-    publisher.linked(secs(302), &BTreeMap::new());
+    publisher.linked(secs(302), &SmallMap::new());
     assert_eq!((publisher.served, publisher.peers.len()), (0, 0));
 
     // A new process of the same name has nothing to do with the old one.
@@ -156,7 +156,7 @@ fn messages_wait_for_the_subscriptions_of_a_new_node() {
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), None);
     // The node may have added subscriptions while it had no link.
-    publisher.linked(secs(5), &BTreeMap::new());
+    publisher.linked(secs(5), &SmallMap::new());
     assert_eq!(publisher.expects_until(secs(5)), None);
     publisher.linked(secs(6), &linked);
     assert_eq!(publisher.expects_until(secs(6)), Some(secs(7)));
@@ -283,7 +283,7 @@ fn queue_group_prefers_the_zone_and_then_the_site() {
 fn first_member_to_return_gets_the_losses_of_its_queue_group() {
     for order in [["a", "b"], ["b", "a"]] {
         let mut publisher = publisher(&order.map(|name| (name, member("g", "x"))));
-        publisher.linked(secs(0), &BTreeMap::new());
+        publisher.linked(secs(0), &SmallMap::new());
         (0..5).for_each(|_| assert_eq!(publish(&mut publisher, secs(0), "x"), (Vec::new(), None)));
         let dropped = order.map(|name| {
             let back = everything(vec![member("g", "x")]);
@@ -342,10 +342,10 @@ fn message_is_repeated_once_and_not_for_a_retried_report() {
     replayed(&mut publisher, 0);
     (1..=3).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
     assert!(replayed(&mut publisher, 1).is_empty());
-    publisher.linked(secs(0), &BTreeMap::new());
+    publisher.linked(secs(0), &SmallMap::new());
     publish(&mut publisher, secs(0), "a");
     assert_eq!(replayed(&mut publisher, 1), [2, 3, 4]);
-    publisher.linked(secs(0), &BTreeMap::new());
+    publisher.linked(secs(0), &SmallMap::new());
     assert_eq!(replayed(&mut publisher, 1), [4]);
 }
 
@@ -354,7 +354,7 @@ fn messages_beyond_the_replay_buffer_count_as_dropped() {
     let mut publisher = Publisher { replay_bytes_max: 8_000, ..Publisher::default() };
     replayed(&mut publisher, 0);
     publish(&mut publisher, secs(0), "a");
-    publisher.linked(secs(0), &BTreeMap::new());
+    publisher.linked(secs(0), &SmallMap::new());
     (1..100).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
     let numbers = replayed(&mut publisher, 0);
     let held = numbers.len() as u64;

@@ -1,5 +1,7 @@
 //! Tests of the updates that are sent to publishers.
 
+use zmesh_base::SmallMap;
+
 use super::publishers::RETRY_DELAY;
 use super::*;
 use crate::node::distance::Distance;
@@ -29,7 +31,7 @@ fn options(pattern: &str) -> Options {
     }
 }
 
-fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, LinkedNode> {
+fn linked(name: &str, incarnation: u64) -> SmallMap<NodeId, LinkedNode> {
     let incarnation = Incarnation(incarnation);
     let distance = Distance::default();
     [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
@@ -88,7 +90,7 @@ fn publishers_get_the_full_list_and_then_deltas() {
 
     // The full list is resent after a reconnect, and to a new incarnation.
     for incarnation in [1, 2] {
-        subscriber.linked(secs(1), &BTreeMap::new());
+        subscriber.linked(secs(1), &SmallMap::new());
         subscriber.linked(secs(1), &linked("p", incarnation));
         assert_eq!(ids(&confirm_next(&mut subscriber, secs(1)).unwrap()), (0, vec![2], vec![]));
     }

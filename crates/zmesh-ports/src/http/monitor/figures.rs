@@ -73,7 +73,7 @@ fn quantile(buckets: &[f64], quantile: f64) -> Option<f64> {
         if rank <= *count {
             return Some(lower + (upper - lower) * rank / count);
         }
-        rank = rank - count;
+        rank -= count;
         lower = upper;
     }
     Some(lower)

@@ -145,7 +145,7 @@ mod tests {
         for step in (0..1_000).filter(|step| *step != 998) {
             record(&mut history, step, step.into());
         }
-        let points = &history.of(&SeriesSubject::Mesh).unwrap()["lag"];
+        let points = &history.of(&SeriesSubject::Mesh).unwrap()[&"lag".to_owned()];
         assert_eq!((points.len(), points[0], points[359]), (POINTS, 640.0, 999.0));
         assert!(points[358].is_nan());
         let window = history.window(&SeriesSubject::Mesh, "lag", 1);
@@ -163,6 +163,6 @@ mod tests {
         history.record(&SeriesSubject::Node("a".to_owned()), &many);
         record(&mut history, 1, 2.0);
         assert_eq!(history.count, SERIES_MAX);
-        assert_eq!(history.of(&SeriesSubject::Mesh).unwrap()["lag"], [1.0, 2.0]);
+        assert_eq!(history.of(&SeriesSubject::Mesh).unwrap()[&"lag".to_owned()], [1.0, 2.0]);
     }
 }

@@ -41,7 +41,7 @@ impl Shape {
                 b'{' | b'[' | b'"' | b'-' | b'0'..=b'9' | b't' | b'f' | b'n' => {
                     // The outermost value is not an element.
                     shape.elements = values;
-                    values = values + 1;
+                    values += 1;
                     shape.objects += usize::from(*first == b'{');
                     if shape.elements > elements_max {
                         return None;

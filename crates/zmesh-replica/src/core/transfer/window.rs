@@ -104,7 +104,7 @@ impl RequestWindow {
                 self.probes.pop_front();
             }
             self.probes.push_back(self.probe_count);
-            self.probe_count = self.probe_count + 1;
+            self.probe_count += 1;
             self.probed = now;
         }
         requests

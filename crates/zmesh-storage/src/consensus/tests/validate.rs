@@ -25,9 +25,7 @@ fn impossible_messages_are_refused_and_counted() {
     let mut falling = message(MessageType::MsgAppend, 2);
     falling.index = 1;
     falling.log_term = 1;
-    let mut entry = Entry::default();
-    entry.index = 2;
-    entry.term = 3;
+    let entry = Entry { index: 2, term: 3, ..Entry::default() };
     falling.set_entries(vec![entry].into());
     let mut end = message(MessageType::MsgAppend, 1);
     end.index = u64::MAX;

@@ -154,7 +154,7 @@ fn sigma(mut x: f64) -> f64 {
             return sum;
         }
         sum = next;
-        weight = 2.0 * weight;
+        weight *= 2.0;
     }
 }
 
@@ -172,7 +172,7 @@ fn tau(mut x: f64) -> f64 {
             return sum / 3.0;
         }
         sum = next;
-        weight = 0.5 * weight;
+        weight *= 0.5;
     }
 }
 

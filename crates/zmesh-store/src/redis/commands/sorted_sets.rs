@@ -179,8 +179,8 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, increments: bool) -> Answer {
         last = Some(new);
         if old != last {
             scores::replace(db, &mut set, &member, old, new);
-            added = added + usize::from(old.is_none());
-            changed = changed + 1;
+            added += usize::from(old.is_none());
+            changed += 1;
         }
     }
     if changed > 0 {

@@ -245,7 +245,7 @@ fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         let id = Id::parse(word)?;
         if stream.remove(db, id) {
             stream.last_deleted = stream.last_deleted.max(id);
-            deleted = deleted + 1;
+            deleted += 1;
         }
     }
     if deleted > 0 {

@@ -37,8 +37,8 @@ fn common(left: &[u8], right: &[u8]) -> Vec<[usize; 2]> {
     while row > 0 && column > 0 {
         let at = row * width + column;
         if left[row - 1] == right[column - 1] {
-            row = row - 1;
-            column = column - 1;
+            row -= 1;
+            column -= 1;
             found.push([row, column]);
         } else if lengths[at - width] > lengths[at - 1] {
             row -= 1;

@@ -74,7 +74,7 @@ impl KvMachine {
             };
             let prepared = batch.encode_after(&[envelope, RunPrepared::OPCODE].concat());
             last = Some(drafted);
-            bytes = bytes + prepared.len();
+            bytes += prepared.len();
             Some(Attempt::Prepared(prepared))
         })
     }

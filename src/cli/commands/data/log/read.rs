@@ -260,7 +260,7 @@ impl TopicPrinter {
             if let (Err(Error::Refused(Refusal::OffsetTooOld { first })), 1..) = (&read, restarts) {
                 next = *first;
                 end = u64::MAX;
-                restarts = restarts - 1;
+                restarts -= 1;
                 continue;
             }
             let (page, headers) = read.map_err(|error| self.failed(error))?;

@@ -126,8 +126,8 @@ impl Batcher {
         let mut records = 0;
         let mut bytes = 0;
         while let Some(next) = state.waiting.front() {
-            records = records + next.records.len();
-            bytes = bytes + next.bytes;
+            records += next.records.len();
+            bytes += next.bytes;
             if !batch.is_empty() && (records > RECORDS_MAX || bytes > BYTES_MAX) {
                 break;
             }

@@ -160,7 +160,7 @@ impl MergeableAttempt<'_> {
             Some(mut requests) => match requests.last_mut().filter(|it| it.takes(terms, bytes)) {
                 Some(last) => {
                     last.limit = last.limit.min(limit);
-                    last.bytes = last.bytes + bytes;
+                    last.bytes += bytes;
                     last.parts.push(part);
                 }
                 None => requests.push(new(part)),

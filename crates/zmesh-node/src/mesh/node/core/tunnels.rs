@@ -181,7 +181,7 @@ impl<T> Core<T> {
         let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
         tunnel.path = path;
         tunnel.link = link;
-        tunnel.epoch = tunnel.epoch + 1;
+        tunnel.epoch += 1;
         tunnel.asked = None;
         tunnel.is_detached = false;
         if is_direct {

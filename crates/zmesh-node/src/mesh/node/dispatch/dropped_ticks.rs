@@ -77,7 +77,7 @@ async fn report(drops: Arc<Drops>, shared: Arc<Shared>) {
             return;
         }
         let ticks: u64 = senders.values().map(|dropped| dropped.ticks).sum();
-        if let Some((peer, DroppedTicks { subject, .. })) = senders.first_key_value() {
+        if let Some((peer, DroppedTicks { subject, .. })) = senders.first() {
             tracing::warn!(ticks, %peer, %subject, "dropped ticks: their handlers are too slow");
         }
         for (peer, DroppedTicks { ticks, subject }) in senders {

@@ -303,7 +303,7 @@ impl HandlerRunner {
             }
             let handler = state.in_handler.then_some(state.starts);
             if handler.is_some() && handler == seen {
-                state.generation = state.generation + 1;
+                state.generation += 1;
                 state.in_handler = false;
                 state.record(TAKEOVER_AFTER);
                 let generation = state.generation;

@@ -279,7 +279,7 @@ fn forgotten_changes_cause_a_new_list() {
     };
     let linked = |names: std::ops::Range<u64>| {
         let many = names.map(|n| (id(&format!("n{n}")), neighbour(n + 10)));
-        many.chain([(id("a"), neighbour(1))]).collect::<BTreeMap<_, _>>()
+        many.chain([(id("a"), neighbour(1))]).collect::<SmallMap<_, _>>()
     };
     site.linked([(id("hub"), neighbour(2))].into_iter().collect());
     let mut catch_up = |hub: &RouteTable| {

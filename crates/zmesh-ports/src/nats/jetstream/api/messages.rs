@@ -150,7 +150,7 @@ impl ApiCall<'_> {
                 if count == 0 || room == 0 {
                     break;
                 }
-                count = count - 1;
+                count -= 1;
                 pending = pending.saturating_sub(1);
                 room = room.saturating_sub(found.message.bytes());
                 let previous = std::mem::replace(&mut last, found.offset + 1);

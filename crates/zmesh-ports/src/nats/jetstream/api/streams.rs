@@ -264,8 +264,8 @@ async fn subject_counts(
         let page = request::query(&topic.client, query).await?;
         let is_last = page.rows.is_empty() || skip + page.rows.len() as u64 >= page.total;
         for (subject, records) in page.rows {
-            count = count + 1;
-            bytes = bytes + subject.len();
+            count += 1;
+            bytes += subject.len();
             subjects.insert(String::from_utf8_lossy(&subject).into(), records.into());
         }
         if is_last || count >= DETAILS_MAX || bytes >= DETAILS_BYTES_MAX {

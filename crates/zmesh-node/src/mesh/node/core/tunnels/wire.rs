@@ -50,7 +50,7 @@ impl Path {
         let mut start = 0;
         for name in self.0.split(|byte| *byte == b' ') {
             *names.get_mut(count)? = &text[start..start + name.len()];
-            count = count + 1;
+            count += 1;
             start = start + name.len() + 1;
         }
         let names = &mut names[..count];
