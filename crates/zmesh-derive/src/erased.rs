@@ -2,7 +2,7 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
-use syn::visit_mut::{self, VisitMut};
+use syn::visit_mut::VisitMut;
 use syn::{
     FnArg, Ident, ImplItemFn, Lifetime, Pat, Receiver, ReceiverKind, ReturnType, TypeReference,
     Visibility, parse_quote,
@@ -59,9 +59,8 @@ fn boxed(function: ImplItemFn) -> TokenStream {
 
     // An `async fn` owns its arguments until it ends, whereas a block captures only what it uses.
     let mut captures = Vec::new();
-    let mut named = NamedLifetimes::default();
     for (position, input) in sig.inputs.iter_mut().enumerate() {
-        named.visit_fn_arg_mut(input);
+        FutureLifetime.visit_fn_arg_mut(input);
         captures.push(match input {
             FnArg::Receiver(receiver) => {
                 let this = receiver.self_token;
@@ -82,17 +81,6 @@ fn boxed(function: ImplItemFn) -> TokenStream {
     sig.output = parse_quote! {
         -> ::core::pin::Pin<Box<dyn ::core::future::Future<Output = #output> + Send + 'future>>
     };
-
-    // Whatever the arguments borrow must outlive the future.
-    for lifetime in named.0.iter().rev() {
-        sig.generics.params.insert(0, parse_quote!(#lifetime));
-    }
-    let lifetimes = sig.generics.lifetimes().map(|it| &it.lifetime).map(|it| quote!(#it));
-    let types = sig.generics.type_params().map(|it| &it.ident).map(|it| quote!(#it));
-    let this = sig.receiver().map(|_| quote!(Self));
-    for borrower in lifetimes.chain(types).chain(this).collect::<Vec<_>>() {
-        sig.generics.make_where_clause().predicates.push(parse_quote!(#borrower: 'future));
-    }
     sig.generics.params.insert(0, parse_quote!('future));
 
     let statements = block.stmts;
@@ -107,34 +95,27 @@ fn boxed(function: ImplItemFn) -> TokenStream {
     }
 }
 
-/// Gives each elided lifetime a name, and collects the names.
-#[derive(Default)]
-struct NamedLifetimes(Vec<Lifetime>);
+/// Replaces the elided lifetimes of the arguments with that of the future.
+///
+/// One lifetime needs no `where` clause. With one, the compiler would prove again for each function
+/// that every type in its future is `Send`, which doubles the time to check a crate.
+struct FutureLifetime;
 
-impl VisitMut for NamedLifetimes {
+impl VisitMut for FutureLifetime {
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         if lifetime.ident == "_" {
-            *lifetime = Lifetime::new(&format!("'borrow_{}", self.0.len()), Span::call_site());
-            self.0.push(lifetime.clone());
+            *lifetime = parse_quote!('future);
         }
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
         if let ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
-            lifetime.get_or_insert_with(|| parse_quote!('_));
+            lifetime.get_or_insert_with(|| parse_quote!('future));
         }
-        visit_mut::visit_receiver_mut(self, receiver);
     }
 
+    /// The lifetimes behind a reference outlive it anyway, and behind `&mut` they cannot shrink.
     fn visit_type_reference_mut(&mut self, reference: &mut TypeReference) {
-        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
-        visit_mut::visit_type_reference_mut(self, reference);
-    }
-
-    /// The lifetimes in `Fn(&T)` belong to that closure.
-    fn visit_parenthesized_generic_arguments_mut(
-        &mut self,
-        _: &mut syn::ParenthesizedGenericArguments,
-    ) {
+        reference.lifetime.get_or_insert_with(|| parse_quote!('future));
     }
 }

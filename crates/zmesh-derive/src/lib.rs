@@ -24,8 +24,9 @@ pub fn derive_wire(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 /// crate and code generation unit that awaits it. Use this on a function that waits for I/O and has
 /// several callers or a large future. A generic function should call one that is not.
 ///
-/// The future is `Send`, but not `Sync`. A `pub` function stays an `async fn` for its callers, which
-/// `async-recursion` cannot do, and must be a method or a free function.
+/// The function may have elided lifetimes only. Its future is `Send`, but not `Sync`. A `pub` function
+/// stays an `async fn` for its callers, which `async-recursion` cannot do, and must be a method or a
+/// free function.
 #[proc_macro_attribute]
 pub fn erased(
     _: proc_macro::TokenStream,
