@@ -39,7 +39,7 @@ use bytes::Bytes;
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
-pub(super) use command::Reach;
+pub(super) use command::WorkBound;
 pub use keys::database;
 pub use scripts::NO_LUA;
 pub(super) use scripts::RECORD;

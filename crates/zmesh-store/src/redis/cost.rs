@@ -1,7 +1,7 @@
 //! Decides which batches of Redis commands need a trial to tell whether they are slow.
 //!
 //! Slowness is counted: a batch runs on a draft until it has done `SLOW_STEPS`. That doubles its
-//! cost, so this module spares the batches that cannot do as much, by the [`Reach`] of their commands.
+//! cost, so this module spares the batches that cannot do as much, by each command's [`WorkBound`].
 //!
 //! Every batch is examined on every replica, so only those that need a trial are decoded.
 //!
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use zmesh_base::limit::SLOW_ROWS;
 
 use super::batch::{EncodedWords, RedisBatch};
-use super::commands::{self, RECORD, Reach};
+use super::commands::{self, RECORD, WorkBound};
 use super::scripts::ScriptRecord;
 use crate::codec::Wire;
 use crate::kv::command::{KeyRange, Kind};
@@ -51,7 +51,8 @@ pub(crate) fn estimate(store: &KeyStore, batch: &Bytes) -> BatchCost {
 
 /// Whether a command may be slow in some state of the store.
 pub fn may_be_slow(words: &[Bytes]) -> bool {
-    words.len() > SLOW_ROWS || !matches!(reach(words.iter().map(|it| &it[..])), Reach::Arguments)
+    words.len() > SLOW_ROWS
+        || !matches!(bound(words.iter().map(|it| &it[..])), WorkBound::Arguments)
 }
 
 /// An upper bound on the work of some commands.
@@ -70,27 +71,27 @@ impl WorkTally {
         if self.is_slow {
             return;
         }
-        let rows = match reach(words.iter()) {
-            Reach::Arguments => 0,
-            Reach::ArgumentsIf(_) | Reach::Collections => {
+        let rows = match bound(words.iter()) {
+            WorkBound::Arguments => 0,
+            WorkBound::ArgumentsIf(_) | WorkBound::Collections => {
                 words.iter().skip(1).filter_map(|word| rows_of(store, database, word)).sum()
             }
-            Reach::Payload => {
+            WorkBound::Payload => {
                 self.is_slow = words.iter().any(|word| word.len() > SLOW_ROWS);
                 words.iter().map(<[u8]>::len).sum()
             }
-            Reach::Unbounded => usize::MAX,
+            WorkBound::Unbounded => usize::MAX,
         };
         self.rows = self.rows.saturating_add(rows);
     }
 }
 
-/// The reach of a command with these words. One that the store does not have visits no rows.
-fn reach<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> Reach {
-    match words.next().and_then(commands::named).map(|command| command.reach) {
-        Some(Reach::ArgumentsIf(holds)) if holds(words.nth(1)) => Reach::Arguments,
-        Some(reach) => reach,
-        None => Reach::Arguments,
+/// What bounds the work of a command with these words. One that the store does not have visits no rows.
+fn bound<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> WorkBound {
+    match words.next().and_then(commands::named).map(|command| command.bound) {
+        Some(WorkBound::ArgumentsIf(holds)) if holds(words.nth(1)) => WorkBound::Arguments,
+        Some(bound) => bound,
+        None => WorkBound::Arguments,
     }
 }
 

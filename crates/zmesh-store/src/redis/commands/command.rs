@@ -28,8 +28,8 @@ pub struct Command {
     /// Whether the command may run a script.
     pub(crate) is_script: bool,
     pub(super) uses: Uses,
-    pub(crate) events: Events,
-    pub(crate) reach: Reach,
+    pub(crate) events: EventRule,
+    pub(crate) bound: WorkBound,
     pub(crate) run: CommandFn,
 }
 
@@ -45,29 +45,29 @@ impl Command {
     }
 
     pub(super) const fn event(self, name: &'static str) -> Self {
-        self.events(Events::Typed(name))
+        self.events(EventRule::Typed(name))
     }
 
-    pub(super) const fn events(self, events: Events) -> Self {
+    pub(super) const fn events(self, events: EventRule) -> Self {
         Self { events, ..self }
     }
 
     pub(super) const fn quick(self) -> Self {
-        self.reach(Reach::Arguments)
+        self.bound(WorkBound::Arguments)
     }
 
-    pub(super) const fn reach(self, reach: Reach) -> Self {
-        Self { reach, ..self }
+    pub(super) const fn bound(self, bound: WorkBound) -> Self {
+        Self { bound, ..self }
     }
 
     pub(super) const fn unbounded(self) -> Self {
-        self.reach(Reach::Unbounded)
+        self.bound(WorkBound::Unbounded)
     }
 }
 
 /// The keyspace notifications for each key that a command changes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Events {
+pub(crate) enum EventRule {
     /// Like `Typed`, with a name that depends on the words of the command.
     Chosen(fn(&[Bytes]) -> &'static str),
     /// `expire` or `persist`, if the expiry has changed.
@@ -85,7 +85,7 @@ pub(crate) enum Events {
 
 /// What bounds the work of a command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reach {
+pub(crate) enum WorkBound {
     /// Its own size, and that of one value.
     Arguments,
     /// `Arguments` if its second argument passes this test, and otherwise `Collections`.
@@ -107,8 +107,8 @@ pub(super) const fn read(name: &'static str, arity: i8, uses: Uses, run: Command
         is_extended: false,
         is_script: false,
         uses,
-        events: Events::Typed(name),
-        reach: Reach::Collections,
+        events: EventRule::Typed(name),
+        bound: WorkBound::Collections,
         run,
     }
 }

@@ -9,7 +9,7 @@ use super::super::args::Args;
 use super::super::batch::BatchEnd;
 use super::super::db::Db;
 use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, Events, read, shrink, write};
+use super::command::{Command, EventRule, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, unprotected, visible};
 use super::legacy;
 use super::needs::{Fixed, LISTING, NOTHING, Need, UPDATE, Uses};
@@ -19,15 +19,17 @@ use crate::rows::layout::{DATABASE_COUNT, split_key};
 
 pub(super) const COMMANDS: &[Command] = &[
     read("select", 2, NOTHING, select).unbounded().extended(),
-    write("move", 3, UPDATE, move_key).events(Events::Rename(["move_from", "move_to"])).extended(),
-    write("swapdb", 3, SWAP, swap).unbounded().events(Events::None).extended(),
+    write("move", 3, UPDATE, move_key)
+        .events(EventRule::Rename(["move_from", "move_to"]))
+        .extended(),
+    write("swapdb", 3, SWAP, swap).unbounded().events(EventRule::None).extended(),
     read("dbsize", 1, LISTING, |db, _| Ok(db.size().into())).unbounded(),
     shrink("flushall", -1, FLUSH, |db, args| flush(db, args, None))
         .unbounded()
-        .events(Events::None),
+        .events(EventRule::None),
     shrink("flushdb", -1, FLUSH, |db, args| flush(db, args, Some(db.draft.database)))
         .unbounded()
-        .events(Events::None),
+        .events(EventRule::None),
     read("_keyspace", 1, LISTING, describe).extended(),
 ];
 

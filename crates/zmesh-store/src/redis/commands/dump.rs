@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, Events, Reach, read, write};
+use super::command::{Command, EventRule, WorkBound, read, write};
 use super::groups::{PendingEntry, StreamGroup};
 use super::needs::{READ, WRITE};
 use super::rdb::{self, RdbValue};
@@ -20,8 +20,8 @@ use crate::kv::command::KeyRange;
 pub(super) const COMMANDS: &[Command] = &[
     read("dump", 2, READ, dump).extended(),
     write("restore", -4, WRITE, restore)
-        .reach(Reach::Payload)
-        .events(Events::Generic("restore"))
+        .bound(WorkBound::Payload)
+        .events(EventRule::Generic("restore"))
         .extended(),
 ];
 

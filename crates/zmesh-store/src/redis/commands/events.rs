@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK};
-use super::command::{Command, Events, consume, read};
+use super::command::{Command, EventRule, consume, read};
 use super::needs::{ADMINISTRATOR, NOTHING};
 use crate::draft::{Draft, KeyChange};
 use crate::notifications::{Flags, GENERIC, NEW};
@@ -41,21 +41,21 @@ fn configure(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 pub(in crate::redis) fn notify(
     draft: &mut Draft<'_>,
     mark: usize,
-    events: Events,
+    events: EventRule,
     words: &[Bytes],
 ) {
-    if !draft.is_notifying() || matches!(events, Events::None) {
+    if !draft.is_notifying() || matches!(events, EventRule::None) {
         return;
     }
     let mut changes = draft.key_changes(mark);
     let source = words.get(1).map(|key| draft.scoped(key.clone()));
     let is_source = |change: &KeyChange| Some(&change.key) == source.as_ref();
     // Redis reports a push before its pop, and otherwise the source first.
-    if let Events::Transfer(names) = events
+    if let EventRule::Transfer(names) = events
         && names(words)[0].ends_with("pop")
     {
         changes.sort_by_key(is_source);
-    } else if matches!(events, Events::Rename(_) | Events::Transfer(_)) {
+    } else if matches!(events, EventRule::Rename(_) | EventRule::Transfer(_)) {
         changes.sort_by_key(|change| !is_source(change));
     }
     for change in &changes {
@@ -69,23 +69,23 @@ pub(in crate::redis) fn notify(
 }
 
 /// The events of one key that a command has changed.
-fn of_key(events: Events, words: &[Bytes], change: &KeyChange, is_source: bool) -> Vec<Event> {
+fn of_key(events: EventRule, words: &[Bytes], change: &KeyChange, is_source: bool) -> Vec<Event> {
     let class = Flags::of_kind(change.after.or(change.before).unwrap_or_default().kind);
     let is_gone = change.after.is_none();
     match events {
-        Events::Chosen(name) => of_type(class, name(words), change),
-        Events::Expiry | Events::Generic(_) if is_gone => vec![DELETED],
-        Events::Expiry => Vec::from_iter(change.expiry_event().map(|name| (GENERIC, name))),
-        Events::Generic(name) => vec![(GENERIC, name)],
-        Events::None => Vec::new(),
-        Events::Rename([from, to]) => vec![(GENERIC, if is_gone { from } else { to })],
-        Events::Transfer(names) => {
+        EventRule::Chosen(name) => of_type(class, name(words), change),
+        EventRule::Expiry | EventRule::Generic(_) if is_gone => vec![DELETED],
+        EventRule::Expiry => Vec::from_iter(change.expiry_event().map(|name| (GENERIC, name))),
+        EventRule::Generic(name) => vec![(GENERIC, name)],
+        EventRule::None => Vec::new(),
+        EventRule::Rename([from, to]) => vec![(GENERIC, if is_gone { from } else { to })],
+        EventRule::Transfer(names) => {
             let [from, to] = names(words);
             let is_target = !is_source || words[1] == words[2];
             let all = [(is_target, (class, to)), (is_source, (class, from)), (is_gone, DELETED)];
             all.into_iter().filter_map(|(holds, event)| holds.then_some(event)).collect()
         }
-        Events::Typed(name) => of_type(class, name, change),
+        EventRule::Typed(name) => of_type(class, name, change),
     }
 }
 

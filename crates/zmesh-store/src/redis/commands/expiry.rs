@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Reply, require, shown};
-use super::command::{Command, Events, read, transient, write};
+use super::command::{Command, EventRule, read, transient, write};
 use super::legacy;
 use super::needs::{NOTHING, READ, WRITE};
 
@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[Command] = &[
     transient("pexpire", -3, WRITE, |db, args| expire(db, args, "PX")).quick().events(EXPIRE),
     transient("expireat", -3, WRITE, |db, args| expire(db, args, "EXAT")).quick().events(EXPIRE),
     transient("pexpireat", -3, WRITE, |db, args| expire(db, args, "PXAT")).quick().events(EXPIRE),
-    write("persist", 2, WRITE, persist).quick().events(Events::Generic("persist")),
+    write("persist", 2, WRITE, persist).quick().events(EventRule::Generic("persist")),
     read("ttl", 2, READ, |db, args| time(db, args, "EX")).quick(),
     read("pttl", 2, READ, |db, args| time(db, args, "PX")).quick(),
     read("expiretime", 2, READ, |db, args| time(db, args, "EXAT")),
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[
     read("_sweep", 1, NOTHING, |db, _| Ok(legacy::sweep(db).into())),
 ];
 
-const EXPIRE: Events = Events::Generic("expire");
+const EXPIRE: EventRule = EventRule::Generic("expire");
 
 /// The expiry formats: seconds or milliseconds, either relative or since the Unix epoch.
 pub(super) const FORMS: &[&str] = &["EX", "PX", "EXAT", "PXAT"];

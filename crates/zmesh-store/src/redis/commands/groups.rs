@@ -17,7 +17,7 @@ use zmesh_base::feature::Feature;
 use super::super::args::Args;
 use super::super::db::{Db, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require, shown};
-use super::command::{Command, Events, consume, read, shrink};
+use super::command::{Command, EventRule, consume, read, shrink};
 use super::needs::{Keys, READ, Second, Streams, UPDATE, Update, WRITE, Write};
 use super::stream_id::{Id, Reading, numbers, packed};
 use super::streams::{RedisStream, found_or_wait};
@@ -25,7 +25,7 @@ use crate::kv::command::KeyRange;
 use crate::notifications::Flags;
 
 pub(super) const COMMANDS: &[Command] = &[
-    shrink("xgroup", -2, Keys(&[(Second, Write)]), manage).events(Events::Chosen(manage_event)),
+    shrink("xgroup", -2, Keys(&[(Second, Write)]), manage).events(EventRule::Chosen(manage_event)),
     consume("xreadgroup", -7, Keys(&[(Streams, Update)]), deliver),
     shrink("xack", -4, WRITE, acknowledge).quick(),
     consume("xclaim", -6, UPDATE, claim),

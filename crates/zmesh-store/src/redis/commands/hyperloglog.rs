@@ -17,13 +17,13 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, require};
-use super::command::{Command, Events, read, write};
+use super::command::{Command, EventRule, read, write};
 use super::needs::{Keys, Next, READ_ALL, Read, Rest, Update, WRITE};
 
 pub(super) const COMMANDS: &[Command] = &[
     write("pfadd", -2, WRITE, add).quick().extended(),
     read("pfcount", -2, READ_ALL, |db, args| Ok(union(db, args.rest())?.estimate().into()))
-        .events(Events::None)
+        .events(EventRule::None)
         .extended(),
     write("pfmerge", -2, Keys(&[(Next, Update), (Rest, Read)]), merge).event("pfadd").extended(),
 ];

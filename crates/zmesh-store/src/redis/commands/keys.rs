@@ -9,7 +9,7 @@ use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
-use super::command::{Command, Events, consume, read, shrink, write};
+use super::command::{Command, EventRule, consume, read, shrink, write};
 use super::needs::{
     ADMINISTRATOR, Keys, LISTING, MOVE, NOTHING, Next, READ, READ_ALL, Read, Rest, Second, Write,
 };
@@ -19,8 +19,8 @@ use crate::rows::layout::{DATABASE_COUNT, PART_START, WORK_LIMIT};
 use crate::rows::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
-    shrink("del", -2, Keys(&[(Rest, Write)]), delete).quick().events(Events::Generic("del")),
-    shrink("unlink", -2, Keys(&[(Rest, Write)]), delete).quick().events(Events::Generic("del")),
+    shrink("del", -2, Keys(&[(Rest, Write)]), delete).quick().events(EventRule::Generic("del")),
+    shrink("unlink", -2, Keys(&[(Rest, Write)]), delete).quick().events(EventRule::Generic("del")),
     read("exists", -2, READ_ALL, exists).quick(),
     read("touch", -2, READ_ALL, exists),
     read("type", 2, READ, |db, args| {
@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
     write("rename", 3, MOVE, |db, args| rename(db, args, true).map(|_| OK)).events(RENAMED),
     write("renamenx", 3, MOVE, |db, args| rename(db, args, false)).events(RENAMED),
     write("copy", -3, Keys(&[(Next, Read), (Next, Write)]), copy)
-        .events(Events::Generic("copy_to")),
+        .events(EventRule::Generic("copy_to")),
     read("keys", 2, LISTING, keys).unbounded(),
     read("memory", -2, Keys(&[(Second, Read)]), memory),
     read("randomkey", 1, LISTING, random),
@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[Command] = &[
     consume("_work.set", 2, ADMINISTRATOR, set_work_limit).extended(),
 ];
 
-const RENAMED: Events = Events::Rename(["rename_from", "rename_to"]);
+const RENAMED: EventRule = EventRule::Rename(["rename_from", "rename_to"]);
 
 const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
 pub(super) const SAME_KEY: Error = Error::new("ERR source and destination objects are the same");

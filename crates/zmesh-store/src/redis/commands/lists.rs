@@ -13,7 +13,7 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, positions};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
-use super::command::{Command, Events, consume, read, shrink, write};
+use super::command::{Command, EventRule, consume, read, shrink, write};
 use super::needs::{MOVE, READ, UPDATE, UPDATE_COUNTED, WRITE};
 use super::pops::{POP_ANY, POP_COUNTED, POP_REACH, Pop, end_of};
 use crate::keys::elements::ElementName;
@@ -27,8 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
     write("rpush", -3, WRITE, |db, args| push(db, args, Right, true)).quick(),
     write("lpushx", -3, WRITE, |db, args| push(db, args, Left, false)).event("lpush"),
     write("rpushx", -3, WRITE, |db, args| push(db, args, Right, false)).event("rpush"),
-    shrink("lpop", -2, UPDATE, |db, args| pop(db, args, Left)).reach(POP_REACH),
-    shrink("rpop", -2, UPDATE, |db, args| pop(db, args, Right)).reach(POP_REACH),
+    shrink("lpop", -2, UPDATE, |db, args| pop(db, args, Left)).bound(POP_REACH),
+    shrink("rpop", -2, UPDATE, |db, args| pop(db, args, Right)).bound(POP_REACH),
     write("blpop", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, false)?, only))
         .quick()
         .event("lpop"),
@@ -38,15 +38,15 @@ pub(super) const COMMANDS: &[Command] = &[
     write("lmpop", -4, UPDATE_COUNTED, |db, args| {
         pop_any(db, &Pop::many(args, false, SIDES)?, Reply::array)
     })
-    .events(Events::Chosen(pop_event)),
+    .events(EventRule::Chosen(pop_event)),
     write("blmpop", -5, POP_COUNTED, |db, args| {
         pop_any(db, &Pop::many(args, true, SIDES)?, Reply::array)
     })
-    .events(Events::Chosen(pop_event)),
-    consume("lmove", 5, MOVE, move_element).quick().events(Events::Transfer(move_events)),
-    consume("blmove", 6, MOVE, move_element).quick().events(Events::Transfer(move_events)),
-    consume("rpoplpush", 3, MOVE, move_element).quick().events(Events::Transfer(move_events)),
-    consume("brpoplpush", 4, MOVE, move_element).quick().events(Events::Transfer(move_events)),
+    .events(EventRule::Chosen(pop_event)),
+    consume("lmove", 5, MOVE, move_element).quick().events(EventRule::Transfer(move_events)),
+    consume("blmove", 6, MOVE, move_element).quick().events(EventRule::Transfer(move_events)),
+    consume("rpoplpush", 3, MOVE, move_element).quick().events(EventRule::Transfer(move_events)),
+    consume("brpoplpush", 4, MOVE, move_element).quick().events(EventRule::Transfer(move_events)),
     write("lset", 4, WRITE, set).quick(),
     write("linsert", 5, WRITE, insert),
     shrink("lrem", 4, WRITE, remove),

@@ -12,7 +12,7 @@ use super::super::args::Args;
 use super::super::reply::{Answer, Error, require};
 use super::find;
 use super::stream_id::Reading;
-pub(super) use Access::*;
+pub(super) use KeyUse::*;
 pub(super) use Place::*;
 pub(super) use Uses::*;
 
@@ -38,7 +38,7 @@ pub(super) enum Uses {
     /// It names no keys, and always has these needs.
     Fixed(&'static [Need<'static>]),
     /// The keys in these places. Each place begins where the one before it ends.
-    Keys(&'static [(Place, Access)]),
+    Keys(&'static [(Place, KeyUse)]),
 }
 
 /// Which of the remaining arguments are keys.
@@ -70,7 +70,7 @@ pub(super) enum Place {
 
 /// What a command does with a key.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Access {
+pub(super) enum KeyUse {
     Read,
     /// It writes and reads.
     Update,
@@ -156,7 +156,7 @@ impl Place {
     }
 }
 
-impl Access {
+impl KeyUse {
     fn verbs(self, rest: &[Bytes]) -> &'static [Verb] {
         let has = |option: &&str| rest.iter().any(|it| it.eq_ignore_ascii_case(option.as_bytes()));
         match self {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error};
-use super::command::Reach;
+use super::command::WorkBound;
 use super::needs::{AllButLast, Keys, SecondCounted, Update, Uses};
 
 /// The keys of [`Pop::one`].
@@ -16,7 +16,7 @@ pub(super) const POP_ANY: Uses = Keys(&[(AllButLast, Update)]);
 /// The keys of a [`Pop::many`] that blocks.
 pub(super) const POP_COUNTED: Uses = Keys(&[(SecondCounted, Update)]);
 /// Without a count, a pop from one key takes one element.
-pub(super) const POP_REACH: Reach = Reach::ArgumentsIf(|count| count.is_none());
+pub(super) const POP_REACH: WorkBound = WorkBound::ArgumentsIf(|count| count.is_none());
 
 /// The arguments of a multi-key pop.
 pub(super) struct Pop<'a> {

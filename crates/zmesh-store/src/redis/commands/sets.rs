@@ -9,7 +9,7 @@ use zmesh_base::feature::Feature;
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, ListForm, Reply, require};
-use super::command::{Command, Events, read, shrink, write};
+use super::command::{Command, EventRule, read, shrink, write};
 use super::members;
 use super::needs::{
     Keys, MOVE, Next, READ, READ_ALL, READ_COUNTED, Read, Rest, UPDATE, Uses, WRITE, Write,
@@ -26,8 +26,8 @@ pub(super) const COMMANDS: &[Command] = &[
         open(db, args).map(|set| members::change_each(db, set, args.rest(), members::remove))
     })
     .quick(),
-    write("smove", 4, MOVE, move_member).events(Events::Transfer(|_| ["srem", "sadd"])),
-    shrink("spop", -2, UPDATE, pop).reach(POP_REACH),
+    write("smove", 4, MOVE, move_member).events(EventRule::Transfer(|_| ["srem", "sadd"])),
+    shrink("spop", -2, UPDATE, pop).bound(POP_REACH),
     read("scard", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
     read("sismember", 3, READ, |db, args| Ok(has_each(db, args)?.pop().into())).quick(),
     read("smismember", -3, READ, |db, args| has_each(db, args).map(Reply::array)),

@@ -10,7 +10,7 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, ListForm, Reply, double, require};
-use super::command::{Command, Events, read, shrink, write};
+use super::command::{Command, EventRule, read, shrink, write};
 use super::members;
 use super::needs::{
     Counted, Keys, Next, READ, READ_COUNTED, Read, UPDATE, UPDATE_COUNTED, UpdateIf, Uses, WRITE,
@@ -25,7 +25,7 @@ use crate::keys::elements::ElementName;
 pub(super) const COMMANDS: &[Command] = &[
     write("zadd", -4, ADD, |db, args| add(db, args, false))
         .quick()
-        .events(Events::Chosen(add_event)),
+        .events(EventRule::Chosen(add_event)),
     write("zincrby", 4, UPDATE, |db, args| add(db, args, true)).quick().event("zincr"),
     shrink("zrem", -3, WRITE, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), scores::remove))
@@ -34,8 +34,8 @@ pub(super) const COMMANDS: &[Command] = &[
     shrink("zremrangebyrank", 4, WRITE, |db, args| remove_range(db, args, By::Rank)),
     shrink("zremrangebyscore", 4, WRITE, |db, args| remove_range(db, args, By::Score)),
     shrink("zremrangebylex", 4, WRITE, |db, args| remove_range(db, args, By::Member)),
-    shrink("zpopmin", -2, UPDATE, |db, args| pop(db, args, false)).reach(POP_REACH),
-    shrink("zpopmax", -2, UPDATE, |db, args| pop(db, args, true)).reach(POP_REACH),
+    shrink("zpopmin", -2, UPDATE, |db, args| pop(db, args, false)).bound(POP_REACH),
+    shrink("zpopmax", -2, UPDATE, |db, args| pop(db, args, true)).bound(POP_REACH),
     write("bzpopmin", -3, POP_ANY, |db, args| pop_any(db, &Pop::one(args, false)?, flat))
         .quick()
         .event("zpopmin"),
@@ -45,9 +45,9 @@ pub(super) const COMMANDS: &[Command] = &[
     write("zmpop", -4, UPDATE_COUNTED, |db, args| {
         pop_any(db, &Pop::many(args, false, ENDS)?, nested)
     })
-    .events(Events::Chosen(pop_event)),
+    .events(EventRule::Chosen(pop_event)),
     write("bzmpop", -5, POP_COUNTED, |db, args| pop_any(db, &Pop::many(args, true, ENDS)?, nested))
-        .events(Events::Chosen(pop_event)),
+        .events(EventRule::Chosen(pop_event)),
     read("zcard", 2, READ, |db, args| Ok(open(db, args)?.length.into())).quick(),
     read("zscore", 3, READ, |db, args| Ok(score_each(db, args)?.pop().into())).quick(),
     read("zmscore", -3, READ, |db, args| score_each(db, args).map(Reply::array)),

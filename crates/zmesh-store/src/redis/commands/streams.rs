@@ -10,7 +10,7 @@ use super::super::args::Args;
 use super::super::batch::{self};
 use super::super::db::{Db, Kind, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, Reach, read, shrink, write};
+use super::command::{Command, WorkBound, read, shrink, write};
 use super::needs::{Keys, READ, Read, Streams, WRITE};
 use super::stream_id::{Id, Reading, interval, numbers, packed};
 use super::stream_progress::StreamExtent;
@@ -20,7 +20,7 @@ use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[
     // Without options, it does not trim.
-    write("xadd", -5, WRITE, add).reach(Reach::ArgumentsIf(|it| it == Some(b"*"))),
+    write("xadd", -5, WRITE, add).bound(WorkBound::ArgumentsIf(|it| it == Some(b"*"))),
     shrink("xdel", -3, WRITE, delete).quick(),
     shrink("xtrim", -4, WRITE, trim),
     write("xsetid", -3, WRITE, set_id),

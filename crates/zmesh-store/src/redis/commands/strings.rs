@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::super::args::{Args, float, integer, positions};
 use super::super::db::Db;
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, Events, read, write};
+use super::command::{Command, EventRule, read, write};
 use super::expiry::{FORMS, parse_expiry};
 use super::needs::{
     CountedPairs, Keys, Pair, Pairs, READ, READ_ALL, UPDATE, Update, UpdateIf, WRITE, Write,
@@ -33,8 +33,8 @@ pub(super) const COMMANDS: &[Command] = &[
     write("setnx", 3, UPDATE, set_if_absent).quick().event("set"),
     write("msetnx", -3, Keys(&[(Pairs, Update)]), set_if_absent).event("set"),
     write("getset", 3, UPDATE, get_and_set).quick().event("set"),
-    write("getdel", 2, UPDATE, get_and_delete).quick().events(Events::Generic("del")),
-    write("getex", -2, UPDATE, get_and_expire).quick().events(Events::Expiry),
+    write("getdel", 2, UPDATE, get_and_delete).quick().events(EventRule::Generic("del")),
+    write("getex", -2, UPDATE, get_and_expire).quick().events(EventRule::Expiry),
     write("append", 3, WRITE, |db, args| splice(db, args.word()?, None, args.word()?)).quick(),
     write("setrange", 4, WRITE, set_range).quick(),
     write("incr", 2, UPDATE, |db, args| add(db, args.word()?, 1)).quick().event("incrby"),
