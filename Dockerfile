@@ -5,7 +5,6 @@ WORKDIR /src
 COPY . .
 # The commit that `zmesh version` shows; the build context has no history.
 ARG ZMESH_COMMIT
-ENV CARGO_PROFILE_DIST_STRIP=debuginfo
 RUN cargo build -p zmesh --profile dist --features dist --locked
 
 # The base has the C and C++ runtimes. The binary has everything else, including the public root certificates.
