@@ -97,8 +97,8 @@ impl World {
         if page.nodes.is_empty() && !(page.is_full && page.revision > 0) {
             return false;
         }
-        self.pages = self.pages + 1;
-        self.bytes = self.bytes + page.encode().len();
+        self.pages += 1;
+        self.bytes += page.encode().len();
         assert_eq!(
             self.nodes.get_mut(requester).unwrap().table.offered(
                 responder,
