@@ -11,6 +11,7 @@ pub use crate::serve::{
 };
 pub use crate::values::has_ambiguous_unit;
 pub use zmesh_node::__private::{
-    MirrorRequest, Turns, has_peers, job_lost, split_job_payload, timing, via_legacy_relay,
+    MirrorRequest, Turns, first_policy, has_peers, job_lost, split_job_payload, timing,
+    via_legacy_relay,
 };
 pub use zmesh_protocol::codec::Wire;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::__private::{MirrorRequest, Turns, timing};
+use zmesh::__private::{MirrorRequest, Turns, first_policy, timing};
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
 
@@ -151,8 +151,11 @@ impl Node {
                     }
                 }
             };
+            let began = tokio::time::Instant::now();
             let joined = tokio::time::timeout(timeout.0, joined).await;
-            Ok(joined.unwrap_or_else(|_| Err(to.missing(&node)))?)
+            let peer = joined.unwrap_or_else(|_| Err(to.missing(&node)))?;
+            first_policy(&node, timeout.0.saturating_sub(began.elapsed())).await;
+            Ok(peer)
         })
     }
 

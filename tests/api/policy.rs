@@ -132,7 +132,8 @@ async fn a_node_keeps_its_copy_and_refuses_clients_if_it_is_damaged() {
     let node = start().start().unwrap();
     assert!(node.access().policy().is_pending());
     node.connect(cluster.node(0).address().unwrap().clone()).unwrap();
-    applies(&node, 1).await;
+    node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
+    assert_eq!(node.access().policy().revision(), 1, "a request to a client would be refused");
 }
 
 #[tokio::test]

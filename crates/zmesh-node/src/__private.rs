@@ -209,6 +209,11 @@ pub fn has_peers(node: &crate::node::Node) -> bool {
     node.has_peers()
 }
 
+/// Waits for the node's first copy of the access policy, if one is on its way.
+pub async fn first_policy(node: &crate::node::Node, limit: std::time::Duration) {
+    node.guard().first_policy(limit).await;
+}
+
 /// Publishes through a peer while some subscriber can only be reached that way.
 pub fn via_legacy_relay(publish: Publish) -> Publish {
     publish.via_legacy_relay()

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -18,6 +19,9 @@ mod denials;
 
 pub use denials::Denial;
 pub(crate) use denials::Denials;
+
+/// How long an operation waits for the node's first copy of the policy.
+pub(crate) const POLICY_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct PolicyGuard {
@@ -47,6 +51,14 @@ impl PolicyGuard {
 
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Policy>> {
         self.policy.subscribe()
+    }
+
+    /// Waits for the first copy of the policy, if one is on its way. Until it arrives, the node
+    /// refuses every message to or from a client.
+    pub(crate) async fn first_policy(&self, limit: Duration) {
+        let mut policies = self.changes();
+        let arrived = policies.wait_for(|policy| !policy.is_pending());
+        tokio::time::timeout(limit.min(POLICY_WAIT), arrived).await.ok();
     }
 
     /// Publishes a policy that the core already has.

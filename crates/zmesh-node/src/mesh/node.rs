@@ -375,7 +375,8 @@ impl Node {
     /// Waits until at least `wanted` matching peers have joined, and returns all matching peers.
     ///
     /// [`Filter::any`] does not count the nodes of this site that are reached through a relay, so
-    /// that a client which waits for three members is not misled by other clients.
+    /// that a client which waits for three members is not misled by other clients. If the cluster
+    /// has an access policy, this also waits up to a second for the node's first copy of it.
     ///
     /// # Errors
     ///
@@ -417,8 +418,12 @@ impl Node {
                 }
             }
         };
+        let began = self.clock().now();
         let late = |_| Err(WaitError::Timeout { joined: joined().0, wanted, after: timeout });
-        tokio::time::timeout(timeout, wait).await.unwrap_or_else(late)
+        let peers = tokio::time::timeout(timeout, wait).await.unwrap_or_else(late)?;
+        let waited = self.clock().now().saturating_since(began);
+        self.guard().first_policy(timeout.saturating_sub(waited)).await;
+        Ok(peers)
     }
 
     // ---- the node itself -------------------------------------------------------------------

@@ -24,6 +24,7 @@ use super::screening::Screening;
 use super::turns::Turns;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
 use crate::error::ErrorCode;
+use crate::guard::POLICY_WAIT;
 use crate::id::{Incarnation, NodeId};
 use crate::node::distance::{Distance, Reach};
 use crate::node::{
@@ -47,9 +48,7 @@ use zmesh_base::SmallMap;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long messages for clients wait for a node's first copy of the policy, and how often they
-/// check for it.
-const POLICY_WAIT: Duration = Duration::from_secs(1);
+/// How often messages for clients check for a node's first copy of the policy.
 const POLICY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often messages and subscriptions check for the first routes of a relay.
 const ROUTES_POLL_INTERVAL: Duration = Duration::from_millis(2);
