@@ -36,7 +36,7 @@ class DevelopmentCluster:
         if file is None:
             return None
         if not file.exists():  # Released programs ignore the variable.
-            _log.warning("ZMESH_CLUSTER_DIR has no cluster, so the default address is used: %s", named)
+            _log.warning("ZMESH_CLUSTER_DIR has no cluster in %s, so the default address is used", named)
             return None
         try:
             state = json.loads(file.read_bytes())

@@ -10,6 +10,7 @@
 //! Problems are reported only when a command connects, since many commands never do.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -49,8 +50,8 @@ impl Development {
         match directory() {
             None => Self::in_other_directory(defaults),
             // A script may export the variable for all its steps, and use `zmesh serve` in some.
-            Some(dir) if !dir.join(STATE_FILE).exists() => Self::Bypassed(format!(
-                "ZMESH_CLUSTER_DIR has no cluster, so the default address is used: {}",
+            Some(dir) if is_missing(&dir.join(STATE_FILE)) => Self::Bypassed(format!(
+                "ZMESH_CLUSTER_DIR has no cluster in {}, so the default address is used",
                 dir.display()
             )),
             Some(dir) => Self::open(dir),
@@ -197,6 +198,12 @@ pub(crate) fn directory() -> Option<PathBuf> {
 
 fn named_directory() -> Option<PathBuf> {
     std::env::var_os("ZMESH_CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
+/// A file that cannot be examined, for example for lack of permission, may well exist.
+fn is_missing(path: &Path) -> bool {
+    fs::metadata(path)
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound))
 }
 
 /// Another user's file in the working directory could lead commands to that user's cluster.

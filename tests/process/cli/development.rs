@@ -193,6 +193,10 @@ fn named_directory_without_a_cluster_leads_to_the_default_ports() {
     let run = machine.run("b", "kv get owner ZMESH_CLUSTER_DIR=empty");
     assert_eq!(run.stdout, "a");
     assert_says(&run, "ZMESH_CLUSTER_DIR has no cluster");
+
+    // A directory that cannot be entered may have a cluster. Permissions would not stop root.
+    std::os::unix::fs::symlink("cycle", machine.home.path().join("b/cycle")).unwrap();
+    assert_says(&machine.exits(3, "b", "kv get owner ZMESH_CLUSTER_DIR=cycle"), "cannot read");
 }
 
 #[test]
