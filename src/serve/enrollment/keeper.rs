@@ -179,6 +179,7 @@ impl RecordKeeper {
             }
             amend_policy(&access, vec![LedgerStep::MarkDerived(present.clone())], Vec::new())
                 .await?;
+            tracing::info!(keys = present.len(), "recorded the keys that derive from the secret");
         }
         self.marked = present;
         Ok(())

@@ -398,8 +398,8 @@ async fn name_returns_to_a_cluster_from_one_secret() {
     };
     ["a", "b", "c"].into_iter().for_each(|name| machines.serve(name, &flags(name)));
     machines.voters(3).await;
-    until("all have an identity", async || {
-        (machines.ok("access list").matches("peer").count() == 3).then_some(())
+    until("the store knows that the keys are derived", async || {
+        machines.log("a").contains("derive from the secret keys=3").then_some(())
     })
     .await;
     machines.ok("member remove c");
