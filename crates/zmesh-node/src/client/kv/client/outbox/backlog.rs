@@ -1,15 +1,17 @@
 //! The public form of a [`TopicBacklog`].
 //!
 //! It is a type of its own because the released `Backlog::local` takes a `Replica`, which
-//! `zmesh-commands` cannot name.
+//! `zmesh-commands` cannot name. The release implements `Wire` for it too.
 
+use crate::codec::{Key, Name, NonDefault, Wire};
 use crate::kv::command::outbox::{BacklogList, TopicBacklog};
 
 /// What the outbox holds for one topic.
-#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize, Wire)]
 #[non_exhaustive]
 pub struct Backlog {
     /// The topic.
+    #[wire(with = Name)]
     pub topic: String,
     /// The number of records that wait to be appended.
     pub records: u64,
@@ -22,6 +24,7 @@ pub struct Backlog {
     /// Whether a feed is still copying its initial keys to the topic.
     pub is_copying: bool,
     /// Why the log does not accept the oldest record or acknowledgement, if it has refused it.
+    #[wire(with = NonDefault<Key>)]
     pub blocked: Option<String>,
 }
 
