@@ -1,7 +1,7 @@
 //! Decides which batches of Redis commands need a trial to tell whether they are slow.
 //!
 //! Slowness is counted: a batch runs on a draft until it has done `SLOW_STEPS`. That doubles its
-//! cost, so this module spares the batches that cannot do as much, by each command's [`WorkBound`].
+//! cost, so this module spares the batches that cannot do as much, by each command's `WorkBound`.
 //!
 //! Every batch is examined on every replica, so only those that need a trial are decoded.
 //!
