@@ -40,7 +40,7 @@
 //!
 //! # Limits
 //!
-//! A node has up to 10,000 subscriptions, and serves up to 250,000 subscriptions of other nodes.
+//! A node has up to 200,000 subscriptions, and serves up to 500,000 subscriptions of other nodes.
 //! Each [added pattern](Subscription::add) counts as one.
 
 mod allowance;
