@@ -340,9 +340,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         let now = self.shared.clock.now();
         self.publisher.turned(now, self.syncing.as_ref());
         self.core.turn(now);
-        if self.status_due <= now || self.core.is_disk_full() {
-            *self.shared.shortage.lock() = self.core.shortage();
-        }
+        *self.shared.shortage.lock() = self.core.shortage();
         if self.status_due <= now {
             self.status_due = now + STATUS_INTERVAL;
             self.shared.cache_status(self.status());

@@ -67,6 +67,8 @@ pub struct DiskShortage {
     pub is_full: bool,
     /// Whether the last snapshot did not fit.
     pub lacks_snapshot_space: bool,
+    /// The index of the snapshot that is being written.
+    pub snapshot_in_progress: Option<u64>,
 }
 
 /// Whether the local disk has space for more entries.
@@ -231,16 +233,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.space.is_full
-    }
-
     pub(crate) fn shortage(&self) -> DiskShortage {
         DiskShortage {
             is_short: self.space.is_node_low || self.consensus.is_any_low(),
             awaits_relocation: self.awaits_relocation(),
             is_full: self.space.is_full,
             lacks_snapshot_space: self.snapshots.was_refused(),
+            snapshot_in_progress: self.snapshots.in_progress(),
         }
     }
 

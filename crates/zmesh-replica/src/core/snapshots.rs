@@ -204,6 +204,11 @@ impl SnapshotKeeper {
         }
     }
 
+    /// The index of the snapshot that is being written.
+    pub(super) fn in_progress(&self) -> Option<u64> {
+        self.writing.map(|(point, _)| point.index)
+    }
+
     pub(super) fn was_refused(&self) -> bool {
         self.refused.is_some()
     }

@@ -24,36 +24,68 @@ const GAIN_BYTES_MIN: u64 = 2 << 20;
 /// Each relocation is complete in itself, so a step can be cancelled anywhere.
 #[derive(Default)]
 pub(super) struct Reclaimer {
-    /// The log index below which the current pass relocates.
-    pass: Option<u64>,
+    pass: Option<Pass>,
     /// The log bytes that the last pass has left besides the records, for each MiB of them. They are
     /// the overhead of the entries, which no further pass frees.
     overhead_per_mib: u64,
+}
+
+/// A relocation of all records.
+#[derive(Clone, Copy)]
+struct Pass {
+    /// The log index below which it relocates.
+    end: u64,
+    /// The bytes of the records at its start.
+    retained: u64,
+}
+
+impl Reclaimer {
+    /// Whether a pass would free enough space.
+    fn pays(&self, report: &DiskReport) -> bool {
+        let overhead = self.overhead_per_mib * (report.retained >> 20);
+        let gain = report.log.saturating_sub(report.retained + overhead);
+        gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN)
+    }
+
+    fn finish(&mut self, pass: Pass, report: &DiskReport) {
+        // Records that were dropped after their relocation are no overhead: a further pass frees them.
+        let relocated = pass.retained.max(report.retained);
+        let overhead = report.log.saturating_sub(relocated + GAIN_BYTES_MIN / 2);
+        self.pass = None;
+        self.overhead_per_mib = overhead / (relocated >> 20).max(1);
+    }
 }
 
 impl LeaderTask for Reclaimer {
     const NAME: &'static str = "reclaiming disk space";
 
     async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
-        let Some(end) = self.pass else {
+        let Some(pass) = self.pass else {
             tokio::time::sleep(INTERVAL).await;
             let shortage = leader.shortage();
             if shortage.is_short {
-                let (index, report) = report(leader).await?;
-                let overhead = self.overhead_per_mib * (report.retained >> 20);
-                let gain = report.log.saturating_sub(report.retained + overhead);
-                let pays = gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN);
-                self.pass = (pays || shortage.awaits_relocation).then_some(index);
+                let (end, report) = report(leader).await?;
+                let is_due = self.pays(&report) || shortage.awaits_relocation;
+                self.pass = is_due.then_some(Pass { end, retained: report.retained });
             }
             return Ok(());
         };
-        if !relocate_below(leader, end).await? {
-            let (_, DiskReport { retained, log, .. }) = report(leader).await?;
-            let overhead = log.saturating_sub(retained + GAIN_BYTES_MIN / 2);
-            self.pass = None;
-            self.overhead_per_mib = overhead / (retained >> 20).max(1);
+        finish_snapshot(leader).await;
+        if !relocate_below(leader, pass.end).await? {
+            self.finish(pass, &report(leader).await?.1);
         }
         Ok(())
+    }
+}
+
+/// Waits for the snapshot that is being written, if any.
+///
+/// The disk's reserve includes the longest stretch of the log between two snapshots. A relocation
+/// that outran a slow snapshot would lengthen it, and so take away the space that it has freed.
+async fn finish_snapshot(leader: &Leader) {
+    let Some(index) = leader.shortage().snapshot_in_progress else { return };
+    while leader.shortage().snapshot_in_progress == Some(index) {
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -78,4 +110,32 @@ async fn report(leader: &Leader) -> Result<(u64, DiskReport), TaskError> {
     let applied = leader.replica()?.read_stale(GetDiskReport {}.request()?).await?;
     let report = <GetDiskReport as Row>::Reply::decode(applied.response);
     Ok((applied.index + 1, report.map_err(|_| "the disk report is malformed")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(retained_mib: u64, log_mib: u64) -> DiskReport {
+        DiskReport { retained: retained_mib << 20, log: log_mib << 20, growing: Vec::new() }
+    }
+
+    fn after_pass(retained_mib: u64, end: &DiskReport) -> Reclaimer {
+        let mut reclaimer = Reclaimer::default();
+        reclaimer.finish(Pass { end: 1, retained: retained_mib << 20 }, end);
+        reclaimer
+    }
+
+    #[test]
+    fn overhead_of_small_records_starts_no_further_pass() {
+        let end = report(60, 80);
+        assert!(Reclaimer::default().pays(&end));
+        assert!(!after_pass(60, &end).pays(&end));
+    }
+
+    #[test]
+    fn records_that_were_dropped_during_a_pass_start_another() {
+        let end = report(40, 60);
+        assert!(after_pass(60, &end).pays(&end));
+    }
 }
