@@ -24,7 +24,7 @@ const GAIN_BYTES_MIN: u64 = 2 << 20;
 /// Each relocation is complete in itself, so a step can be cancelled anywhere.
 #[derive(Default)]
 pub(super) struct Reclaimer {
-    pass: Option<Pass>,
+    pass: Option<RelocationPass>,
     /// The log bytes that the last pass has left besides the records, for each MiB of them. They are
     /// the overhead of the entries, which no further pass frees.
     overhead_per_mib: u64,
@@ -32,7 +32,7 @@ pub(super) struct Reclaimer {
 
 /// A relocation of all records.
 #[derive(Clone, Copy)]
-struct Pass {
+struct RelocationPass {
     /// The log index below which it relocates.
     end: u64,
     /// The bytes of the records at its start.
@@ -47,7 +47,7 @@ impl Reclaimer {
         gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN)
     }
 
-    fn finish(&mut self, pass: Pass, report: &DiskReport) {
+    fn finish(&mut self, pass: RelocationPass, report: &DiskReport) {
         // Records that were dropped after their relocation are no overhead: a further pass frees them.
         let relocated = pass.retained.max(report.retained);
         let overhead = report.log.saturating_sub(relocated + GAIN_BYTES_MIN / 2);
@@ -66,7 +66,7 @@ impl LeaderTask for Reclaimer {
             if shortage.is_short {
                 let (end, report) = report(leader).await?;
                 let is_due = self.pays(&report) || shortage.awaits_relocation;
-                self.pass = is_due.then_some(Pass { end, retained: report.retained });
+                self.pass = is_due.then_some(RelocationPass { end, retained: report.retained });
             }
             return Ok(());
         };
@@ -122,7 +122,7 @@ mod tests {
 
     fn after_pass(retained_mib: u64, end: &DiskReport) -> Reclaimer {
         let mut reclaimer = Reclaimer::default();
-        reclaimer.finish(Pass { end: 1, retained: retained_mib << 20 }, end);
+        reclaimer.finish(RelocationPass { end: 1, retained: retained_mib << 20 }, end);
         reclaimer
     }
 
