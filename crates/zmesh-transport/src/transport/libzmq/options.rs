@@ -1,11 +1,16 @@
 //! Shell: All libzmq socket options, in one place.
 //!
 //! libzmq's defaults do not suit a mesh: it lingers forever, queues for disconnected peers, does
-//! not limit message size, waits thirty seconds for a handshake, sends no heartbeats and does not
-//! back off.
+//! not limit message size, waits thirty seconds for a handshake and does not back off.
 //!
-//! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no
-//! setter for it. Instead, heartbeats close an unresponsive connection after the idle timeout.
+//! libzmq aborts the process in two situations, which these options avoid. Both begin when a receive
+//! queue is full, so that libzmq stops reading from the connection:
+//!
+//! - If the connection then fails, the timer of a ZMTP heartbeat writes to it (libzmq issue 4767). So
+//!   heartbeats stay off. The mesh's own pings and TCP keepalive detect a dead connection. A peer's
+//!   ping can do the same, which `vendor/zmq-sys/unity.sh` prevents.
+//! - If the queue outlives the connection, the next connection is told to resume reading although it
+//!   has never stopped (issue 3937). With `ZMQ_IMMEDIATE`, each connection has a queue of its own.
 
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::idle::IdleTimeout;
@@ -17,8 +22,6 @@ const BACKLOG: i32 = 128;
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 /// ZMTP handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE_MS: i32 = 3_000;
-/// Time between ZMTP pings, which detect a broken network path but not a stuck peer.
-const HEARTBEAT_MS: i32 = 1_000;
 /// The initial reconnect delay.
 pub(super) const RECONNECT_MS: i32 = 100;
 /// The maximum reconnect delay.
@@ -36,8 +39,7 @@ const KEEPALIVE_IDLE_MAX: i32 = 32_767;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ZmqSettings {
     pub(super) limits: Options,
-    /// How long a ZMTP ping may stay unanswered. libzmq does not count a partly received message as
-    /// activity, so this also limits how long one message may take to arrive.
+    /// How long a connection may be silent before TCP keepalive probes it.
     pub(super) idle_timeout: IdleTimeout,
 }
 
@@ -87,9 +89,6 @@ pub(super) fn configure(
     let bytes_max = options.limits.message_bytes_max.saturating_add(extra);
     socket.set_maxmsgsize(i64::try_from(bytes_max).unwrap_or(i64::MAX))?;
     socket.set_handshake_ivl(HANDSHAKE_MS)?;
-    socket.set_heartbeat_ivl(HEARTBEAT_MS)?;
-    socket.set_heartbeat_timeout(idle_ms)?;
-    socket.set_heartbeat_ttl(i32::from(options.idle_timeout.ttl_tenths()) * 100)?;
     socket.set_reconnect_ivl(RECONNECT_MS)?;
     socket.set_reconnect_ivl_max(RECONNECT_MAX_MS)?;
     socket.set_connect_timeout(CONNECT_TIMEOUT_MS)?;
@@ -155,9 +154,7 @@ mod tests {
                 (socket.get_sndhwm(), 77),
                 (socket.get_rcvhwm(), 77),
                 (socket.get_handshake_ivl(), 3_000),
-                (socket.get_heartbeat_ivl(), 1_000),
-                (socket.get_heartbeat_timeout(), 10_000),
-                (socket.get_heartbeat_ttl(), 10_000),
+                (socket.get_heartbeat_ivl(), 0),
                 (socket.get_reconnect_ivl(), 100),
                 (socket.get_reconnect_ivl_max(), 1_000),
                 (socket.get_connect_timeout(), 3_000),
@@ -176,23 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_follow_the_idle_timeout() {
-        for (seconds, expected) in [
-            (3, [10_000, 10_000, 10]),
-            (60, [60_000, 60_000, 60]),
-            (66, [66_000, 0, 66]),
-            (u64::MAX, [i32::MAX, 0, KEEPALIVE_IDLE_MAX]),
-        ] {
+    fn keepalive_follows_the_idle_timeout() {
+        for (seconds, expected) in [(3, 10), (60, 60), (u64::MAX, KEEPALIVE_IDLE_MAX)] {
             let socket = ::zmq::Context::new().socket(::zmq::ROUTER).unwrap();
             let idle_timeout = IdleTimeout::at_least(std::time::Duration::from_secs(seconds));
             let options = ZmqSettings { limits: Options::default(), idle_timeout };
             configure(&socket, SocketPurpose::Listener, Mechanism::Null, &options).unwrap();
-            let read = [
-                socket.get_heartbeat_timeout(),
-                socket.get_heartbeat_ttl(),
-                socket.get_tcp_keepalive_idle(),
-            ];
-            assert_eq!(read.map(Result::unwrap), expected, "{seconds} s");
+            assert_eq!(socket.get_tcp_keepalive_idle(), Ok(expected), "{seconds} s");
         }
     }
 

@@ -247,3 +247,28 @@ async fn refused_inproc_name_stays_with_its_owner() {
     dialer.dial(LinkId(1), &address, routing_id(1)).unwrap();
     assert_eq!(next(&mut dialer).await, Event::Ready { link: LinkId(1) });
 }
+
+/// libzmq stops reading while its queue is full, and forgets the socket if that fails meanwhile. It
+/// must not answer a ping that it finds in its buffer afterwards.
+#[tokio::test]
+async fn ping_behind_a_full_queue_of_a_broken_connection_does_not_abort() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let mut listener = ZmqTransport::new(Options { queue_messages_max: 4, ..Options::default() });
+    let address = listener.bind(&"tcp://127.0.0.1:0".parse().unwrap()).unwrap();
+    let Address::Tcp { port, .. } = address else { unreachable!() };
+    let mut peer = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let greeting = [&b"\xff\0\0\0\0\0\0\0\0\x7f\x03\x01NULL"[..], &[0; 48]].concat();
+    let ready = b"\x04\x39\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\x10";
+    peer.write_all(&[&greeting, &ready[..], &routing_id(1).0].concat()).await.unwrap();
+    // The rest of the handshake stays unread, so closing the socket resets the connection.
+    peer.read_exact(&mut [0; 65]).await.unwrap();
+    let messages = b"\0\x01m".repeat(50);
+    peer.write_all(&[&messages[..], b"\x04\x07\x04PING\0\0"].concat()).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    drop(peer);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    for _ in 0..50 {
+        assert!(matches!(next(&mut listener).await, Event::Message { .. }));
+    }
+}
