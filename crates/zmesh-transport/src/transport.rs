@@ -237,6 +237,14 @@ impl RoutingId {
         self
     }
 
+    /// Whether both are connections of one incarnation, and this one was opened first.
+    pub fn is_older_than(self, other: Self) -> bool {
+        let age = |Self([.., a, b, c, d, e, f]): Self| {
+            (u32::from_le_bytes([a, b, c, d]), u16::from_le_bytes([e, f]))
+        };
+        self.0[..10] == other.0[..10] && age(self) < age(other)
+    }
+
     /// Parses a received routing id; `None` if it is not in zmesh's format.
     pub fn from_wire(bytes: &[u8]) -> Option<Self> {
         let bytes: [u8; Self::BYTES] = bytes.try_into().ok()?;

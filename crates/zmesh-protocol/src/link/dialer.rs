@@ -138,6 +138,24 @@ impl Dialer {
         left + self.heartbeat.takeover_after() <= self.heartbeat.ghost_timeout
     }
 
+    /// Ends the link because the listener is silent, and starts a new handshake.
+    pub fn give_up(&mut self, now: Time) {
+        if self.listener().is_some() {
+            self.leave(LeaveReason::Ghost);
+            self.schedule_handshake(now, Duration::ZERO);
+            self.timeout(now);
+        }
+    }
+
+    /// Says goodbye, and repeats the handshake after `wait`.
+    pub fn step_aside(&mut self, now: Time, wait: Duration) {
+        if self.listener().is_some() {
+            self.send(System::Goodbye);
+            self.leave(LeaveReason::Stopped);
+            self.schedule_handshake(now, wait);
+        }
+    }
+
     /// Whether the link has ended: it was closed, permanently refused or stopped.
     pub fn is_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended)
@@ -336,9 +354,7 @@ impl Dialer {
             joined.ghost_at = joined.ghost_at.max(now + self.heartbeat.ping_interval);
         }
         if now >= joined.ghost_at {
-            self.leave(LeaveReason::Ghost);
-            self.schedule_handshake(now, Duration::ZERO);
-            self.timeout(now);
+            self.give_up(now);
         } else if now >= joined.ping_at {
             joined.ping_at = next_ping;
             self.pings += 1;

@@ -4,7 +4,7 @@
 //! every node dials every address that it learns. Addresses from the application (seeds) are dialed
 //! forever. Any other address is dropped once it has been both unreachable and absent from gossip
 //! for [`FORGET_AFTER`]. While no seed answers, the last lost links are the only way back into the
-//! mesh, so their addresses are kept.
+//! mesh, so their addresses are kept. A node that has stopped in order may only be down for maintenance.
 //!
 //! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip
 //! after the ghost timeout (the timeout for a silent peer), and stale entries cannot circulate
@@ -191,10 +191,20 @@ impl Discovery {
         self.avoided.contains(address)
     }
 
-    /// Records that the node which has just left this address will not return.
+    /// Whether the application has named an address that may lead to another node of this site.
+    pub fn has_seeds(&self) -> bool {
+        self.seeds().next().is_some()
+    }
+
+    fn seeds(&self) -> impl Iterator<Item = &DialTarget> {
+        let seeds = self.targets.iter().filter(|(at, it)| it.is_wanted() && !self.is_outside(at));
+        seeds.map(|(_, seed)| seed)
+    }
+
+    /// Records that the node which has just left this address has stopped in order.
     pub fn said_goodbye(&mut self, address: &Address) {
         if let Some(target) = self.targets.get_mut(address) {
-            target.lost = None;
+            target.has_stopped = true;
         }
     }
 
@@ -319,6 +329,7 @@ impl Discovery {
                 target.node = Some(peer.node.clone());
                 target.state = State::Linked;
                 target.lost = None;
+                target.has_stopped = false;
                 self.linked.entry(peer.node.clone()).or_default().up = true;
             }
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
@@ -450,7 +461,10 @@ impl Discovery {
     fn forget(&mut self, now: Time) {
         let over = |target: &DialTarget| target.forget_at().is_some_and(|at| now >= at);
         if self.targets.values().any(over) && self.is_stranded() {
+            // The first node of a mesh has no seed, and is not cut off while others dial it.
+            let is_cut_off = self.linked.is_empty() || self.has_seeds();
             let lost = self.targets.values_mut().filter(|it| it.lost.is_some() && !it.seed);
+            let lost = lost.filter(|it| is_cut_off || !it.has_stopped);
             let mut lost = Vec::from_iter(lost.filter(|it| !it.is_reached(&self.linked)));
             lost.sort_by_key(|target| target.lost);
             lost.into_iter().rev().take(WAYS_BACK_MAX).for_each(|target| target.mentioned = now);
@@ -462,9 +476,7 @@ impl Discovery {
 
     /// Whether no seed connects this node to the mesh.
     fn is_stranded(&self) -> bool {
-        let mut seeds =
-            self.targets.iter().filter(|(at, it)| it.is_wanted() && !self.is_outside(at));
-        !seeds.any(|(_, seed)| seed.is_reached(&self.linked))
+        !self.seeds().any(|seed| seed.is_reached(&self.linked))
     }
 
     /// Dials what is due. Returns the time until which further gossiped addresses wait, unless a
@@ -642,8 +654,9 @@ struct DialTarget {
     /// The node at this address, learned from the handshake or else from gossip.
     node: Option<NodeId>,
     mentioned: Time,
-    /// When its link ended without a goodbye.
+    /// When its link ended, and whether that was with a goodbye.
     lost: Option<Time>,
+    has_stopped: bool,
     state: State,
 }
 
@@ -683,6 +696,7 @@ impl DialTarget {
             node: None,
             mentioned: now,
             lost: None,
+            has_stopped: false,
             state: State::Waiting { dial_at: now },
         }
     }

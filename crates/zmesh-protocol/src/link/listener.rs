@@ -12,7 +12,8 @@
 //! |---|---|---|
 //! | no peer | | accepted |
 //! | the same incarnation, same route | | accepted again; no join or leave |
-//! | the same incarnation, other route | | `Left(ConnectionLost)`, `Joined` |
+//! | the same incarnation, newer route | not silent | ignored: it was sent before that route's |
+//! | the same incarnation, other route | otherwise | `Left(ConnectionLost)`, `Joined` |
 //! | another incarnation | the handshake is from one that it has replaced | refused, `Stale` |
 //! | another incarnation | silent for 1.5 ping intervals, and after a probe | `Left(Superseded)`, `Joined` |
 //! | another incarnation | otherwise | refused, `DuplicateId`; the holder is probed |
@@ -174,6 +175,11 @@ impl Listener {
         })
     }
 
+    /// Removes the peer on this route as at the ghost timeout, because its link is known to be broken.
+    pub fn give_up(&mut self, route: RoutingId) {
+        self.leave(route, LeaveReason::Ghost);
+    }
+
     /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that
     /// node. The previous holder cannot take the name from it.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
@@ -235,6 +241,13 @@ impl Listener {
     }
 
     fn hello(&mut self, now: Time, route: RoutingId, greeting: Greeting) {
+        // After a pause, the connections are read in turn, so an abandoned one can come last.
+        if let Some((holder, _)) = self.peer(&greeting.node)
+            && route.is_older_than(holder)
+            && !self.is_silent(now, holder)
+        {
+            return;
+        }
         match self.admit(now, route, &greeting) {
             Err(reason) => {
                 self.refuse(route, greeting.node.clone(), reason);

@@ -135,6 +135,8 @@ pub struct SendQueue {
     /// When an envelope, or a part of one, last arrived.
     #[doc(hidden)]
     pub heard: Time,
+    /// Whether a request or tick was queued since then.
+    pub is_unanswered: bool,
     lateness: Lateness,
 }
 
@@ -158,6 +160,7 @@ impl SendQueue {
             sequence_in: None,
             tick_count: TickCount::default(),
             heard: Time::ZERO,
+            is_unanswered: false,
             rate: Rate::default(),
             lateness: Lateness::default(),
         }
@@ -200,6 +203,13 @@ impl SendQueue {
     #[inline]
     pub fn lateness(&mut self, now: Time, sent_ms: u32) -> Duration {
         self.lateness.note(now, sent_ms)
+    }
+
+    /// Records that an envelope, or a part of one, has arrived.
+    #[inline]
+    pub fn note_heard(&mut self, now: Time) {
+        self.heard = now;
+        self.is_unanswered = false;
     }
 
     /// The number of queued messages.

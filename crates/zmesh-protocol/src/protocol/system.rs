@@ -89,6 +89,22 @@ pub fn encode_gossip(peers: &[&KnownPeer], discoverable: &[&KnownPeer]) -> Vec<u
     if discoverable.is_empty() { to_array(&(peers,)) } else { to_array(&(peers, discoverable)) }
 }
 
+/// Like [`encode_gossip`], for the answer of a seed to a node that listens. A third list names the
+/// subscribers that only dial.
+pub fn encode_seed_gossip(
+    peers: &[&KnownPeer],
+    discoverable: &[&KnownPeer],
+    subscribers: &[NodeId],
+) -> Vec<u8> {
+    to_array(&(peers, discoverable, subscribers))
+}
+
+/// The third list of [`encode_seed_gossip`], if the payload has one.
+pub fn dialing_subscribers(gossip: &[u8]) -> Vec<NodeId> {
+    let lists = decode_known::<(IgnoredAny, IgnoredAny, Vec<NodeId>)>(gossip);
+    lists.map(|(.., subscribers)| subscribers).unwrap_or_default()
+}
+
 /// The second list of [`encode_gossip`], if the payload has one.
 #[doc(hidden)]
 pub fn discoverable(gossip: &[u8]) -> Vec<KnownPeer> {

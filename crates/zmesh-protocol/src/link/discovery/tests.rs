@@ -186,7 +186,7 @@ fn gossiped_addresses_expire_and_seeds_do_not() {
 }
 
 /// A link that is up is kept even if its node is never mentioned. Its address is kept for a minute
-/// after its node has said goodbye.
+/// after its node has said goodbye, while others dial this node.
 #[test]
 fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     let mut node = discovery();
@@ -195,6 +195,13 @@ fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     join_up(&mut node, 1.0, "a", "a");
     let gossip = run(&mut node, 500.0);
     assert!(gossip.iter().all(|(_, output)| output == "tell a"), "{gossip:?}");
+    let peer = PeerInfo {
+        node: "client".parse().unwrap(),
+        incarnation: Incarnation(1),
+        address: None,
+        labels: Labels::new(),
+    };
+    feed(&mut node, 500.0, Input::Joined { dialed: None, peer });
     leave_up(&mut node, 500.0, "a", "a");
     node.said_goodbye(&"inproc://a".parse().unwrap());
     let hung_up: Vec<_> =

@@ -444,3 +444,12 @@ fn lost_peer_labels_are_requested_again() {
         "the labels are up to date"
     );
 }
+
+/// After a pause, the listener reads the dialer's abandoned connection and its new one in turn.
+#[test]
+fn handshake_of_an_older_connection_evicts_no_active_newer_one() {
+    let mut listener = listener();
+    assert_eq!(changes(&hello(&mut listener, 0.0, "a", (7, 256))), ["+a"]);
+    assert_eq!(hello(&mut listener, 0.1, "a", (7, 1)), []);
+    assert_eq!(changes(&hello(&mut listener, 5.0, "a", (7, 1))), ["-a connection_lost", "+a"]);
+}
