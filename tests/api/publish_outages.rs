@@ -104,8 +104,8 @@ async fn late_confirmation_is_a_possible_gap_only_if_the_node_has_published_sinc
 }
 
 #[tokio::test(start_paused = true)]
-async fn absent_subscriber_gets_its_messages_or_their_count_and_much_later_a_gap() {
-    for (absence, expected) in [(10, ["1 1 1", "-3"]), (400, ["?"; 2]), (2_000, ["?"; 2])] {
+async fn absent_subscriber_gets_a_gap_and_for_a_while_its_messages_or_their_count() {
+    for (absence, expected) in [(10, ["? 1 1 1", "-3 ?"]), (400, ["?"; 2]), (2_000, ["?"; 2])] {
         let world = World::new();
         let (node, station) = world.peer("worker").await;
         let mut plain = node.subscribe("jobs").await.unwrap();
@@ -198,11 +198,11 @@ async fn stalled_subscriber_blocks_the_publisher_once() {
     assert_eq!((sent, began.elapsed().as_secs()), (1_004, 1));
     let all = Vec::from_iter((0..1_000).map(|n| n.to_string()));
     assert_eq!(read(&mut other).await, all.join(" "));
-    assert_eq!(read(&mut sleeper).await, "0 1 2 3");
+    assert_eq!(read(&mut sleeper).await, "0 1 2 3 -996");
     let counts = Vec::from_iter(world.hub.subscribers().iter().map(|it| (it.sent, it.lost)));
     assert_eq!(counts, [(1_000, 0), (4, 996)]);
     assert_eq!(world.hub.publish("n", &1_000).await, Ok(2));
-    assert_eq!(read(&mut sleeper).await, "-996 1000");
+    assert_eq!(read(&mut sleeper).await, "1000");
 }
 
 #[tokio::test(start_paused = true)]

@@ -209,6 +209,15 @@ pub fn has_peers(node: &crate::node::Node) -> bool {
     node.has_peers()
 }
 
+/// The nodes that [`Node::request_all`](crate::node::Node::request_all) would ask.
+pub fn recipients(
+    node: &crate::node::Node,
+    filter: &crate::node::route::Filter,
+    subject: &str,
+) -> Vec<crate::id::NodeId> {
+    node.all(filter, crate::protocol::handlers::Verb::Request, subject)
+}
+
 /// Waits for the node's first copy of the access policy, if one is on its way.
 pub async fn first_policy(node: &crate::node::Node, limit: std::time::Duration) {
     node.guard().first_policy(limit).await;

@@ -3,17 +3,18 @@
 //! [`Node::subscribe`] subscribes a node to subjects, and [`Node::publish`] sends a message to all
 //! subscribers of its subject.
 //!
-//! - **The first message is not lost.** A subscription is established when every linked publisher
-//!   has confirmed it, except [unresponsive ones](Subscription::unconfirmed). A node that joins
-//!   later is notified immediately.
-//! - **Subscriptions survive a reconnect.** A publisher remembers a disconnected subscriber for
-//!   five minutes. When the subscriber returns, it is notified of how many messages it missed.
-//! - **Every loss is reported** to the subscriber at its position in the stream ([`Loss`]), and
-//!   counted at the publisher ([`Node::subscribers`]). A loss that nobody can count is reported as
-//!   a [possible gap](Loss::is_possible_gap).
-//! - Messages of one publisher arrive in order, each once. A node does not receive its own
-//!   messages, unless it opts in with [`Subscribe::echo`].
-//! - **A slow subscriber chooses** the overflow policy: [`OnSlow`]. Its queue is bounded.
+//! > A subscription gets each publisher's messages in order and at most once. While both
+//! > processes run, it misses none, unless a stated limit is exceeded. If it may have missed any,
+//! > it is notified immediately.
+//!
+//! - A subscription is established when every linked publisher has confirmed it, except
+//!   [unresponsive ones](Subscription::unconfirmed). A node that joins later is notified immediately.
+//! - A publisher keeps up to 32 MiB of unacknowledged messages, and remembers a disconnected
+//!   subscriber for five minutes.
+//! - A loss is reported to the subscriber at its position ([`Loss`]), and counted at the publisher
+//!   ([`Node::subscribers`]). One that nobody can count is a [possible gap](Loss::is_possible_gap).
+//! - A node does not receive its own messages, unless it opts in with [`Subscribe::echo`].
+//! - A slow subscriber chooses the overflow policy: [`OnSlow`]. Its queue is bounded.
 //!
 //! A message reaches the subscriptions that exist when it is published. To serve later subscribers,
 //! persist it in a topic of the log with [`Publish::keep`], and read it with
@@ -88,8 +89,8 @@ impl Node {
     /// Sends a message to all subscribers of its subject. Await the result to get the number of
     /// subscribers to which it was sent. Zero is not an error.
     ///
-    /// A queue group counts as one. Subscribers whose queue is full are not included, but the loss
-    /// is counted. Publishing waits only for subscribers that use [`OnSlow::Block`].
+    /// A queue group counts as one. An absent subscriber is not included, although it gets the
+    /// message when it returns. Publishing waits only for subscribers that use [`OnSlow::Block`].
     ///
     /// # Errors
     ///
@@ -108,12 +109,12 @@ impl Node {
         Publish::new(self.clone(), subject, self.raw(payload))
     }
 
-    /// Waits until the known subscribers' nodes have received what this node has published so far.
-    /// Returns the nodes that have not confirmed that within `limit`, and those that have
+    /// Waits until the known subscribers' nodes have acknowledged what this node has published so far.
+    /// Returns the nodes that have not done so within `limit`, and those that have
     /// [missed](Loss::Missed) a message since the previous call.
     ///
     /// No broker keeps messages for a subscriber that pauses or is cut off, so call this before the
-    /// program exits. A subscriber that has crashed looks the same, and takes the whole `limit`.
+    /// program exits. A subscriber that has crashed looks the same, but delays only the first call.
     /// Messages that were published [via](Publish::via) a peer are that peer's to deliver.
     ///
     /// # Cancel safety

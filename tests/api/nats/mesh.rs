@@ -206,8 +206,10 @@ async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() 
     publisher.disconnect(port.node.address().unwrap());
     port.node.disconnect(address);
     until("the outage", async || is_linked(false).await).await;
-    // The first is too large to be replayed.
-    publisher.publish_raw("a", bytes::Bytes::from(vec![0; 5 << 20])).await.unwrap();
+    // The publisher keeps only the last four.
+    for _ in 0..5 {
+        publisher.publish_raw("a", bytes::Bytes::from(vec![0; 7 << 20])).await.unwrap();
+    }
     publisher.publish("b", &1).await.unwrap();
     link();
     assert_eq!(other.receive().await, "MSG b 1 1|1");

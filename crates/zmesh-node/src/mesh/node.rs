@@ -58,7 +58,7 @@ pub(crate) use self::peers::{
     HOPS_MAX, HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL,
     POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote,
     RequiredLabel, SUBSCRIBES_LABEL, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
-    has_tunnels,
+    has_acknowledgements, has_tunnels,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;

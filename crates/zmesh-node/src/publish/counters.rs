@@ -14,7 +14,7 @@ pub struct Publications {
     pub published: u64,
     /// Copies of those messages that were sent to subscriptions.
     pub sent: u64,
-    /// Copies that were not sent, because the subscriber was disconnected or a queue was full.
+    /// Copies that were not sent, because the subscriber was away for too long or too slow.
     pub dropped: u64,
     /// Messages that arrived for this node's subscriptions.
     pub received: u64,

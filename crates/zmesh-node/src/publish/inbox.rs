@@ -1,19 +1,18 @@
-//! The message queue of one subscription, with reordering, loss detection and overflow policies.
+//! The message queue of one subscription, with loss reports and overflow policies.
 //!
 //! Each publisher counts the messages that it sends and drops, and includes both counts in each
-//! message. So a subscriber knows exactly how many are missing, and where. Two nodes may have two
-//! connections, so messages can be reordered when one of them joins: early messages wait briefly
-//! for their predecessors.
+//! message. Messages get here in order, so the counts show exactly how many are lost, and where.
 //!
 //! A subscription may have several patterns. Each is counted separately, as a [`PublisherFeed`],
 //! and all share one queue in arrival order.
 //!
-//! Pure: time enters as `now`.
+//! Pure.
 //!
 //! Invariant: the messages of one feed are delivered in the order in which they were sent, each
 //! once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::allowance::Allowance;
@@ -21,13 +20,7 @@ use super::counters::ReceivedTotals;
 use super::message::{Loss, Message};
 use super::wire::{ReadProgress, SentCounts};
 use crate::id::{Incarnation, NodeId};
-use crate::time::Time;
 
-/// How long an out-of-order message waits for its predecessors.
-const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of out-of-order messages per publisher. If more arrive, the missing predecessors
-/// are considered lost.
-const EARLY_MAX: usize = 1_024;
 /// The approximate memory overhead of a message, excluding subject and payload.
 const MESSAGE_BYTES: usize = 128;
 /// The maximum memory overhead of a message, including the longest subject and the largest headers.
@@ -66,6 +59,9 @@ pub(super) enum Undeliverable {
     /// It might have been allowed at another time.
     Lost,
 }
+
+/// A message that has arrived.
+pub(super) type ArrivedMessage = Result<Message, Undeliverable>;
 
 /// The queued messages and losses of one subscription.
 #[derive(Debug)]
@@ -111,27 +107,12 @@ struct FeedState {
     counts: SentCounts,
     /// The latest counts that the publisher reported.
     announced: SentCounts,
-    early: BTreeMap<u64, Early>,
-    early_bytes: usize,
-    /// When the current gap in the sequence was detected. The missing messages may still arrive.
-    incomplete: Option<Time>,
-    /// When the publisher was last asked for the missing messages. Their wait starts again then.
-    asked: Time,
     /// The number of this publisher's messages in the inbox.
     waiting: u64,
     lost: u64,
     /// Whether messages have not arrived since that was last [taken](Inbox::take_missed).
     has_missed: bool,
     reported: ReadProgress,
-}
-
-/// An out-of-order message, whose predecessors are missing.
-#[derive(Debug)]
-struct Early {
-    since: Time,
-    /// How many messages the publisher had dropped when it sent this message.
-    dropped: u64,
-    message: Message,
 }
 
 impl Inbox {
@@ -156,83 +137,92 @@ impl Inbox {
         }
     }
 
-    /// Adds a received message. `node` and `feed` identify the sender that maintains
-    /// `counts`, which may be a relay rather than the original publisher.
+    /// Adds a received message; those before it that have not arrived are lost. `node` and `feed`
+    /// identify the sender that maintains `counts`, which may be a relay.
+    #[inline]
     pub(super) fn receive(
         &mut self,
-        now: Time,
         node: &NodeId,
         feed: PublisherFeed,
         counts: SentCounts,
-        message: Message,
+        arrival: ArrivedMessage,
     ) {
-        if self.ended.is_some() {
-            return;
-        }
-        let source = self.source(feed, node);
-        // Ignore a message that was already declared lost: its successors may have been read.
+        let Some(source) = self.source(feed, node) else { return };
+        // Its successors may have been read.
         if counts.sent <= source.counts.sent {
             return;
         }
-        let is_next = counts == SentCounts { sent: source.counts.sent + 1, ..source.counts };
-        if is_next && source.announced == source.counts {
-            source.counts = counts;
-            source.announced = counts;
-            return self.push(feed, message);
+        let before = SentCounts { sent: counts.sent - 1, ..counts };
+        match arrival {
+            Ok(message) if source.counts == before && source.announced == before => {
+                source.counts = counts;
+                source.announced = counts;
+                self.push(feed, message);
+            }
+            arrival => self.receive_irregular(node, feed, before, arrival),
         }
-        source.announce(counts);
-        source.early_bytes += size(&message);
-        let early = Early { since: now, dropped: counts.dropped, message };
-        if let Some(twice) = source.early.insert(counts.sent, early) {
-            source.early_bytes -= size(&twice.message);
-        }
-        self.advance(now, feed);
     }
 
-    /// Passes over a message that must not be delivered. One that is out of order is reported like
-    /// any message that does not arrive.
-    pub(super) fn reject(
+    /// Handles a message that is not delivered, or that has missing ones before or after it.
+    #[cold]
+    fn receive_irregular(
         &mut self,
-        now: Time,
         node: &NodeId,
         feed: PublisherFeed,
-        counts: SentCounts,
-        rejection: Undeliverable,
+        before: SentCounts,
+        arrival: ArrivedMessage,
     ) {
-        if self.ended.is_some() {
-            return;
+        let Some(source) = self.source(feed, node) else { return };
+        source.announce(SentCounts { sent: before.sent + 1, ..before });
+        self.settle(node, feed, before);
+        let Some(source) = self.source(feed, node) else { return };
+        source.counts.sent += 1;
+        match arrival {
+            Ok(message) => self.push(feed, message),
+            Err(rejection) => {
+                source.lost += 1;
+                self.lossy.insert(feed.publisher, node.clone());
+                self.changed.insert(feed, node.clone());
+                self.push_missing(node.clone(), u64::from(rejection == Undeliverable::Lost));
+            }
         }
-        let source = self.source(feed, node);
-        // A publisher without the right must not advance the feed of another.
-        if source.node != *node {
-            return;
-        }
-        source.announce(counts);
-        if counts.sent.checked_sub(1) == Some(source.counts.sent) {
-            source.counts.sent = counts.sent;
-            source.incomplete = None;
-            source.lost += 1;
-            self.lossy.insert(feed.publisher, node.clone());
+        self.announce(node, feed, self.announced(feed));
+    }
+
+    /// Reports the messages up to these counts as lost, unless they have arrived.
+    pub(super) fn settle(&mut self, node: &NodeId, feed: PublisherFeed, counts: SentCounts) {
+        let Some(source) = self.source(feed, node) else { return };
+        let lost = counts.sent.saturating_sub(source.counts.sent);
+        let dropped = counts.dropped.saturating_sub(source.counts.dropped);
+        source.counts.sent += lost;
+        source.counts.dropped += dropped;
+        source.announce(source.counts);
+        source.lost += lost;
+        source.has_missed |= lost > 0 || dropped > 0;
+        if lost > 0 {
             self.changed.insert(feed, node.clone());
-            self.push_missing(node.clone(), u64::from(rejection == Undeliverable::Lost));
+            self.lossy.insert(feed.publisher, node.clone());
         }
-        self.advance(now, feed);
+        self.push_missing(node.clone(), lost.saturating_add(dropped));
     }
 
-    /// Records a publisher's counts, which show how many messages to expect.
-    pub(super) fn record_counts(
-        &mut self,
-        now: Time,
-        feed: PublisherFeed,
-        node: &NodeId,
-        counts: SentCounts,
-    ) {
-        if self.ended.is_none() && counts != SentCounts::default() {
-            let source = self.source(feed, node);
-            source.announce(counts);
-            source.asked = now;
-            self.advance(now, feed);
+    /// Records a publisher's counts, which show how many messages are still to come.
+    pub(super) fn announce(&mut self, node: &NodeId, feed: PublisherFeed, counts: SentCounts) {
+        if counts == SentCounts::default() {
+            return;
         }
+        let Some(source) = self.source(feed, node) else { return };
+        source.announce(counts);
+        if source.counts.sent == source.announced.sent {
+            let announced = source.announced;
+            self.settle(node, feed, announced);
+        }
+    }
+
+    /// Stops expecting the messages that a publisher has announced, because it has vanished.
+    pub(super) fn stop_expecting(&mut self, publisher: Incarnation) {
+        let feeds = self.sources.range_mut(feeds_of(publisher));
+        feeds.for_each(|(_, source)| source.announced = source.counts);
     }
 
     /// Reports that an unknown number of a publisher's messages may be missing.
@@ -245,33 +235,6 @@ impl Inbox {
             Some(_) => self.waiting.push_back(Item::Gap(node.clone())),
         }
         self.received.gaps += 1;
-    }
-
-    /// Declares messages lost that have not arrived in time.
-    pub(super) fn handle_timeout(&mut self, now: Time) {
-        let is_due = |source: &FeedState| source.due().is_some_and(|due| due <= now);
-        while let Some((feed, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
-            let feed = *feed;
-            self.skip(feed);
-            self.advance(now, feed);
-        }
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.sources.values().filter_map(FeedState::due).min()
-    }
-
-    /// Keeps waiting for the missing messages of the publishers that are about to replay them.
-    pub(super) fn await_replay(
-        &mut self,
-        now: Time,
-        is_asked: impl Fn(&NodeId, Incarnation) -> bool,
-    ) {
-        for (feed, source) in &mut self.sources {
-            if source.incomplete.is_some() && is_asked(&source.node, feed.publisher) {
-                source.asked = now;
-            }
-        }
     }
 
     /// The next message or loss.
@@ -313,9 +276,7 @@ impl Inbox {
 
     /// Whether a publisher has ever had a message for this subscription.
     pub(super) fn has_heard(&self, publisher: Incarnation) -> bool {
-        let first = PublisherFeed { publisher, id: 0 };
-        let last = PublisherFeed { publisher, id: u64::MAX };
-        self.sources.range(first..=last).next().is_some()
+        self.sources.range(feeds_of(publisher)).next().is_some()
     }
 
     /// A publisher's counts up to which every message has been queued or declared lost.
@@ -323,9 +284,14 @@ impl Inbox {
         self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.counts)
     }
 
-    /// Whether the message with this number neither has arrived nor is expected.
-    pub(super) fn is_unannounced(&self, feed: PublisherFeed, number: u64) -> bool {
-        self.sources.get(&feed).is_none_or(|it| it.announced.sent < number)
+    /// The latest counts that a publisher has reported.
+    pub(super) fn announced(&self, feed: PublisherFeed) -> SentCounts {
+        self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.announced)
+    }
+
+    /// Whether a publisher has announced messages that have not arrived.
+    pub(super) fn awaits(&self, feed: PublisherFeed) -> bool {
+        self.counts(feed).sent < self.announced(feed).sent
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -377,82 +343,28 @@ impl Inbox {
             .collect()
     }
 
-    /// The feeds of which messages are missing, but may still arrive.
+    /// The feeds whose publishers have announced messages that have not arrived.
     pub(super) fn incomplete(&self) -> impl Iterator<Item = PublisherFeed> {
-        self.sources.iter().filter(|(_, it)| it.incomplete.is_some()).map(|(feed, _)| *feed)
+        let incomplete = self.sources.iter().filter(|(_, it)| it.counts.sent < it.announced.sent);
+        incomplete.map(|(feed, _)| *feed)
     }
 
-    /// When a publisher's missing messages are declared lost.
-    pub(super) fn due(&self, feed: PublisherFeed) -> Option<Time> {
-        self.sources.get(&feed)?.due()
-    }
-
-    fn source(&mut self, feed: PublisherFeed, node: &NodeId) -> &mut FeedState {
-        self.sources.entry(feed).or_insert_with(|| FeedState {
+    /// The state of a feed; `None` if the subscription has ended, or the feed is that of another node.
+    #[inline]
+    fn source(&mut self, feed: PublisherFeed, node: &NodeId) -> Option<&mut FeedState> {
+        if self.ended.is_some() {
+            return None;
+        }
+        let source = self.sources.entry(feed).or_insert_with(|| FeedState {
             has_missed: false,
             node: node.clone(),
             counts: SentCounts::default(),
             announced: SentCounts::default(),
-            early: BTreeMap::new(),
-            early_bytes: 0,
-            incomplete: None,
-            asked: Time::ZERO,
             waiting: 0,
             lost: 0,
             reported: ReadProgress::default(),
-        })
-    }
-
-    /// Moves a publisher's messages that are now in order into the queue.
-    fn advance(&mut self, now: Time, feed: PublisherFeed) {
-        loop {
-            let bytes_max = self.bytes_max;
-            let Some(source) = self.sources.get_mut(&feed) else { return };
-            let next = source.counts.sent + 1;
-            let Some(Early { dropped, message, .. }) = source.early.remove(&next) else {
-                if source.early.len() > EARLY_MAX || source.early_bytes > bytes_max {
-                    self.skip(feed);
-                    continue;
-                }
-                if source.counts.sent < source.announced.sent {
-                    let since = source.early.values().next().map(|early| early.since);
-                    source.incomplete = since.or(source.incomplete).or(Some(now));
-                    return;
-                }
-                let dropped = source.announced.dropped;
-                return self.note_dropped(feed, dropped);
-            };
-            source.counts.sent = next;
-            source.early_bytes -= size(&message);
-            source.incomplete = None;
-            self.note_dropped(feed, dropped);
-            self.push(feed, message);
-        }
-    }
-
-    /// Declares a publisher's next messages lost, up to the first that has arrived.
-    fn skip(&mut self, feed: PublisherFeed) {
-        let Some(source) = self.sources.get_mut(&feed) else { return };
-        let next = source.early.keys().next().map_or(source.announced.sent, |next| next - 1);
-        let lost = next.saturating_sub(source.counts.sent);
-        source.counts.sent = next;
-        source.lost += lost;
-        source.has_missed |= lost > 0;
-        source.incomplete = None;
-        let node = source.node.clone();
-        self.changed.insert(feed, node.clone());
-        self.lossy.extend((lost > 0).then(|| (feed.publisher, node.clone())));
-        self.push_missing(node, lost);
-    }
-
-    /// Records the total number of messages that the publisher has dropped.
-    fn note_dropped(&mut self, feed: PublisherFeed, dropped: u64) {
-        let Some(source) = self.sources.get_mut(&feed) else { return };
-        let missing = dropped.saturating_sub(source.counts.dropped);
-        source.counts.dropped += missing;
-        source.has_missed |= missing > 0;
-        let node = source.node.clone();
-        self.push_missing(node, missing);
+        });
+        Some(source).filter(|it| it.node == *node)
     }
 
     fn push_missing(&mut self, node: NodeId, count: u64) {
@@ -590,16 +502,16 @@ impl FeedState {
         }
     }
 
-    fn due(&self) -> Option<Time> {
-        self.incomplete.map(|since| since.max(self.asked) + REORDER_TIMEOUT)
-    }
-
     fn progress(&self) -> ReadProgress {
         ReadProgress { id: 0, taken: self.counts.sent - self.waiting, lost: self.lost }
     }
 }
 
-fn size(message: &Message) -> usize {
+fn feeds_of(publisher: Incarnation) -> RangeInclusive<PublisherFeed> {
+    PublisherFeed { publisher, id: 0 }..=PublisherFeed { publisher, id: u64::MAX }
+}
+
+pub(super) fn size(message: &Message) -> usize {
     let headers = message.headers.as_bytes();
     message.payload.len() + message.subject.as_bytes().len() + headers.len() + MESSAGE_BYTES
 }

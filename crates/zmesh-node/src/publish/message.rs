@@ -143,8 +143,8 @@ fn missed(from: &NodeId, count: u64) -> String {
 
 impl Loss {
     /// Whether messages may be missing, but nobody has counted them: their publisher vanished
-    /// without a goodbye, had forgotten this subscriber, or learned of the subscription late. If
-    /// the publisher returns with its counts, an exact [`Missed`](Self::Missed) follows.
+    /// without a goodbye or learned of the subscription late, or a peer had given this node up. If
+    /// the publisher returns, its messages or an exact [`Missed`](Self::Missed) follow.
     pub fn is_possible_gap(&self) -> bool {
         matches!(self, Self::Missed { count: 0, .. })
     }

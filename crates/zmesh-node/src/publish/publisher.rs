@@ -5,21 +5,23 @@
 //!               ^ a subscription without capacity stays open until it has some, or times out
 //! ```
 //!
-//! A subscriber that loses its link is remembered for a while. The messages that it misses are
-//! [replayed](replay) when it returns, or else counted and reported. A queue group is treated as one
-//! recipient with several candidate subscriptions.
+//! Each node's messages stay in its [outbox] until it has acknowledged them, also while it has no
+//! link. A queue group is treated as one recipient with several candidate subscriptions.
 //!
 //! Pure: time enters as `now`.
 //!
 //! Invariant: `index` has exactly the allowed subscriptions of all peers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::counters::Publications;
-use super::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, Wanted};
+use super::wire::{
+    Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, TickPosition, Wanted,
+};
 use crate::id::{Incarnation, NodeId};
 use crate::mesh::subject_index::Index;
 use crate::node::Principal;
@@ -28,19 +30,26 @@ use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
 mod bursts;
+mod delivery;
+mod eviction;
 mod expected;
+mod flush;
 mod groups;
-mod receipts;
-mod replay;
+mod outbox;
+mod pool;
 mod rights;
 
 pub(super) use bursts::BurstAudience;
+use delivery::Asking;
+pub(super) use delivery::{AckFailure, AckRequest};
 use expected::ExpectedInterest;
-use receipts::IncompleteNodes;
-pub(super) use receipts::{AwaitedReceipt, ReceiptState};
-use replay::ReplayBuffer;
-pub(super) use replay::{HoldFor, RecentTick, TickContent, replay_bytes};
-use zmesh_base::SmallMap;
+pub(super) use flush::FlushOf;
+use flush::IncompleteNodes;
+pub(super) use outbox::KeptTick;
+use outbox::Outbox;
+use pool::{SharedContent, TickPool};
+pub(super) use pool::{TickContent, pool_bytes};
+use zmesh_base::{SmallMap, SmallSet};
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
 pub const SUBSCRIPTIONS_MAX: usize = 200_000;
@@ -48,6 +57,12 @@ pub const SUBSCRIPTIONS_MAX: usize = 200_000;
 pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
 /// How long a publisher remembers a subscriber that has lost its link.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
+/// A node that returns this soon after its connection broke was not given up: a starting publisher
+/// waits as long for its links.
+const ABSENCE_MIN: Duration = Duration::from_secs(2);
+/// A blocking subscription waits in the outbox only while that has less than one of this many parts
+/// of the pool to send, so that its messages are not evicted.
+const BLOCKING_PARTS: usize = 8;
 
 /// Identifies a subscription by node and id.
 type Key = (NodeId, u64);
@@ -70,8 +85,15 @@ pub(super) struct Publisher {
     epochs: u64,
     last_published: Option<Time>,
     incomplete: IncompleteNodes,
-    /// The memory of all [`ReplayBuffer`]s.
-    pub(super) replay_bytes_max: usize,
+    /// The number of ticks ever created. A new stream starts after it, so a node that was forgotten
+    /// never sees a number again.
+    numbered: u64,
+    /// The number of messages for which a subscription was chosen.
+    turns: u64,
+    pub(super) pool: TickPool,
+    /// When an outbox next needs attention, and when the next round of requests begins.
+    due: Option<Time>,
+    round_at: Option<Time>,
     /// Only the publisher's fields are set.
     pub(super) totals: Publications,
 }
@@ -83,6 +105,8 @@ pub(super) struct LinkedNode {
     /// How many seconds its subscriptions may take; 0 if it never had any.
     pub(super) subscribes: u32,
     pub(super) distance: Distance,
+    /// Whether it runs a release whose ticks have no positions.
+    pub(super) is_legacy: bool,
 }
 
 #[derive(Debug)]
@@ -91,16 +115,27 @@ struct SubscribedNode {
     /// See [`Continuity::epoch`].
     epoch: u64,
     revision: u64,
+    /// If not, no tick is held or repeated either: such a client may not expect duplicates.
     supports_bursts: bool,
+    is_legacy: bool,
     distance: Distance,
     /// Whose rights the subscriptions were checked against.
     subscriber: Principal,
     /// When the link was lost.
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, RemoteSubscription>,
-    replay: ReplayBuffer,
+    outbox: Outbox,
+    asking: Asking,
     /// The last [`Interest::losses`].
     losses: u64,
+    /// How long flushes have waited during its absence, and until when.
+    flush_waited: Duration,
+    flushed: Time,
+    /// From when its absence counts, until it has returned.
+    given_up_at: Option<Time>,
+    /// See [`Continuity`].
+    absences: u64,
+    is_late: bool,
 }
 
 #[derive(Debug)]
@@ -113,14 +148,12 @@ struct RemoteSubscription {
     counts: SentCounts,
     progress: ReadProgress,
     credit: Option<Credit>,
-    /// The publisher's total of sent copies when this subscription was last served.
+    /// The publisher's count of turns when this subscription was last served.
     turn: u64,
     /// How many of the dropped messages its queue group missed while no member was connected.
     unclaimed: u64,
     /// How many of the messages that count as sent wait for its node to return.
     held: u64,
-    /// How many of them its node has [confirmed](receipts).
-    confirmed: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -135,6 +168,20 @@ struct Credit {
     /// Whether a wait timed out and the subscriber has consumed nothing since. If so, the publisher
     /// does not wait again.
     stalled: bool,
+}
+
+/// The absent recipients for which a message is held. Work must not be done after its sender has
+/// learnt that nobody got it, so this depends on the sender.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum HoldFor {
+    /// The sender tries another destination.
+    Nobody,
+    /// Not for queue groups: the sender gets the count, and may publish the job again.
+    Subscribers,
+    /// For all if some recipient is present. Otherwise the request is refused, so nobody has lost it.
+    AllIfHeard,
+    /// The sender learns nothing.
+    All,
 }
 
 /// A message that is being published.
@@ -166,9 +213,10 @@ struct OpenRecipient(Vec<Key>);
 #[derive(Debug)]
 pub(super) struct NodeBatch {
     pub(super) node: NodeId,
+    pub(super) position: TickPosition,
     /// The subscription ids, each with the counts that it will have once the message is sent.
     pub(super) targets: Vec<(u64, SentCounts)>,
-    /// Whether it must not be sent now. The caller settles it as if it had been.
+    /// Whether it waits in the outbox. The caller settles it as if it had been sent.
     pub(super) is_held: bool,
     open: Vec<OpenRecipient>,
 }
@@ -225,13 +273,13 @@ impl Publisher {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
-            peer.replay.reported = None;
             match linked.get(node) {
                 Some(link) if link.incarnation == peer.incarnation => {
                     peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.is_some() {
-                        self.totals.sent += peer.reconnect(now);
+                        peer.reconnect();
+                        self.due = Some(now);
                         self.expected.insert(node.clone(), ExpectedInterest::new(now, link));
                     }
                 }
@@ -254,6 +302,14 @@ impl Publisher {
         }
     }
 
+    /// Records that this node has neither a link nor a route to `node` any more.
+    pub(super) fn lost(&mut self, now: Time, node: &NodeId, was_silent: bool) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            let at = if was_silent { now } else { now + ABSENCE_MIN };
+            peer.given_up_at = earliest(peer.given_up_at, Some(at));
+        }
+    }
+
     pub(super) fn has_published(&self) -> bool {
         self.last_published.is_some()
     }
@@ -266,44 +322,55 @@ impl Publisher {
         link: LinkedNode,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
-        let LinkedNode { incarnation, distance, .. } = link;
+        let LinkedNode { incarnation, distance, is_legacy, .. } = link;
         let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
         }
-        self.expected.remove(node);
+        let is_late = self.expected.remove(node).is_some_and(|it| it.is_overtaken);
         let patterns = self.check(node, &interest)?;
         if known.is_none() {
             self.forget(node);
             self.epochs += 1;
-            let share = self.replay_share();
-            self.peers.values_mut().for_each(|peer| peer.replay.trim(share));
         }
         let peer = self.peers.entry(node.clone()).or_insert_with(|| SubscribedNode {
             incarnation,
             epoch: self.epochs,
             revision: 0,
             supports_bursts: interest.supports_bursts,
+            is_legacy,
             distance,
             subscriber: Principal::default(),
             disconnected: None,
             subscriptions: BTreeMap::new(),
-            replay: ReplayBuffer::default(),
+            outbox: Outbox::after(self.numbered),
+            asking: Asking::default(),
             losses: 0,
+            flush_waited: Duration::ZERO,
+            flushed: now,
+            given_up_at: None,
+            absences: 0,
+            is_late,
         });
         peer.revision = interest.revision;
-        self.totals.sent += peer.reconnect(now);
+        peer.absences += u64::from(peer.given_up_at.take().is_some_and(|at| at <= now));
+        if interest.base == 0 || peer.disconnected.is_some() {
+            peer.reconnect();
+            peer.ask_again();
+            if !peer.outbox.is_settled() {
+                self.due = Some(now);
+            }
+        }
         let removed = match interest.base {
             0 => {
-                let seen =
-                    SmallMap::from_iter(interest.added.iter().map(|it| (it.id, it.counts.sent)));
-                peer.replay.rewind(now, |id, last| seen.get(&id).is_some_and(|seen| *seen < last));
-                peer.subscriptions.keys().copied().filter(|id| !seen.contains_key(id)).collect()
+                let listed = SmallSet::from_iter(interest.added.iter().map(|it| it.id));
+                peer.subscriptions.keys().copied().filter(|id| !listed.contains(id)).collect()
             }
             _ => interest.removed,
         };
         let idle = self.last_published.map(|at| now.saturating_since(at));
-        let continuity = Continuity { epoch: peer.epoch, idle };
+        let SubscribedNode { epoch, absences, is_late, .. } = *peer;
+        let continuity = Continuity { epoch, idle, absences, is_late };
         self.check_subscriptions(node);
         self.note_losses(node, interest.losses);
         // The final counts show a draining subscriber which messages are still in transit.
@@ -357,7 +424,6 @@ impl Publisher {
     fn unsubscribe(&mut self, node: &NodeId, id: u64) -> Option<SentCounts> {
         let removed = self.peers.get_mut(node)?.subscriptions.remove(&id)?;
         self.served -= 1;
-        self.totals.dropped += removed.held;
         self.index.remove(&removed.pattern, &(node.clone(), id));
         Some(removed.counts)
     }
@@ -370,7 +436,8 @@ impl Publisher {
     }
 
     fn forget(&mut self, node: &NodeId) {
-        if self.peers.get(node).is_some_and(|peer| peer.unconfirmed().next().is_some()) {
+        if self.peers.get(node).is_some_and(|peer| peer.outbox.acknowledged() < peer.outbox.last())
+        {
             self.incomplete.add(node);
         }
         self.unsubscribe_all(node);
@@ -379,7 +446,7 @@ impl Publisher {
 
     fn unsubscribe_all(&mut self, node: &NodeId) {
         let Some(peer) = self.peers.get_mut(node) else { return };
-        peer.replay = ReplayBuffer::default();
+        self.totals.dropped += peer.outbox.clear();
         for id in Vec::from_iter(peer.subscriptions.keys().copied()) {
             self.unsubscribe(node, id);
         }
@@ -437,6 +504,7 @@ impl Publisher {
     ) -> OfferedMessage {
         self.totals.published += 1;
         self.last_published = Some(now);
+        self.overtake_expected();
         let mut open = Vec::new();
         let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
         for key in self.index.matching(subject) {
@@ -463,67 +531,88 @@ impl Publisher {
         OfferedMessage { began: now, hold_for, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
-    /// Removes from an offer the recipients that have capacity now, and returns them grouped by
-    /// node. The caller sends each batch, and then calls [`settle`](Self::settle).
+    /// Removes from an offer the recipients that have capacity now, and returns one batch of them for
+    /// each node. The caller sends each, calls [`settle`](Self::settle), and asks for more.
     pub(super) fn batches(&self, offer: &mut OfferedMessage) -> Vec<NodeBatch> {
-        let mut by_node: BTreeMap<NodeId, Vec<NodeBatch>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeId, NodeBatch> = BTreeMap::new();
         let mut open = Vec::new();
         for one in std::mem::take(&mut offer.open) {
-            let found = one.0.iter().find_map(|key| {
-                let counts = self.next_counts(key, &one.0, offer)?;
-                Some((key.clone(), counts))
+            // A member of a queue group whose link takes the message now goes before all others.
+            let found = [false, true].into_iter().find_map(|is_held| {
+                let counts = |key| Some((key, self.next_counts(key, &one.0, offer, is_held)?));
+                one.0.iter().find_map(counts).map(|(key, counts)| (key.clone(), counts, is_held))
             });
-            let Some(((node, id), counts)) = found else {
+            let Some(((node, id), counts, is_held)) = found else {
                 open.push(one);
                 continue;
             };
-            let batches = by_node.entry(node.clone()).or_default();
-            if batches.last().is_none_or(|batch| batch.targets.len() >= TARGETS_MAX) {
-                let targets = Vec::new();
-                let open = Vec::new();
-                let is_held = self.peers.get(&node).is_some_and(SubscribedNode::is_holding);
-                batches.push(NodeBatch { node, targets, is_held, open });
-            }
-            if let Some(batch) = batches.last_mut() {
+            let batch = by_node.entry(node).or_insert_with_key(|node| NodeBatch {
+                node: node.clone(),
+                position: self.peers[node].outbox.next_position(),
+                targets: Vec::new(),
+                is_held,
+                open: Vec::new(),
+            });
+            if batch.targets.len() < TARGETS_MAX {
                 batch.targets.push((id, counts));
                 batch.open.push(one);
+            } else {
+                open.push(one);
             }
         }
         offer.open = open;
-        by_node.into_values().flatten().collect()
+        by_node.into_values().collect()
     }
 
-    /// The counts of a subscription after this message, if it can be sent.
+    /// The counts of a subscription after this message, if it can be sent now, or else if it
+    /// `is_held` in the outbox.
     fn next_counts(
         &self,
         key: &Key,
         candidates: &[Key],
         offer: &OfferedMessage,
+        is_held: bool,
     ) -> Option<SentCounts> {
         let (node, id) = key;
-        let may_hold = || self.may_hold(offer.hold_for, candidates);
-        let peer = self.peers.get(node).filter(|it| it.disconnected.is_none() || may_hold())?;
+        let peer = self.peers.get(node)?;
         let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
-        let has_capacity = if peer.is_holding() {
-            peer.can_hold(subscription, offer.bytes, self.replay_share())
-        } else {
-            subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes))
+        let credit = subscription.credit.as_ref();
+        let may_hold = || match peer.disconnected {
+            Some(_) => self.may_hold_for_absent(offer.hold_for, candidates),
+            None => {
+                credit.is_none()
+                    || peer.outbox.unsent_bytes() < self.pool.bytes_max / BLOCKING_PARTS
+            }
         };
+        let has_capacity = is_held == (peer.is_holding() || offer.full.contains(node))
+            && credit.is_none_or(|it| it.has_capacity(offer.bytes))
+            && (!is_held || peer.supports_bursts && may_hold());
         let SentCounts { sent, dropped } = subscription.counts;
-        let is_free = has_capacity && !offer.full.contains(node);
-        is_free.then_some(SentCounts { sent: sent + 1, dropped })
+        has_capacity.then_some(SentCounts { sent: sent + 1, dropped })
     }
 
-    /// Records the result of sending a batch, and keeps its `content` for a replay.
+    fn is_present(&self, key: &Key) -> bool {
+        self.peers.get(&key.0).is_some_and(|it| it.disconnected.is_none())
+    }
+
+    /// Whether a message may wait for one of a recipient's `candidates` to return.
+    fn may_hold_for_absent(&self, hold_for: HoldFor, candidates: &[Key]) -> bool {
+        candidates.iter().all(|key| match hold_for {
+            HoldFor::Nobody => false,
+            HoldFor::Subscribers => self.subscription(key).is_some_and(|it| it.group.is_empty()),
+            HoldFor::AllIfHeard | HoldFor::All => !self.is_present(key),
+        })
+    }
+
+    /// Records the result of sending a batch with this `shared` content.
     pub(super) fn settle(
         &mut self,
         now: Time,
         offer: &mut OfferedMessage,
         batch: NodeBatch,
         sent: SentBatch,
-        content: Option<TickContent>,
+        shared: &Arc<SharedContent>,
     ) {
-        let share = self.replay_share();
         let Some(peer) = self.peers.get_mut(&batch.node) else { return };
         match sent {
             SentBatch::Yes => {
@@ -534,14 +623,11 @@ impl Publisher {
                         subscription.held += 1;
                     } else {
                         offer.sent += 1;
-                        self.totals.sent += 1;
-                        subscription.turn = self.totals.sent;
+                        self.turns += 1;
+                        subscription.turn = self.turns;
                     }
                 }
-                if let Some(content) = content {
-                    peer.keep(batch.targets, content, share);
-                }
-                return;
+                return self.keep(now, batch, shared);
             }
             SentBatch::Gone => peer.disconnected = peer.disconnected.or(Some(now)),
             SentBatch::Full => {
@@ -551,28 +637,38 @@ impl Publisher {
         offer.open.extend(batch.open);
     }
 
+    /// Puts the tick of a batch into its node's outbox.
+    fn keep(&mut self, now: Time, batch: NodeBatch, shared: &Arc<SharedContent>) {
+        let Some(peer) = self.peers.get_mut(&batch.node) else { return };
+        let was_holding = peer.is_holding();
+        peer.outbox.push(&mut self.pool, batch.targets, Some(Arc::clone(shared)));
+        self.numbered += 1;
+        if !batch.is_held {
+            self.totals.sent += peer.advance();
+        } else if !was_holding {
+            self.deliver_at(now + CAPACITY_POLL_INTERVAL);
+        }
+        self.expect_acknowledgements(now);
+    }
+
     /// Drops the message for recipients that do not block or have timed out. Returns the deadline
     /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
         let began = offer.began;
-        let full = std::mem::take(&mut offer.full);
+        let has_full = !std::mem::take(&mut offer.full).is_empty();
         offer.open.retain(|OpenRecipient(candidates)| {
             let block_timeout = candidates.iter().filter_map(|key| self.block_timeout(key)).max();
             let end =
                 block_timeout.map(|block_timeout| began + block_timeout).filter(|end| *end > now);
             if end.is_none() {
-                self.count_drop(candidates, true);
+                self.count_drop(now, candidates, true);
             }
             until = earliest(until, end);
             end.is_some()
         });
         // A link does not signal when it has capacity again, so poll.
-        if until.is_none() || full.is_empty() && !self.is_replaying() {
-            until
-        } else {
-            until.map(|until| until.min(now + CAPACITY_POLL_INTERVAL))
-        }
+        until.map(|until| if has_full { until.min(now + CAPACITY_POLL_INTERVAL) } else { until })
     }
 
     /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or
@@ -585,8 +681,10 @@ impl Publisher {
     }
 
     /// Drops the message for all recipients that have not received it.
-    pub(super) fn abandon(&mut self, offer: &mut OfferedMessage) {
-        std::mem::take(&mut offer.open).iter().for_each(|open| self.count_drop(&open.0, false));
+    pub(super) fn abandon(&mut self, now: Time, offer: &mut OfferedMessage) {
+        for OpenRecipient(candidates) in std::mem::take(&mut offer.open) {
+            self.count_drop(now, &candidates, false);
+        }
     }
 
     /// The counts that a stopping publisher sends to each node for which it has had messages.
@@ -643,7 +741,6 @@ impl RemoteSubscription {
             turn: 0,
             unclaimed: 0,
             held: 0,
-            confirmed: counts.sent,
         }
     }
 
@@ -671,8 +768,6 @@ impl RemoteSubscription {
                 credit.stalled = false;
             }
         }
-
-        self.confirmed = self.confirmed.max(progress.taken);
         self.progress = progress;
     }
 }

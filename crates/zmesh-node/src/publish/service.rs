@@ -1,7 +1,7 @@
 //! Shell: Pub/sub on a node: feeds messages from other nodes into the publisher and subscriber
 //! state machines, and sends their output.
 //!
-//! This file has the publishing side; `subscribing`, `bridging` and `drain` have the rest.
+//! This file has the publishing side; `delivery`, `subscribing`, `bridging` and `drain` have the rest.
 //!
 //! Lock order: publisher, subscriber, node.
 
@@ -18,7 +18,7 @@ use super::counters::{Publications, ReceivedTotals};
 use super::legacy::{self, PublishPath};
 use super::publisher::{
     BurstAudience, HoldFor, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch,
-    SubscriberView, TickContent, replay_bytes,
+    SubscriberView, TickContent, pool_bytes,
 };
 use super::screening::Screening;
 use super::turns::Turns;
@@ -29,17 +29,16 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::distance::{Distance, Reach};
 use crate::node::{
     Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError, follows_relays,
+    SUBSCRIBES_LABEL, TickError, follows_relays, has_acknowledgements,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
 use crate::time::{Clock, Time, earliest};
 
 mod bridging;
+mod delivery;
 mod drain;
 mod lookup;
-mod receipts;
-mod replay;
 mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
@@ -61,6 +60,8 @@ pub(super) struct Service {
     publishing: Mutex<Publishing>,
     /// Notified when subscribers join, leave or consume messages.
     changed: Notify,
+    /// Wakes the task that sends what had to wait.
+    deliverable: Notify,
     /// The number of publications that have begun and are waiting.
     pending: AtomicUsize,
     pub(super) turns: Turns,
@@ -81,7 +82,9 @@ struct Publishing {
     audience: Option<BurstAudience>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
-    has_replay_task: bool,
+    has_task: bool,
+    /// When that task's timer fires.
+    wakes_at: Option<Time>,
 }
 
 /// The linked nodes that support pub/sub.
@@ -111,9 +114,11 @@ impl Service {
                 links: Arc::default(),
                 audience: None,
                 awaits_policy: None,
-                has_replay_task: false,
+                has_task: false,
+                wakes_at: None,
             }),
             changed: Notify::new(),
+            deliverable: Notify::new(),
             pending: AtomicUsize::new(0),
             turns: Turns::default(),
             relaying: Semaphore::new(legacy::RELAYED_MAX / 2),
@@ -147,10 +152,15 @@ impl Service {
         Ok(publishing.table.offer_except(now, from, subject, bytes, hold_for, is_skipped))
     }
 
+    /// Like [`retry`](Self::retry), for a publication, which a drain waits for.
+    pub(super) async fn wait<T>(&self, attempt: impl FnMut() -> Result<T, Time>) -> T {
+        let _pending = self.pending();
+        self.retry(attempt).await
+    }
+
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
     /// deadline that the last attempt returned.
-    pub(super) async fn wait<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
-        let _pending = self.pending();
+    async fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before the attempt, so that no notification is missed.
@@ -177,52 +187,80 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        let Publishing { table, links, audience, .. } = &mut *publishing;
+        let served = self.send_batches(node, now, &mut publishing, from, content, offer);
+        publishing.table.limit_pool();
+        self.schedule_delivery(&mut publishing);
+        served
+    }
+
+    fn send_batches(
+        &self,
+        node: &Node,
+        now: Time,
+        publishing: &mut Publishing,
+        from: &NodeId,
+        content: &Publication,
+        offer: &mut OfferedMessage,
+    ) -> Result<Option<Time>, TickError> {
+        let Publishing { table, links, audience, .. } = publishing;
+        let relayed_for = (*from != self.own).then_some(from);
+        let tick = |tail| TickContent {
+            subject: MESSAGE,
+            from: relayed_for.cloned(),
+            tail,
+            headers: content.headers.clone(),
+            messages: 1,
+        };
+        let mut shared = None;
         loop {
             let batches = table.batches(offer);
             if batches.is_empty() {
                 return Ok(table.wait_until(now, offer));
             }
             if offer.is_done()
+                && shared.is_none()
                 && offer.sent == 0
-                && let Some(mut found) = table.audience(from, &content.subject, &batches)
+                && let Some(mut found) = table.audience(now, from, &content.subject, &batches)
                 && self.burst(links, &batches, from, content).is_some_and(|it| node.begin_burst(it))
             {
                 found.add(content);
-                found.set_batches(batches, (*from != self.own).then(|| from.clone()));
+                found.set_batches(batches, relayed_for.cloned());
                 offer.sent = audience.insert(found).len();
+                table.expect_acknowledgements(now);
                 return Ok(None);
             }
-            let from = (*from != self.own).then_some(from);
-            let tick = |tail| TickContent {
-                subject: MESSAGE,
-                from: from.cloned(),
-                tail,
-                headers: content.headers.clone(),
-                messages: 1,
-            };
             let (spread, single) = if node.has_remote() {
                 batches.into_iter().partition(|batch| batch.node != self.own && !batch.is_held)
             } else {
                 (Vec::new(), batches)
             };
             for batch in single {
-                let bytes =
-                    PublishEnvelope::encode(self.incarnation, &batch.targets, from, content);
-                let tail = || tick(bytes.slice(bytes.len() - content.len()..));
-                let kept = (batch.node != self.own).then(tail);
-                let sent = if batch.is_held {
-                    SentBatch::Yes
-                } else {
-                    self.send(node, links, &batch.node, bytes, &content.headers)?
+                let NodeBatch { position, targets, .. } = &batch;
+                let encode = || {
+                    PublishEnvelope::encode(
+                        self.incarnation,
+                        *position,
+                        targets,
+                        relayed_for,
+                        content,
+                    )
                 };
-                table.settle(now, offer, batch, sent, kept);
+                let bytes = (!batch.is_held).then(encode);
+                let tail = |bytes: &Bytes| bytes.slice(bytes.len() - content.len()..);
+                let shared = shared.get_or_insert_with(|| {
+                    table.pool.share(tick(bytes.as_ref().map_or_else(|| content.encode(), tail)))
+                });
+                let sent = match bytes {
+                    Some(bytes) => self.send(node, links, &batch.node, bytes, &content.headers)?,
+                    None => SentBatch::Yes,
+                };
+                table.settle(now, offer, batch, sent, shared);
             }
             if !spread.is_empty() {
-                let tick = tick(content.encode());
-                let sent = self.spread(node, links, &spread, &tick)?;
+                let shared = shared.get_or_insert_with(|| table.pool.share(tick(content.encode())));
+                let sent = self.spread(node, links, &spread, &shared.content)?;
                 for (batch, sent) in spread.into_iter().zip(sent) {
-                    table.settle(now, offer, batch, sent, Some(tick.clone()));
+                    table.settle(now, offer, batch, sent, shared);
                 }
             }
         }
@@ -277,7 +315,7 @@ impl Service {
         Some((
             batch.node.clone(),
             announced,
-            PublishEnvelope::head(self.incarnation, &batch.targets, from),
+            PublishEnvelope::head(self.incarnation, batch.position, &batch.targets, from),
         ))
     }
 
@@ -371,7 +409,9 @@ impl Service {
 
     /// Drops a message for the recipients that have not received it.
     pub(super) fn abandon(&self, offer: &mut OfferedMessage) {
-        self.publishing.lock().table.abandon(offer);
+        let mut publishing = self.publishing.lock();
+        publishing.counted().abandon(self.clock.now(), offer);
+        self.schedule_delivery(&mut publishing);
     }
 
     /// Every subscription that this node serves.
@@ -399,13 +439,14 @@ impl Service {
         let (mut found, restricted) = LinkedNodes::of(node, now);
         let incarnation = self.incarnation;
         let distance = Distance::default();
-        found.nodes.insert(self.own.clone(), LinkedNode { incarnation, subscribes: 0, distance });
-        table.replay_bytes_max = Self::blocking_window(node, replay_bytes(node.queue_total()));
+        let own = LinkedNode { incarnation, subscribes: 0, distance, is_legacy: false };
+        found.nodes.insert(self.own.clone(), own);
+        table.pool.bytes_max = Self::blocking_window(node, pool_bytes(node.queue_total()));
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
         *links = Arc::new(found);
-        self.start_replay(node, now, publishing);
+        self.schedule_delivery(publishing);
         self.changed.notify_waiters();
     }
 
@@ -424,12 +465,10 @@ impl Service {
             HandlerError::new(ErrorCode::Busy, "the sender's _publish label has not arrived yet")
         };
         let link = links.nodes.get(from).ok_or_else(unknown)?;
-        let is_full_list = interest.base == 0;
         let answer = table.apply(now, from, *link, interest);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
-        if is_full_list {
-            self.start_replay(node, now, &mut publishing);
-        }
+        Self::start_delivery(node, &mut publishing);
+        self.schedule_delivery(&mut publishing);
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }
@@ -461,11 +500,11 @@ impl Publishing {
     }
 
     /// Ends the last burst, and returns the table with its messages counted.
-    fn counted(&mut self) -> &Publisher {
+    fn counted(&mut self) -> &mut Publisher {
         if let Some(audience) = self.audience.take() {
             self.table.count(audience);
         }
-        &self.table
+        &mut self.table
     }
 }
 
@@ -497,7 +536,8 @@ impl LinkedNodes {
             current.extend(follows_relays(labels).then(|| peer.clone()));
             let subscribes = labels.get(SUBSCRIBES_LABEL).map_or(0, |it| it.parse().unwrap_or(1));
             let incarnation = Incarnation(incarnation);
-            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance }));
+            let is_legacy = !has_acknowledgements(labels);
+            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance, is_legacy }));
             let label = PUBLISH_LABEL.into();
             announced.push((peer.clone(), RequiredLabel { label, value: value.as_str().into() }));
         });

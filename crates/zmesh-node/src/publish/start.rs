@@ -12,7 +12,8 @@ use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
 use super::wire::{
-    BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RECEIPT, RELAY,
+    BURST, INTEREST, Interest, LOOKUP, MESSAGE, NOTICE, Publication, PublishEnvelope, RECEIPT,
+    RELAY,
 };
 use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
@@ -29,7 +30,7 @@ pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
 }
 
 fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
-    // The interest, message and burst handlers never wait, so they run in arrival order.
+    // The handlers of interests, ticks and receipts never wait, so they run in arrival order.
     let receiver = Arc::clone(service);
     let interest = node.on_system(INTEREST, Role::Client).concurrent(usize::MAX);
     interest.request_raw(move |call| {
@@ -54,17 +55,29 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
         std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))
     };
     let receive_burst = receive.clone();
+    let receive_notice = receive.clone();
     let message = node.on_system(MESSAGE, Role::Client).concurrent(usize::MAX);
     message.tick_raw(move |call| {
         receive(&call.peer, PublishEnvelope::decode(call.payload, call.peer.headers()))
     })?;
+    let receiver = Arc::clone(service);
     node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
-        receive_burst(&call.peer, PublishEnvelope::decode_burst(call.payload))
+        match PublishEnvelope::decode_burst(call.payload) {
+            Ok(last) if last.contents.is_empty() => {
+                receiver.finished(call.peer.id(), last);
+                std::future::ready(Ok(Bytes::new()))
+            }
+            burst => receive_burst(&call.peer, burst),
+        }
+    })?;
+    node.on_system(NOTICE, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
+        receive_notice(&call.peer, PublishEnvelope::decode_burst(call.payload))
     })?;
     let receiver = Arc::clone(service);
     node.on_system(RECEIPT, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
         let asked = PublishEnvelope::decode_burst(call.payload).map_err(malformed);
-        std::future::ready(asked.map(|it| receiver.receipt(call.peer.id(), &it)))
+        let reply = asked.map(|it| receiver.acknowledge(&call.peer.node(), call.peer.id(), &it));
+        std::future::ready(reply.map(|it| it.encode()))
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {

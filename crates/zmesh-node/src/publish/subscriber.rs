@@ -9,7 +9,7 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::repeat_n;
 use std::time::Duration;
 
@@ -28,8 +28,10 @@ use crate::time::{Time, earliest};
 
 mod bridging;
 mod drain;
+mod legacy;
 mod publishers;
 
+use legacy::Reordering;
 use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
@@ -54,8 +56,9 @@ pub(super) struct Subscriber {
     departed: Departed,
     /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
     soonest: Option<Time>,
-    /// The subscriptions that may be waiting for a missing message. Only these have a deadline.
-    incomplete: BTreeSet<u64>,
+    reordering: Reordering,
+    /// When the subscriptions were last notified that this node had been given up.
+    gap_reported: Option<Time>,
     /// The subscriptions with news for their readers, other than received messages.
     woken: Vec<u64>,
     /// The totals of the subscriptions that were dropped.
@@ -118,6 +121,17 @@ struct RegisteredPattern {
     group: Option<Box<str>>,
     /// Whether it is withdrawn, but its messages in transit are still accepted.
     is_retired: bool,
+}
+
+/// What has become of the messages that a publisher has counted, and that have not arrived.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum CountedMessages {
+    /// They are lost.
+    Settled,
+    /// They will arrive, or a notice will.
+    InTransit,
+    /// The publisher will never say.
+    Legacy,
 }
 
 /// An interest update for one publisher.
@@ -304,7 +318,8 @@ impl Subscriber {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Delivers the messages that have passed `screening`; returns the subscriptions that got them.
+    /// Delivers the messages of a tick that have passed `screening`, or the losses of a notice.
+    /// Returns the subscriptions that got them.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -312,9 +327,12 @@ impl Subscriber {
         envelope: PublishEnvelope,
         screening: &Screening,
     ) -> Vec<u64> {
-        let PublishEnvelope { origin, mut targets, from, contents } = envelope;
+        let PublishEnvelope { origin, position, mut targets, from, contents } = envelope;
+        if position.is_some_and(|position| !self.takes_tick(now, sender, origin, position)) {
+            return Vec::new();
+        }
         if contents.is_empty() {
-            self.finished(now, sender, origin, targets);
+            self.record_counts(now, sender, origin, targets, CountedMessages::Settled);
             return self.take_woken();
         }
         let from = from.as_ref().unwrap_or(sender);
@@ -338,21 +356,22 @@ impl Subscriber {
                     let is_misdirected = screening.is_restricted
                         && !patterns.get(&id).is_some_and(|it| it.matches(&content));
                     let misdirected = is_misdirected.then_some(Undeliverable::Denied);
-                    if let Some(why) = rejection.or(misdirected) {
-                        return inbox.reject(now, sender, feed, counts, why);
+                    let arrival = match rejection.or(misdirected) {
+                        Some(why) => Err(why),
+                        None => Ok(message(from, PatternId::new(id - owner), content)),
+                    };
+                    match position {
+                        Some(_) => inbox.receive(sender, feed, counts, arrival),
+                        None => self.reordering.receive(now, inbox, sender, feed, counts, arrival),
                     }
-                    let message = message(from, PatternId::new(id - owner), content);
-                    inbox.receive(now, sender, feed, counts, message);
                 };
                 others.iter().for_each(|target| deliver(target, content.clone()));
                 deliver(last, content);
             }
-            for &(id, _) in targets {
-                let due = inbox.due(PublisherFeed { publisher: origin, id });
-                self.soonest = earliest(self.soonest, due);
-                self.incomplete.extend(due.map(|_| owner));
-            }
             taken.push(owner);
+        }
+        if position.is_none() {
+            self.soonest = earliest(self.soonest, self.reordering.poll_timeout());
         }
         taken.iter().for_each(|subscription| self.note_progress(now, *subscription));
         taken
@@ -365,20 +384,29 @@ impl Subscriber {
         node: &NodeId,
         publisher: Incarnation,
         counts: Vec<(u64, SentCounts)>,
+        counted: CountedMessages,
     ) {
         for (id, counts) in counts {
             let Some(&RegisteredPattern { subscription, .. }) = self.patterns.get(&id) else {
                 continue;
             };
-            if let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
-            {
-                inbox.record_counts(now, PublisherFeed { publisher, id }, node, counts);
-                let due = inbox.due(PublisherFeed { publisher, id });
-                self.soonest = earliest(self.soonest, due);
-                self.incomplete.extend(due.map(|_| subscription));
-                self.woken.push(subscription);
+            let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
+            else {
+                continue;
+            };
+            let feed = PublisherFeed { publisher, id };
+            match counted {
+                CountedMessages::Settled => inbox.settle(node, feed, counts),
+                CountedMessages::InTransit => inbox.announce(node, feed, counts),
+                CountedMessages::Legacy => {
+                    inbox.announce(node, feed, counts);
+                    self.reordering.announced(now, inbox, node, feed);
+                }
             }
+            self.note_progress(now, subscription);
+            self.woken.push(subscription);
         }
+        self.soonest = earliest(self.soonest, self.reordering.poll_timeout());
     }
 
     /// Schedules the progress reports that a change of a subscription requires.
@@ -404,21 +432,9 @@ impl Subscriber {
 
     // ---- time ------------------------------------------------------------------------------
 
-    /// Declares overdue messages lost, and reports the publishers that have vanished.
+    /// Reports the publishers that have vanished, and the overdue messages of earlier releases.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        let deadline = |id: &u64| self.subscriptions.get(id)?.inbox.poll_timeout();
-        let due = self.incomplete.iter().filter(|id| deadline(id).is_some_and(|due| due <= now));
-        for id in Vec::from_iter(due.copied()) {
-            if let Some(subscription) = self.subscriptions.get_mut(&id) {
-                subscription.inbox.await_replay(now, |node, incarnation| {
-                    let publisher = self.publishers.get(node);
-                    publisher.is_some_and(|it| it.incarnation == incarnation && it.is_resuming(now))
-                });
-                subscription.inbox.handle_timeout(now);
-            }
-            self.note_progress(now, id);
-            self.woken.push(id);
-        }
+        self.skip_overdue(now);
         self.report_vanished(now);
     }
 
@@ -426,12 +442,9 @@ impl Subscriber {
     /// due.
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
-        let deadline = |id: &u64| self.subscriptions.get(id)?.inbox.poll_timeout();
-        self.incomplete.retain(|id| deadline(id).is_some());
-        let inboxes = self.incomplete.iter().filter_map(deadline).min();
         let updates =
             self.publishers.values().filter_map(|it| it.due(self.journal.revision())).min();
-        earliest(earliest(inboxes, updates), self.departed.poll_timeout())
+        earliest(earliest(self.reordering.poll_timeout(), updates), self.departed.poll_timeout())
     }
 
     /// Whether work became due before `time` since the last [`poll_timeout`](Self::poll_timeout).

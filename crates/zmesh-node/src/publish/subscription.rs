@@ -207,9 +207,8 @@ impl Subscription {
     /// Adds a pattern, and waits for the publishers as [`Node::subscribe`] does.
     ///
     /// All patterns share the subscription's options and its one queue. So one publisher's messages
-    /// stay in order across them, which separate subscriptions cannot offer; only a reconnect or a
-    /// loss in transit can reorder messages of different patterns. A message arrives once for each
-    /// pattern that matches, with the returned id in [`Message::pattern`].
+    /// stay in order across them, which separate subscriptions cannot offer. A message arrives once
+    /// for each pattern that matches, with the returned id in [`Message::pattern`].
     ///
     /// # Errors
     ///

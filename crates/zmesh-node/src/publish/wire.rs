@@ -18,7 +18,7 @@ use crate::protocol::headers::Headers;
 pub(super) const INTEREST: &str = "_publish.interest";
 /// The request for the [`Interest`] that a silent node has sent to a peer.
 pub(super) const LOOKUP: &str = "_publish.lookup";
-/// The request that asks a subscriber whether its messages have arrived.
+/// The request for an [`Acknowledgement`].
 pub(super) const RECEIPT: &str = "_publish.receipt";
 /// The request that asks a peer to publish a message on the sender's behalf.
 pub(super) const RELAY: &str = "_publish.relay";
@@ -27,6 +27,12 @@ pub(super) const MESSAGE: &str = "_publish.message";
 /// The tick that carries several messages for the same subscriptions. Without messages, it carries
 /// the final counts of a publisher that stops.
 pub(super) const BURST: &str = "_publish.burst";
+/// The tick that says that the messages up to its counts have either arrived or are lost.
+pub(super) const NOTICE: &str = "_publish.notice";
+
+/// The id of the target that carries a tick's [`TickPosition`]. No subscription has it, so earlier
+/// releases ignore that target.
+const POSITION_ID: u64 = 0;
 
 /// The typical size of a small message in a burst, from which their number is estimated.
 const BURST_MESSAGE_BYTES: usize = 64;
@@ -44,34 +50,52 @@ pub(super) struct Interest {
     pub(super) progress: Vec<ReadProgress>,
     /// Whether the node understands [`BURST`].
     pub(super) supports_bursts: bool,
-    /// See [`ArrivalReceipt::losses`].
+    /// See [`Acknowledgement::losses`].
     pub(super) losses: u64,
+}
+
+/// The place of a tick in the stream from a publisher to one node.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct TickPosition {
+    pub(super) number: u64,
+    /// The publisher no longer has the ticks up to this number.
+    pub(super) floor: u64,
 }
 
 /// The reply to [`RECEIPT`].
-#[derive(Debug, Default)]
-pub(super) struct ArrivalReceipt {
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(super) struct Acknowledgement {
     /// Increases whenever the node loses messages of this publisher. Unlike the count of a
     /// subscription, it outlasts one that the loss ends.
     pub(super) losses: u64,
-    /// For each subscription, the number up to which its messages have arrived or are lost.
+    /// The number up to which the ticks have arrived or are below the floor.
+    pub(super) received: u64,
+    /// For each subscription that was asked about, the number up to which its messages have arrived
+    /// or are lost.
     pub(super) counts: Vec<(u64, u64)>,
+    /// The size of the largest payload that the node accepts. Earlier releases do not report it.
+    pub(super) bytes_max: Option<u64>,
 }
 
-impl ArrivalReceipt {
+impl Acknowledgement {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.losses);
-        out.put_list(&self.counts, |out, count| {
+        let counts = [&[(POSITION_ID, self.received)], &self.counts[..]].concat();
+        out.put_list(&counts, |out, count| {
             out.put_u64_le(count.0);
             out.put_u64_le(count.1);
         });
+        self.bytes_max.into_iter().for_each(|bytes| out.put_u64_le(bytes));
         out.freeze()
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let losses = input.u64()?;
-        Ok(Self { losses, counts: input.list(|input| Ok((input.u64()?, input.u64()?)))? })
+        let mut counts = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
+        let Some(&(POSITION_ID, received)) = counts.first() else { return Err(Malformed) };
+        counts.remove(0);
+        Ok(Self { losses, received, counts, bytes_max: input.u64().ok() })
     }
 }
 
@@ -127,12 +151,17 @@ pub(super) enum Answer {
 }
 
 /// What a subscriber needs in order to detect messages that the counts do not cover.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Continuity {
     /// Changes if the publisher has forgotten the subscriber since its previous response.
     pub(super) epoch: u64,
     /// The time since the publisher last published on any subject; `None` if it never has.
     pub(super) idle: Option<Duration>,
+    /// How often the publisher has given the subscriber up. It could not name the subscriber to
+    /// other publishers meanwhile.
+    pub(super) absences: u64,
+    /// Whether the publisher has waited for the first list in vain, and has published without it.
+    pub(super) is_late: bool,
 }
 
 /// Published messages for one node.
@@ -140,6 +169,8 @@ pub(super) struct Continuity {
 pub(super) struct PublishEnvelope {
     /// The incarnation of the sender, which maintains the counts in `targets`.
     pub(super) origin: Incarnation,
+    /// Earlier releases send none.
+    pub(super) position: Option<TickPosition>,
     /// The target subscription ids, each with its counts up to and including the first message.
     pub(super) targets: Vec<(u64, SentCounts)>,
     /// The original publisher, if the sender is a relay.
@@ -248,11 +279,13 @@ impl Answer {
         match self {
             Self::Known(counts, continuity) => {
                 out.put_u8(0);
-                put_targets(&mut out, counts);
-                if let Some(Continuity { epoch, idle }) = continuity {
+                out.put_list(counts, put_target);
+                if let Some(Continuity { epoch, idle, absences, is_late }) = continuity {
                     let idle_ms = idle.and_then(|idle| u64::try_from(idle.as_millis()).ok());
                     out.put_u64_le(*epoch);
                     out.put_u64_le(idle_ms.unwrap_or(u64::MAX));
+                    out.put_u64_le(*absences);
+                    out.put_u8(u8::from(*is_late));
                 }
             }
             Self::Unknown => out.put_u8(1),
@@ -267,7 +300,8 @@ impl Answer {
         let counts = targets(&mut input)?;
         let continuity = input.u64().ok().zip(input.u64().ok()).map(|(epoch, idle_ms)| {
             let idle = (idle_ms != u64::MAX).then(|| Duration::from_millis(idle_ms));
-            Continuity { epoch, idle }
+            let absences = input.u64().unwrap_or(0);
+            Continuity { epoch, idle, absences, is_late: input.flag().unwrap_or(false) }
         });
         Ok(Self::Known(counts, continuity))
     }
@@ -277,11 +311,12 @@ impl PublishEnvelope {
     /// Encodes a message from borrowed parts, so that the payload is copied only once per peer.
     pub(super) fn encode(
         origin: Incarnation,
+        position: TickPosition,
         targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
         content: &Publication,
     ) -> Bytes {
-        let mut out = Self::begin(origin, targets, from, content.len());
+        let mut out = Self::begin(origin, position, targets, from, content.len());
         content.put(&mut out);
         out.freeze()
     }
@@ -290,24 +325,32 @@ impl PublishEnvelope {
     /// which is the same for all nodes.
     pub(super) fn head(
         origin: Incarnation,
+        position: TickPosition,
         targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
     ) -> Bytes {
-        Self::begin(origin, targets, from, 0).freeze()
+        Self::begin(origin, position, targets, from, 0).freeze()
+    }
+
+    pub(super) fn head_bytes(targets: usize, from: Option<&NodeId>) -> usize {
+        FIXED_BYTES + (1 + targets) * TARGET_BYTES + from.map_or(0, |it| it.as_str().len())
     }
 
     fn begin(
         origin: Incarnation,
+        position: TickPosition,
         targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
         content_bytes: usize,
     ) -> BytesMut {
-        let from = from.map_or("", NodeId::as_str);
-        let bytes = FIXED_BYTES + targets.len() * TARGET_BYTES + from.len() + content_bytes;
-        let mut out = BytesMut::with_capacity(bytes);
+        let mut out =
+            BytesMut::with_capacity(Self::head_bytes(targets.len(), from) + content_bytes);
         out.put_u64_le(origin.0);
-        put_targets(&mut out, targets);
-        out.put_name(from.as_bytes());
+        out.put_u32_le(u32::try_from(1 + targets.len()).unwrap_or(u32::MAX));
+        let TickPosition { number, floor } = position;
+        put_target(&mut out, &(POSITION_ID, SentCounts { sent: number, dropped: floor }));
+        targets.iter().for_each(|target| put_target(&mut out, target));
+        out.put_name(from.map_or("", NodeId::as_str).as_bytes());
         out
     }
 
@@ -343,16 +386,20 @@ impl PublishEnvelope {
         contents: impl FnOnce(Bytes) -> Result<Vec<Publication>, Malformed>,
     ) -> Result<Self, Malformed> {
         let origin = Incarnation(input.u64()?);
-        let targets = targets(&mut input)?;
+        let mut targets = targets(&mut input)?;
+        let position = targets.first().is_some_and(|(id, _)| *id == POSITION_ID).then(|| {
+            let (_, SentCounts { sent, dropped }) = targets.remove(0);
+            TickPosition { number: sent, floor: dropped }
+        });
         let from = match &*input.text()? {
             "" => None,
             from => Some(NodeId::new(from).map_err(|_| Malformed)?),
         };
         let contents = contents(input)?;
-        if contents.len() > 1 && targets.len() > TARGETS_MAX {
+        if contents.len() > 1 && targets.len() > BURST_TARGETS_MAX {
             return Err(Malformed);
         }
-        Ok(Self { origin, targets, from, contents })
+        Ok(Self { origin, position, targets, from, contents })
     }
 }
 
@@ -426,8 +473,10 @@ impl Kept {
     }
 }
 
+/// Maximum number of targets of a burst, including the position.
+const BURST_TARGETS_MAX: usize = 1_000;
 /// Maximum number of subscriptions per message; a node with more gets several messages.
-pub(super) const TARGETS_MAX: usize = 1_000;
+pub(super) const TARGETS_MAX: usize = BURST_TARGETS_MAX - 1;
 /// Maximum number of messages in a burst.
 pub(super) const BURST_MESSAGES_MAX: usize = 512;
 /// Payloads up to this size are copied, so that they do not keep their whole frame in memory.
@@ -447,11 +496,9 @@ fn counts(input: &mut Bytes) -> Result<SentCounts, Malformed> {
     Ok(SentCounts { sent: input.u64()?, dropped: input.u64()? })
 }
 
-fn put_targets(out: &mut BytesMut, targets: &[(u64, SentCounts)]) {
-    out.put_list(targets, |out, (id, counts)| {
-        out.put_u64_le(*id);
-        put_counts(out, *counts);
-    });
+fn put_target(out: &mut BytesMut, (id, counts): &(u64, SentCounts)) {
+    out.put_u64_le(*id);
+    put_counts(out, *counts);
 }
 
 fn targets(input: &mut Bytes) -> Result<Vec<(u64, SentCounts)>, Malformed> {
@@ -499,16 +546,19 @@ mod tests {
             payload: Bytes::from_static(b"\xa2hi"),
             headers: Headers::new(),
         };
+        let position = TickPosition { number: 6, floor: 4 };
         let envelope = PublishEnvelope {
             origin: Incarnation(0x1122),
+            position: Some(position),
             targets: vec![(3, SentCounts { sent: 8, dropped: 2 })],
             from: Some("ada".parse().unwrap()),
             contents: vec![content.clone()],
         };
         let origin = envelope.origin;
         let from = envelope.from.as_ref();
-        let sent = PublishEnvelope::encode(origin, &envelope.targets, from, &content);
-        let mut burst = BytesMut::from(PublishEnvelope::head(origin, &envelope.targets, from));
+        let sent = PublishEnvelope::encode(origin, position, &envelope.targets, from, &content);
+        let mut burst =
+            BytesMut::from(PublishEnvelope::head(origin, position, &envelope.targets, from));
         (0..2).for_each(|_| content.put_in_burst(&mut burst));
         let burst = burst.freeze();
         assert_eq!(
@@ -518,7 +568,14 @@ mod tests {
         assert_eq!(PublishEnvelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
         let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
         let counts = vec![(3, SentCounts { sent: 7, dropped: 2 })];
-        let continuity = Continuity { epoch: 4, idle: Some(Duration::from_secs(1)) };
+        let continuity = Continuity {
+            epoch: 4,
+            idle: Some(Duration::from_secs(1)),
+            absences: 2,
+            is_late: false,
+        };
+        let acknowledgement =
+            Acknowledgement { losses: 1, received: 6, counts: Vec::new(), bytes_max: Some(4_096) };
         let continued = Answer::Known(counts.clone(), Some(continuity));
         let known = Answer::Known(counts, None);
         for (name, bytes) in [
@@ -528,6 +585,7 @@ mod tests {
             ("unknown", Answer::Unknown.encode()),
             ("message", sent.clone()),
             ("burst", burst),
+            ("receipt", acknowledgement.encode()),
             ("relay", content.encode()),
             ("kept", kept.encode()),
         ] {
@@ -536,6 +594,7 @@ mod tests {
         }
         assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
         assert_eq!(Answer::decode(continued.encode()), Ok(continued));
+        assert_eq!(Acknowledgement::decode(acknowledgement.encode()), Ok(acknowledgement));
         assert_eq!(Answer::decode(known.encode()), Ok(known));
         assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
         assert_eq!(PublishEnvelope::decode(sent, &Headers::new()), Ok(envelope));

@@ -22,6 +22,7 @@ mod refusal;
 mod relaying;
 mod routes;
 mod senders;
+mod silent_links;
 mod state;
 mod tunnels;
 mod unlinked;
@@ -51,6 +52,7 @@ use self::state::name_conflicts::NameConflicts;
 use self::state::outputs::OutputQueue;
 use self::state::principals::Principals;
 use self::state::requests::RequestTable;
+use self::state::silence::Silence;
 use self::state::unreached::Unreached;
 use self::tunnels::{Tunnels, tunnel_of};
 use super::error::{HandlerError, RequestError};
@@ -110,6 +112,8 @@ pub(crate) enum Output<T> {
     HangUp(LinkId),
     /// Notify the participants that messages from these nodes may have been lost.
     Interrupted(Vec<crate::id::NodeId>),
+    /// Notify the participants that this node, which listens, can no longer reach another.
+    Lost { node: crate::id::NodeId, was_silent: bool },
     /// Authenticate new connections with these keys.
     ReplaceKeys(Box<crate::keys::KeyPair>),
     /// Complete a request.
@@ -139,6 +143,7 @@ pub(crate) struct Core<T> {
     discovery: Discovery,
     gossip: Gossip,
     name_conflicts: NameConflicts,
+    silence: Silence,
     unreached: Unreached,
     // Who is linked, and what is under way.
     links: Links,
@@ -179,6 +184,7 @@ impl<T> Core<T> {
             gossip: Gossip::new(settings.gossip),
             name_conflicts: NameConflicts::new(settings.heartbeat.ghost_timeout),
             links: Links::new(identity.incarnation, settings.queue),
+            silence: Silence::default(),
             unreached: Unreached::default(),
             tunnels: Tunnels::default(),
             peers: Peers::default(),
@@ -316,6 +322,7 @@ impl<T> Core<T> {
             self.drain_discovery(now);
         }
         self.compare_lists(now);
+        self.check_silent_links(now);
         self.check_unreached(now);
         self.check_tunnels(now);
     }
@@ -328,6 +335,7 @@ impl<T> Core<T> {
         let presence = earliest(self.listener.poll_timeout(), self.dialers.poll_timeout());
         let gossip = earliest(self.discovery.poll_timeout(), self.gossip.poll_timeout());
         let routes = earliest(self.unreached.poll_timeout(), self.tunnels.poll_timeout());
+        let routes = earliest(routes, self.silence.poll_timeout());
         earliest(earliest(presence, gossip), earliest(routes, self.requests.next_deadline()))
     }
 

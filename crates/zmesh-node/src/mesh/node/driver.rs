@@ -199,6 +199,10 @@ impl Driver {
                         .iter()
                         .for_each(|it| it.interrupted(&nodes));
                 }
+                Output::Lost { node, was_silent } => {
+                    let participants = self.shared.lifecycle.participants();
+                    participants.iter().for_each(|it| it.lost(&node, was_silent));
+                }
                 Output::ReplaceKeys(keys) => self.transport.replace_keys(*keys),
                 Output::Resolve(ticket, result) => {
                     self.resolved += 1;
@@ -430,6 +434,7 @@ impl Drop for Driver {
                 Output::Allow(_)
                 | Output::Denied(_)
                 | Output::Interrupted(_)
+                | Output::Lost { .. }
                 | Output::RightsChanged(_)
                 | Output::Answer(..)
                 | Output::AnswerLookups(..)

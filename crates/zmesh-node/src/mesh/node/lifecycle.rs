@@ -52,6 +52,9 @@ pub(crate) trait Participant: Send + Sync + 'static {
     /// Called when messages from `nodes` may have been lost, although no link has ended here.
     fn interrupted(&self, _nodes: &[NodeId]) {}
 
+    /// Called when this node listens, and has lost its last link or route to `node`.
+    fn lost(&self, _node: &NodeId, _was_silent: bool) {}
+
     /// Waits at most `limit` for the peers to confirm what was sent, because `node` is about to
     /// stop. `None` if there is nothing to confirm.
     fn settle(self: Arc<Self>, _node: Node, _limit: Duration) -> Option<Draining> {

@@ -23,6 +23,9 @@ pub(crate) const POLICY_WORD: &str = "policy";
 const RELAYS_WORD: &str = "relays";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node supports tunnels.
 const TUNNELS_WORD: &str = "tunnels";
+/// The word in the value of [`PUBLISH_LABEL`] that says that the node acknowledges publications, and
+/// takes part in the checks of silent links.
+const ACKS_WORD: &str = "acks";
 /// The label of a node that misses links in its site. It names the neighbours that should relay.
 pub(crate) const UNLINKED_LABEL: &str = "_publish.unlinked";
 /// The label that a relay adds to the route to a node that listens: `1` if its address is gossiped.
@@ -58,7 +61,7 @@ pub(crate) const HOPS_MAX: u8 = 8;
 
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
-    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD}")
+    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD} {ACKS_WORD}")
 }
 
 /// Whether the node with these labels follows relays if it only dials.
@@ -68,6 +71,10 @@ pub(crate) fn follows_relays(labels: &Labels) -> bool {
 
 pub(crate) fn has_tunnels(labels: &Labels) -> bool {
     has_word(labels, TUNNELS_WORD)
+}
+
+pub(crate) fn has_acknowledgements(labels: &Labels) -> bool {
+    has_word(labels, ACKS_WORD)
 }
 
 fn has_word(labels: &Labels, word: &str) -> bool {
@@ -493,6 +500,11 @@ impl Peers {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.in_flight = peer.in_flight.saturating_sub(1);
         }
+    }
+
+    /// The routes on which `node` has joined.
+    pub(crate) fn links(&self, node: &NodeId) -> Vec<Route> {
+        self.peers.get(node).into_iter().flat_map(PeerEntry::links).map(|it| it.1).collect()
     }
 
     /// The routes on which `node` has joined with an incarnation other than `incarnation`.

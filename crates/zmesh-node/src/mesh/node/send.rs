@@ -287,7 +287,7 @@ impl Node {
         if taken == 0 { Err(first_error) } else { Ok(taken) }
     }
 
-    fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
+    pub(crate) fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
         let with_self = self.handle.shared.counts(filter, None, verb, subject);
         self.handle.shared.with(|core, now| core.choose_all(now, filter, subject, with_self))
     }

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_base::SmallMap;
-use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
 use super::state::{Behind, NO_HUB_LABEL, NodeView, SiteLink, State};
 use super::table::{RoutePage, RouteTable, Seen};
@@ -178,11 +177,10 @@ impl Service {
             self.changed.notify_waiters();
         }
         state.announce(node);
-        // A node with keys cannot tell whether others gossip its address.
-        let may_be_unlisted = node.keys().is_some() && !node.labels().contains_key(MEMBERS_LABEL);
-        if self.address.is_none() || node.is_hidden_service() || may_be_unlisted {
+        if node.follows_relays() {
             state.choose_relays(node);
         }
+        state.note_routes(node);
         for (neighbour, incarnation) in state.take_unpolled() {
             let service = Arc::clone(self);
             node.spawn_task(service.follow(node.bare(), neighbour, incarnation));

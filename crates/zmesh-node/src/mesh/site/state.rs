@@ -184,6 +184,10 @@ impl State {
         relays.retain(|relay| linked.iter().any(|link| link.node == *relay));
         let offering = linked.iter().filter(|link| link.relays_others).map(|link| &link.node);
         relays::top_up(relays, node.id(), node.labels().contains_key(VISITOR_LABEL), offering);
+    }
+
+    /// Tells the node which neighbours have sent their routes.
+    pub(super) fn note_routes(&self, node: &Node) {
         let has_sent = |link: &&SiteLink| {
             let seen = self.table.seen(&link.node, link.incarnation);
             seen.is_some_and(|seen| seen.revision >= seen.began.max(1))

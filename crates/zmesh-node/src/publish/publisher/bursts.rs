@@ -10,10 +10,12 @@ use super::{Key, NodeBatch, Publisher, TickContent};
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
 use crate::publish::wire::{BURST, BURST_MESSAGES_MAX, Publication};
+use crate::time::Time;
 
 /// The subscriptions that get a burst.
 #[derive(Debug)]
 pub(in crate::publish) struct BurstAudience {
+    began: Time,
     from: NodeId,
     subject: Subject,
     /// Whether subjects that match the same patterns can differ in their recipients.
@@ -23,7 +25,7 @@ pub(in crate::publish) struct BurstAudience {
     linked: usize,
     /// The publisher, if it is another node.
     relayed_for: Option<NodeId>,
-    /// A copy of the messages, for a replay.
+    /// A copy of the messages, for the outboxes.
     tail: BytesMut,
     /// Subscriptions that miss the burst because their node is disconnected.
     disconnected: Vec<Key>,
@@ -64,10 +66,11 @@ impl BurstAudience {
 
 impl Publisher {
     /// Returns the recipients of a burst that starts with this message. Returns `None` unless
-    /// `batches` covers all subscribers with one batch per node, no queue group is involved, and
+    /// `batches` covers all subscribers, no queue group is involved, and
     /// every linked recipient supports bursts.
     pub(in crate::publish) fn audience(
         &self,
+        now: Time,
         from: &NodeId,
         subject: &Subject,
         batches: &[NodeBatch],
@@ -105,11 +108,11 @@ impl Publisher {
             }
         }
         let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == served;
-        let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
         let from = from.clone();
         let subject = subject.clone();
         let sizes = Vec::new();
-        (is_all && is_apart).then_some(BurstAudience {
+        is_all.then_some(BurstAudience {
+            began: now,
             from,
             subject,
             has_prefixes,
@@ -148,21 +151,20 @@ impl Publisher {
         // The first message was counted when its offer was created.
         self.totals.published += messages - 1;
         self.totals.dropped += (messages - 1) * audience.disconnected.len() as u64;
-        self.totals.sent += messages * audience.linked as u64;
         for (node, id) in &audience.disconnected {
             if let Some(subscription) = self.subscription_mut(node, *id) {
                 subscription.counts.dropped += messages - 1;
             }
         }
-        // The copy has no spare capacity, which the buffers would not count.
+        // The copy has no spare capacity, which the pool would not count.
         let from = audience.relayed_for;
         let tail = Bytes::copy_from_slice(&audience.tail);
         let content =
             TickContent { subject: BURST, from, tail, messages, ..TickContent::default() };
-        let share = self.replay_share();
-        for NodeBatch { node, targets, .. } in audience.batches {
-            let Some(peer) = self.peers.get_mut(&node) else { continue };
-            for (id, _) in &targets {
+        let shared = self.pool.share(content);
+        for batch in audience.batches {
+            let Some(peer) = self.peers.get_mut(&batch.node) else { continue };
+            for (id, _) in &batch.targets {
                 let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
                 subscription.counts.sent += messages;
                 subscription.held += peer.disconnected.map_or(0, |_| messages);
@@ -171,7 +173,9 @@ impl Publisher {
                     credit.bytes += bytes;
                 }
             }
-            peer.keep(targets, content.clone(), share);
+            self.keep(audience.began, batch, &shared);
         }
+        drop(shared);
+        self.limit_pool();
     }
 }

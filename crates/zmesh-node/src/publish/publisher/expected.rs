@@ -25,6 +25,8 @@ const START_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct ExpectedInterest {
     until: Time,
     lookup: InterestLookup,
+    /// Whether a message was published without the node's subscriptions.
+    pub(super) is_overtaken: bool,
 }
 
 #[derive(Debug)]
@@ -38,7 +40,11 @@ impl ExpectedInterest {
     pub(super) fn new(now: Time, link: &LinkedNode) -> Self {
         let waits_max = if now < Time::ZERO + START_PERIOD { INTEREST_WAITS_MAX } else { 1 };
         let wait = INTEREST_WAIT * link.subscribes.clamp(1, waits_max);
-        Self { until: now + wait, lookup: InterestLookup::DueAt(now + wait / 10) }
+        Self {
+            until: now + wait,
+            lookup: InterestLookup::DueAt(now + wait / 10),
+            is_overtaken: false,
+        }
     }
 }
 
@@ -50,6 +56,18 @@ impl Publisher {
             InterestLookup::DueAt(_) | InterestLookup::Failed => it.until,
         });
         ends.max().filter(|until| *until > now)
+    }
+
+    /// Records that a message is published although these subscriptions have never come.
+    #[inline]
+    pub(super) fn overtake_expected(&mut self) {
+        for (node, expected) in &mut self.expected {
+            if !std::mem::replace(&mut expected.is_overtaken, true)
+                && !self.peers.contains_key(node)
+            {
+                self.incomplete.add(node);
+            }
+        }
     }
 
     pub(in crate::publish) fn next_lookup(&self) -> Option<Time> {

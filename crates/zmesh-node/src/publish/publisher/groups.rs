@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 use super::{Key, Publisher, RemoteSubscription};
 use crate::id::NodeId;
 use crate::node::route::sticky_weight;
+use crate::time::Time;
 
 impl Publisher {
     /// Orders the members of a queue group by their priority for the next message.
@@ -25,7 +26,7 @@ impl Publisher {
     }
 
     /// Counts a message that none of the candidates gets.
-    pub(super) fn count_drop(&mut self, candidates: &[Key], timed_out: bool) {
+    pub(super) fn count_drop(&mut self, now: Time, candidates: &[Key], timed_out: bool) {
         for (node, id) in candidates {
             let Some(peer) = self.peers.get_mut(node) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
@@ -36,12 +37,13 @@ impl Publisher {
             }
             subscription.counts.dropped += 1;
             self.totals.dropped += 1;
+            peer.outbox.note_drop(*id, subscription.counts);
             // The sender knows that an absent queue group has not got the job, and may repeat it.
             if peer.disconnected.is_none() || subscription.group.is_empty() {
                 self.incomplete.add(node);
             }
             // Only one candidate would have received the message.
-            return;
+            return self.expect_notice(now);
         }
     }
 

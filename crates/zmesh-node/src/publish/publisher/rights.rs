@@ -57,7 +57,7 @@ impl Publisher {
             }
         }
         let is_allowed = |id| peer.subscriptions.get(&id).is_some_and(|it| it.is_allowed);
-        peer.replay.retain_subscriptions(is_allowed);
+        peer.outbox.retain_subscriptions(is_allowed);
         peer.subscriber = subscriber;
     }
 

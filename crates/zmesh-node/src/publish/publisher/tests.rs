@@ -1,6 +1,7 @@
 //! Tests of recipient selection and loss counting.
 
 use super::*;
+use crate::publish::wire::Acknowledgement;
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -15,6 +16,7 @@ fn link(incarnation: u64) -> LinkedNode {
         incarnation: Incarnation(incarnation),
         subscribes: 1,
         distance: Distance::default(),
+        is_legacy: false,
     }
 }
 
@@ -63,13 +65,8 @@ fn send(publisher: &mut Publisher, now: Time, offer: &mut OfferedMessage) -> Vec
     let mut got = Vec::new();
     for batch in publisher.batches(offer) {
         got.extend(batch.targets.iter().map(|(id, _)| format!("{}{id}", batch.node)));
-        publisher.settle(
-            now,
-            offer,
-            batch,
-            SentBatch::Yes,
-            Some(TickContent { messages: 1, ..TickContent::default() }),
-        );
+        let shared = publisher.pool.share(TickContent { messages: 1, ..TickContent::default() });
+        publisher.settle(now, offer, batch, SentBatch::Yes, &shared);
     }
     got
 }
@@ -127,7 +124,8 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     assert_eq!(publish(&mut publisher, secs(1), "x"), (Vec::new(), None));
     let back = everything(vec![wanted(1, "x")]);
     let answer = publisher.apply(secs(0), &node("a"), link(1), back.clone()).unwrap();
-    let continuity = Some(Continuity { epoch: 1, idle: Some(Duration::ZERO) });
+    let continuity =
+        Some(Continuity { epoch: 1, idle: Some(Duration::ZERO), ..Continuity::default() });
     assert_eq!(answer, Answer::Known(vec![(1, SentCounts { sent: 1, dropped: 2 })], continuity));
     assert_eq!(publish(&mut publisher, secs(1), "x").0, ["a1"]);
 
@@ -227,11 +225,12 @@ fn one_subscription_of_a_queue_group_gets_a_message() {
     let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
     for batch in publisher.batches(&mut offer) {
         let sent = if batch.node == node("b") { SentBatch::Full } else { SentBatch::Yes };
-        publisher.settle(secs(0), &mut offer, batch, sent, None);
+        let shared = publisher.pool.share(TickContent::default());
+        publisher.settle(secs(0), &mut offer, batch, sent, &shared);
     }
     assert!(publisher.batches(&mut offer).is_empty());
     assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(0) + CAPACITY_POLL_INTERVAL));
-    publisher.abandon(&mut offer);
+    publisher.abandon(secs(0), &mut offer);
     assert_eq!(lost(&publisher).iter().sum::<u64>(), 1, "one message, one loss");
 }
 
@@ -321,44 +320,130 @@ fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
     }
 }
 
-/// The numbers of the messages that are replayed after a node has reported `seen` of them.
-fn replayed(publisher: &mut Publisher, seen: u64) -> Vec<u64> {
-    let counts = SentCounts { sent: seen, dropped: 0 };
-    let all = everything(vec![Wanted { counts, ..wanted(1, "a") }]);
+/// A publisher with a pool of 100 kB, whose nodes each subscribe to their own name and to `all`.
+fn acknowledged_publisher(names: &[&str], is_legacy: bool) -> Publisher {
+    let mut publisher = Publisher::default();
+    publisher.pool.bytes_max = 100_000;
+    for name in names {
+        let added = vec![wanted(1, name), wanted(2, "all")];
+        let interest = Interest { supports_bursts: true, ..everything(added) };
+        publisher
+            .apply(secs(0), &node(name), LinkedNode { is_legacy, ..link(1) }, interest)
+            .unwrap();
+    }
     publisher
-        .apply(secs(0), &node("n"), link(1), Interest { supports_bursts: true, ..all })
-        .unwrap();
-    let mut numbers = Vec::new();
-    publisher.replay(secs(0), |_, tick| {
-        numbers.push(tick.targets[0].1.sent);
-        SentBatch::Yes
-    });
-    numbers
+}
+
+/// Publishes messages of 10 kB.
+fn publish_large(publisher: &mut Publisher, subject: &str, count: usize) {
+    for _ in 0..count {
+        let mut offer = publisher.offer(secs(0), &node("me"), subject, 10_000);
+        let tail = vec![0; 10_000].into();
+        let shared = publisher.pool.share(TickContent { tail, messages: 1, ..Default::default() });
+        for batch in publisher.batches(&mut offer) {
+            publisher.settle(secs(0), &mut offer, batch, SentBatch::Yes, &shared);
+        }
+        drop(shared);
+        publisher.limit_pool();
+    }
+}
+
+/// The numbers of the ticks that are sent, with `!` for a notice, and the requests.
+fn deliver(publisher: &mut Publisher, now: Time) -> (String, Vec<AckRequest>) {
+    let mut ticks = Vec::new();
+    let mut requests = Vec::new();
+    let send = |_: &NodeId, position: TickPosition, tick: &KeptTick| {
+        ticks.push(format!("{}{}", position.number, if tick.shared.is_some() { "" } else { "!" }));
+        Some(SentBatch::Yes)
+    };
+    publisher.deliver(now, send, |request| requests.push(request));
+    (ticks.join(" "), requests)
+}
+
+fn received(received: u64) -> Result<Acknowledgement, AckFailure> {
+    Ok(Acknowledgement { received, ..Acknowledgement::default() })
 }
 
 #[test]
-fn message_is_repeated_once_and_not_for_a_retried_report() {
-    let mut publisher = Publisher { replay_bytes_max: 1 << 20, ..Publisher::default() };
-    replayed(&mut publisher, 0);
-    (1..=3).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
-    assert!(replayed(&mut publisher, 1).is_empty());
-    publisher.linked(secs(0), &SmallMap::new());
-    publish(&mut publisher, secs(0), "a");
-    assert_eq!(replayed(&mut publisher, 1), [2, 3, 4]);
-    publisher.linked(secs(0), &SmallMap::new());
-    assert_eq!(replayed(&mut publisher, 1), [4]);
+fn only_a_reply_makes_ticks_be_repeated_or_forgotten() {
+    let mut publisher = acknowledged_publisher(&["a"], false);
+    publish_large(&mut publisher, "a", 3);
+    for (second, reply, repeated) in
+        [(1, Err(AckFailure::TimedOut), ""), (1_000, received(1), "2 3"), (2_000, received(3), "")]
+    {
+        let requests = deliver(&mut publisher, secs(second)).1;
+        publisher.answered(secs(second), &requests[0], reply);
+        let (ticks, requests) = deliver(&mut publisher, secs(second + 1));
+        assert_eq!(ticks, repeated);
+        requests
+            .iter()
+            .for_each(|it| publisher.answered(secs(second), it, Err(AckFailure::TimedOut)));
+    }
+    assert_eq!((publisher.pool.used(), publisher.totals.sent), (0, 3));
+    assert_eq!(publisher.due(), None);
 }
 
 #[test]
-fn messages_beyond_the_replay_buffer_count_as_dropped() {
-    let mut publisher = Publisher { replay_bytes_max: 8_000, ..Publisher::default() };
-    replayed(&mut publisher, 0);
-    publish(&mut publisher, secs(0), "a");
+fn pool_evicts_from_its_largest_user_and_counts_a_shared_message_once() {
+    let names = ["a", "b", "c", "d"];
+    let mut publisher = acknowledged_publisher(&names, false);
     publisher.linked(secs(0), &SmallMap::new());
-    (1..100).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
-    let numbers = replayed(&mut publisher, 0);
-    let held = numbers.len() as u64;
-    assert_eq!(numbers, Vec::from_iter(1..=held), "the newest are dropped");
-    assert!((1..20).contains(&held), "{held}");
-    assert_eq!((publisher.totals.sent, publisher.totals.dropped), (held, 100 - held));
+    publish_large(&mut publisher, "all", 3);
+    publish_large(&mut publisher, "a", 1);
+    publish_large(&mut publisher, "b", 50);
+    let kept = names.map(|name| publisher.peers[&node(name)].outbox.bytes() / 10_000);
+    assert_eq!(kept, [4, 5, 3, 3]);
+    assert_eq!(publisher.totals.dropped, 48);
+    publisher.linked(secs(1), &[(node("b"), link(1))].into());
+    let (ticks, requests) = deliver(&mut publisher, secs(1));
+    assert_eq!(ticks, "48! 49 50 51 52 53");
+    assert_eq!(requests.last().unwrap().position.floor, 47);
+}
+
+/// Otherwise the stream would never get past it.
+#[test]
+fn tick_that_is_too_large_for_its_node_becomes_a_notice() {
+    let mut publisher = acknowledged_publisher(&["a"], false);
+    publish_large(&mut publisher, "a", 1);
+    publish(&mut publisher, secs(0), "a");
+    let requests = deliver(&mut publisher, secs(1)).1;
+    let reply = Acknowledgement { bytes_max: Some(5_000), ..Acknowledgement::default() };
+    publisher.answered(secs(1), &requests[0], Ok(reply));
+    assert_eq!(deliver(&mut publisher, secs(2)).0, "1! 2");
+}
+
+#[test]
+fn node_of_an_earlier_release_gets_the_unconfirmed_ticks_again_when_it_returns() {
+    let lacks_one = Acknowledgement { counts: vec![(1, 1)], ..Acknowledgement::default() };
+    for reply in [Ok(lacks_one), Err(AckFailure::Unsupported)] {
+        let mut publisher = acknowledged_publisher(&["a"], true);
+        publish_large(&mut publisher, "a", 2);
+        publisher.linked(secs(0), &SmallMap::new());
+        publish_large(&mut publisher, "a", 1);
+        publisher.linked(secs(1), &[(node("a"), link(1))].into());
+        let (ticks, requests) = deliver(&mut publisher, secs(1));
+        assert_eq!((&*ticks, requests[0].counts[0].1.sent), ("", 2));
+        publisher.answered(secs(1), &requests[0], reply);
+        assert_eq!(deliver(&mut publisher, secs(1)).0, "1 2 3");
+    }
+}
+
+/// A node that was silent before its link ended may only pause, and is waited for each time.
+#[test]
+fn crashed_subscriber_delays_only_the_first_flush() {
+    for (was_silent, second_until) in [(false, None), (true, Some(secs(11)))] {
+        let mut publisher = acknowledged_publisher(&["a"], false);
+        publish_large(&mut publisher, "a", 1);
+        let requests = deliver(&mut publisher, secs(1)).1;
+        let why = if was_silent { AckFailure::TimedOut } else { AckFailure::Failed };
+        publisher.answered(secs(1), &requests[0], Err(why));
+        publisher.linked(secs(1), &SmallMap::new());
+        let limit = Duration::from_secs(5);
+        let mut first = publisher.begin_flush(secs(1), &node("me"), FlushOf::All, limit);
+        assert_eq!(publisher.poll_flush(secs(1), &mut first), Some(secs(6)));
+        assert_eq!(publisher.poll_flush(secs(6), &mut first), None);
+        assert_eq!(first.unconfirmed, [node("a")]);
+        let mut second = publisher.begin_flush(secs(6), &node("me"), FlushOf::All, limit);
+        assert_eq!(publisher.poll_flush(secs(6), &mut second), second_until);
+    }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use zmesh_base::SmallMap;
 
-use super::receipts::ReceiptsOf;
 use super::{CONFIRM_TIMEOUT, Service};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
 use crate::publish::error::names;
+use crate::publish::publisher::FlushOf;
 use crate::publish::subscriber::Subscriber;
-use crate::publish::wire::{BURST, PublishEnvelope};
+use crate::publish::wire::{BURST, PublishEnvelope, TickPosition};
 
 /// How long to wait for messages in transit from publishers that confirm without final counts.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
@@ -45,16 +45,20 @@ impl Participant for Service {
         self.work.notify_one();
     }
 
+    fn lost(&self, node: &NodeId, was_silent: bool) {
+        self.publishing.lock().table.lost(self.clock.now(), node, was_silent);
+    }
+
     fn settle(self: Arc<Self>, node: Node, limit: Duration) -> Option<Draining> {
-        if self.awaited_receipts().is_empty() {
+        if !self.publishing.lock().counted().has_unacknowledged(&self.own) {
             return None;
         }
         Some(Box::pin(async move {
-            let missing = self.collect_receipts(&node, ReceiptsOf::Linked, limit).await;
+            let missing = self.acknowledged(&node, FlushOf::Linked, limit).await;
             if !missing.is_empty() {
                 tracing::warn!(
                     nodes = names(&missing),
-                    "stopping without a receipt: these subscribers may lack published messages; \
+                    "stopping without an acknowledgement: these subscribers may lack published messages; \
                      call `flush` first to wait for them"
                 );
             }
@@ -72,7 +76,9 @@ impl Participant for Service {
             }
         }
         counts.remove(&self.own);
-        let head = |counts: &[_]| PublishEnvelope::head(self.incarnation, counts, None);
+        let head = |counts: &[_]| {
+            PublishEnvelope::head(self.incarnation, TickPosition::default(), counts, None)
+        };
         counts.into_iter().map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
     }
 }
@@ -102,10 +108,13 @@ impl Service {
             // Register before checking, so that no notification is missed.
             progressed.as_mut().enable();
             if self.pending.load(Ordering::SeqCst) == 0 {
-                return;
+                break;
             }
             progressed.await;
         }
+        let later = || self.clock.now() + CONFIRM_TIMEOUT;
+        let is_catching_up = || self.publishing.lock().table.is_catching_up();
+        self.retry(|| if is_catching_up() { Err(later()) } else { Ok(()) }).await;
     }
 
     /// Makes a drain wait for a publication until the guard is dropped.

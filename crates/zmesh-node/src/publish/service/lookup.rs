@@ -23,7 +23,8 @@ pub(super) async fn look_up(node: Node, silent: NodeId, link: LinkedNode) {
     let current = links.nodes.get(&silent);
     if let Some(current) = current.filter(|it| it.incarnation == link.incarnation) {
         table.looked_up(now, &silent, *current, found);
-        service.start_replay(&node, now, &mut publishing);
+        Service::start_delivery(&node, &mut publishing);
+        service.schedule_delivery(&mut publishing);
     }
     service.changed.notify_waiters();
 }

@@ -22,7 +22,7 @@ use crate::publish::error::{SubscribeError, names};
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
 use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
-use crate::publish::wire::{Answer, INTEREST, PublishEnvelope};
+use crate::publish::wire::{Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope};
 use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
@@ -237,22 +237,40 @@ impl Service {
         Poll::Ready(taken)
     }
 
-    /// Delivers received messages to the local subscriptions.
+    /// Delivers received messages, or the losses of a notice, to the local subscriptions.
     pub(in crate::publish) fn receive(
         &self,
         from: &NodeId,
         envelope: PublishEnvelope,
         screening: &Screening,
     ) {
-        if envelope.contents.is_empty() {
-            let mut publishing = self.publishing.lock();
-            publishing.counted();
-            publishing.table.stopped(from, envelope.origin);
-            self.changed.notify_waiters();
-        }
         let mut subscribing = self.subscribing.lock();
         let taken = subscribing.table.receive(self.clock.now(), from, envelope, screening);
         self.release(subscribing, &taken);
+    }
+
+    /// Handles the last tick of a node that stops, which ends its messages and its subscriptions.
+    pub(in crate::publish) fn finished(&self, from: &NodeId, envelope: PublishEnvelope) {
+        self.publishing.lock().counted().stopped(from, envelope.origin);
+        self.changed.notify_waiters();
+        let mut subscribing = self.subscribing.lock();
+        let woken = subscribing.table.finished(self.clock.now(), from, envelope);
+        self.release(subscribing, &woken);
+    }
+
+    /// The reply to a publisher that has `asked` what has arrived.
+    pub(in crate::publish) fn acknowledge(
+        &self,
+        node: &Node,
+        from: &NodeId,
+        asked: &PublishEnvelope,
+    ) -> Acknowledgement {
+        let bytes_max = Some(node.system_bytes_max() as u64);
+        let reply = self.subscribing.lock().table.acknowledge(from, asked);
+        if asked.position.is_none() {
+            self.work.notify_one();
+        }
+        Acknowledgement { bytes_max, ..reply }
     }
 
     /// Unlocks the state, and wakes these subscriptions' readers and whoever else has work.
@@ -299,7 +317,9 @@ impl Service {
             let update = self.subscribing.lock().table.poll_update(now);
             let Some(update) = update else { break };
             if update.node == self.own {
-                let answer = self.apply(node, &self.own, update.interest.clone());
+                // Its own messages cannot be lost in transit, so the node need not keep them.
+                let interest = Interest { supports_bursts: false, ..update.interest.clone() };
+                let answer = self.apply(node, &self.own, interest);
                 self.take_answer(&update, answer.map_err(|error| error.message));
                 continue;
             }
@@ -328,7 +348,7 @@ impl Service {
 
     /// Records a response. The task then wakes the readers and waiters that it concerns.
     fn take_answer(&self, update: &InterestUpdate, answer: Result<Answer, String>) {
-        self.subscribing.lock().table.answered(self.clock.now(), update, answer);
+        self.subscribing.lock().table.answered(self.clock.now(), &self.own, update, answer);
         self.work.notify_one();
     }
 
@@ -359,7 +379,7 @@ impl SubscribingTask {
         loop {
             let now = service.clock.now();
             if now > std::mem::replace(&mut last_turn, now) + long_pause {
-                service.subscribing.lock().table.resumed(&service.own);
+                service.subscribing.lock().table.resumed(now, &service.own);
             }
             let until =
                 service.send_updates(&node).into_iter().fold(now + long_pause / 4, Time::min);

@@ -43,7 +43,7 @@ impl Subscriber {
 
     /// Whether every message that was sent to a member has arrived or is reported as lost.
     pub(in crate::publish) fn has_all_arrived(&self) -> bool {
-        self.members().all(|member| member.inbox.poll_timeout().is_none())
+        self.members().all(|member| member.inbox.incomplete().next().is_none())
     }
 
     /// Lets each member end when its queue is empty.

@@ -3,7 +3,7 @@
 //! Counts cannot reveal every loss. A subscription is notified of a possible gap if a publisher
 //!
 //! - had messages for it, and then left without its final counts and did not return promptly;
-//! - returns after it has forgotten this node;
+//! - has given this node up or forgotten it, and so could not name it to new publishers;
 //! - has started and published while this node was cut off; or
 //! - confirms a pattern late, and has published since the pattern was established.
 //!
@@ -14,14 +14,15 @@ use std::time::Duration;
 
 use zmesh_base::SmallMap;
 
-use super::{InterestUpdate, Subscriber};
+use super::{CountedMessages, InterestUpdate, Subscriber};
 use crate::id::{Incarnation, NodeId};
 use crate::publish::inbox::PublisherFeed;
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{
-    Answer, ArrivalReceipt, Continuity, Interest, ReadProgress, SentCounts,
+    Acknowledgement, Answer, Continuity, Interest, PublishEnvelope, ReadProgress, SentCounts,
+    TickPosition,
 };
-use crate::time::Time;
+use crate::time::{Time, earliest};
 
 /// The delay before retrying a publisher that refused or did not respond. It grows to a tenth of
 /// the time since the first failure.
@@ -29,8 +30,6 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long a publisher may take to reconnect before a possible gap is reported.
 const RETURN_GRACE: Duration = Duration::from_secs(2);
-/// How long messages wait behind missing ones while a returned publisher is being asked for those.
-const RESUME_WAIT: Duration = Duration::from_secs(10);
 /// How long a node that was cut off may take to meet the publishers that have started meanwhile.
 const REJOIN_TIME: Duration = Duration::from_secs(5);
 /// How long a disconnected publisher is remembered at least. This is longer than a publisher
@@ -45,6 +44,11 @@ const REPORTS_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(super) struct RemotePublisher {
     pub(super) incarnation: Incarnation,
+    /// Whether it runs a release whose ticks have no positions; `None` until it has had a link. Its
+    /// ticks can arrive before that, or after a pause instead of it.
+    is_legacy: Option<bool>,
+    /// The number up to which its ticks have arrived, or will never arrive.
+    received: u64,
     /// The subscription revision that this publisher is known to have.
     pub(super) known: u64,
     /// The highest revision that it has ever confirmed. Patterns that were established before it
@@ -60,8 +64,10 @@ pub(super) struct RemotePublisher {
     has_rejoined: bool,
     /// Whether every message is accounted for, because the publisher has stopped in order.
     has_finished: bool,
-    /// See [`ArrivalReceipt::losses`].
-    losses: u64,
+    /// See [`Acknowledgement::losses`].
+    pub(super) losses: u64,
+    /// See [`Continuity::absences`].
+    absences: u64,
     retry_at: Option<Time>,
     /// Why the last update to this publisher failed.
     refusal: Option<String>,
@@ -94,23 +100,17 @@ impl Subscriber {
             self.departed.recent.push_back((now, publisher.incarnation));
             self.departed.records.insert(publisher.incarnation, (now, node, publisher));
         }
-        if linked.values().any(|it| self.departed.records.contains_key(&it.incarnation)) {
-            self.departed.returned = Some(now);
-        }
-        for (node, &LinkedNode { incarnation, .. }) in linked {
+        for (node, &LinkedNode { incarnation, is_legacy, .. }) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| {
                 let before = self.departed.records.remove(&incarnation);
-                // A relay may still offer a publisher that has sent its final counts.
-                let has_finished =
-                    before.as_ref().is_some_and(|(.., it)| it.has_finished && it.epoch.is_some());
-                let losses = before.as_ref().map_or(0, |(.., it)| it.losses);
-                let (confirmed, epoch) =
-                    before.map_or((self.established, None), |(.., it)| (it.confirmed, it.epoch));
-                RemotePublisher {
-                    has_finished,
-                    losses,
-                    ..RemotePublisher::new(incarnation, confirmed, epoch)
+                let before = before.filter(|(_, name, _)| name == node).map(|(.., it)| it);
+                let mut publisher =
+                    before.unwrap_or_else(|| RemotePublisher::new(incarnation, self.established));
+                if publisher.is_legacy.replace(is_legacy).is_some() {
+                    self.departed.returned = Some(now);
                 }
+                publisher.relink();
+                publisher
             });
         }
     }
@@ -130,9 +130,22 @@ impl Subscriber {
         }
     }
 
-    /// Handles a pause of this node after which its peers may have given it up. The publishers that
-    /// came and went meanwhile are unknown, so the gap has the node's `own` name.
-    pub(in crate::publish) fn resumed(&mut self, own: &NodeId) {
+    /// Handles a pause of this node after which its peers may have given it up. Those of earlier
+    /// releases do not say so.
+    pub(in crate::publish) fn resumed(&mut self, now: Time, own: &NodeId) {
+        if self.publishers.values().any(|it| it.is_legacy == Some(true)) {
+            self.report_absence(now, own);
+        }
+    }
+
+    /// The publishers that came and went during an absence are unknown, so the gap has the node's
+    /// `own` name. All peers report the same absence at about the same time.
+    fn report_absence(&mut self, now: Time, own: &NodeId) {
+        if self.gap_reported.is_some_and(|at| now < at + RETURN_GRACE) {
+            return;
+        }
+        self.gap_reported = Some(now);
+        self.departed.returned = Some(now);
         for (id, subscription) in &mut self.subscriptions {
             subscription.inbox.push_gap(own);
             self.woken.push(*id);
@@ -146,20 +159,43 @@ impl Subscriber {
         }
     }
 
-    /// Handles the final counts of a publisher that stops.
-    pub(super) fn finished(
+    /// Handles the final counts of a publisher that stops. Returns the subscriptions that they concern.
+    pub(in crate::publish) fn finished(
+        &mut self,
+        now: Time,
+        node: &NodeId,
+        envelope: PublishEnvelope,
+    ) -> Vec<u64> {
+        let Some(publisher) = self.publisher_mut(node, envelope.origin) else { return Vec::new() };
+        publisher.has_finished = true;
+        // If nothing has come from it, its counts may be for an earlier incarnation of this node.
+        if publisher.epoch.is_some() || publisher.received > 0 {
+            let counted =
+                envelope.position.map_or(CountedMessages::Legacy, |_| CountedMessages::Settled);
+            self.record_counts(now, node, envelope.origin, envelope.targets, counted);
+        }
+        self.take_woken()
+    }
+
+    /// Whether a tick is the next of its stream. Any other has arrived before, or will be repeated.
+    pub(super) fn takes_tick(
         &mut self,
         now: Time,
         node: &NodeId,
         incarnation: Incarnation,
-        counts: Vec<(u64, SentCounts)>,
-    ) {
-        let Some(publisher) = self.publisher_mut(node, incarnation) else { return };
-        publisher.has_finished = true;
-        // If it has never responded, its counts may be for an earlier incarnation of this node.
-        if publisher.epoch.is_some() {
-            self.record_counts(now, node, incarnation, counts);
+        position: TickPosition,
+    ) -> bool {
+        if self.publisher_mut(node, incarnation).is_none() && !self.subscriptions.is_empty() {
+            let publisher = RemotePublisher::new(incarnation, self.established);
+            self.departed.records.entry(incarnation).or_insert((now, node.clone(), publisher));
+            self.departed.recent.push_back((now, incarnation));
+            self.soonest = earliest(self.soonest, self.departed.poll_timeout());
         }
+        let Some(publisher) = self.publisher_mut(node, incarnation) else { return false };
+        let received = publisher.received.max(position.floor);
+        let is_next = position.number.checked_sub(1) == Some(received);
+        publisher.received = received + u64::from(is_next);
+        is_next
     }
 
     pub(super) fn count_loss(&mut self, node: &NodeId, incarnation: Incarnation) {
@@ -168,37 +204,34 @@ impl Subscriber {
         }
     }
 
-    /// Answers a publisher that has `sent` these counts. A pattern that has ended needs no more.
-    pub(in crate::publish) fn receipt(
+    /// The reply to a publisher that has `asked` what has arrived.
+    pub(in crate::publish) fn acknowledge(
         &mut self,
         node: &NodeId,
-        publisher: Incarnation,
-        sent: &[(u64, SentCounts)],
-    ) -> ArrivalReceipt {
-        let mut has_new_gap = false;
-        let counts = Vec::from_iter(sent.iter().map(|&(id, SentCounts { sent, .. })| {
-            let owner =
-                self.patterns.get(&id).and_then(|it| self.subscriptions.get(&it.subscription));
-            let Some(owner) = owner.filter(|it| !it.inbox.has_failed()) else { return (id, sent) };
-            let feed = PublisherFeed { publisher, id };
-            has_new_gap |= owner.inbox.is_unannounced(feed, sent);
-            (id, owner.inbox.counts(feed).sent)
-        }));
-        if has_new_gap {
-            // The full list makes the publisher replay.
-            self.joined(Some(node));
-        }
-        let losses = self.publisher_mut(node, publisher).map_or(0, |it| it.losses);
-        ArrivalReceipt { losses, counts }
+        asked: &PublishEnvelope,
+    ) -> Acknowledgement {
+        let Some(TickPosition { number, floor }) = asked.position else {
+            return self.legacy_receipt(node, asked.origin, &asked.targets);
+        };
+        let unknown = if self.subscriptions.is_empty() { number } else { floor };
+        let (received, losses) =
+            self.publisher_mut(node, asked.origin).map_or((unknown, 0), |it| {
+                it.received = it.received.max(floor);
+                (it.received, it.losses)
+            });
+        Acknowledgement { losses, received, ..Acknowledgement::default() }
     }
 
-    fn publisher_mut(
+    pub(super) fn publisher_mut(
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
     ) -> Option<&mut RemotePublisher> {
         let linked = self.publishers.get_mut(node).filter(|it| it.incarnation == incarnation);
-        linked.or_else(|| self.departed.records.get_mut(&incarnation).map(|(.., it)| it))
+        linked.or_else(|| {
+            let (_, name, publisher) = self.departed.records.get_mut(&incarnation)?;
+            (name == node).then_some(publisher)
+        })
     }
 
     /// Reports the publishers that have not returned, and forgets the oldest.
@@ -212,6 +245,9 @@ impl Subscriber {
             let Some((_, node, publisher)) = record else { continue };
             earlier.push_back((left, incarnation));
             for (id, subscription) in &mut self.subscriptions {
+                if publisher.is_legacy != Some(true) {
+                    subscription.inbox.stop_expecting(incarnation);
+                }
                 if !publisher.has_finished && subscription.inbox.has_heard(incarnation) {
                     subscription.inbox.push_gap(node);
                     self.woken.push(*id);
@@ -298,6 +334,7 @@ impl Subscriber {
     pub(in crate::publish) fn answered(
         &mut self,
         now: Time,
+        own: &NodeId,
         update: &InterestUpdate,
         answer: Result<Answer, String>,
     ) {
@@ -312,13 +349,20 @@ impl Subscriber {
                 publisher.known = if has_rejoined { 0 } else { update.interest.revision };
                 publisher.refusal = None;
                 publisher.unanswered = None;
+                let Continuity { absences, is_late, .. } = continuity.unwrap_or_default();
                 let has_returned = self.departed.returned.is_some_and(|at| now < at + REJOIN_TIME);
                 let has_counted = counts.iter().any(|(_, it)| *it != SentCounts::default());
-                if has_returned && publisher.epoch.is_none() && continuity.is_some() && !has_counted
-                {
+                let was_unaware = is_late || has_returned && continuity.is_some() && !has_counted;
+                if was_unaware && publisher.epoch.is_none() {
                     publisher.confirmed = 0;
                 }
-                self.record_counts(now, &update.node, update.incarnation, counts);
+                let is_legacy = publisher.is_legacy == Some(true);
+                if std::mem::replace(&mut publisher.absences, absences) < absences {
+                    self.report_absence(now, own);
+                }
+                let counted =
+                    if is_legacy { CountedMessages::Legacy } else { CountedMessages::InTransit };
+                self.record_counts(now, &update.node, update.incarnation, counts, counted);
                 self.report_uncounted(now, update, continuity);
             }
             Ok(Answer::Unknown) => publisher.known = 0,
@@ -347,12 +391,13 @@ impl Subscriber {
         publisher.epoch = epoch;
         publisher.confirmed = confirmed.max(update.interest.revision);
         // A publisher that does not report its idle time may have published at any time.
-        let Some(idle) = continuity.map_or(Some(Duration::ZERO), |it| it.idle) else { return };
+        let idle = continuity.map_or(Some(Duration::ZERO), |it| it.idle);
         let mut affected = BTreeSet::new();
         for wanted in &update.interest.added {
             let Some(registered) = self.patterns.get(&wanted.id) else { continue };
             let Some(since) = registered.established else { continue };
-            let is_late = wanted.id > confirmed && idle <= now.saturating_since(since);
+            let is_late = wanted.id > confirmed
+                && idle.is_some_and(|idle| idle <= now.saturating_since(since));
             if had_forgotten || is_late {
                 affected.insert(registered.subscription);
             }
@@ -388,17 +433,20 @@ impl Subscriber {
 }
 
 impl RemotePublisher {
-    fn new(incarnation: Incarnation, confirmed: u64, epoch: Option<u64>) -> Self {
+    fn new(incarnation: Incarnation, confirmed: u64) -> Self {
         Self {
             incarnation,
+            is_legacy: None,
+            received: 0,
             known: 0,
             confirmed,
-            epoch,
+            epoch: None,
             unanswered: None,
             is_updating: false,
             has_rejoined: false,
             has_finished: false,
             losses: 0,
+            absences: 0,
             retry_at: None,
             refusal: None,
             reports: BTreeSet::new(),
@@ -406,9 +454,19 @@ impl RemotePublisher {
         }
     }
 
-    /// Whether it has yet to confirm the full list, from which it learns what to replay.
-    pub(super) fn is_resuming(&self, now: Time) -> bool {
-        self.known == 0 && self.unanswered.is_none_or(|since| now < since + RESUME_WAIT)
+    /// Forgets the updates of an earlier link.
+    fn relink(&mut self) {
+        let Self { incarnation, is_legacy, received, confirmed, epoch, losses, absences, .. } =
+            *self;
+        // A relay may still offer a publisher that has sent its final counts.
+        let has_finished = self.has_finished && (epoch.is_some() || received > 0);
+        let new = Self::new(incarnation, confirmed);
+        *self = Self { is_legacy, received, epoch, has_finished, losses, absences, ..new };
+    }
+
+    /// Whether it has yet to confirm the full list, and has been asked for less than `limit`.
+    pub(super) fn is_being_asked(&self, now: Time, limit: Duration) -> bool {
+        self.known == 0 && self.unanswered.is_none_or(|since| now < since + limit)
     }
 
     /// When the next update to this publisher is due, if any.

@@ -9,7 +9,7 @@ use crate::node::journal::REMOVED_KEPT;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::publish::publisher::LinkedNode;
-use crate::publish::wire::{Answer, ReadProgress};
+use crate::publish::wire::{Answer, ReadProgress, TickPosition};
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -34,7 +34,7 @@ fn options(pattern: &str) -> Options {
 fn linked(name: &str, incarnation: u64) -> SmallMap<NodeId, LinkedNode> {
     let incarnation = Incarnation(incarnation);
     let distance = Distance::default();
-    [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
+    [(node(name), LinkedNode { incarnation, subscribes: 0, distance, is_legacy: true })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -47,14 +47,15 @@ fn subscriber() -> Subscriber {
 /// Takes the next update and confirms it.
 fn confirm_next(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
     let update = subscriber.poll_update(now)?;
-    subscriber.answered(now, &update, Ok(Answer::Known(Vec::new(), None)));
+    subscriber.answered(now, &node("me"), &update, Ok(Answer::Known(Vec::new(), None)));
     Some(update.interest)
 }
 
-/// The message with the number `sent` for a subscription.
+/// The message with the number `sent` for a subscription, as an earlier release sends it.
 fn message(id: u64, subject: &str, sent: u64) -> PublishEnvelope {
     PublishEnvelope {
         origin: Incarnation(1),
+        position: None,
         targets: vec![(id, SentCounts { sent, dropped: 0 })],
         from: None,
         contents: vec![Publication {
@@ -105,7 +106,7 @@ fn unresponsive_publisher_is_retried_later() {
     let update = subscriber.poll_update(secs(0)).unwrap();
     subscriber.subscribe(options("b")).unwrap();
     assert!(subscriber.poll_update(secs(0)).is_none());
-    subscriber.answered(secs(0), &update, Err("full".to_owned()));
+    subscriber.answered(secs(0), &node("me"), &update, Err("full".to_owned()));
     assert_eq!(subscriber.unaware(id).next(), Some((&node("p"), Some("full"))));
     assert!(subscriber.poll_update(secs(0)).is_none());
     assert_eq!(subscriber.poll_timeout(), Some(secs(0) + RETRY_DELAY));
@@ -113,7 +114,7 @@ fn unresponsive_publisher_is_retried_later() {
 
     // A response from another incarnation does not affect the current one.
     let update = InterestUpdate { incarnation: Incarnation(9), ..update };
-    subscriber.answered(secs(1), &update, Err("gone".to_owned()));
+    subscriber.answered(secs(1), &node("me"), &update, Err("gone".to_owned()));
     assert!(subscriber.unaware(id).next().is_none());
 }
 
@@ -161,21 +162,54 @@ fn forgotten_removals_cause_a_full_list() {
     assert_eq!(ids(&confirm_next(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
 }
 
-/// The timers are polled after each new subscription, so they must not visit all of them.
+/// Takes all items: `m` for a message, and `-N` for a loss.
+fn drain(subscriber: &mut Subscriber, id: u64) -> String {
+    let items = std::iter::from_fn(|| subscriber.take(|| secs(0), id)).map(|item| match item {
+        Err(Loss::Missed { count, .. }) => format!("-{count}"),
+        item => item.map(|_| "m".to_owned()).unwrap(),
+    });
+    Vec::from_iter(items).join(" ")
+}
+
 #[test]
-fn timers_visit_only_subscriptions_that_miss_a_message() {
+fn only_the_floor_of_a_stream_declares_a_tick_lost() {
     let mut subscriber = subscriber();
-    let ids = ["a", "b", "c"].map(|pattern| subscriber.subscribe(options(pattern)).unwrap());
-    confirm_next(&mut subscriber, secs(0)).unwrap();
-    let mut visited_after = |id: u64, subject: &str, sent: u64| {
-        let envelope = message(id, subject, sent);
-        subscriber.receive(secs(0), &node("p"), envelope, &Screening::default());
-        subscriber.poll_timeout();
-        Vec::from_iter(subscriber.incomplete.iter().copied())
-    };
-    assert_eq!(visited_after(ids[0], "a", 1), [0; 0]);
-    assert_eq!(visited_after(ids[1], "b", 2), [ids[1]]);
-    assert_eq!(visited_after(ids[1], "b", 1), [0; 0]);
+    let id = subscriber.subscribe(options("a")).unwrap();
+    for (number, floor, expected) in
+        [(1, 0, "m"), (3, 0, ""), (1, 0, ""), (2, 0, "m"), (5, 4, "-2 m")]
+    {
+        let position = Some(TickPosition { number, floor });
+        let tick = PublishEnvelope { position, ..message(id, "a", number) };
+        subscriber.receive(secs(0), &node("p"), tick, &Screening::default());
+        subscriber.handle_timeout(secs(1_000));
+        assert_eq!(drain(&mut subscriber, id), expected, "{number}");
+    }
+}
+
+#[test]
+fn messages_of_an_earlier_release_are_put_in_order_or_declared_lost() {
+    let mut subscriber = subscriber();
+    let id = subscriber.subscribe(options("a")).unwrap();
+    confirm_next(&mut subscriber, secs(0));
+    for sent in [2, 3, 1, 2, 6] {
+        subscriber.receive(secs(0), &node("p"), message(id, "a", sent), &Screening::default());
+    }
+    assert_eq!(drain(&mut subscriber, id), "m m m");
+    subscriber.handle_timeout(secs(1));
+    subscriber.receive(secs(1), &node("p"), message(id, "a", 4), &Screening::default());
+    assert_eq!(drain(&mut subscriber, id), "-2 m");
+}
+
+/// Memory is bounded however many of a publisher's messages are out of order.
+#[test]
+fn early_messages_have_a_limit() {
+    let mut subscriber = subscriber();
+    let id = subscriber.subscribe(Options { messages_max: 10_000, ..options("a") }).unwrap();
+    for sent in 2..=1_026 {
+        assert_eq!(drain(&mut subscriber, id), "");
+        subscriber.receive(secs(0), &node("p"), message(id, "a", sent), &Screening::default());
+    }
+    assert!(drain(&mut subscriber, id).starts_with("-1 m m"));
 }
 
 /// The list that starts the replay may take a stale route first, while new messages already arrive.
@@ -191,9 +225,18 @@ fn missing_messages_are_awaited_until_a_returned_publisher_has_answered() {
         subscriber.receive(secs(0), &node("p"), message(id, "a", 2), &screening);
         (0..delay).for_each(|second| subscriber.handle_timeout(secs(second)));
         let counts = vec![(id, SentCounts { sent: 2, dropped: 0 })];
-        subscriber.answered(secs(delay), &update, Ok(Answer::Known(counts, None)));
+        subscriber.answered(secs(delay), &node("me"), &update, Ok(Answer::Known(counts, None)));
         subscriber.handle_timeout(secs(delay));
         subscriber.receive(secs(delay), &node("p"), message(id, "a", 1), &screening);
         assert_eq!(subscriber.take(|| secs(delay), id).unwrap().is_ok(), is_whole);
     }
+}
+
+/// A node of an earlier release does not say that it has given this one up.
+#[test]
+fn long_pause_beside_an_earlier_release_is_a_possible_gap() {
+    let mut subscriber = subscriber();
+    let id = subscriber.subscribe(options("a")).unwrap();
+    subscriber.resumed(secs(20), &node("me"));
+    assert_eq!(drain(&mut subscriber, id), "-0");
 }

@@ -4,6 +4,7 @@
 use super::Core;
 use crate::id::NodeId;
 use crate::keys::Role;
+use crate::node::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels};
 use crate::protocol::envelope::Kind;
 use crate::protocol::system::{GossipDigest, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, System};
 use crate::time::Time;
@@ -55,10 +56,26 @@ impl<T> Core<T> {
         let mut peers = Vec::from_iter(self.known_except(&peer).filter(|_| is_wanted).cloned());
         self.rng.shuffle(&mut peers);
         peers.truncate(KNOWN_PEERS_MAX);
-        self.send_system(now, route, &System::Peers(KnownPeers { peers }));
+        let is_dialed = theirs.is_to_seed && self.discovery.known(&peer).is_some();
+        let subscribers = if is_dialed { self.dialing_subscribers() } else { Vec::new() };
+        let payload = self.authority.encode_gossip(&KnownPeers { peers }, &subscribers);
+        self.links.push_system(now, route, Kind::Peers, &payload, &mut self.counters);
         if theirs.is_to_seed {
             self.announce(now, &peer, theirs.count <= ours.count / 2);
         }
+    }
+
+    /// The linked nodes of this site that have subscriptions, and only dial.
+    fn dialing_subscribers(&self) -> Vec<NodeId> {
+        let subscribers = self.peers.linked().filter(|(node, _, labels)| {
+            let is_inside =
+                [UPLINK_LABEL, VISITOR_LABEL].iter().all(|it| !labels.contains_key(*it));
+            labels.contains_key(SUBSCRIBES_LABEL)
+                && is_inside
+                && has_tunnels(labels)
+                && self.peers.address(node).is_none()
+        });
+        subscribers.take(KNOWN_PEERS_MAX).map(|(node, ..)| node.clone()).collect()
     }
 
     /// Tells the peers that only dial about a node, which cannot dial them, or else all peers.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::legacy::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
-use super::message::TUNNEL_SUBJECT;
+use super::message::{CHECK_SUBJECT, TUNNEL_SUBJECT};
 use super::refusal::refused_by;
 use super::routes::SITE_PREFIX;
 use super::state::requests::OpenRequest;
@@ -23,7 +23,7 @@ use crate::protocol::envelope::{Envelope, HEADER_BYTES, Kind, Limits, SUBJECT_BY
 use crate::protocol::frame::Envelopes;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::Part;
-use crate::protocol::system::{GossipDigest, Ping, Refusal, RefuseReason, System};
+use crate::protocol::system::{self, GossipDigest, Ping, Refusal, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::Route;
 
@@ -194,6 +194,7 @@ impl<T> Core<T> {
         if let System::Peers(known) = &mut message {
             self.isolation.awaits_list = false;
             self.authority.add_discoverable(known, &envelope.payload, &self.discovery);
+            self.expect_dialers(now, &system::dialing_subscribers(&envelope.payload));
         }
         let Some(message) = self.check_name_conflict(now, route, message, handshake) else {
             return;
@@ -203,8 +204,13 @@ impl<T> Core<T> {
         }
         match route {
             Route::Upstream(link) => {
+                let is_replaced =
+                    message == System::Refuse(Refusal { reason: RefuseReason::Stale });
                 self.dialers.handle(now, link, dialer::Input::System(message));
                 self.drain_dialer(now, link, handshake);
+                if is_replaced && self.role(route) == Role::Peer && !self.is_outside(route) {
+                    self.yield_name(now);
+                }
             }
             Route::Downstream(id) => {
                 self.listener.handle(now, listener::Input::System { route: id, message });
@@ -321,6 +327,9 @@ impl<T> Core<T> {
             SPREAD_SUBJECT if envelope.kind == Kind::Tick => {
                 return self.accept_spread(now, route, &peer, envelope.payload, &headers);
             }
+            CHECK_SUBJECT if envelope.kind == Kind::Tick => {
+                return self.accept_check(now, route, &peer, envelope.payload);
+            }
             CANCEL_SUBJECT if self.cancel_forwarded(now, route, &envelope.payload) => return,
             _ => {}
         }
@@ -421,6 +430,7 @@ impl<T> Core<T> {
             return;
         }
         self.alive(now, route);
+        self.links.note_heard(now, route);
         if let Route::Downstream(_) = route {
             // Number 0 matches no ping, since pings are numbered from 1.
             let revision = self.settings.identity.revision;

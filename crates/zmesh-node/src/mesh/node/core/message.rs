@@ -26,8 +26,11 @@ pub(crate) const TUNNEL_SUBJECT: &str = "_site.tunnel";
 /// The subject prefix of a flow-controlled tick, which is sent as a request.
 pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
+/// The subject of the checks of a silent link.
+pub(crate) const CHECK_SUBJECT: &str = "_site.check";
 /// The subjects of publications and of streamed replies.
-const ORDERED_SUBJECTS: [&str; 3] = ["_call.replies", "_publish.burst", "_publish.message"];
+const ORDERED_SUBJECTS: [&str; 4] =
+    ["_call.replies", "_publish.burst", "_publish.message", "_publish.notice"];
 
 /// A request or a tick for the handlers.
 #[derive(Clone, Debug)]

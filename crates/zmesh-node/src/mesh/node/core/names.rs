@@ -2,9 +2,12 @@
 //!
 //! Both ends of a link run this check before they join, so that a node is linked to only one
 //! process per name. The node keeps the process that it already knows, as long as that process is
-//! active. A replaced process can rejoin once the name is free. Nodes that are linked to different processes detect
-//! this by gossip, and the process with the greater incarnation then owns the name everywhere. The
-//! rule is arbitrary, but each node can apply it without coordination.
+//! active. A process that learns that one node has replaced it leaves all the others too, and can
+//! rejoin once the name is free.
+//!
+//! Nodes that are linked to different processes all the same detect this by gossip, and the process
+//! with the greater incarnation then owns the name everywhere. The rule is arbitrary, but each node
+//! can apply it without coordination.
 
 use super::Core;
 use super::wiring::Handshake;
@@ -12,6 +15,9 @@ use crate::id::NodeId;
 use crate::protocol::system::{Greeting, KnownPeer, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::Route;
+
+/// For how many ping intervals a replaced process stays away.
+const YIELDED_PINGS: u32 = 3;
 
 impl<T> Core<T> {
     /// Checks a handshake for a name conflict, and returns `None` if the handshake is refused.
@@ -29,6 +35,10 @@ impl<T> Core<T> {
         // The dialer and listener handle all other handshake errors.
         if self.settings.identity.admits(greeting).is_err() {
             return Some(message);
+        }
+        if self.name_conflicts.is_yielding(now) && matches!(route, Route::Downstream(_)) {
+            self.refuse(now, route, greeting.node.clone(), RefuseReason::DuplicateId, handshake);
+            return None;
         }
         let others = self.peers.others(&greeting.node, greeting.incarnation);
         // The listener resolves conflicts between two inbound links itself.
@@ -71,6 +81,34 @@ impl<T> Core<T> {
             self.not_linked(now, &address, cause, false);
         }
         None
+    }
+
+    /// Leaves all peers for a while, because one of them has given this node's name to another
+    /// process. Those that have not yet done so would keep this one, now that it is active again.
+    pub(super) fn yield_name(&mut self, now: Time) {
+        // The other process repeats its handshake once in a ping interval.
+        let wait = self.settings.heartbeat.ping_interval.saturating_mul(YIELDED_PINGS);
+        self.name_conflicts.yield_until(now + wait);
+        let peers = Vec::from_iter(self.peers.linked().map(|(node, ..)| node.clone()));
+        if !peers.is_empty() {
+            tracing::warn!("another process has taken the name of this node: leaving its peers");
+        }
+        for peer in peers {
+            for route in self.peers.links(&peer) {
+                if let Route::Upstream(link) = route {
+                    self.dialers.update(link, |dialer| dialer.step_aside(now, wait));
+                    self.drain_dialer(now, link, &Handshake::NONE);
+                } else {
+                    self.refuse(
+                        now,
+                        route,
+                        peer.clone(),
+                        RefuseReason::DuplicateId,
+                        &Handshake::NONE,
+                    );
+                }
+            }
+        }
     }
 
     /// Whether the process on `route` still holds the name that `greeting` claims. If the new

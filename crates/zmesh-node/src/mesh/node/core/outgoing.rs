@@ -43,6 +43,7 @@ impl<T> Core<T> {
         let message = first_hop.message(message);
         let request = self.start_request(now, route, first_hop.peer.clone(), timeout, ticket)?;
         self.links.push_request(now, route, request, timeout, message);
+        self.silence.sent(now);
         Ok(request)
     }
 
@@ -126,6 +127,7 @@ impl<T> Core<T> {
             return Err(TickError::Full { peer: first_hop.peer });
         }
         self.links.push_tick(now, first_hop.route, message);
+        self.silence.sent(now);
         Ok(())
     }
 
@@ -249,7 +251,7 @@ impl<T> Core<T> {
     pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
         let ticks_sent = self.queues().peek(route).map(|link| link.tick_count.sent);
         let (kind, payload) = match (message, ticks_sent) {
-            (System::Peers(known), _) => (Kind::Peers, self.authority.encode_gossip(known)),
+            (System::Peers(known), _) => (Kind::Peers, self.authority.encode_gossip(known, &[])),
             (System::Ping(ping), Some(ticks)) => System::Ping(Ping { ticks, ..*ping }).encode(),
             (System::Pong(ping), Some(ticks)) => System::Pong(Ping { ticks, ..*ping }).encode(),
             _ => message.encode(),

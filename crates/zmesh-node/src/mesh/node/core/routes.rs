@@ -53,7 +53,7 @@ impl<T> Core<T> {
                 }
                 RemoteChange::Relabeled { labels } => Event::PeerLabels { peer: node, labels },
                 RemoteChange::Vanished => {
-                    self.chooser.forget(&node);
+                    self.lose(&node, false);
                     Event::NodeUnreachable { node }
                 }
             };
@@ -144,21 +144,47 @@ impl<T> Core<T> {
         }
     }
 
-    /// Announces which neighbours should relay for this node, while it misses links. All nodes rank
-    /// them alike, so that few relay.
-    pub(super) fn check_unreached(&mut self, now: Time) {
-        let is_routed = |node: &NodeId| self.peers.via(node).is_some();
-        let needs = self.unreached.poll(now, self.isolation.last_joined(), is_routed);
-        let Some(needs_relays) = needs.map(|needs| needs && !self.is_member()) else { return };
+    /// Records the subscribers that a seed has named. They cannot be dialed, so the first messages of
+    /// a node that follows no relay wait until they have dialed it.
+    pub(super) fn expect_dialers(&mut self, now: Time, subscribers: &[NodeId]) {
+        for node in subscribers {
+            if !self.is_member()
+                && !self.is_hidden_service()
+                && self.peers.id(node.as_str()).is_none()
+            {
+                self.unreached.listed(now, node);
+            }
+        }
+    }
+
+    /// Whether this node follows relays from its start. With keys, it cannot tell whether others
+    /// gossip its address.
+    pub(crate) fn follows_relays(&self) -> bool {
+        self.settings.identity.address.is_none()
+            || self.is_hidden_service()
+            || !self.authority.is_open() && !self.is_member()
+    }
+
+    /// The neighbours to ask, of those that are `able`. All nodes rank them alike, so that few relay.
+    pub(super) fn best_relays(&self, able: impl Fn(&NodeId, &Labels) -> bool) -> Vec<NodeId> {
         let able = self.peers.linked().filter(|(node, _, labels)| {
-            has_tunnels(labels) && self.peers.address(node).is_some() && self.has_peer_role(node)
+            able(node, labels) && self.peers.address(node).is_some() && self.has_peer_role(node)
         });
         let mut able = Vec::from_iter(able);
         able.sort_by_key(|(node, _, labels)| {
             let is_service = labels.contains_key(RELAYED_LABEL);
             (!labels.contains_key(MEMBERS_LABEL), is_service, sticky_weight(&[], node))
         });
-        let names = Vec::from_iter(able.iter().take(RELAYS_ASKED).map(|(node, ..)| node.as_str()));
+        able.into_iter().take(RELAYS_ASKED).map(|(node, ..)| node.clone()).collect()
+    }
+
+    /// Announces which neighbours should relay for this node, while it misses links.
+    pub(super) fn check_unreached(&mut self, now: Time) {
+        let is_routed = |node: &NodeId| self.peers.via(node).is_some();
+        let needs = self.unreached.poll(now, self.isolation.last_joined(), is_routed);
+        let Some(needs_relays) = needs.map(|needs| needs && !self.is_member()) else { return };
+        let relays = self.best_relays(|_, labels| has_tunnels(labels));
+        let names = Vec::from_iter(relays.iter().map(NodeId::as_str));
         let mut labels = self.settings.identity.labels.clone();
         labels.remove(UNLINKED_LABEL);
         if needs_relays && labels.len() < LABELS_MAX {
@@ -175,11 +201,12 @@ impl<T> Core<T> {
         self.isolation.starting_until(now).filter(|_| is_any())
     }
 
-    /// Until when a node that uses relays waits for the nodes that its seed lists, and for the routes
-    /// of a linked relay.
+    /// Until when a node waits for the nodes that its seed lists, and for the routes of a linked relay.
+    /// Neither a member nor the first node of a mesh joins through a seed.
     pub(crate) fn awaits_relay(&self, now: Time) -> Option<Time> {
         let identity = &self.settings.identity;
-        if identity.address.is_some() && !self.is_hidden_service() {
+        let is_hidden = identity.address.is_none() || self.is_hidden_service();
+        if !is_hidden && (self.is_member() || !self.discovery.has_seeds()) {
             return None;
         }
         let is_listing = || {
@@ -196,12 +223,12 @@ impl<T> Core<T> {
         {
             return starting;
         }
-        let until = starting.max(Some(self.isolation.last_joined() + ROUTES_WAIT))?;
+        let until = starting.max(is_hidden.then(|| self.isolation.last_joined() + ROUTES_WAIT))?;
         let has_routes =
             until <= now || with(RELAYS_LABEL).any(|it| self.peers.has_routes_from(it.0));
         let is_offered =
             || with(RELAYS_LABEL).any(|it| it.2[RELAYS_LABEL] != identity.node.as_str());
-        (!has_routes && is_offered()).then_some(until)
+        (!has_routes && self.follows_relays() && is_offered()).then_some(until)
     }
 
     /// Makes a service use relays even if it listens.

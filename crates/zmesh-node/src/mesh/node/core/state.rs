@@ -15,4 +15,5 @@ pub(super) mod name_conflicts;
 pub(super) mod outputs;
 pub(super) mod principals;
 pub(super) mod requests;
+pub(super) mod silence;
 pub(super) mod unreached;

@@ -4,6 +4,7 @@
 use super::state::links::{LeftPeer, direction};
 use super::{Core, Output};
 use crate::error::ErrorCode;
+use crate::id::NodeId;
 use crate::link::dialer::{self, Dialer, DialerEvent};
 use crate::link::discovery;
 use crate::link::greeting::{LeaveReason, PeerInfo};
@@ -315,6 +316,14 @@ impl<T> Core<T> {
         self.drain_discovery(now);
     }
 
+    /// Handles the end of the last link or route to a node.
+    pub(super) fn lose(&mut self, node: &NodeId, was_silent: bool) {
+        self.chooser.forget(node);
+        if self.settings.listens {
+            self.outputs.push(Output::Lost { node: node.clone(), was_silent });
+        }
+    }
+
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
         // The connections of a process that ends are closed immediately.
         let timeout = self.settings.heartbeat.ping_interval.saturating_mul(5) / 4;
@@ -350,7 +359,7 @@ impl<T> Core<T> {
         }
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
             (Some(_), _) => {}
-            (None, None) => self.chooser.forget(&peer),
+            (None, None) => self.lose(&peer, was_silent),
             (None, Some(via)) => {
                 let labels = self.peers.labels(&peer);
                 self.event(Event::NodeReachable { node: peer.clone(), via, labels });

@@ -94,6 +94,11 @@ impl Node {
         self.handle.shared.read(|core| core.is_hidden_service())
     }
 
+    /// Whether this node follows relays from its start.
+    pub(crate) fn follows_relays(&self) -> bool {
+        self.handle.shared.read(|core| core.follows_relays())
+    }
+
     pub(crate) fn set_routes_from(&self, neighbours: BTreeSet<NodeId>) {
         self.handle.shared.with(|core, _| core.set_routes_from(neighbours));
     }

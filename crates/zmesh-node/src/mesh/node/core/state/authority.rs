@@ -285,10 +285,14 @@ impl Authority {
     // ---- gossip ----------------------------------------------------------------------------
 
     /// Encodes gossip, with the nodes that are not peers in the second list.
-    pub(crate) fn encode_gossip(&self, known: &KnownPeers) -> Vec<u8> {
+    pub(crate) fn encode_gossip(&self, known: &KnownPeers, subscribers: &[NodeId]) -> Vec<u8> {
         let is_peer = |it: &&KnownPeer| self.role_of(it.address.key().as_ref()) == Role::Peer;
         let (peers, discoverable): (Vec<_>, Vec<_>) = known.peers.iter().partition(is_peer);
-        system::encode_gossip(&peers, &discoverable)
+        if subscribers.is_empty() {
+            system::encode_gossip(&peers, &discoverable)
+        } else {
+            system::encode_seed_gossip(&peers, &discoverable, subscribers)
+        }
     }
 
     /// Appends the second list in `payload` to the gossip of a peer.

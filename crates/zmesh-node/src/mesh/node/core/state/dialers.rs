@@ -57,8 +57,13 @@ impl Dialers {
 
     /// Passes an input to a dialer. The caller then drains [`poll_output`](Self::poll_output).
     pub(crate) fn handle(&mut self, now: Time, link: LinkId, input: dialer::Input) {
+        self.update(link, |dialer| dialer.handle(now, input));
+    }
+
+    /// Like [`handle`](Self::handle), for any other change.
+    pub(crate) fn update(&mut self, link: LinkId, change: impl FnOnce(&mut Dialer)) {
         if let Some(entry) = self.by_link.get_mut(&link) {
-            entry.dialer.handle(now, input);
+            change(&mut entry.dialer);
         }
     }
 

@@ -19,7 +19,7 @@ use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
 use crate::link::tick_count::{TickCount, TickCounts};
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
-use crate::node::core::message::{Message, OutgoingResponse, TUNNEL_SUBJECT};
+use crate::node::core::message::{CHECK_SUBJECT, Message, OutgoingResponse, TUNNEL_SUBJECT};
 use crate::node::event::Direction;
 use crate::node::memory::HEADROOM_BYTES;
 use crate::node::peers::Peers;
@@ -168,12 +168,20 @@ impl Links {
         counters: &mut Counters,
     ) -> Duration {
         let Some(link) = self.queues.link(route) else { return Duration::ZERO };
-        link.heard = now;
+        link.note_heard(now);
         counters.lost_on_links += u64::from(link.note_sequence(envelope.sequence));
+        let is_uncounted = |subject: &str| envelope.subject.as_bytes() == subject.as_bytes();
         link.tick_count.received += u64::from(
-            envelope.kind == Kind::Tick && envelope.subject.as_bytes() != TUNNEL_SUBJECT.as_bytes(),
+            envelope.kind == Kind::Tick
+                && !is_uncounted(TUNNEL_SUBJECT)
+                && !is_uncounted(CHECK_SUBJECT),
         );
         link.lateness(now, envelope.sent_ms)
+    }
+
+    /// Records that bytes have arrived on a link.
+    pub(crate) fn note_heard(&mut self, now: Time, route: Route) {
+        self.queues.link(route).into_iter().for_each(|link| link.note_heard(now));
     }
 
     /// Records a packet of a tunnel, which may have opened its window. Its time counts as a sample,
@@ -193,7 +201,7 @@ impl Links {
         part: &Part,
         bytes_max: usize,
     ) -> Option<Added> {
-        self.queues.link(route)?.heard = now;
+        self.queues.link(route)?.note_heard(now);
         Some(self.queues.add_part(now, route, part, bytes_max, self.limits))
     }
 
@@ -271,6 +279,16 @@ impl Links {
         }
     }
 
+    /// Queues the check of a silent link, unless the neighbour does not read. It is not counted
+    /// either, and its own lack of an answer must not start another check.
+    pub(crate) fn push_check(&mut self, now: Time, route: Route, tick: Message<'_>) {
+        let was_unanswered = self.is_unanswered(route);
+        if self.takes_signal(route) {
+            self.push_packets(now, route, tick);
+        }
+        self.queues.link(route).into_iter().for_each(|link| link.is_unanswered = was_unanswered);
+    }
+
     /// Encodes a tick as the next envelope of a link, without queueing it.
     pub(crate) fn encode_tick(
         &mut self,
@@ -300,6 +318,7 @@ impl Links {
         let link = self.queues.link(route)?;
         outgoing.to = link.incarnation.unwrap_or(Incarnation::UNKNOWN);
         outgoing.sequence = link.next_sequence();
+        link.is_unanswered = true;
         link.is_ordered = link.is_ordered || of.is_ordered();
         Some(if link.supports_headers {
             outgoing.encode_with(of.headers)
@@ -517,6 +536,16 @@ impl Links {
     pub(crate) fn takes_signal(&self, route: Route) -> bool {
         let max = self.limits.messages_max.saturating_add(STRAY_SENDS_MAX);
         self.queues.peek(route).is_some_and(|link| link.counted() < max)
+    }
+
+    /// When anything last arrived on a link on which a peer has joined.
+    pub(crate) fn heard(&self, route: Route) -> Option<Time> {
+        self.queues.peek(route).filter(|link| link.peer.is_some()).map(|link| link.heard)
+    }
+
+    /// Whether nothing has arrived on a link since its last request or tick.
+    pub(crate) fn is_unanswered(&self, route: Route) -> bool {
+        self.queues.peek(route).is_some_and(|link| link.is_unanswered)
     }
 
     pub(crate) fn is_open(&self, route: Route) -> bool {

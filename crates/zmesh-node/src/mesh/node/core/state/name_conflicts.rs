@@ -23,6 +23,8 @@ pub(crate) struct NameConflicts {
     mentioned: SmallMap<NodeId, Mention>,
     /// When another process with our name was last gossiped, and its address.
     namesake: Option<(Time, Address)>,
+    /// Until when this node leaves its name to a process that has replaced it.
+    yields_until: Time,
 }
 
 #[derive(Debug)]
@@ -34,7 +36,15 @@ struct Mention {
 
 impl NameConflicts {
     pub(crate) const fn new(lasting: Duration) -> Self {
-        Self { lasting, mentioned: SmallMap::new(), namesake: None }
+        Self { lasting, mentioned: SmallMap::new(), namesake: None, yields_until: Time::ZERO }
+    }
+
+    pub(crate) fn yield_until(&mut self, time: Time) {
+        self.yields_until = time;
+    }
+
+    pub(crate) fn is_yielding(&self, now: Time) -> bool {
+        now < self.yields_until
     }
 
     /// Records a mention; returns whether it has lasted long enough to be a conflict.

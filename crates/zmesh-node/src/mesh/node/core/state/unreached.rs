@@ -50,6 +50,14 @@ impl Unreached {
         self.ghost = Some((node.clone(), now));
     }
 
+    /// Records that the link to a running node is broken, so that relays are asked immediately.
+    pub(crate) fn broken(&mut self, now: Time, node: &NodeId) {
+        self.went_silent(now, node);
+        self.listed(now, node);
+        self.needs_relays = true;
+        self.check_at = Some(now);
+    }
+
     /// The node that a relay may soon offer instead of a link, and until when.
     pub(crate) fn rerouting(&self, now: Time) -> Option<(&NodeId, Time)> {
         self.ghost.as_ref().map(|(node, at)| (node, *at + REROUTE_WAIT)).filter(|it| now < it.1)

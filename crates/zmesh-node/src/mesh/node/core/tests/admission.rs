@@ -105,6 +105,6 @@ fn discoverable_node_is_dialed_but_never_trusted_as_a_peer() {
     let entry = world.nodes[0].core.discovery.known(&name(1)).unwrap().clone();
     let known = crate::protocol::system::KnownPeers { peers: vec![entry] };
     let released =
-        System::decode(Kind::Peers, &world.nodes[0].core.authority.encode_gossip(&known));
+        System::decode(Kind::Peers, &world.nodes[0].core.authority.encode_gossip(&known, &[]));
     assert!(matches!(released, Ok(System::Peers(known)) if known.peers.is_empty()));
 }

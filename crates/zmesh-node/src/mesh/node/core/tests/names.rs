@@ -123,3 +123,29 @@ fn process_that_only_listens_learns_that_its_name_is_taken() {
     assert!(cause.contains("has the name of this node, worker"), "{cause}");
     assert!(causes(&world, known).is_empty());
 }
+
+/// The old process resumes when one node has replaced it, and the other has not yet.
+#[test]
+fn process_that_one_node_has_replaced_leaves_the_name_everywhere() {
+    let mut world = World::default();
+    let a = world.add(|_| {});
+    let b = world.add(|_| {});
+    let old = world.add(is_worker);
+    let new = world.add(is_worker);
+    world.connect(a, b);
+    world.cut(new, b);
+    [a, b].into_iter().for_each(|hub| world.connect(old, hub));
+    world.run_to(1.0);
+    world.nodes[old].paused = true;
+    [a, b].into_iter().for_each(|hub| world.connect(new, hub));
+    world.run_for(7.0);
+    assert_ne!(owner(&world, a), owner(&world, b));
+    world.nodes[old].paused = false;
+    world.run_for(0.1);
+    world.heal(new, b);
+    world.run_for(4.0);
+    for _ in 0..60 {
+        assert_eq!([owner(&world, a), owner(&world, b)], [Some(incarnation(&world, new)); 2]);
+        world.run_for(1.0);
+    }
+}

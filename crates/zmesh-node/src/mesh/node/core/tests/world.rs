@@ -270,6 +270,7 @@ impl World {
                 }
                 Output::Denied(_)
                 | Output::Interrupted(_)
+                | Output::Lost { .. }
                 | Output::RightsChanged(_)
                 | Output::TunnelClosed => {}
                 Output::Dial { link, address, routing_id, .. } => {

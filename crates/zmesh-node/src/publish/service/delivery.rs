@@ -1,0 +1,155 @@
+//! Shell: A task, started by the first subscriber, that sends the ticks which had to wait and asks
+//! for acknowledgements; and the flush that waits for those.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{LinkedNodes, Publishing, Service, sent};
+use crate::error::ErrorCode;
+use crate::id::NodeId;
+use crate::node::{Node, RequestError, TickError};
+use crate::protocol::headers::Headers;
+use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, KeptTick, SentBatch};
+use crate::publish::screening::Screening;
+use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT, TickPosition};
+use crate::time::Time;
+
+impl Service {
+    /// Starts the task, unless it runs.
+    pub(super) fn start_delivery(node: &Node, publishing: &mut Publishing) {
+        if !std::mem::replace(&mut publishing.has_task, true) {
+            node.spawn_task(run(node.weak().itself()));
+        }
+    }
+
+    /// Wakes the task if work has become due before its timer.
+    #[inline]
+    pub(super) fn schedule_delivery(&self, publishing: &mut Publishing) {
+        let due = publishing.table.due();
+        if due.is_some_and(|due| publishing.wakes_at.is_none_or(|at| due < at)) {
+            publishing.wakes_at = due;
+            self.deliverable.notify_one();
+        }
+    }
+
+    /// Does the work that is due, and returns the next wake-up time.
+    fn deliver(self: &Arc<Self>, node: &Node) -> Option<Time> {
+        let mut publishing = self.publishing.lock();
+        let now = self.clock.now();
+        if publishing.table.due().is_some_and(|due| due <= now) {
+            self.refresh(node, now, &mut publishing);
+            let Publishing { table, links, .. } = &mut *publishing;
+            table.deliver(
+                now,
+                |to, position, tick| self.send_kept(node, links, to, position, tick),
+                |request| self.ask(node, links, request),
+            );
+            self.changed.notify_waiters();
+        }
+        publishing.wakes_at = publishing.table.due();
+        publishing.wakes_at
+    }
+
+    /// Returns `None` if the link will never take the tick.
+    fn send_kept(
+        &self,
+        node: &Node,
+        links: &LinkedNodes,
+        to: &NodeId,
+        position: TickPosition,
+        tick: &KeptTick,
+    ) -> Option<SentBatch> {
+        let no_headers = Headers::new();
+        let content = tick.shared.as_ref().map(|it| &it.content);
+        let from = content.and_then(|it| it.from.as_ref());
+        let head = PublishEnvelope::head(self.incarnation, position, &tick.targets, from);
+        if *to == self.own {
+            // Only a notice waits for this node itself.
+            self.receive(to, PublishEnvelope::decode_burst(head).ok()?, &Screening::default());
+            return Some(SentBatch::Yes);
+        }
+        let (subject, bytes, headers) = match content {
+            Some(it) => (it.subject, Bytes::from([&head[..], &it.tail].concat()), &it.headers),
+            None => (NOTICE, head, &no_headers),
+        };
+        let Some(announced) = links.announced.get(to) else { return Some(SentBatch::Gone) };
+        match node.system_tick_with(to, subject, &bytes, headers, Some(announced)) {
+            Err(TickError::Invalid(_) | TickError::NoHeaders { .. }) => None,
+            result => Some(sent(result).unwrap_or(SentBatch::Gone)),
+        }
+    }
+
+    fn ask(self: &Arc<Self>, node: &Node, links: &LinkedNodes, request: AckRequest) {
+        let AckRequest { node: to, position, counts, timeout, .. } = &request;
+        let asked = PublishEnvelope::head(self.incarnation, *position, counts, None);
+        let response = (*to != self.own).then(|| {
+            let request = node.system_request(to, RECEIPT, asked).timeout(*timeout);
+            request.provided(links.announced.get(to).cloned()).into_future()
+        });
+        let service = Arc::clone(self);
+        node.spawn_task(async move {
+            let reply = match response {
+                Some(response) => acknowledgement(response.await),
+                None => Err(AckFailure::Unsupported),
+            };
+            let mut publishing = service.publishing.lock();
+            publishing.counted().answered(service.clock.now(), &request, reply);
+            service.schedule_delivery(&mut publishing);
+            service.changed.notify_waiters();
+        });
+    }
+
+    /// See [`Node::flush`].
+    pub(in crate::publish) async fn flush(&self, node: &Node, limit: Duration) -> Vec<NodeId> {
+        let unconfirmed = self.acknowledged(node, FlushOf::All, limit).await;
+        let mut nodes = self.publishing.lock().table.take_incomplete();
+        nodes.extend(unconfirmed);
+        Vec::from_iter(nodes)
+    }
+
+    /// Returns the nodes that have not acknowledged the messages so far within `limit`.
+    pub(super) async fn acknowledged(
+        &self,
+        node: &Node,
+        of: FlushOf,
+        limit: Duration,
+    ) -> Vec<NodeId> {
+        let mut flush = None;
+        let waiting = self.retry(|| {
+            let mut publishing = self.publishing.lock();
+            let now = self.clock.now();
+            self.refresh(node, now, &mut publishing);
+            let table = &mut publishing.table;
+            let flush = flush.get_or_insert_with(|| table.begin_flush(now, &self.own, of, limit));
+            // A node that has stopped gets no more replies.
+            let until = table.poll_flush(if node.is_stopped() { now + limit } else { now }, flush);
+            self.schedule_delivery(&mut publishing);
+            until.map_or_else(|| Ok(std::mem::take(&mut flush.unconfirmed)), Err)
+        });
+        waiting.await
+    }
+}
+
+fn acknowledgement(reply: Result<Bytes, RequestError>) -> Result<Acknowledgement, AckFailure> {
+    match reply {
+        Ok(reply) => Acknowledgement::decode(reply).map_err(|_| AckFailure::Failed),
+        Err(error) => Err(match error.code() {
+            ErrorCode::NoHandler => AckFailure::Unsupported,
+            ErrorCode::Expired | ErrorCode::RequestTimeout => AckFailure::TimedOut,
+            _ => AckFailure::Failed,
+        }),
+    }
+}
+
+async fn run(node: Node) {
+    let service = Service::of(&node);
+    loop {
+        let woken = service.deliverable.notified();
+        match service.deliver(&node) {
+            Some(until) => drop(tokio::time::timeout_at(service.clock.instant(until), woken).await),
+            None => woken.await,
+        }
+    }
+}
