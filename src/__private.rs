@@ -11,7 +11,17 @@ pub use crate::serve::{
 };
 pub use crate::values::has_ambiguous_unit;
 pub use zmesh_node::__private::{
-    MirrorRequest, Turns, first_policy, has_peers, job_lost, split_job_payload, timing,
+    MirrorRequest, Turns, first_policy, has_peers, job_lost, recipients, split_job_payload, timing,
     via_legacy_relay,
 };
 pub use zmesh_protocol::codec::Wire;
+
+/// The failure detection that the environment selects, for the commands of the binary.
+///
+/// # Errors
+///
+/// The first variable whose value is malformed.
+pub fn heartbeat_from_env() -> Result<crate::link::greeting::Heartbeat, crate::env::InvalidVariable>
+{
+    crate::env::heartbeat()
+}

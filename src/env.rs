@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crate::join::Token;
 use crate::keys::{self, AllowList};
+use crate::link::greeting::Heartbeat;
 use crate::route::ZONE_LABEL;
 use crate::values::{Label, PeerAddress, Period, Preset, Size};
 use crate::{Address, Builder, NODE_ID_BYTES_MAX, Node, NodeId};
@@ -110,6 +111,11 @@ impl InvalidVariable {
     }
 }
 
+/// The failure detection that the environment selects.
+pub(crate) fn heartbeat() -> Result<Heartbeat, InvalidVariable> {
+    Variables(&|name| std::env::var_os(name)).heartbeat()
+}
+
 struct Variables<'a>(&'a dyn Fn(&str) -> Option<OsString>);
 
 impl Variables<'_> {
@@ -155,7 +161,7 @@ impl Variables<'_> {
         Ok(builder.keys(pair).allow(allowed.at(std::time::SystemTime::now())))
     }
 
-    fn timing(&self, builder: Builder) -> Result<Builder, InvalidVariable> {
+    fn heartbeat(&self) -> Result<Heartbeat, InvalidVariable> {
         let mut heartbeat =
             self.get("ZMESH_PRESET", preset)?.unwrap_or(Preset::Balanced).heartbeat();
         for (name, field) in [
@@ -166,6 +172,11 @@ impl Variables<'_> {
         ] {
             *field = self.duration(name)?.unwrap_or(*field);
         }
+        Ok(heartbeat)
+    }
+
+    fn timing(&self, builder: Builder) -> Result<Builder, InvalidVariable> {
+        let heartbeat = self.heartbeat()?;
         let builder =
             set(builder, self.duration("ZMESH_REQUEST_TIMEOUT")?, Builder::request_timeout);
         Ok(set(builder, self.duration("ZMESH_BUSY_POLL")?, Builder::busy_poll).heartbeat(heartbeat))

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use zmesh::__private::KEY_NOT_ALLOWED;
+use zmesh::__private::{KEY_NOT_ALLOWED, heartbeat_from_env};
 use zmesh::link::dialer::DialerEvent;
+use zmesh::link::greeting::Heartbeat;
 use zmesh::link::trust::{NotDialed, NotDialedReason};
 use zmesh::protocol::system::{Labels, RefuseReason};
 use zmesh::route::{Candidate, Filter};
@@ -265,7 +266,7 @@ pub(crate) fn start_over(
     let random = uuid::Uuid::new_v4().simple().to_string();
     let builder = Node::builder(format!("{COMMAND_PREFIX}{}", &random[..16])).cluster(cluster);
     // The node is short-lived, so other sites need not learn of it.
-    let builder = builder.label(VISITOR_LABEL, "1");
+    let builder = builder.label(VISITOR_LABEL, "1").heartbeat(heartbeat());
     let builder = builder.transport_kind(transport).insecure(access.insecure);
     let builder = access.keys()?.into_iter().fold(builder, Builder::keys);
     let builder = addresses.iter().fold(builder, |builder, address| builder.connect(address));
@@ -286,6 +287,18 @@ pub(crate) fn start_over(
         None => {}
     }
     Ok(node)
+}
+
+/// The failure detection of the environment. Commands of earlier releases ignored it, so an invalid
+/// setting only causes a warning.
+fn heartbeat() -> Heartbeat {
+    let heartbeat = heartbeat_from_env().map_err(|error| error.to_string());
+    let checked =
+        heartbeat.and_then(|it| it.check().map(|()| it).map_err(|error| error.to_string()));
+    checked.unwrap_or_else(|error| {
+        tracing::warn!(error, "ignoring the settings of the failure detection");
+        Heartbeat::default()
+    })
 }
 
 /// Returns the first node that responds at one of the addresses. Fails early if all of them refuse

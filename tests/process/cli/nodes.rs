@@ -298,6 +298,16 @@ fn tick_arrives_although_its_sender_exits_immediately() {
     }
 }
 
+/// Earlier releases ignored these settings, so a command still works with invalid ones.
+#[test]
+fn command_reads_the_ghost_timeout_and_only_warns_of_an_invalid_one() {
+    let served = Served::start(&[]);
+    let run =
+        finish(served.command(&["request", "zmesh.echo", "1"]).env("ZMESH_GHOST_TIMEOUT", "1s"));
+    assert_eq!(run.exit, 0);
+    assert!(run.stderr.contains("ghost_timeout is 1s and must be at least two pings"), "{run:?}");
+}
+
 /// Commands fail within their timeout, with exit code 3 and the addresses that were tried.
 #[test]
 fn unreachable_node_is_reported_in_time() {
