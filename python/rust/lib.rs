@@ -37,6 +37,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<handlers::Job>()?;
     module.add_class::<handlers::Jobs>()?;
     module.add_class::<node::Node>()?;
+    module.add_class::<peer::Filter>()?;
     module.add_class::<source::Source>()?;
     module.add_class::<operation::Operation>()?;
     module.add_class::<wakeups::Wakeups>()?;
@@ -45,6 +46,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(events::events, module)?)?;
     module.add_function(wrap_pyfunction!(handlers::check_pattern, module)?)?;
     module.add_function(wrap_pyfunction!(messages::request, module)?)?;
+    module.add_function(wrap_pyfunction!(messages::request_all, module)?)?;
     module.add_function(wrap_pyfunction!(messages::tick, module)?)?;
     module.add_function(wrap_pyfunction!(messages::tick_all, module)?)?;
     module.add_function(wrap_pyfunction!(node::public_key, module)?)?;

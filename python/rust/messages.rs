@@ -1,6 +1,7 @@
 //! Shell: Sends requests and ticks to nodes that are chosen by id or by labels.
 
 use pyo3::prelude::*;
+use zmesh::__private::recipients;
 use zmesh::TickError;
 use zmesh::route::{Choice, Filter};
 
@@ -9,7 +10,7 @@ use crate::error::Failure;
 use crate::node::Node;
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
-use crate::peer::{To, explained};
+use crate::peer::{Selection, To, explained};
 
 #[pyfunction]
 pub(crate) fn request(
@@ -45,6 +46,38 @@ pub(crate) fn request(
     Ok(Operation::new(node.inner.engine(), replied))
 }
 
+/// Sends a request to each matching node, and returns the operations that await their replies.
+#[pyfunction]
+pub(crate) fn request_all(
+    node: &Node,
+    to: Selection,
+    subject: &str,
+    payload: &Bound<'_, PyAny>,
+    headers: Option<Pairs>,
+    timeout: Seconds,
+) -> PyResult<Vec<(String, Operation)>> {
+    let from = sender(node, headers)?;
+    let value = Value::new(payload);
+    let raw = value.raw()?;
+    let nodes = recipients(&from, &to.0, subject);
+    if nodes.is_empty() {
+        Err(To::Labels(to.0).missing(&from))?;
+    }
+    let send = |id: &zmesh::NodeId| {
+        let request = match raw.clone() {
+            Some(raw) => from.request_raw(id, subject, raw).undecoded(),
+            None => from.request::<_, ()>(id, subject, &value).undecoded(),
+        };
+        let response = request.timeout(timeout.0).into_future();
+        let replied = async move {
+            let reply = response.await.map_err(Failure::from)?;
+            Ok(Received::new(reply.format, reply.payload).of_reply())
+        };
+        (id.to_string(), Operation::new(node.inner.engine(), replied))
+    };
+    Ok(node.inner.with(|_| nodes.iter().map(send).collect())?)
+}
+
 #[pyfunction]
 pub(crate) fn tick(
     node: &Node,
@@ -72,7 +105,7 @@ pub(crate) fn tick(
 #[pyfunction]
 pub(crate) fn tick_all(
     node: &Node,
-    labels: Pairs,
+    to: Selection,
     subject: &str,
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
@@ -81,8 +114,8 @@ pub(crate) fn tick_all(
     let value = Value::new(payload);
     let raw = value.raw()?;
     let sent = node.inner.with(|_| match raw {
-        Some(raw) => from.tick_all_raw(&filter(&labels), subject, raw),
-        None => from.tick_all(&filter(&labels), subject, &value),
+        Some(raw) => from.tick_all_raw(&to.0, subject, raw),
+        None => from.tick_all(&to.0, subject, &value),
     })?;
     match sent {
         Err(TickError::Full { .. } | TickError::NoNodesMatchFilter | TickError::NoPeer { .. }) => {
@@ -100,10 +133,6 @@ pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node,
     }
 }
 
-fn any(node: &zmesh::Node, labels: &Pairs) -> zmesh::Any {
-    node.any(filter(labels)).choose(Choice::RoundRobin)
-}
-
-fn filter(labels: &Pairs) -> Filter {
-    labels.0.iter().fold(Filter::any(), |all, (name, value)| all.and(Filter::label(name, value)))
+fn any(node: &zmesh::Node, filter: &Filter) -> zmesh::Any {
+    node.any(filter.clone()).choose(Choice::RoundRobin)
 }

@@ -117,6 +117,14 @@ impl Node {
         wrong.first().map_or(Ok(()), |error| Err(PyValueError::new_err(error.to_string())))
     }
 
+    fn labels(&self) -> PyResult<BTreeMap<String, String>> {
+        Ok(self.inner.get()?.labels())
+    }
+
+    fn set_labels(&self, labels: Pairs) -> PyResult<()> {
+        self.inner.with(|node| node.set_labels(labels.0.into_iter().collect()))?.map_err(invalid)
+    }
+
     fn peers(&self) -> PyResult<Vec<Peer>> {
         Ok(self.inner.get()?.peers().into_iter().map(Peer::from).collect())
     }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use zmesh::{ErrorCode, FarView, PeerView, RequestError};
+use zmesh::route::{self, Candidate, InvalidFilter};
+use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError};
 
 use crate::convert::Pairs;
 use crate::error::Failure;
@@ -31,12 +33,42 @@ impl From<FarView> for Peer {
     }
 }
 
+/// A parsed `zmesh.Filter`.
+#[pyclass(frozen, module = "zmesh._native")]
+pub(crate) struct Filter(route::Filter);
+
+#[pymethods]
+impl Filter {
+    #[new]
+    fn new(text: &str) -> PyResult<Self> {
+        text.parse()
+            .map(Self)
+            .map_err(|error: InvalidFilter| PyValueError::new_err(error.to_string()))
+    }
+}
+
+/// The nodes that a `zmesh.Filter` or a mapping of labels selects.
+pub(crate) struct Selection(pub(crate) route::Filter);
+
+impl<'py> FromPyObject<'_, 'py> for Selection {
+    type Error = PyErr;
+
+    fn extract(given: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        if let Some(parsed) = given.getattr_opt("_parsed")? {
+            return Ok(Self(parsed.cast::<Filter>()?.get().0.clone()));
+        }
+        let Pairs(labels) = given.extract()?;
+        let each = labels.iter().map(|(name, value)| route::Filter::label(name, value));
+        Ok(Self(each.fold(route::Filter::any(), route::Filter::and)))
+    }
+}
+
 /// A destination.
 pub(crate) enum To {
     Id(String),
     /// One run of a node.
     Incarnation(String, u64),
-    Labels(Pairs),
+    Labels(route::Filter),
 }
 
 impl<'py> FromPyObject<'_, 'py> for To {
@@ -48,7 +80,7 @@ impl<'py> FromPyObject<'_, 'py> for To {
         }
         match to.getattr_opt("incarnation")? {
             Some(number) => Ok(Self::Incarnation(to.getattr("id")?.extract()?, number.extract()?)),
-            None => to.extract().map(Self::Labels),
+            None => to.extract().map(|Selection(filter)| Self::Labels(filter)),
         }
     }
 }
@@ -59,10 +91,17 @@ impl To {
         match self {
             Self::Id(id) => find(node, id),
             Self::Incarnation(id, number) => find(node, id).filter(|it| it.1 == *number),
-            Self::Labels(labels) => {
-                let remote = node.reachable().into_iter().map(Peer::from);
-                let mut all = node.peers().into_iter().map(Peer::from).chain(remote);
-                all.find(|it| labels.0.iter().all(|(name, value)| it.3.get(name) == Some(value)))
+            Self::Labels(filter) => {
+                let accepts = |node, labels, directions: &[Direction]| {
+                    let up = directions.contains(&Direction::Upstream);
+                    let down = directions.contains(&Direction::Downstream);
+                    filter.accepts(&Candidate { node, labels, up, down, in_flight: 0 })
+                };
+                let linked = node.peers();
+                let remote = node.reachable();
+                let linked = linked.iter().find(|it| accepts(&it.node, &it.labels, &it.directions));
+                let remote = remote.iter().find(|it| accepts(&it.node, &it.labels, &[]));
+                linked.cloned().map(Peer::from).or_else(|| remote.cloned().map(Peer::from))
             }
         }
     }

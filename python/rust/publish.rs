@@ -93,6 +93,7 @@ pub(crate) struct Options {
     on_slow: String,
     wait: Seconds,
     limit: usize,
+    reports_losses: bool,
 }
 
 #[pyfunction]
@@ -115,32 +116,50 @@ pub(crate) fn subscribe(node: &Node, options: Options) -> PyResult<Operation> {
             subscribe = subscribe.echo();
         }
         let subscription = subscribe.await.map_err(|error| Failure::new(error.code(), error))?;
-        Ok(Source::new(engine, Publications { subscription, missed: 0, has_gap: false }))
+        let reports_losses = options.reports_losses;
+        Ok(Source::new(
+            engine,
+            Publications { subscription, reports_losses, missed: 0, has_gap: false },
+        ))
     })
 }
 
 /// A subscription that reports each loss with the message that follows it.
 struct Publications {
     subscription: Subscription,
+    /// Whether a loss is also an item of its own.
+    reports_losses: bool,
     missed: u64,
     has_gap: bool,
 }
 
-impl Items for Publications {
+#[derive(IntoPyObject)]
+enum Row {
     /// The fields of a `zmesh.Publication`.
-    type Item = (String, Received, String, BTreeMap<String, String>, u64, bool);
+    Publication(String, Received, String, BTreeMap<String, String>, u64, bool),
+    /// The fields of a `zmesh.Loss`.
+    Loss(String, Option<u64>),
+}
 
-    async fn next(&mut self) -> PyResult<Option<Self::Item>> {
+impl Items for Publications {
+    type Item = Row;
+
+    async fn next(&mut self) -> PyResult<Option<Row>> {
         let message = loop {
             match self.subscription.next().await {
                 Ok(Some(message)) => break message,
                 Ok(None) => return Ok(None),
-                Err(Loss::Missed { count: 0, .. }) => self.has_gap = true,
-                Err(Loss::Missed { count, .. }) => self.missed += count,
+                Err(Loss::Missed { from, count }) => {
+                    self.has_gap |= count == 0;
+                    self.missed += count;
+                    if self.reports_losses {
+                        return Ok(Some(Row::Loss(from.to_string(), (count > 0).then_some(count))));
+                    }
+                }
                 Err(loss) => Err(Failure::new(loss.code(), loss).next_step("subscribe again"))?,
             }
         };
-        Ok(Some((
+        Ok(Some(Row::Publication(
             message.subject().to_owned(),
             Received::new(message.format, message.payload),
             message.from.to_string(),

@@ -32,7 +32,7 @@ SHOWN: list[Any] = [
     zmesh.Lease,
     zmesh.Lock,
 ]
-SHOWN += [zmesh.Delivery, zmesh.Revision, zmesh.Raw, zmesh.HandlerError, zmesh.Keys]
+SHOWN += [zmesh.Delivery, zmesh.Revision, zmesh.Raw, zmesh.HandlerError, zmesh.Keys, zmesh.Filter]
 
 
 def _texts() -> Iterator[tuple[str, str]]:

@@ -145,3 +145,46 @@ def test_with_asyncio(shop: zmesh.Node) -> None:
 def test_invalid_pattern_is_refused(shop: zmesh.Node, pattern: str) -> None:
     with pytest.raises(zmesh.Error, match="INVALID_SUBJECT"):
         shop.subscribe(pattern)
+
+
+def test_loss_is_reported_without_a_later_message(shop: zmesh.Node, office: zmesh.Node) -> None:
+    losses: list[zmesh.Loss] = []
+    with office.subscribe(
+        "n", on_slow="block", limit=1, wait=0.01, on_loss=losses.append, timeout=1
+    ) as numbers:
+        assert [shop.publish("n", number) for number in range(3)] == [1, 0, 0]
+        assert [it.payload for it in numbers] == [0]
+    assert {it.sender for it in losses} == {"shop"}
+    assert sum(it.count or 0 for it in losses) == 2
+
+
+@pytest.mark.parametrize("listen", [False, True])
+def test_subscriber_that_pauses_beyond_the_ghost_timeout_misses_nothing(listen: bool) -> None:
+    program = """
+import sys, zmesh
+node = zmesh.Node(connect=sys.argv[1], listen=sys.argv[2] == "True", preset="low-latency")
+for it in node.subscribe("n", on_loss=lambda loss: print("lost", loss.count, flush=True)):
+    print(it.payload[0], flush=True)
+"""
+    with (
+        zmesh.Node("relay", bind="tcp://127.0.0.1:0", preset="low-latency") as relay,
+        zmesh.Node("shop", connect=relay.address, preset="low-latency") as shop,
+    ):
+        command = [sys.executable, "-c", program, relay.address, str(listen)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
+            try:
+                wait_until(lambda: relay.publish("n", [-1]) and shop.publish("n", [-1]))
+                reader.send_signal(signal.SIGSTOP)
+                wait_until(lambda: relay.publish("n", [-1]) + shop.publish("n", [-1]) == 0)
+                for number in range(100):
+                    shop.publish("n", [number, bytes(100_000)])
+                reader.send_signal(signal.SIGCONT)
+                assert shop.flush(30) == []
+                assert relay.flush(30) == []
+                shop.publish("n", ["end"])
+                assert reader.stdout
+                lines = list(iter(reader.stdout.readline, "end\n"))
+            finally:
+                reader.kill()
+    assert [int(it) for it in lines if it[0].isdigit()] == list(range(100))
+    assert {it for it in lines if it.startswith("lost")} == {"lost None\n"}

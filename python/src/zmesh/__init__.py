@@ -17,10 +17,10 @@ from ._jobs import PeriodicJob, encode_job
 from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
-from ._peers import Event, Identity, Peer
+from ._peers import Event, Filter, Identity, Peer
 from ._records import QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._subjects import SubjectOptions, SubjectStatus
-from ._subscription import Publication
+from ._subscription import Loss, Publication
 from ._sync import (
     Consumer,
     Delivery,
@@ -71,6 +71,7 @@ __all__ = [
     "Error",
     "Event",
     "Feed",
+    "Filter",
     "Gone",
     "GroupOptions",
     "GroupStatus",
@@ -83,6 +84,7 @@ __all__ = [
     "Lock",
     "LockLost",
     "Log",
+    "Loss",
     "Member",
     "Mirror",
     "Node",

@@ -63,7 +63,7 @@ class Connection:
         """Returns the settings for this process, which has inherited the connection."""
         settings = self.settings.for_child(self.node.id, self.address)
         # Labels would attract the requests and ticks for the parent's handlers.
-        return settings if self._child_serves() or self.handlers.is_empty() else settings.without_labels()
+        return settings if self._child_serves() or self.handlers.is_empty() else settings.with_labels({})
 
     def _child_serves(self) -> bool:
         chosen = self.settings.serve_after_fork

@@ -9,7 +9,7 @@ import os
 import signal
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, get_args
 
 from . import _native, _process, _signals
 from ._annotations import is_bytes, reader
@@ -21,14 +21,14 @@ from ._log import Log
 from ._mirrors import Mirror, Promotion, mirrors_of, promotion_of
 from ._outbox import Outbox
 from ._payload import with_unset
-from ._peers import Events, Peer, To
+from ._peers import Events, Peer, Selection, To
 from ._runtime import Loop, Runtime, start_thread, wait
-from ._settings import Allow, AllowList, Settings
+from ._settings import Allow, AllowList, Preset, Settings
 from ._store import Kv
-from ._subscription import OnSlow, Options, Subscription
+from ._subscription import OnLoss, OnSlow, Options, Subscription
 from ._time import Duration, seconds
 from ._tracing import traced
-from .errors import Unreachable, error_of
+from .errors import Error, Unreachable, error_of
 from .keys import Keys
 
 UNCONVERTED: Any = None
@@ -78,6 +78,8 @@ class Node:
         By default, a majority is enough
     :param workers: number of handler threads, besides one for each stream; with asyncio, handlers run on
         the event loop instead
+    :param preset: how quickly a silent peer is considered lost: ``low-latency`` in 3 seconds, ``balanced`` in
+        10, or ``efficient`` in 60. The next two arguments override it
     :param ping_interval: seconds between heartbeats, 1 by default; at most a third of the other nodes'
         ghost timeout
     :param ghost_timeout: seconds of silence after which a peer is considered lost, 10 by default
@@ -115,6 +117,7 @@ class Node:
         timeout: Duration | None = None,
         copies: int | None = None,
         workers: int = 8,
+        preset: Preset | None = None,
         ping_interval: Duration | None = None,
         ghost_timeout: Duration | None = None,
         serve_after_fork: bool | None = None,
@@ -123,6 +126,8 @@ class Node:
     ) -> None:
         if workers < 1:
             raise ValueError(f"workers must be at least 1, not {workers}")
+        if preset not in (None, *get_args(Preset)):
+            raise ValueError(f"preset must be one of {get_args(Preset)}, not {preset!r}")
         self._runtime, self._workers = self._new_runtime(), workers
         settings = Settings(
             name=name or None,
@@ -141,6 +146,7 @@ class Node:
             insecure=insecure,
             timeout=timeout,
             copies=copies,
+            preset=preset,
             ping_interval=ping_interval,
             ghost_timeout=silence if ghost_timeout is None else ghost_timeout,
         )
@@ -401,7 +407,7 @@ class Node:
         The request is sent at most once. During the first second after startup it waits for the destination
         to join; after that, it fails immediately if the destination is missing.
 
-        :param to: a node id, or labels, which select among the matching nodes round-robin
+        :param to: a node id; or labels or a `Filter`, which select among the matching nodes round-robin
         :param payload: a value, as for `call`
         :param headers: string headers, which the handler finds in ``sender.headers``. Nodes of earlier
             releases receive the request without them
@@ -418,6 +424,35 @@ class Node:
         request = _native.request(self._native, to, subject, payload, headers, timeout)
         return await self._runtime.wait(request)
 
+    async def request_all(
+        self,
+        labels: Selection,
+        subject: str,
+        payload: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[str, Any]:
+        """Sends a request to every node with these labels, or that matches a `Filter`, and waits for all.
+
+        Returns each node's reply by its id, or the `Error` of its request. Raises `Unreachable` if no node
+        matches.
+
+        >>> await node.request_all({"role": "math"}, "math.sum", [1, 2, 3])
+        {'adder': 6}
+        """
+        timeout = self.timeout if timeout is None else seconds(timeout)
+        if self._connection.starting_until:
+            timeout = max(0, timeout - await self._joined(labels, timeout))
+        headers = traced(with_unset(headers, payload))
+        replies: dict[str, Any] = {}
+        for node, reply in _native.request_all(self._native, labels, subject, payload, headers, timeout):
+            try:
+                replies[node] = await self._runtime.wait(reply)
+            except Error as error:
+                replies[node] = error
+        return replies
+
     async def tick(
         self, to: To, subject: str, payload: Any = None, *, headers: Mapping[str, str] | None = None
     ) -> None:
@@ -431,15 +466,15 @@ class Node:
 
     async def tick_all(
         self,
-        labels: Mapping[str, str],
+        labels: Selection,
         subject: str,
         payload: Any = None,
         *,
         headers: Mapping[str, str] | None = None,
     ) -> int:
-        """Sends a one-way message to every node with these labels, and returns the number sent.
+        """Sends a one-way message to every node with these labels, or that matches a `Filter`.
 
-        Nodes whose send queue is full are skipped.
+        Returns the number sent. Nodes whose send queue is full are skipped.
 
         >>> await node.tick_all({"role": "cache"}, "cache.flush")
         3
@@ -519,7 +554,7 @@ class Node:
         """Waits until the subscribers have what was published so far. Returns the nodes that may not.
 
         No broker keeps messages for a subscriber that pauses or is cut off, so call this before the program
-        exits. A subscriber that has crashed looks the same, and takes the whole ``timeout``.
+        exits. A subscriber that has crashed looks the same, so the first call takes the whole ``timeout``.
 
         >>> await node.flush()
         []
@@ -535,6 +570,7 @@ class Node:
         on_slow: OnSlow = "drop_oldest",
         limit: int = 10_000,
         wait: Duration = 1.0,
+        on_loss: OnLoss | None = None,
         timeout: Duration | None = None,
     ) -> Subscription:
         """Subscribes to a pattern, in which ``*`` matches one word and a final ``>`` one or more.
@@ -544,6 +580,8 @@ class Node:
         :param on_slow: what happens when ``limit`` messages, or 64 MiB, are queued: ``drop_oldest``;
             ``keep_latest`` per subject; ``fail`` with `Gone`; or ``block`` each publisher for up to ``wait``
             seconds
+        :param on_loss: called with each `Loss` by the iteration, without waiting for the next message. With
+            asyncio, it may be a coroutine function
         :param timeout: stop iterating after this many seconds without a message
 
         >>> async with node.subscribe("orders.>") as orders:
@@ -553,7 +591,7 @@ class Node:
         wait = seconds(wait)
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
-        return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit)), timeout)
+        return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit), on_loss), timeout)
 
     async def _started(self) -> None:
         """Waits for the first links, so that the first messages reach their subscribers."""
@@ -587,6 +625,23 @@ class Node:
 
     # Peers
 
+    def labels(self) -> dict[str, str]:
+        """Returns the labels that this node announces, except those of the system.
+
+        >>> node.labels()
+        {}
+        """
+        return {name: value for name, value in self._native.labels().items() if not name.startswith("_")}
+
+    def set_labels(self, labels: Mapping[str, str]) -> None:
+        """Replaces the labels that this node announces. Raises `ValueError` if they exceed the limits.
+
+        >>> node.set_labels({**node.labels(), "load": "high"})
+        """
+        connection = self._connection
+        connection.node.set_labels(labels)
+        connection.settings = connection.settings.with_labels(labels)
+
     def peers(self) -> list[Peer]:
         """Returns the nodes with a direct link. `reachable` has the others.
 
@@ -604,7 +659,7 @@ class Node:
         return [Peer(*fields, via=via, relay_reason=why) for fields, via, why in self._native.reachable()]
 
     async def wait_for(self, to: To, *, timeout: Duration | None = None) -> Peer:
-        """Waits until a node with this id, or with these labels, has joined.
+        """Waits until a node with this id or these labels, or that matches a `Filter`, has joined.
 
         >>> (await node.wait_for({"role": "math"}, timeout=10)).id
         'adder'

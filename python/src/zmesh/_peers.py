@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Union
 
+from . import _native
 from ._stream import Stream
 from ._time import Duration
 
@@ -75,8 +76,34 @@ class Peer:
         return sender
 
 
-To = Union[str, Mapping[str, str], Peer]
-"""A destination: a node id, any peer with these labels, or one specific incarnation."""
+class Filter:
+    """Conditions on the labels of a peer, separated by commas. All of them must hold.
+
+    ``role=math`` and ``zone!=a|b`` compare text; ``cores>=4`` compares numbers; ``host~^db[0-9]`` searches
+    for a regular expression; ``host*=db`` for a part; ``gpu`` and ``!gpu`` ask whether the label exists.
+
+    >>> node.request(zmesh.Filter("role~^ma, !retired"), "math.sum", [1, 2, 3])
+    6
+    """
+
+    def __init__(self, text: str) -> None:
+        """Raises `ValueError` if a condition is malformed."""
+        self._text, self._parsed = text, _native.Filter(text)
+
+    def __repr__(self) -> str:
+        return f"Filter({self._text!r})"
+
+    def __reduce__(self) -> tuple[type[Filter], tuple[str]]:
+        return Filter, (self._text,)
+
+
+Selection = Union[Mapping[str, str], Filter]
+"""The peers that have these labels, or that match a filter."""
+
+To = Union[str, Selection, Peer]
+"""A destination: a node id, any selected peer, or one specific incarnation."""
+
+Direction = Literal["upstream", "downstream"]
 
 EventKind = Literal["joined", "left", "labels", "ticks_dropped", "unlinked", "error", "lagged"]
 
@@ -90,15 +117,16 @@ class Event:
     node: str
     """The id of the other node, if there is one."""
     detail: str
-    """A human-readable explanation, such as why the node left."""
+    """An explanation. Why a node has left is ``goodbye``, ``connection_lost``, ``ghost``, ``superseded``,
+    ``refused``, ``closed`` or ``stopped``; or ``unreachable`` if it was reached through a relay."""
+    direction: Direction | None = field(default=None, compare=False)
+    """For a link that joins or leaves: ``upstream`` if this node has dialed it, or else ``downstream``."""
 
 
 class Events(Stream[Event]):
     """An iterator over the events of a node. It ends when the node is closed."""
 
-    def __init__(
-        self, runtime: Runtime, source: Source[tuple[EventKind, str, str]], timeout: Duration | None
-    ) -> None:
+    def __init__(self, runtime: Runtime, source: Source[Any], timeout: Duration | None) -> None:
         super().__init__(timeout)
         self._runtime, self._source = runtime, source
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Union
+from typing import Literal, Union
 
 from . import _native
 from ._development import DevelopmentCluster, warn_if_bypassed
@@ -17,6 +17,7 @@ from ._runtime import start_thread
 from ._time import Duration
 
 Allow = Union[Mapping[str, str], str, "os.PathLike[str]"]
+Preset = Literal["low-latency", "balanced", "efficient"]
 
 DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
 _CHECK_INTERVAL = 0.1
@@ -42,6 +43,7 @@ class Settings:
     insecure: bool | None
     timeout: Duration | None
     copies: int | None
+    preset: Preset | None
     ping_interval: Duration | None
     ghost_timeout: Duration | None
     serve_after_fork: bool | None
@@ -80,6 +82,7 @@ class Settings:
             "CONNECT PEERS": self.connect or has_token,
             "INSECURE": self.insecure is not None or self.secret or has_token,
             "JOIN_TOKEN JOIN_TOKEN_FILE": is_clear_text or has_token,
+            "PING_INTERVAL HEALTH_CHECK_INTERVAL GHOST_TIMEOUT": self.preset,
             "UPLINKS": self.uplinks,
         }
         found = {
@@ -87,6 +90,8 @@ class Settings:
         }
         if self.listen is not None:
             found["ZMESH_LISTEN"] = str(bool(self.listen)).lower()
+        if self.preset is not None:
+            found["ZMESH_PRESET"] = self.preset
         if "ZMESH_PRESET" not in found:
             found.setdefault("ZMESH_PING_INTERVAL", "1s")
         replaced = " ".join(names for names, it in is_replaced.items() if it)
@@ -116,9 +121,9 @@ class Settings:
         child = replace(self, name=None, service=parent, connect=connect, variables=variables)
         return child if has_own_port else replace(child, bind=None, advertise=None)
 
-    def without_labels(self) -> Settings:
-        """Returns the settings of a node that no labels select."""
-        return replace(self, labels={}, variables=_without(self.variables, "LABELS"))
+    def with_labels(self, labels: Mapping[str, str]) -> Settings:
+        """Returns the settings of a node that has only these labels."""
+        return replace(self, labels={**labels}, variables=_without(self.variables, "LABELS"))
 
     def allow_list(self) -> AllowList | None:
         """Reads the allow-list argument of a node that listens."""

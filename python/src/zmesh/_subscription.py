@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Literal, get_args
+from typing import Any, Callable, Literal, get_args
 
 from . import _native
 from ._connection import Owner
@@ -29,6 +30,19 @@ class Publication:
 
 
 @dataclass(frozen=True)
+class Loss:
+    """Messages that a subscription has missed."""
+
+    sender: str
+    """Their publisher, or this node's own id if it was away and the publishers are unknown."""
+    count: int | None
+    """Their number, or `None` if some may be missing that nobody could count."""
+
+
+OnLoss = Callable[[Loss], object]
+
+
+@dataclass(frozen=True)
 class Options:
     """What the extension module needs to subscribe. `Node.subscribe` documents the fields."""
 
@@ -38,6 +52,12 @@ class Options:
     on_slow: OnSlow
     wait: Duration
     limit: int
+    on_loss: OnLoss | None
+
+    @property
+    def reports_losses(self) -> bool:
+        """Whether the source returns each loss as a row of its own."""
+        return self.on_loss is not None
 
 
 class Subscription(Stream[Publication]):
@@ -79,7 +99,12 @@ class Subscription(Stream[Publication]):
     async def __anext__(self) -> Publication:
         if self._is_closed:
             raise StopAsyncIteration
-        return await super().__anext__()
+        item: Publication | Loss
+        while isinstance(item := await super().__anext__(), Loss):
+            result = self._options.on_loss and self._options.on_loss(item)
+            if inspect.isawaitable(result):
+                await result
+        return item
 
     async def _open(self) -> _native.Source[Any]:
         await self._node._started()
@@ -89,7 +114,9 @@ class Subscription(Stream[Publication]):
             await self._runtime.wait(source.close())
         return source
 
-    def _item(self, row: Any) -> Publication:
+    def _item(self, row: Any) -> Any:
+        if len(row) == 2:
+            return Loss(*row)
         publication = Publication(*row)
         self._missed += publication.missed
         return publication
