@@ -16,7 +16,7 @@ use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listen(name: &str) -> Builder {
-    Node::builder(name).bind("tcp://127.0.0.1:0")
+    zmesh_testkit::node(name).bind("tcp://127.0.0.1:0")
 }
 
 /// Starts a full mesh of nodes.
@@ -94,7 +94,8 @@ async fn first_messages_arrive_in_either_join_order() {
     assert_eq!(number(&mut early).await, 1);
     // A publisher that joins later waits until it knows the subscribers.
     for round in 2..12_u64 {
-        let late = Node::builder("late").connect(nodes[1].address().unwrap()).start().unwrap();
+        let late =
+            zmesh_testkit::node("late").connect(nodes[1].address().unwrap()).start().unwrap();
         late.wait_for_peers(&Filter::label("_publish.subscribes", "1"), 1, DEADLINE).await.unwrap();
         assert_eq!(late.publish("first", &round).await, Ok(1));
         assert_eq!(number(&mut early).await, round);
@@ -165,7 +166,8 @@ async fn both_ends_count_dropped_messages() {
 #[tokio::test]
 async fn named_peer_publishes_for_its_sender() {
     let hub = listen("hub").start().unwrap();
-    let dial = |name: &str| Node::builder(name).connect(hub.address().unwrap()).start().unwrap();
+    let dial =
+        |name: &str| zmesh_testkit::node(name).connect(hub.address().unwrap()).start().unwrap();
     let ada = dial("ada");
     let bob = dial("bob");
     for node in [&ada, &bob] {

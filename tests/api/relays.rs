@@ -7,12 +7,11 @@ use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
-use zmesh::transport::Kind;
 use zmesh::{Builder, ErrorCode, HandlerError, Node, Peer, RelayReason};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listening(name: &str) -> Builder {
-    Node::builder(name).bind("tcp://127.0.0.1:0")
+    zmesh_testkit::node(name).bind("tcp://127.0.0.1:0")
 }
 
 async fn dialing(builder: Builder, relay: &Node) -> Node {
@@ -35,9 +34,9 @@ async fn who(from: Peer, (): ()) -> Result<String, HandlerError> {
 #[tokio::test]
 async fn publication_reaches_a_subscriber_that_only_dials() {
     let relay = listening("relay").start().unwrap();
-    let mailer = dialing(Node::builder("mailer"), &relay).await;
+    let mailer = dialing(zmesh_testkit::node("mailer"), &relay).await;
     let mut orders = mailer.subscribe("orders.>").await.unwrap();
-    let shop = dialing(Node::builder("shop"), &relay).await;
+    let shop = dialing(zmesh_testkit::node("shop"), &relay).await;
     reaches(&mailer, &shop).await;
     let counted = mailer.wait_for_peers(&Filter::any(), 2, std::time::Duration::ZERO).await;
     assert!(counted.is_err(), "another client does not count as a peer");
@@ -50,8 +49,8 @@ async fn publication_reaches_a_subscriber_that_only_dials() {
 #[tokio::test]
 async fn subscriber_that_stops_costs_its_publishers_nothing() {
     let relay = listening("relay").start().unwrap();
-    let shop = dialing(Node::builder("shop"), &relay).await;
-    let mailer = dialing(Node::builder("mailer"), &relay).await;
+    let shop = dialing(zmesh_testkit::node("shop"), &relay).await;
+    let mailer = dialing(zmesh_testkit::node("mailer"), &relay).await;
     let _orders = mailer.subscribe("orders.>").await.unwrap();
     for publisher in [&relay, &shop] {
         until("the subscription", async || publisher.subscribers().pop()).await;
@@ -64,40 +63,34 @@ async fn subscriber_that_stops_costs_its_publishers_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_replies_outlast_their_relay() {
-    for kind in
-        [Kind::Native, Kind::Libzmq].into_iter().take(1 + usize::from(cfg!(feature = "libzmq")))
-    {
-        let first = listening("first").transport_kind(kind).start().unwrap();
-        let second = dialing(listening("second").transport_kind(kind), &first).await;
-        let node =
-            |name| dialing(Node::builder(name).transport_kind(kind).queue(100, 1 << 20), &first);
-        let server = node("server").await;
-        let caller = node("caller").await;
-        let large =
-            async |_: Peer, digit: u8| Ok::<_, HandlerError>(digit.to_string().repeat(200_000));
-        server.serve("large", large).unwrap();
-        for node in [&server, &caller] {
-            until("both links", async || (node.peers().len() == 2).then_some(())).await;
-        }
-        reaches(&caller, &server).await;
-        let request = async |number: u8| {
-            let reply: String = caller.request("server", "large", &(number % 10)).await.unwrap();
-            assert!(reply == (number % 10).to_string().repeat(200_000));
-            if number == 0 {
-                let route = caller.reachable().pop().unwrap();
-                assert_eq!(route.reason, RelayReason::NotListening);
-                if route.via == *first.id() { &first } else { &second }.stop().await;
-            }
-        };
-        futures_util::future::join_all((0..60).map(request)).await;
+    let first = listening("first").start().unwrap();
+    let second = dialing(listening("second"), &first).await;
+    let node = |name| dialing(zmesh_testkit::node(name).queue(100, 1 << 20), &first);
+    let server = node("server").await;
+    let caller = node("caller").await;
+    let large = async |_: Peer, digit: u8| Ok::<_, HandlerError>(digit.to_string().repeat(200_000));
+    server.serve("large", large).unwrap();
+    for node in [&server, &caller] {
+        until("both links", async || (node.peers().len() == 2).then_some(())).await;
     }
+    reaches(&caller, &server).await;
+    let request = async |number: u8| {
+        let reply: String = caller.request("server", "large", &(number % 10)).await.unwrap();
+        assert!(reply == (number % 10).to_string().repeat(200_000));
+        if number == 0 {
+            let route = caller.reachable().pop().unwrap();
+            assert_eq!(route.reason, RelayReason::NotListening);
+            if route.via == *first.id() { &first } else { &second }.stop().await;
+        }
+    };
+    futures_util::future::join_all((0..60).map(request)).await;
 }
 
 #[tokio::test]
 async fn service_that_listens_is_relayed_only_while_it_is_not_dialed() {
     let relay = listening("relay").start().unwrap();
-    let server = dialing(Node::builder("server").listen(true), &relay).await;
-    let caller = dialing(Node::builder("caller").gossip(false), &relay).await;
+    let server = dialing(zmesh_testkit::node("server").listen(true), &relay).await;
+    let caller = dialing(zmesh_testkit::node("caller").gossip(false), &relay).await;
     reaches(&caller, &server).await;
     assert_eq!(caller.reachable()[0].reason, RelayReason::NotConnected);
     caller.connect(server.address().unwrap().clone()).unwrap();
@@ -119,7 +112,7 @@ async fn identity_crosses_two_relays_if_both_accept_it() {
     let second = dialing(listening("n2").keys(keys(2)).allow(list(4)), &first).await;
     until("the link", async || first.peer("n2")).await;
     let client =
-        |name, key, relay| dialing(Node::builder(name).keys(keys(key)).gossip(false), relay);
+        |name, key, relay| dialing(zmesh_testkit::node(name).keys(keys(key)).gossip(false), relay);
     let shop = client("shop-7", 3, &first).await;
     let guest = client("shop-8", 5, &first).await;
     let mailer = client("mailer-7", 4, &second).await;
@@ -132,7 +125,7 @@ async fn identity_crosses_two_relays_if_both_accept_it() {
 
     // Nobody learns the address of a client.
     let unlisted = dialing(listening("mailer-8").keys(keys(4)).allow(list(4)), &first).await;
-    let caller = dialing(Node::builder("shop-9").keys(keys(3)), &first).await;
+    let caller = dialing(zmesh_testkit::node("shop-9").keys(keys(3)), &first).await;
     reaches(&caller, &unlisted).await;
     reaches(&unlisted, &caller).await;
 }
@@ -161,7 +154,7 @@ async fn relayed_message_has_the_rights_of_its_key_whatever_the_name() {
     enforces(&member).await;
     let mut nodes = Vec::new();
     for (key, name) in (2..).zip(["shop-7", "mailer-7", "shop-8"]) {
-        nodes.push(dialing(Node::builder(name).keys(keys(key)), &member).await);
+        nodes.push(dialing(zmesh_testkit::node(name).keys(keys(key)), &member).await);
         enforces(nodes.last().unwrap()).await;
     }
     let [shop, mailer, guest] = &nodes[..] else { unreachable!() };

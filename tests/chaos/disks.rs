@@ -168,20 +168,8 @@ fn damage_all(dir: &Path, rng: &mut fastrand::Rng, truncates: bool) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn clock_jumps_have_no_effect() {
-    step_clocks("clocks", false).await;
-}
-
-/// Clock jumps with libzmq, which has its own timers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: a long scenario at full load"]
-async fn clock_jumps_have_no_effect_with_libzmq() {
-    step_clocks("clocks-libzmq", true).await;
-}
-
-async fn step_clocks(name: &'static str, libzmq: bool) {
     let scenario =
-        Scenario::start(name, Requirements { shims: true, libzmq, ..Requirements::default() })
-            .await;
+        Scenario::start("clocks", Requirements { shims: true, ..Requirements::default() }).await;
     let mut attempts = Attempts::new("an operation was lost");
     for _ in 0..rounds(1) {
         let steps = async || {

@@ -30,17 +30,7 @@ const INTERRUPTED_MIN: u64 = 10;
 /// Kills the leader, a follower, and all members. No acknowledged write is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_processes_lose_nothing() {
-    kill_members("killed", Requirements::default()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: a long scenario at full load"]
-async fn killed_processes_lose_nothing_with_libzmq() {
-    kill_members("killed-libzmq", Requirements { libzmq: true, ..Requirements::default() }).await;
-}
-
-async fn kill_members(name: &'static str, requirements: Requirements) {
-    let mut scenario = Scenario::start(name, requirements).await;
+    let mut scenario = Scenario::start("killed", Requirements::default()).await;
     let mut failovers = Vec::new();
     let mut attempts = Attempts::new("failover took too long");
     for round in 0..rounds(1) {
@@ -137,19 +127,8 @@ async fn until_ghost(events: &mut Events, id: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn signal_storm_causes_no_errors() {
-    storm("storm", false).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: a long scenario at full load"]
-async fn signal_storm_causes_no_errors_with_libzmq() {
-    storm("storm-libzmq", true).await;
-}
-
-async fn storm(name: &'static str, libzmq: bool) {
     let scenario =
-        Scenario::start(name, Requirements { shims: true, libzmq, ..Requirements::default() })
-            .await;
+        Scenario::start("storm", Requirements { shims: true, ..Requirements::default() }).await;
     let storm = async || {
         let before = scenario.load.oracle.counts();
         scenario.shims.iter().for_each(|shim| shim.storm(true));

@@ -70,8 +70,6 @@ pub(crate) fn older_build() -> PathBuf {
 /// The requirements of a scenario.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Requirements {
-    /// Whether the members use the libzmq transport. The clients never do.
-    pub(crate) libzmq: bool,
     /// Whether the links are encrypted.
     pub(crate) keys: bool,
     pub(crate) proxies: bool,
@@ -102,11 +100,7 @@ impl Scenario {
         zmesh_testkit::claim_core();
         let only = ONE_AT_A_TIME.lock().await;
         let count = processes();
-        let mut flags = FLAGS.to_vec();
-        if requirements.libzmq {
-            flags.extend(["--transport", "libzmq"]);
-        }
-        let mut cluster = Processes::describe(count, &flags);
+        let mut cluster = Processes::describe(count, &FLAGS);
         cluster.files_max = requirements.files_max;
         if requirements.keys {
             cluster.generate_keys();

@@ -111,13 +111,6 @@ async fn killed_leader_and_killed_follower_lose_no_acknowledged_write() {
     survive_crashes(&[]).await;
 }
 
-/// The same with libzmq in the servers. The client keeps the default native transport.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: repeats a long test with libzmq"]
-async fn processes_with_libzmq_lose_no_acknowledged_write_either() {
-    survive_crashes(&["--transport", "libzmq"]).await;
-}
-
 /// The same with the Raft groups on other threads than the links.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: repeats a long test with several threads"]

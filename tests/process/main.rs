@@ -18,6 +18,7 @@ mod manual;
 mod matrix;
 mod operations;
 mod otlp;
+mod publishing;
 mod released;
 mod security;
 mod threads;

@@ -5,6 +5,7 @@
 mod guarantees;
 mod machine;
 mod pauses;
+mod publishing;
 mod world;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use zmesh::{HandlerError, Peer};
 
 use self::guarantees::{Observed, observe};
 use self::machine::address;
+use self::pauses::Setup;
 use self::world::{QUEUE_BYTES, RelayFault, RouteKind, World};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -195,6 +197,25 @@ async fn mesh_heals_after_a_long_outage_without_its_seed() {
     assert_eq!(a.peers().len(), 1);
 }
 
+/// Two services stay linked to each other, but neither leads to the rest of the mesh.
+#[tokio::test(start_paused = true)]
+async fn services_find_a_node_again_that_was_down_after_their_seed_was_retired() {
+    let world = World::empty(0, RouteKind::Direct);
+    (1..=2).for_each(|port| world.start_relay(port));
+    let services = [("a", 10), ("b", 11)].map(|(name, port)| {
+        world.start(name, &[], |it| it.bind(address(port)).connect(address(1)))
+    });
+    sleep(SECOND * 2).await;
+    for name in ["n1", "n2"] {
+        world.node(name).stop().await;
+        world.machine(name).kill();
+    }
+    sleep(SECOND * 600).await;
+    world.start_relay(2);
+    sleep(SECOND * 12).await;
+    assert_eq!(services.map(|it| it.peers().len()), [2, 2]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn caller_that_does_not_read_holds_back_only_its_own_requests() {
     let world = World::new(0, RouteKind::OneRelay).await;
@@ -347,6 +368,47 @@ fn calls_move_to_a_relay_when_their_link_goes_silent() {
             assert_eq!(outcomes, [Err(zmesh::ErrorCode::PeerLost), Ok(())], "{seed} {is_service}");
         });
     }
+}
+
+/// The simulated network closes a connection only after three seconds of silence.
+#[test]
+fn silent_link_is_left_within_two_seconds() {
+    let directions = [(true, true), (true, false), (false, true)];
+    for (seed, (is_forward, is_back)) in (0..12).zip(directions.into_iter().cycle()) {
+        simulate(async {
+            let world = World::empty(seed, RouteKind::Direct);
+            (1..=3).for_each(|port| world.start_relay(port));
+            let setups = [Setup::Dials, Setup::Listens, Setup::Binds, Setup::Dials];
+            let setup = setups[usize::try_from(seed / 3).unwrap()];
+            let listener = if seed < 6 { Setup::Listens } else { Setup::Binds };
+            let server =
+                world.start("server", &[], |it| listener.apply(it.connect(address(1)), 10));
+            let caller = world.start("caller", &[], |it| setup.apply(it.connect(address(1)), 11));
+            server.serve("work", async |_: Peer, (): ()| Ok::<_, HandlerError>(())).unwrap();
+            sleep(SECOND * 5).await;
+            caller.call::<_, ()>("work", &()).await.unwrap();
+            let ends = [(is_forward, "caller", "server"), (is_back, "server", "caller")];
+            for (_, from, to) in ends.into_iter().filter(|it| it.0) {
+                world.machine(from).cut(&world.machine(to), &world.network);
+            }
+            let call = async |step| {
+                sleep(SECOND / 20 * step).await;
+                caller.call::<_, ()>("work", &()).timeout(SECOND / 2).await.is_ok()
+            };
+            let outcomes = join_all((0..400).map(call)).await;
+            let last_failure = outcomes.iter().rposition(|is_ok| !is_ok).unwrap();
+            assert!(last_failure < 40, "seed {seed}: call {last_failure} failed");
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_to_a_node_that_pauses_is_kept() {
+    let world = World::new(0, RouteKind::Direct).await;
+    world.node("server").serve("work", async |_: Peer, (): ()| Ok::<_, HandlerError>(7)).unwrap();
+    world.machine("server").hang(SECOND * 8);
+    let request = world.node("caller").request::<_, u32>("server", "work", &());
+    assert_eq!(request.timeout(SECOND * 9).await, Ok(7));
 }
 
 #[tokio::test(start_paused = true)]

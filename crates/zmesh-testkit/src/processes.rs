@@ -192,7 +192,9 @@ impl Processes {
             }
         };
         let nodes = (1..=count).map(node).collect();
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        let transport = ["--transport", crate::transport()];
+        let transport = transport.iter().filter(|_| crate::transport() != "native");
+        let flags = flags.iter().chain(transport).map(|flag| (*flag).to_owned()).collect();
         Self {
             dir: tempfile::tempdir().unwrap(),
             nodes,

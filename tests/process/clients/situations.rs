@@ -320,7 +320,9 @@ fn names_cause(causes: &[&str], result: Said<()>) -> Said<()> {
 async fn node_without_replica(flags: &[&str]) -> (Child, Entry) {
     let mut command = zmesh_testkit::async_command(zmesh_testkit::binary());
     command.args(["serve", "--exit-with-parent", "--id", "edge"]).args(PORTS);
-    command.args(["--bind", "tcp://127.0.0.1:0"]).args(flags);
+    command
+        .args(["--bind", "tcp://127.0.0.1:0", "--transport", zmesh_testkit::transport()])
+        .args(flags);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.kill_on_drop(true).spawn().unwrap();
     let mut entry = Entry { member: String::new(), key_file: None, ready: String::new() };

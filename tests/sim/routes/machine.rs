@@ -65,6 +65,11 @@ impl Machine {
         state.waker.take().into_iter().for_each(Waker::wake);
     }
 
+    /// Drops what this machine sends to the other.
+    pub(super) fn cut(&self, other: &Self, network: &Network) {
+        network.cut(self.0.lock().inner.station(), other.0.lock().inner.station());
+    }
+
     pub(super) fn partition(&self, other: &Self, network: &Network) {
         network.partition(self.0.lock().inner.station(), other.0.lock().inner.station());
     }

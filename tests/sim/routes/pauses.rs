@@ -3,38 +3,44 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::Node;
 use zmesh::link::greeting::Heartbeat;
 use zmesh::publish::{Loss, OnSlow, Subscription};
+use zmesh::{Builder, Node};
 
 use super::machine::address;
 use super::world::{RouteKind, World};
 use super::{SECOND, simulate};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Setup {
+pub(super) enum Setup {
     Dials,
     Listens,
     Binds,
 }
 
+impl Setup {
+    pub(super) fn apply(self, builder: Builder, port: u16) -> Builder {
+        if self == Self::Dials {
+            return builder;
+        }
+        builder.listen(self == Self::Listens).bind(address(port))
+    }
+}
+
 /// The setups of a subscriber and of a publisher.
-const PAIRS: [(Setup, Setup); 5] = [
+const PAIRS: [(Setup, Setup); 7] = [
     (Setup::Dials, Setup::Dials),
     (Setup::Dials, Setup::Listens),
     (Setup::Listens, Setup::Dials),
     (Setup::Listens, Setup::Listens),
     (Setup::Binds, Setup::Dials),
+    (Setup::Dials, Setup::Binds),
+    (Setup::Binds, Setup::Binds),
 ];
 
 async fn start(world: &World, name: &str, port: u16, setup: Setup) -> Node {
-    let node = world.start(name, &[], |it| {
-        let it = it.connect(address(1)).queue(10_000, 8 << 20);
-        if setup == Setup::Dials {
-            return it;
-        }
-        it.listen(setup == Setup::Listens).bind(address(port))
-    });
+    let node = world
+        .start(name, &[], |it| setup.apply(it.connect(address(1)).queue(10_000, 8 << 20), port));
     node.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
     node
 }
@@ -119,7 +125,7 @@ async fn cut_off_subscriber(world: &World, time: Duration) {
     world.network.heal();
 }
 
-/// The links end, so the publisher replays. It may be idle by then, or have sent bursts.
+/// The links end, so the publisher repeats what was lost. It may be idle by then, or have sent bursts.
 #[test]
 fn long_pause_loses_nothing_of_a_running_publisher() {
     for (subscriber, publisher) in PAIRS {
@@ -287,16 +293,6 @@ fn losses_of_a_long_pause_are_reported() {
             let is_exact = numbers.len() as u64 + losses.iter().sum::<u64>() == 400;
             assert!(is_exact || delay > 0 && losses.contains(&0), "{case}");
         });
-    }
-}
-
-/// A script may have come and gone.
-#[tokio::test(start_paused = true)]
-async fn long_stop_of_the_process_is_a_possible_gap() {
-    for (pause, gaps) in [(4, vec![]), (14, vec![0])] {
-        let (_world, events) = paused_subscriber(Setup::Dials, Duration::ZERO).await;
-        tokio::time::advance(SECOND * pause).await;
-        assert_eq!(read(events).await.1, gaps);
     }
 }
 
