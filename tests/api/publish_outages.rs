@@ -206,6 +206,27 @@ async fn stalled_subscriber_blocks_the_publisher_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn publisher_waits_for_a_blocking_subscriber_that_is_absent() {
+    let world = World::new();
+    let (node, station) = world.peer("reader").await;
+    let subscribe = node.subscribe("n").on_slow(OnSlow::Block(20 * SECOND));
+    let mut numbers = subscribe.queue(4, 1 << 20).await.unwrap();
+    world.cut_off(station);
+    sleep(5 * SECOND).await;
+    let publish = async {
+        for n in 0..8 {
+            world.hub.publish("n", &n).await.unwrap();
+        }
+    };
+    let heal = async {
+        sleep(5 * SECOND).await;
+        world.network.heal();
+        read(&mut numbers).await
+    };
+    assert_eq!(tokio::join!(publish, heal).1, "? 0 1 2 3 4 5 6 7");
+}
+
+#[tokio::test(start_paused = true)]
 async fn drained_members_of_a_queue_group_lose_nothing() {
     let world = World::new();
     let mut workers = Vec::new();

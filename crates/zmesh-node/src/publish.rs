@@ -114,7 +114,8 @@ impl Node {
     /// [missed](Loss::Missed) a message since the previous call.
     ///
     /// No broker keeps messages for a subscriber that pauses or is cut off, so call this before the
-    /// program exits. A subscriber that has crashed looks the same, but delays only the first call.
+    /// program exits. A subscriber that has crashed looks the same, but the earlier waits for it count
+    /// against `limit`.
     /// Messages that were published [via](Publish::via) a peer are that peer's to deliver.
     ///
     /// # Cancel safety

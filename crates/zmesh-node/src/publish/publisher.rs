@@ -655,29 +655,33 @@ impl Publisher {
     /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
-        let began = offer.began;
         let has_full = !std::mem::take(&mut offer.full).is_empty();
-        offer.open.retain(|OpenRecipient(candidates)| {
-            let block_timeout = candidates.iter().filter_map(|key| self.block_timeout(key)).max();
-            let end =
-                block_timeout.map(|block_timeout| began + block_timeout).filter(|end| *end > now);
+        let mut open = std::mem::take(&mut offer.open);
+        open.retain(|OpenRecipient(candidates)| {
+            let deadline = candidates.iter().filter_map(|key| self.deadline(key, offer)).max();
+            let end = deadline.filter(|end| *end > now);
             if end.is_none() {
-                self.count_drop(now, candidates, true);
+                self.count_drop(now, candidates, deadline.is_some());
             }
             until = earliest(until, end);
             end.is_some()
         });
+        offer.open = open;
         // A link does not signal when it has capacity again, so poll.
         until.map(|until| if has_full { until.min(now + CAPACITY_POLL_INTERVAL) } else { until })
     }
 
-    /// How long to wait for capacity at a subscription; `None` if it is non-blocking, stalled or
-    /// disconnected.
-    fn block_timeout(&self, key: &Key) -> Option<Duration> {
-        let (node, id) = key;
-        let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
-        let credit = peer.subscriptions.get(id).filter(|it| it.is_allowed)?.credit.as_ref()?;
-        (!credit.stalled).then_some(credit.wait)
+    /// Until when a message waits for capacity at a subscription; `None` if it does not.
+    ///
+    /// The wait for an absent node counts from the end of its link. A message that began after that
+    /// waits neither for a queue group, nor if it comes from a port, whose other clients would stall.
+    fn deadline(&self, key: &Key, offer: &OfferedMessage) -> Option<Time> {
+        let subscription = self.subscription(key).filter(|it| it.is_allowed)?;
+        let credit = subscription.credit.as_ref().filter(|it| !it.stalled)?;
+        let since = self.peers.get(&key.0)?.disconnected.unwrap_or(offer.began + credit.wait);
+        let waits_for_absent =
+            offer.hold_for == HoldFor::Subscribers && subscription.group.is_empty();
+        (offer.began < since || waits_for_absent).then(|| offer.began.min(since) + credit.wait)
     }
 
     /// Drops the message for all recipients that have not received it.

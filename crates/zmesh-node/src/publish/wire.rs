@@ -279,7 +279,7 @@ impl Answer {
         match self {
             Self::Known(counts, continuity) => {
                 out.put_u8(0);
-                out.put_list(counts, put_target);
+                out.put_list(counts, |out, (id, counts)| put_target(out, *id, *counts));
                 if let Some(Continuity { epoch, idle, absences, is_late }) = continuity {
                     let idle_ms = idle.and_then(|idle| u64::try_from(idle.as_millis()).ok());
                     out.put_u64_le(*epoch);
@@ -348,8 +348,8 @@ impl PublishEnvelope {
         out.put_u64_le(origin.0);
         out.put_u32_le(u32::try_from(1 + targets.len()).unwrap_or(u32::MAX));
         let TickPosition { number, floor } = position;
-        put_target(&mut out, &(POSITION_ID, SentCounts { sent: number, dropped: floor }));
-        targets.iter().for_each(|target| put_target(&mut out, target));
+        put_target(&mut out, POSITION_ID, SentCounts { sent: number, dropped: floor });
+        targets.iter().for_each(|(id, counts)| put_target(&mut out, *id, *counts));
         out.put_name(from.map_or("", NodeId::as_str).as_bytes());
         out
     }
@@ -496,9 +496,9 @@ fn counts(input: &mut Bytes) -> Result<SentCounts, Malformed> {
     Ok(SentCounts { sent: input.u64()?, dropped: input.u64()? })
 }
 
-fn put_target(out: &mut BytesMut, (id, counts): &(u64, SentCounts)) {
-    out.put_u64_le(*id);
-    put_counts(out, *counts);
+fn put_target(out: &mut BytesMut, id: u64, counts: SentCounts) {
+    out.put_u64_le(id);
+    put_counts(out, counts);
 }
 
 fn targets(input: &mut Bytes) -> Result<Vec<(u64, SentCounts)>, Malformed> {

@@ -32,7 +32,8 @@ impl Publisher {
             let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
             if peer.disconnected.is_some() {
                 subscription.unclaimed += 1;
-            } else if let Some(credit) = &mut subscription.credit {
+            }
+            if let Some(credit) = &mut subscription.credit {
                 credit.stalled |= timed_out;
             }
             subscription.counts.dropped += 1;
