@@ -147,10 +147,12 @@ impl Dialer {
         }
     }
 
-    /// Says goodbye, and repeats the handshake after `wait`.
+    /// Says goodbye if the link is up, and postpones the next handshake by `wait`.
     pub fn step_aside(&mut self, now: Time, wait: Duration) {
         if self.listener().is_some() {
             self.send(System::Goodbye);
+        }
+        if matches!(self.phase, Phase::Handshake { .. } | Phase::Joined(_)) {
             self.leave(LeaveReason::Stopped);
             self.schedule_handshake(now, wait);
         }

@@ -209,7 +209,7 @@ impl<T> Core<T> {
                 self.dialers.handle(now, link, dialer::Input::System(message));
                 self.drain_dialer(now, link, handshake);
                 if is_replaced && self.role(route) == Role::Peer && !self.is_outside(route) {
-                    self.yield_name(now);
+                    self.yield_name(now, link);
                 }
             }
             Route::Downstream(id) => {

@@ -14,9 +14,9 @@ use super::wiring::Handshake;
 use crate::id::NodeId;
 use crate::protocol::system::{Greeting, KnownPeer, KnownPeers, RefuseReason, System};
 use crate::time::Time;
-use crate::transport::Route;
+use crate::transport::{LinkId, Route};
 
-/// For how many ping intervals a replaced process stays away.
+/// For how many ping intervals a replaced process stays away after a refusal.
 const YIELDED_PINGS: u32 = 3;
 
 impl<T> Core<T> {
@@ -36,7 +36,9 @@ impl<T> Core<T> {
         if self.settings.identity.admits(greeting).is_err() {
             return Some(message);
         }
-        if self.name_conflicts.is_yielding(now) && matches!(route, Route::Downstream(_)) {
+        if matches!(route, Route::Downstream(_))
+            && self.name_conflicts.stays_away_from(now, greeting.address.as_ref())
+        {
             self.refuse(now, route, greeting.node.clone(), RefuseReason::DuplicateId, handshake);
             return None;
         }
@@ -83,30 +85,26 @@ impl<T> Core<T> {
         None
     }
 
-    /// Leaves all peers for a while, because one of them has given this node's name to another
-    /// process. Those that have not yet done so would keep this one, now that it is active again.
-    pub(super) fn yield_name(&mut self, now: Time) {
-        // The other process repeats its handshake once in a ping interval.
-        let wait = self.settings.heartbeat.ping_interval.saturating_mul(YIELDED_PINGS);
-        self.name_conflicts.yield_until(now + wait);
+    /// Leaves all peers, because the one on `link` has given this node's name to another process.
+    /// Those that have not done so would keep this one, now that it is active again.
+    ///
+    /// Only that link repeats its handshake meanwhile. Each further refusal extends the absence.
+    pub(super) fn yield_name(&mut self, now: Time, link: LinkId) {
+        let ping_interval = self.settings.heartbeat.ping_interval;
+        let wait = ping_interval.saturating_mul(YIELDED_PINGS);
+        self.name_conflicts.yield_until(now + wait, self.dialed_address(Route::Upstream(link)));
         let peers = Vec::from_iter(self.peers.linked().map(|(node, ..)| node.clone()));
         if !peers.is_empty() {
             tracing::warn!("another process has taken the name of this node: leaving its peers");
         }
+        for other in Vec::from_iter(self.dialers.iter().map(|(other, _)| other)) {
+            let wait = if other == link { wait - ping_interval } else { wait };
+            self.dialers.update(other, |dialer| dialer.step_aside(now, wait));
+            self.drain_dialer(now, other, &Handshake::NONE);
+        }
         for peer in peers {
             for route in self.peers.links(&peer) {
-                if let Route::Upstream(link) = route {
-                    self.dialers.update(link, |dialer| dialer.step_aside(now, wait));
-                    self.drain_dialer(now, link, &Handshake::NONE);
-                } else {
-                    self.refuse(
-                        now,
-                        route,
-                        peer.clone(),
-                        RefuseReason::DuplicateId,
-                        &Handshake::NONE,
-                    );
-                }
+                self.refuse(now, route, peer.clone(), RefuseReason::DuplicateId, &Handshake::NONE);
             }
         }
     }

@@ -25,6 +25,8 @@ pub(crate) struct NameConflicts {
     namesake: Option<(Time, Address)>,
     /// Until when this node leaves its name to a process that has replaced it.
     yields_until: Time,
+    /// The address of the peer that said so.
+    refuser: Option<Address>,
 }
 
 #[derive(Debug)]
@@ -36,15 +38,24 @@ struct Mention {
 
 impl NameConflicts {
     pub(crate) const fn new(lasting: Duration) -> Self {
-        Self { lasting, mentioned: SmallMap::new(), namesake: None, yields_until: Time::ZERO }
+        Self {
+            lasting,
+            mentioned: SmallMap::new(),
+            namesake: None,
+            yields_until: Time::ZERO,
+            refuser: None,
+        }
     }
 
-    pub(crate) fn yield_until(&mut self, time: Time) {
+    pub(crate) fn yield_until(&mut self, time: Time, refuser: Option<Address>) {
         self.yields_until = time;
+        self.refuser = refuser;
     }
 
-    pub(crate) fn is_yielding(&self, now: Time) -> bool {
-        now < self.yields_until
+    /// Whether this node stays away from the peer at `address`. The refuser may link: it closes the
+    /// link itself, and reports which process has the name.
+    pub(crate) fn stays_away_from(&self, now: Time, address: Option<&Address>) -> bool {
+        now < self.yields_until && (address.is_none() || address != self.refuser.as_ref())
     }
 
     /// Records a mention; returns whether it has lasted long enough to be a conflict.

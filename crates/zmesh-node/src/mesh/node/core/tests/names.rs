@@ -124,6 +124,31 @@ fn process_that_only_listens_learns_that_its_name_is_taken() {
     assert!(causes(&world, known).is_empty());
 }
 
+/// The caller has no link to the successor, and would accept the old process at any time.
+#[test]
+fn replaced_process_stays_away_until_its_successor_ends() {
+    let mut world = World::default();
+    let hub = world.add(|_| {});
+    let caller = world.add(|_| {});
+    let old = world.add(is_worker);
+    let new = world.add(is_worker);
+    world.cut(caller, new);
+    world.connect(caller, old);
+    world.connect(old, hub);
+    world.run_to(1.0);
+    world.nodes[old].paused = true;
+    world.connect(new, hub);
+    world.run_for(7.0);
+    world.nodes[old].paused = false;
+    for _ in 0..100 {
+        world.run_for(1.0);
+        assert_eq!(owner(&world, caller), None);
+    }
+    world.kill(new);
+    world.run_for(25.0);
+    assert_eq!([owner(&world, hub), owner(&world, caller)], [Some(incarnation(&world, old)); 2]);
+}
+
 /// The old process resumes when one node has replaced it, and the other has not yet.
 #[test]
 fn process_that_one_node_has_replaced_leaves_the_name_everywhere() {
