@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
 use super::Core;
 use super::message::{CHECK_SUBJECT, Message};
@@ -16,10 +17,12 @@ use crate::node::peers::has_acknowledgements;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// Asks the peer for an echo, and through a relay also for an answer.
-const ASK: u8 = 0;
+/// Asks for an echo on the silent link itself.
+const PROBE: u8 = 0;
 const ECHO: u8 = 1;
-const ANSWER: u8 = 2;
+/// Asks for an echo and an answer, through a relay or on the peer's other link.
+const ASK: u8 = 2;
+const ANSWER: u8 = 3;
 
 /// A check of the links between the node that asks and its peer.
 #[derive(Debug)]
@@ -28,7 +31,9 @@ struct Check {
     round: u8,
     asker: NodeId,
     peer: NodeId,
-    /// In an answer: the milliseconds since the peer has heard the asker on a link.
+    /// Whether the asker has dialed the link.
+    is_upstream: bool,
+    /// In an answer: the milliseconds since the peer has heard the asker on that link.
     silent_ms: u32,
 }
 
@@ -39,6 +44,7 @@ impl Check {
         out.put_u8(self.round);
         out.put_name(self.asker.as_str().as_bytes());
         out.put_name(self.peer.as_str().as_bytes());
+        out.put_u8(u8::from(self.is_upstream));
         out.put_u32_le(self.silent_ms);
         out.freeze()
     }
@@ -50,37 +56,51 @@ impl Check {
             round: input.u8()?,
             asker: name(&mut input)?,
             peer: name(&mut input)?,
+            is_upstream: input.flag()?,
             silent_ms: input.u32()?,
         })
     }
 }
 
 impl<T> Core<T> {
-    /// Sends the checks that are due. A member needs none, because it never uses a relay.
+    /// Sends the checks that are due. Members use no relays, and Raft watches the links between them.
     pub(super) fn check_silent_links(&mut self, now: Time) {
-        if !self.silence.is_due(now) || self.is_member() || self.peers.len() < 2 {
+        if !self.silence.is_due(now) {
             return;
         }
         let links = &self.links;
-        let able = self.peers.linked().filter(|(_, _, labels)| has_acknowledgements(labels));
-        let routes = able.filter_map(|(node, ..)| Some(self.peers.route(node.as_str())?.1));
-        let unanswered = routes.filter(|route| links.is_unanswered(*route));
+        let has_relays = !self.is_member() && self.peers.len() > 1;
+        let able = self.peers.linked().filter(|(node, _, labels)| {
+            let has_two_links =
+                || self.peers.links(node).len() > 1 && !labels.contains_key(MEMBERS_LABEL);
+            let route = self.peers.route(node.as_str());
+            route.is_some_and(|(_, route)| links.is_unanswered(route))
+                && has_acknowledgements(labels)
+                && (has_relays || has_two_links())
+        });
+        let unanswered = able.filter_map(|(node, ..)| Some(self.peers.route(node.as_str())?.1));
         for (route, check) in self.silence.scan(now, unanswered, |route| links.heard(route)) {
             let Some(peer) = self.links.peer(route).cloned() else { continue };
-            let (round, routes) = match check {
+            let (kind, round, routes) = match check {
                 _ if self.is_outside(route) => continue,
-                SilenceCheck::Direct => (0, vec![route]),
-                SilenceCheck::Relayed { round } => (round, self.links_to_relays(&peer)),
+                SilenceCheck::Direct => (PROBE, 0, vec![route]),
+                SilenceCheck::Relayed { round } => (ASK, round, self.detours(&peer, route)),
             };
             let asker = self.settings.identity.node.clone();
-            let check = Check { kind: ASK, round, asker, peer, silent_ms: 0 };
+            let is_upstream = matches!(route, Route::Upstream(_));
+            let check = Check { kind, round, asker, peer, is_upstream, silent_ms: 0 };
             routes.into_iter().for_each(|route| self.send_check(now, route, &check));
         }
     }
 
-    fn links_to_relays(&self, peer: &NodeId) -> Vec<Route> {
-        let relays = self.best_relays(|node, labels| node != peer && has_acknowledgements(labels));
-        relays.iter().filter_map(|relay| Some(self.peers.route(relay.as_str())?.1)).collect()
+    /// The links that lead to a peer besides its `silent` one.
+    fn detours(&self, peer: &NodeId, silent: Route) -> Vec<Route> {
+        let is_able = |node: &NodeId, labels: &_| {
+            !self.is_member() && node != peer && has_acknowledgements(labels)
+        };
+        let relays = self.best_relays(is_able).into_iter();
+        let relays = relays.filter_map(|relay| Some(self.peers.route(relay.as_str())?.1));
+        self.peers.links(peer).into_iter().filter(|it| *it != silent).chain(relays).collect()
     }
 
     fn send_check(&mut self, now: Time, route: Route, check: &Check) {
@@ -93,39 +113,49 @@ impl<T> Core<T> {
             return self.counters.reject("system_payload");
         };
         let (origin, target) = match check.kind {
+            PROBE => return self.send_check(now, route, &Check { kind: ECHO, ..check }),
             ASK => (&check.asker, &check.peer),
             ANSWER => (&check.peer, &check.asker),
-            // Its arrival is all that counts.
+            // The arrival of an echo is all that counts.
             _ => return,
         };
+        let is_relayed = origin != from;
         if !self.is_itself(target.as_str()) {
-            let labels = self.peers.labels_ref(target);
-            let is_valid = origin == from && labels.is_some_and(has_acknowledgements);
-            if let Some((_, next)) = self.peers.route(target.as_str()).filter(|_| is_valid) {
-                self.send_check(now, next, &check);
+            if !is_relayed && self.peers.labels_ref(target).is_some_and(has_acknowledgements) {
+                self.pass_check_on(now, target, &check);
             }
-        } else if origin == from && check.kind == ASK {
-            self.send_check(now, route, &Check { kind: ECHO, ..check });
-        } else if self.role(route) != Role::Peer {
+        } else if is_relayed && self.role(route) != Role::Peer {
             self.counters.reject("not_forwarded");
         } else if check.kind == ASK {
             self.answer_check(now, route, check);
         } else {
-            self.check_answered(now, &check);
+            self.check_answered(now, &check, is_relayed);
         }
     }
 
-    fn answer_check(&mut self, now: Time, relay: Route, mut check: Check) {
-        let links = self.peers.links(&check.asker);
-        let heard = links.iter().filter_map(|link| self.links.heard(*link)).max();
-        let silent_ms = heard.and_then(|at| now.saturating_since(at).as_millis().try_into().ok());
-        check.kind = ECHO;
-        links.into_iter().for_each(|link| self.send_check(now, link, &check));
-        let silent_ms = silent_ms.unwrap_or(u32::MAX);
-        self.send_check(now, relay, &Check { kind: ANSWER, silent_ms, ..check });
+    /// One of this relay's own links may be silent too. So the check takes all, and watches them.
+    fn pass_check_on(&mut self, now: Time, target: &NodeId, check: &Check) {
+        let payload = check.encode();
+        for link in self.peers.links(target) {
+            if self.links.takes_signal(link) {
+                self.links.push_packets(now, link, Message::of_system(CHECK_SUBJECT, &payload));
+            }
+        }
+        self.silence.sent(now);
     }
 
-    fn check_answered(&mut self, now: Time, check: &Check) {
+    fn answer_check(&mut self, now: Time, detour: Route, mut check: Check) {
+        let mut links = self.peers.links(&check.asker).into_iter();
+        let link = links.find(|it| matches!(it, Route::Downstream(_)) == check.is_upstream);
+        let heard = link.and_then(|link| self.links.heard(link));
+        let silent_ms = heard.and_then(|at| now.saturating_since(at).as_millis().try_into().ok());
+        check.kind = ECHO;
+        link.into_iter().for_each(|link| self.send_check(now, link, &check));
+        let silent_ms = silent_ms.unwrap_or(u32::MAX);
+        self.send_check(now, detour, &Check { kind: ANSWER, silent_ms, ..check });
+    }
+
+    fn check_answered(&mut self, now: Time, check: &Check, is_relayed: bool) {
         let Check { peer, round, silent_ms, .. } = check;
         let Some((_, route)) = self.peers.route(peer.as_str()) else { return };
         let silent_for = Duration::from_millis((*silent_ms).into());
@@ -133,9 +163,9 @@ impl<T> Core<T> {
         if !self.silence.answered(now, route, *round, silent_for, heard) {
             return;
         }
-        tracing::warn!(%peer, "the link is silent although the peer runs: using a relay");
-        // Both links take the same path through the network.
-        for link in self.peers.links(peer) {
+        tracing::warn!(%peer, "leaving a link that is silent although its peer runs");
+        // A second link that worked would have brought the answer sooner than a relay.
+        for link in if is_relayed { self.peers.links(peer) } else { vec![route] } {
             match link {
                 Route::Downstream(route) => {
                     self.listener.give_up(route);
@@ -147,7 +177,7 @@ impl<T> Core<T> {
                 }
             }
         }
-        if self.peers.via(peer).is_none() {
+        if is_relayed && self.peers.via(peer).is_none() {
             self.unreached.broken(now, peer);
         }
     }

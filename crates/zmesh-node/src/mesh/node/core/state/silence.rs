@@ -1,9 +1,9 @@
 //! Decides whether a link that has gone silent is broken, long before the ghost timeout.
 //!
 //! Silence alone proves nothing: the peer may pause, or the link may be slow. So the node first asks
-//! for an echo on the link. If none comes, it asks the peer through relays. A peer that answers there
-//! runs, sends the echo again, and says when it last heard this node. The link is broken if two such
-//! answers in a row show that one of its directions carries nothing.
+//! for an echo on the link. If none comes, it asks the peer through relays, or on a second link. A peer
+//! that answers there runs, sends the echo again, and says when it last heard this node. The link is
+//! broken if two such answers in a row show that one of its directions carries nothing.
 //!
 //! Pure: time enters as `now`.
 
