@@ -554,7 +554,7 @@ class Node:
         """Waits until the subscribers have what was published so far. Returns the nodes that may not.
 
         No broker keeps messages for a subscriber that pauses or is cut off, so call this before the program
-        exits. A subscriber that has crashed looks the same, so the first call takes the whole ``timeout``.
+        exits. A subscriber that has crashed looks the same, but earlier waits for it count against ``timeout``.
 
         >>> await node.flush()
         []
@@ -591,6 +591,8 @@ class Node:
         wait = seconds(wait)
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
+        if on_loss is not None and not callable(on_loss):
+            raise TypeError(f"on_loss must be a function that takes a zmesh.Loss, not {on_loss!r}")
         return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit), on_loss), timeout)
 
     async def _started(self) -> None:

@@ -77,7 +77,7 @@ class Peer:
 
 
 class Filter:
-    """Conditions on the labels of a peer, separated by commas. All of them must hold.
+    r"""Conditions on the labels of a peer, separated by commas. All must hold. In a value, write ``\,``.
 
     ``role=math`` and ``zone!=a|b`` compare text; ``cores>=4`` compares numbers; ``host~^db[0-9]`` searches
     for a regular expression; ``host*=db`` for a part; ``gpu`` and ``!gpu`` ask whether the label exists.
