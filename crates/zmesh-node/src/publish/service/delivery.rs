@@ -135,11 +135,11 @@ impl Service {
 fn acknowledgement(reply: Result<Bytes, RequestError>) -> Result<Acknowledgement, AckFailure> {
     match reply {
         Ok(reply) => Acknowledgement::decode(reply).map_err(|_| AckFailure::Failed),
-        Err(error) => Err(match error.code() {
-            ErrorCode::NoHandler => AckFailure::Unsupported,
-            ErrorCode::Expired | ErrorCode::RequestTimeout => AckFailure::TimedOut,
-            _ => AckFailure::Failed,
-        }),
+        Err(error) if error.code() == ErrorCode::NoHandler => Err(AckFailure::Unsupported),
+        Err(error) if matches!(error.code(), ErrorCode::Expired | ErrorCode::RequestTimeout) => {
+            Err(AckFailure::TimedOut)
+        }
+        Err(_) => Err(AckFailure::Failed),
     }
 }
 

@@ -109,7 +109,7 @@ impl Reordering {
     fn skip(&mut self, now: Time, inbox: &mut Inbox, feed: PublisherFeed) {
         let Some(IncompleteFeed { node, early, .. }) = self.0.get(&feed) else { return };
         let before = |next: &u64| SentCounts { sent: next - 1, ..inbox.counts(feed) };
-        let counts = early.keys().next().map_or(inbox.announced(feed), before);
+        let counts = early.keys().next().map_or_else(|| inbox.announced(feed), before);
         inbox.settle(node, feed, counts);
         self.advance(now, inbox, feed);
     }

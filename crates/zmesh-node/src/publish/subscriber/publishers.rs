@@ -187,7 +187,10 @@ impl Subscriber {
     ) -> bool {
         if self.publisher_mut(node, incarnation).is_none() && !self.subscriptions.is_empty() {
             let publisher = RemotePublisher::new(incarnation, self.established);
-            self.departed.records.entry(incarnation).or_insert((now, node.clone(), publisher));
+            self.departed
+                .records
+                .entry(incarnation)
+                .or_insert_with(|| (now, node.clone(), publisher));
             self.departed.recent.push_back((now, incarnation));
             self.soonest = earliest(self.soonest, self.departed.poll_timeout());
         }
