@@ -554,7 +554,7 @@ class Node:
         """Waits until the subscribers have what was published so far. Returns the nodes that may not.
 
         No broker keeps messages for a subscriber that pauses or is cut off, so call this before the program
-        exits. A subscriber that has crashed looks the same, but earlier waits for it count against ``timeout``.
+        exits. A crashed subscriber looks the same, but earlier waits for it count against ``timeout``.
 
         >>> await node.flush()
         []
