@@ -64,7 +64,9 @@ impl Member {
         let is_limited = flags.contains(&"--memory-max");
         let cgroup = is_limited.then(|| MemoryGroup::confine(served.pid())).flatten();
         let socket = format!("ipc://{}", served.dir().join("socket").display());
-        let client = Node::builder("client").connect(socket).start().unwrap();
+        // A handle may keep the client from before a restart alive, and that would keep its name.
+        let name = format!("client-{}", served.pid());
+        let client = Node::builder(name).connect(socket).start().unwrap();
         Self { served, flags, client, cgroup }
     }
 
