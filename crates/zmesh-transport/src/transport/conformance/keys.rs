@@ -24,6 +24,7 @@ fn allowed(numbers: &[u8]) -> Arc<AllowList> {
 pub(super) trait Keyed {
     type Transport: Transport + 'static;
     const OFFERS_TLS: bool = false;
+    const HAS_HEARTBEATS: bool = false;
 
     fn make(options: Options, keys: KeyPair) -> Self::Transport;
 
@@ -54,6 +55,7 @@ pub(super) struct Native;
 impl Keyed for Native {
     type Transport = NativeTransport;
     const OFFERS_TLS: bool = cfg!(feature = "tls");
+    const HAS_HEARTBEATS: bool = true;
 
     fn make(options: Options, keys: KeyPair) -> NativeTransport {
         NativeTransport::new(options).with_keys(keys)
@@ -219,7 +221,10 @@ async fn traffic_is_encrypted_and_tamper_proof<L: Keyed, D: Keyed>() {
     seen.lock().1 = true;
     dialer.send(UP, &Bytes::from_static(b"to be changed")).unwrap();
     assert_silent(&mut listener).await;
-    until(&mut dialer, Event::NotReady { link: LINK }).await;
+    // libzmq may stop reading without closing. Without heartbeats, only the mesh's pings notice that.
+    if L::HAS_HEARTBEATS || D::HAS_HEARTBEATS {
+        until(&mut dialer, Event::NotReady { link: LINK }).await;
+    }
     back.abort();
     forth.abort();
 }
