@@ -318,3 +318,15 @@ tests:
             exp_annotations:
               summary: "Jobs of mails wait without a consumer"
               next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_queue_stopped{job="zmesh", topic="mails", reason="stuck"}', values: '_x2 1x4'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: ZmeshQueueStopped, exp_alerts: []}
+      - eval_time: 4m
+        alertname: ZmeshQueueStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh, topic: mails, reason: stuck}
+            exp_annotations:
+              summary: "The queue mails has stopped: stuck"
+              next: "Find the cause and its remedy with zmesh job list."

@@ -171,6 +171,13 @@ groups:
         annotations:
           summary: "Jobs of {{ $labels.topic }} wait without a consumer"
           next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."
+      - alert: ZmeshQueueStopped
+        expr: zmesh_queue_stopped == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The queue {{ $labels.topic }} has stopped: {{ $labels.reason }}"
+          next: "Find the cause and its remedy with zmesh job list."
       - alert: ZmeshDeadLetters
         expr: delta(zmesh_group_dead_records[15m]) > 0
         labels: {severity: warning}

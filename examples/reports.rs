@@ -20,9 +20,8 @@ async fn build(job: Job, month: String) -> Result<String, JobError> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = zmesh::testing::TestCluster::builder(1).log_groups(1).start().await?;
-    let jobs = Jobs::of(&cluster.kv(), &cluster.log().topic("reports"));
-    let _worker = jobs.worker("builders").time_limit(Duration::from_secs(30)).serve(build).await?;
-    jobs.topic().configure_queue(zmesh::log::QueueOptions::JOBS).await?;
+    let jobs = Jobs::queue(cluster.client(), "reports");
+    let _worker = jobs.work(build).time_limit(Duration::from_secs(30)).start().await?;
     jobs.periodic("nightly", Timing::cron("0 3 * * *", "Europe/Berlin"), "this month").await?;
     println!("{}", jobs.enqueue("May").await?.result::<String>(Duration::from_secs(60)).await?);
     Ok(())

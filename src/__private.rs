@@ -11,8 +11,9 @@ pub use crate::serve::{
 };
 pub use crate::values::has_ambiguous_unit;
 pub use zmesh_node::__private::{
-    MirrorRequest, Turns, first_policy, has_peers, job_lost, recipients, split_job_payload, timing,
-    via_legacy_relay,
+    Discarding, JobHandler, MirrorRequest, Turns, WorkerLane, discarded_by, discarding, fail_job,
+    first_policy, has_peers, job_lost, recipients, split_job_payload, start_worker, timing,
+    via_legacy_relay, workers_of,
 };
 pub use zmesh_protocol::codec::Wire;
 

@@ -16,7 +16,7 @@ use zmesh::config::{LogFormat, LogSettings, Period};
 
 use arguments::normalize;
 use commands::copies::{backup, dump, import, mirror, restore};
-use commands::data::{doc, kv, lock, log};
+use commands::data::{doc, job, kv, lock, log};
 use commands::development::{bench, cluster, demo};
 use commands::messaging::{call, publish, request, subscribe, tick};
 use commands::node::{config, init, serve};
@@ -114,7 +114,10 @@ enum Command {
     /// List, add, promote, remove and replace cluster members.
     #[command(subcommand)]
     Member(member::Command),
-    /// Append to, read and manage topics of the replicated log, job queues and their consumers.
+    /// Enqueue, list, show, cancel and requeue background jobs.
+    #[command(subcommand, alias = "jobs")]
+    Job(job::Command),
+    /// Append to, read and manage topics of the replicated log, and their consumer groups.
     #[command(subcommand)]
     Log(log::Command),
     /// Mirror a topic or keys from another cluster into this one.
@@ -262,6 +265,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Key(_)
         | Command::Dump(_)
         | Command::Import(_)
+        | Command::Job(_)
         | Command::Kv(_)
         | Command::Lock(_)
         | Command::LockWatchdog(_)
@@ -293,6 +297,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Doc(command) => wait(doc::run(command, context)),
         Command::Import(args) => import::run(args, context),
         Command::Init(args) => wait(init::run(args, context)),
+        Command::Job(command) => wait(job::run(command, context)),
         Command::Key(command) => key::run(command, context),
         Command::Kv(command) => wait(kv::run(command, context)),
         Command::Lock(args) => wait(lock::run(args, context)),

@@ -1,9 +1,12 @@
 //! Shell: Typed jobs, their results, and periodic jobs.
 
+use std::time::UNIX_EPOCH;
+
 use pyo3::prelude::*;
-use zmesh::__private::split_job_payload;
+use zmesh::__private::{split_job_payload, workers_of};
 use zmesh::ErrorCode;
-use zmesh::jobs::{self, PeriodicStatus, Timing};
+use zmesh::jobs::{self, JobStatus, PeriodicStatus, Timing};
+use zmesh::log::groups::Group;
 
 use crate::convert::{Once, Seconds, seconds};
 use crate::data::Data;
@@ -16,7 +19,26 @@ use crate::store::Store;
 
 /// The jobs of one topic.
 #[pyclass(frozen, module = "zmesh._native")]
-struct TopicJobs(Owned<jobs::Jobs>);
+pub(crate) struct TopicJobs {
+    jobs: Owned<jobs::Jobs>,
+    is_queue: bool,
+}
+
+/// One of the queues of a worker, with its consumer group and its time limit.
+pub(crate) type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>);
+
+/// The fields of a `zmesh.JobStatus`, with the payload and the result encoded.
+type JobRow = (
+    String,
+    &'static str,
+    u32,
+    Option<f64>,
+    Option<String>,
+    Option<String>,
+    Option<String>,
+    Option<Data>,
+    Option<Data>,
+);
 
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
@@ -28,34 +50,83 @@ impl TopicJobs {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        self.0.start(|jobs| call(jobs.clone()))
+        self.jobs.start(|jobs| call(jobs.clone()))
+    }
+
+    /// The consumer group of its workers. That of a queue needs no name.
+    pub(crate) async fn workers(&self, name: Option<String>) -> Result<Group, Failure> {
+        let stopped = |_| Failure::new(ErrorCode::ShuttingDown, "the node is closed");
+        let jobs = self.jobs.get().map_err(stopped)?.clone();
+        match name {
+            Some(name) if !self.is_queue => Ok(jobs.topic().group(name)),
+            name => Ok(workers_of(&jobs, name.as_deref()).await?),
+        }
     }
 }
 
 #[pymethods]
 impl TopicJobs {
     #[new]
-    fn new(store: &Store, log: &Log, topic: &str, timeout: Option<Seconds>) -> PyResult<Self> {
+    fn new(
+        store: &Store,
+        log: &Log,
+        topic: &str,
+        timeout: Option<Seconds>,
+        is_queue: bool,
+    ) -> PyResult<Self> {
         let kv = timeout.iter().fold(store.kv.get()?.clone(), |kv, it| kv.with_timeout(it.0));
         let jobs = jobs::Jobs::of(&kv, &within(log.log.get()?, timeout).topic(topic));
-        Ok(Self(Owned::new(log.log.engine(), jobs)))
+        let jobs = if is_queue { jobs.into_queue() } else { jobs };
+        Ok(Self { jobs: Owned::new(log.log.engine(), jobs), is_queue })
     }
 
-    fn enqueue(&self, record: NewRecord, keep: Seconds, once: Option<Once>) -> PyResult<Operation> {
+    fn enqueue(
+        &self,
+        record: NewRecord,
+        keep: Seconds,
+        once: Option<Once>,
+        after: Option<Seconds>,
+        at: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        let far = || Failure::new(ErrorCode::InvalidPayload, "the time is too far ahead");
+        let at = at.map(|it| UNIX_EPOCH.checked_add(it.0).ok_or_else(far)).transpose()?;
         self.run(|jobs| async move {
             let enqueue = jobs.enqueue_record(record.0).keep_result(keep.0);
+            let enqueue = after.into_iter().fold(enqueue, |it, delay| it.after(delay.0));
+            let enqueue = at.into_iter().fold(enqueue, jobs::Enqueue::at);
             Ok(once.into_iter().fold(enqueue, |it, key| it.once(key.0)).await?.id())
         })
     }
 
     fn complete(&self, delivery: &Delivery, result: Data) -> PyResult<Operation> {
-        let jobs = self.0.get()?.clone();
+        let jobs = self.jobs.get()?.clone();
         delivery
             .with_job(|job| async move { Ok(jobs.complete(job.take().await?, result.0).await?) })
     }
 
     fn result(&self, id: String, wait: Seconds) -> PyResult<Operation> {
         self.run(|jobs| async move { Ok(Data(jobs.job(&id)?.result_bytes(wait.0).await?)) })
+    }
+
+    fn status(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { Ok(job_row(jobs.job(&id)?.status().await?)) })
+    }
+
+    fn cancel(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { Ok(jobs.job(&id)?.cancel().await?) })
+    }
+
+    fn requeue(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { Ok(jobs.job(&id)?.requeue().await?) })
+    }
+
+    /// A page of jobs, and the start of the next.
+    fn list(&self, state: &str, start: Option<String>, limit: u16) -> PyResult<Operation> {
+        let state = state.parse().map_err(pyo3::exceptions::PyValueError::new_err::<String>)?;
+        self.run(|jobs| async move {
+            let page = jobs.list(state, start.as_deref(), limit).await?;
+            Ok((Vec::from_iter(page.jobs.into_iter().map(job_row)), page.next))
+        })
     }
 
     fn declare(
@@ -82,6 +153,20 @@ impl TopicJobs {
             Ok(Vec::from_iter(jobs.periodic_jobs().await?.into_iter().map(row)))
         })
     }
+}
+
+fn job_row(it: JobStatus) -> JobRow {
+    (
+        it.id,
+        it.state.name(),
+        it.tries,
+        it.time.map(seconds),
+        it.worker,
+        it.failure.map(|it| it.error),
+        it.traceback,
+        it.record.map(|it| Data(it.record.value)),
+        it.result.map(Data),
+    )
 }
 
 fn row(it: PeriodicStatus) -> PeriodicRow {
@@ -124,14 +209,14 @@ impl From<jobs::Error> for Failure {
         let failure =
             Self::new(error.code(), &error).effect(error.effect()).retry(error.is_retryable());
         match error {
-            jobs::Error::Failed(_) => {
-                failure.next_step("fix the cause, and requeue the dead letter")
-            }
+            jobs::Error::Cancelled => failure.next_step("enqueue it again if it is still needed"),
+            jobs::Error::Failed(_) => failure.next_step("fix the cause, and requeue the job"),
             jobs::Error::Invalid(_) => failure.next_step("correct the argument"),
             jobs::Error::Log(error) => error.into(),
             jobs::Error::NoResult => failure.next_step("check `keep_result` and the worker"),
             jobs::Error::Store(error) => error.into(),
             jobs::Error::Timeout(_) => failure.next_step("wait again, or check that a worker runs"),
+            jobs::Error::Unknown => failure.next_step("check the queue, the id and `keep_result`"),
             _ => failure,
         }
     }

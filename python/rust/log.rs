@@ -17,6 +17,7 @@ use crate::data::Unsigned;
 use crate::engine::Owned;
 use crate::error::Failure;
 use crate::feed::Feed;
+use crate::jobs::LaneRow;
 use crate::node::Node;
 use crate::operation::Operation;
 
@@ -24,6 +25,7 @@ mod consumer;
 mod job;
 mod rows;
 mod subjects;
+mod supervisor;
 mod tail;
 mod worker;
 
@@ -31,6 +33,7 @@ use consumer::Consumer;
 pub(crate) use job::{Delivery, Job};
 use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
 pub(crate) use rows::{NewRecord, content};
+use supervisor::Supervisor;
 use worker::Worker;
 
 /// A node's client of the log.
@@ -384,23 +387,22 @@ impl Log {
 
     fn worker(
         &self,
-        topic: &str,
-        group: String,
+        lanes: Vec<LaneRow>,
         name: String,
         concurrency: Unsigned<usize>,
-        time_limit: Option<Seconds>,
+        supervisor: Option<&Supervisor>,
     ) -> PyResult<Operation> {
         let engine = self.node.engine();
-        let node = self.node.get()?.clone();
-        self.on_topic(topic, None, |topic| {
-            Worker::start(
-                engine,
-                node,
-                topic.group(group),
-                name,
-                concurrency.0,
-                time_limit.map(|it| it.0),
-            )
+        let supervision = supervisor.map(|it| std::sync::Arc::clone(&it.0));
+        self.node.start(|node| {
+            let node = node.clone();
+            async move {
+                let mut groups = Vec::new();
+                for (jobs, group, time_limit) in lanes {
+                    groups.push((jobs.get().workers(group).await?, time_limit.map(|it| it.0)));
+                }
+                Worker::start(engine, node, groups, name, concurrency.0, supervision).await
+            }
         })
     }
 
@@ -522,6 +524,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;
     module.add_class::<worker::Loan>()?;
+    module.add_class::<Supervisor>()?;
     module.add_class::<Worker>()?;
     module.add_class::<Log>()
 }

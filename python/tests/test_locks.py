@@ -145,3 +145,17 @@ def test_other_thread_must_name_one_of_several_acquisitions(node: zmesh.Node) ->
             second.release()
             second.acquire()
             node.kv.set(node.id, "again", lock=second)
+
+
+def test_thread_that_was_refused_a_shared_lock_cannot_release_it(node: zmesh.Node) -> None:
+    lock = node.kv.lock("refused", ttl=30, timeout=0)
+
+    def intrude() -> None:
+        with pytest.raises(zmesh.DeadlineExceeded):
+            lock.acquire()
+        with pytest.raises(RuntimeError, match="not held by this caller"):
+            lock.release()
+
+    with lock, ThreadPoolExecutor(1) as threads:
+        threads.submit(intrude).result()
+        assert lock.held

@@ -137,7 +137,7 @@ def test_closed_node_returns_the_running_jobs(cluster: Cluster, node: zmesh.Node
     with node.log.join("returned", "g", timeout=5) as member:
         tries = [job.tries for job in itertools.islice(member, 1)]
     end.set()
-    assert tries == [2]
+    assert tries == [1]
 
 
 def test_interrupt_ends_the_wait_for_a_drain(cluster: Cluster, node: zmesh.Node) -> None:
@@ -161,11 +161,11 @@ def test_interrupt_ends_the_wait_for_a_drain(cluster: Cluster, node: zmesh.Node)
 
 
 def test_dead_letters_that_do_not_fit_are_reported(node: zmesh.Node) -> None:
-    node.log.create_group("crowded", "g", zmesh.GroupOptions(tries=1, pending=2, pending_of_member=2))
+    node.log.create_group("crowded", "g", zmesh.GroupOptions(tries=1, pending=1, pending_of_member=1))
     node.log.extend("crowded", ["a", "b", "c"])
     with node.log.worker("crowded", "g", lambda job: job.bury()):
         wait_until(lambda: len(node.log.dead_letters("crowded", "g")) == 3)
-    with pytest.raises(zmesh.Error, match="1 of 3 dead letters"):
+    with pytest.raises(zmesh.Error, match="2 of 3 dead letters"):
         node.log.retry_dead_letters("crowded", "g", [0, 1, 2])
 
 

@@ -256,7 +256,9 @@ fn any_content_survives_dump_and_restore() {
 async fn compacted(cluster: &TestCluster, records: std::ops::Range<u64>) -> Topic {
     let topic = cluster.log().with_timeout(DEADLINE).topic("state");
     let compaction = Some(Compaction { dirty_percent: 1, ..Compaction::default() });
-    topic.create(TopicOptions { compaction, ..TopicOptions::default() }).await.unwrap();
+    if topic.view().await.is_err() {
+        topic.create(TopicOptions { compaction, ..TopicOptions::default() }).await.unwrap();
+    }
     for number in records {
         let value = format!("{number:010000}");
         topic.append(Record::with_key(format!("key-{}", number % 3), value)).await.unwrap();
@@ -273,18 +275,20 @@ async fn compact(cluster: &TestCluster, topic: &Topic) {
     until("compacted", is_less).await;
 }
 
-/// Records compacted since a complete or partial restore do not count as a difference, but a
-/// different record does.
+/// Records compacted since a complete or partial restore do not count as a difference, but those of
+/// another topic do.
 #[tokio::test]
 async fn restore_runs_again_over_a_compacted_topic() {
     const RECORDS: u64 = 60;
     // A cluster also compacts by itself every few seconds, and the dump must precede that.
-    let (dump, last) = until("a dump with all records", async || {
+    let (early, dump, last) = until("a dump with all records", async || {
         let from = cluster().await;
-        let topic = compacted(&from, 0..RECORDS).await;
+        compacted(&from, 0..RECORDS / 2).await;
+        let early = dumped(&from).await;
+        let topic = compacted(&from, RECORDS / 2..RECORDS).await;
         let dump = dumped(&from).await;
         let mut all = read_all(&topic).await;
-        (all.len() as u64 == RECORDS).then(|| (dump, all.split_off(57)))
+        (all.len() as u64 == RECORDS).then(|| (early, dump, all.split_off(57)))
     })
     .await;
     let done = cluster().await;
@@ -295,7 +299,8 @@ async fn restore_runs_again_over_a_compacted_topic() {
     restore(&done, &dump, dump.len()).await.unwrap();
     assert!(read_all(&topic).await.ends_with(&last));
 
-    let topic = compacted(&half, 0..RECORDS / 2).await;
+    restore(&half, &early, early.len()).await.unwrap();
+    let topic = half.log().with_timeout(DEADLINE).topic("state");
     compact(&half, &topic).await;
     restore(&half, &dump, dump.len()).await.unwrap();
     assert!(read_all(&topic).await.ends_with(&last));

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zmesh::gateway::{Gateway, Options};
+use zmesh::jobs::Jobs;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
 use zmesh::status::{self, Build};
@@ -32,6 +33,10 @@ async fn metrics_reference_is_current() {
     topic.append(Record::new("one")).await.unwrap();
     topic.cursor("reader").store(0).await.unwrap();
     topic.group("workers").create(Start::First, GroupOptions::default()).await.unwrap();
+    // A queue that has stopped, because its only consumer group skips its job.
+    let skipped = Jobs::of(&kv, &log.topic("skipped")).into_queue();
+    skipped.enqueue(&()).await.unwrap();
+    skipped.topic().group("late").create(Start::End, GroupOptions::default()).await.unwrap();
     cluster.node(0).set_system_label("_backup", Some("idle 1000 0 0".to_owned()));
     let build = status::ask(cluster.client(), cluster.node(0).id(), DEADLINE).await.unwrap().build;
     let ports: Vec<_> = (0..3).map(|member| open_ports(&cluster, member, build.clone())).collect();

@@ -5,7 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, Refusal, Start};
+use zmesh::jobs::Jobs;
+use zmesh::log::groups::{
+    Backoff, Group, GroupError, GroupOptions, GroupPolicy, Job, Refusal, Start,
+};
 use zmesh::log::{Compaction, Log, Record, Topic, TopicOptions};
 use zmesh::testing::TestCluster;
 use zmesh_testkit::waiting::until;
@@ -193,4 +196,40 @@ async fn policy_is_refused_until_an_upgrade_which_keeps_pending_retries() {
         delivery.ack().await.unwrap();
     }
     topic.group("ordered").create_with(Start::First, options, ordered()).await.unwrap();
+}
+
+/// Prints how long a job takes before and after.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: postpones a million jobs"]
+async fn million_postponed_jobs_delay_no_other() {
+    const JOBS: u64 = 1_000_000;
+    let (cluster, topic) = jobs(1).await;
+    let queue = Jobs::of(&cluster.kv().with_timeout(DEADLINE), &topic).into_queue();
+    let handle = async |job: Job, waits: bool| {
+        if waits {
+            job.postpone(Duration::from_secs(86_400)).await?;
+        }
+        Ok(())
+    };
+    let _worker = queue.work(handle).concurrency(250).start().await.unwrap();
+    let median = async || {
+        let mut times = Vec::new();
+        for _ in 0..101 {
+            let began = Instant::now();
+            queue.enqueue(&false).await.unwrap().result::<()>(DEADLINE).await.unwrap();
+            times.push(began.elapsed());
+        }
+        times.sort_unstable();
+        times[50]
+    };
+    let before = median().await;
+    for postponed in (1..=100).map(|step| step * JOBS / 100) {
+        for _ in 0..JOBS / 100_000 {
+            topic.append_batch(vec![Record::new("true"); 1_000]).await.unwrap();
+        }
+        let summary = async || cluster.log().queues().await.unwrap().remove(0);
+        until("all are postponed", async || (summary().await.retrying == postponed).then_some(()))
+            .await;
+    }
+    println!("a job takes {before:?} before, and {:?} after", median().await);
 }

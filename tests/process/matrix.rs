@@ -79,8 +79,6 @@ enum Outcome {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Omission {
     LeasedKey,
-    /// The offsets of a topic, whose records are numbered from 0 instead.
-    Offsets,
 }
 
 /// Declares a cell of the table.
@@ -139,8 +137,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
         },
         Data::IndexedTopic | Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
-        Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
-        Data::ConsumerGroup | Data::Cursor => of_log(Kept),
+        Data::CompactedTopic | Data::ConsumerGroup | Data::Cursor => of_log(Kept),
     }
 }
 
@@ -148,10 +145,6 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
 fn holds(outcome: Outcome, before: &Reading, after: Option<&Reading>) -> bool {
     match outcome {
         Outcome::Kept => after == Some(before),
-        Outcome::LeftOut(Omission::Offsets) => {
-            let offsets = (0..).take(before.offsets.len()).collect();
-            before.offsets != offsets && after == Some(&Reading { offsets, ..before.clone() })
-        }
         Outcome::LeftOut(Omission::LeasedKey) | Outcome::NotApplicable(_) | Outcome::Refused => {
             after.is_none()
         }

@@ -19,7 +19,7 @@ use zmesh::jobs::{Jobs, Timing};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
-use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
+use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Job, Start};
 use zmesh::log::subjects::{
     AppendTerms, ID_HEADER, SubjectFilter, SubjectOptions, SubjectRetention, TTL_HEADER,
 };
@@ -216,6 +216,24 @@ impl Year {
             let job = jobs.enqueue(&works).keep_result(half_day).await.unwrap();
             assert_eq!(job.result::<String>(half_day).await.is_ok(), works);
         }
+        worker.drain().await.unwrap();
+    }
+
+    /// Jobs are delayed, retried and cancelled, and one has been dead since the first day.
+    async fn mails_are_sent(&self, day: u32) {
+        let mails = Jobs::of(&self.kv(), &self.log().topic("mails")).into_queue();
+        let send = async |job: Job, is_hopeless: bool| match (is_hopeless, job.tries) {
+            (true, _) => Ok(job.bury().await?),
+            (false, 1) => Err("x".repeat(400).into()),
+            (false, _) => Ok(()),
+        };
+        let enqueue = |is_hopeless: bool| mails.enqueue(&is_hopeless).keep_result(DAY);
+        for job in [enqueue(true), enqueue(true).after(DAY)] {
+            assert_eq!(job.await.unwrap().cancel().await, Ok(true));
+        }
+        let worker = mails.work(send).start().await.unwrap();
+        enqueue(day == 1).await.unwrap();
+        enqueue(false).after(DAY / 60).await.unwrap().result::<()>(DAY).await.unwrap();
         worker.drain().await.unwrap();
     }
 
@@ -423,6 +441,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         if has_queues {
             year.queue_is_worked_off(day).await;
             year.reports_are_built(day).await;
+            year.mails_are_sent(day).await;
             year.bucket_is_updated(day).await;
             year.stream_is_worked_off(day).await;
         }

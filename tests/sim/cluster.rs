@@ -17,6 +17,7 @@ mod clocks;
 mod copies;
 mod jobs;
 mod nemesis;
+mod queues;
 mod rebuild;
 mod redis;
 mod seeds;

@@ -10,7 +10,7 @@
 pub const LEVEL_MIN: u32 = 1;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 6;
+pub const LEVEL_MAX: u32 = 7;
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal,)*) => {
@@ -120,6 +120,9 @@ features! {
     JobControl = 6,
     /// Topics with a subject index, and consumer groups with filters.
     Subjects = 6,
+
+    /// Jobs that can be described and cancelled, and that take no place in the window while they wait.
+    JobQueues = 7,
 }
 
 impl Feature {

@@ -240,6 +240,9 @@ limits! {
         "transactions whose offsets are known, per Raft group": "the last {}",
             LOCATED_TRANSACTIONS: usize = Count(65_536)
             => "memory", "The offsets of older ones are unknown. Their records stay.";
+        "errors and tracebacks of a consumer group's jobs that are retried or dead": "{}",
+            FAILED_ATTEMPT_BYTES: usize = Bytes(8 * MIB)
+            => "memory", "Those of the oldest jobs are forgotten. A dead letter keeps its error.";
         "atomic batch": "{} records, and the largest record's size", BATCH_RECORDS: usize = Count(65_536)
             => "one message", "It is refused. Append several.";
     }

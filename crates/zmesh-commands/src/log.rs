@@ -1,10 +1,12 @@
 //! The commands, queries, responses and errors of the log.
 
+pub mod ancestry;
 pub mod batch;
 pub mod command;
 pub mod consumers;
 mod error;
 mod group_error;
+pub mod jobs;
 pub mod name;
 pub mod options;
 pub mod placement;

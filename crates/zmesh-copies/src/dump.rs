@@ -22,19 +22,22 @@ mod elements;
 mod export;
 mod group;
 mod import;
+mod jobs;
 mod leased;
 mod line;
 mod outbox;
 mod piece;
 mod reader;
 mod rows;
+mod selection;
 mod subjects;
 mod writer;
 
 pub use crate::policy_copy::RevivedCredentials;
 pub use export::{Export, ExportError, Progress, Report};
-pub use import::{Import, ImportError};
+pub use import::{Import, ImportError, ImportPlan, PlannedTopic};
 pub use reader::Reader;
+pub use selection::DumpSelection;
 pub use writer::Writer;
 
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
@@ -45,9 +48,11 @@ const TYPED_VERSION: u32 = 2;
 /// The version that adds queues, paused consumer groups and the records that transactions have
 /// scheduled. It needs feature level 5.
 const QUEUES_VERSION: u32 = 3;
-/// The newest format version that can be read. It adds cursors and subject indexes. [`Export`] writes
-/// the oldest version that has what it needs.
-pub const VERSION_MAX: u32 = 4;
+/// The version that adds cursors, periodic jobs and subject indexes. It needs feature level 6.
+const INDEXED_VERSION: u32 = 4;
+/// The newest format version that can be read. It adds the offsets and the ancestors of topics, and
+/// the states of jobs. [`Export`] writes the oldest version that has what it needs.
+pub const VERSION_MAX: u32 = 5;
 
 /// The first line of a dump.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -15,5 +15,6 @@ mod subjects;
 
 pub use cuts::CopyService;
 use zmesh_base::{error, id};
+pub use zmesh_log::scope;
 use zmesh_node::{node, replica, service};
 use zmesh_protocol::{codec, protocol};

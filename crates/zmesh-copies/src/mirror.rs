@@ -30,6 +30,7 @@ mod checks;
 mod cluster;
 mod cluster_promotion;
 mod compare;
+mod duplicates;
 mod held;
 mod json;
 mod keys;

@@ -81,6 +81,9 @@ pub enum TopicChange {
         #[wire(with = Value)]
         piece: Bytes,
     },
+    /// Drops the records below `first`, ahead of the cut that drops them. Needs feature level 7.
+    #[wire(tag = 9)]
+    Trim { first: u64 },
 }
 
 /// All state of a topic except its records, scheduled records and subject index.

@@ -11,19 +11,24 @@
 //! Pure and deterministic: equal commands produce equal states and snapshots. Time enters as log
 //! time or, below feature level 4, through [alarms](GroupAlarm).
 
+mod attempts;
+mod cancellations;
 mod changes;
 mod clock;
 mod compacted;
 mod dead_letters;
 mod definitions;
+mod difference;
 mod exchange;
 mod filtered;
 mod group;
 mod history;
 mod job_notes;
+mod job_states;
 pub(crate) mod keys;
 mod legacy;
 mod machine;
+mod offset_map;
 mod order;
 mod position;
 mod relayed;
@@ -38,6 +43,7 @@ mod timing;
 mod unfinished;
 mod wheel;
 
+pub(crate) use cancellations::Cancellation;
 pub use legacy::{AlarmChange, GroupAlarm};
 pub(crate) use machine::GroupContext;
 pub use machine::Groups;

@@ -15,11 +15,10 @@ use bytes::Bytes;
 use crate::LogMachine;
 use crate::log::groups::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::{Answer, Command, Query};
-use crate::replica::{
-    AppliedCommands, AppliedLog, AppliedLogError, Effects, FEATURE_LEVEL, Machine, Stamp,
-};
+use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine, Stamp};
 use corpus::Corpus;
 
+const RELEASED_LEVEL: u32 = 6;
 const STEPS: usize = 1_500;
 
 /// Every command that was ever submitted, from log index 1.
@@ -150,7 +149,7 @@ fn note(digest: &mut u32, value: &impl Debug) {
 
 #[test]
 fn each_level_answers_as_released() {
-    let digests = (1..=FEATURE_LEVEL).map(|level| {
+    let digests = (1..=RELEASED_LEVEL).map(|level| {
         let mut replay = CorpusRun::default();
         replay.corpus.has_level_5 = level >= 5;
         replay.run(level, level >= 5, STEPS);

@@ -93,6 +93,11 @@ impl GroupPosition {
             || key.and_then(backlog).is_some_and(|at| self.keys[at].offsets.contains(&offset))
     }
 
+    /// Whether it ends early, because it has no room for further unfinished records.
+    pub fn is_cut_short(&self) -> bool {
+        !self.policy.ordered_by_key && self.open.len() + self.dead.len() >= 2 * PENDING_MAX as usize
+    }
+
     /// The offsets that renumbering depends on.
     pub fn offsets(&self) -> impl Iterator<Item = u64> {
         let records = self.open.iter().copied().chain(self.dead.iter().map(|it| it.offset));

@@ -13,6 +13,12 @@ pub fn is_of_cluster(topic: &str) -> bool {
     topic != AUDIT_TOPIC && !is_aside(topic)
 }
 
+/// The name that a topic had before a mirror replaced it.
+pub fn replaced_name(aside: &str) -> Option<&str> {
+    let (name, suffix) = aside.rsplit_once('.')?;
+    (is_aside(aside) && suffix.starts_with(REPLACED)).then_some(name)
+}
+
 fn is_aside(topic: &str) -> bool {
     let suffix = topic.rsplit_once('.').and_then(|(_, suffix)| suffix.split_once('-'));
     suffix.is_some_and(|(kind, number)| {

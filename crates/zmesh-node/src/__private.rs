@@ -12,8 +12,9 @@ use crate::access::{self, Access, Change};
 pub use crate::cut_clients::{CutSource, cut_clients};
 pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
-use crate::log::groups::Job;
+use crate::log::groups::{Delivery, Group, GroupError, Job};
 pub use crate::log::typed::split as split_job_payload;
+pub use crate::log::{Discarding, JobHandler, WorkerLane, discarded_by, discarding, start_worker};
 pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
 pub use crate::node::credentials::read_token_file;
@@ -22,7 +23,9 @@ use crate::publish::{PatternId, Publish, Subscribe, SubscribeError, Subscription
 pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};
 #[cfg(feature = "replica")]
-pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+pub use crate::replica::leader_task::{
+    Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task,
+};
 pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
 pub use crate::status::replicas::redis_limited;
@@ -55,6 +58,32 @@ pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time
 /// Like [`Job::lost`], for a job whose delivery is about to be taken.
 pub fn job_lost(job: &Job) -> impl Future<Output = ()> + Send + use<> {
     job.lost_owned()
+}
+
+/// Reports a failure with its traceback. With `buries`, the job is not retried.
+///
+/// # Errors
+///
+/// As [`Delivery::fail`].
+pub async fn fail_job(
+    delivery: Delivery,
+    error: &str,
+    traceback: &str,
+    buries: bool,
+) -> Result<(), GroupError> {
+    delivery.start_failure(&error, traceback, buries).await
+}
+
+/// Creates a queue and the consumer group of its workers, as far as they are missing.
+///
+/// # Errors
+///
+/// As [`QueueWorker::start`](crate::jobs::QueueWorker::start).
+pub async fn workers_of(
+    jobs: &crate::jobs::Jobs,
+    name: Option<&str>,
+) -> Result<Group, crate::jobs::Error> {
+    crate::jobs::workers_of(jobs, name).await
 }
 
 /// The account of a node's replicated state.
@@ -243,7 +272,10 @@ pub async fn submit_copy(
     client: &crate::replica::Client,
     command: &CopyCommand,
 ) -> Result<CopyVerdict, crate::replica::ClientError> {
-    let response = client.submit_repeatable(command.to_bytes()).await?;
+    // A mirror must know immediately that its standby is full, since it may have to free the space.
+    let is_staging = matches!(command, CopyCommand::Stage { .. });
+    let final_code = is_staging.then_some(crate::error::ErrorCode::NoSpace);
+    let response = client.submit_repeatable(command.to_bytes(), final_code).await?;
     // A verdict of a later release is a refusal.
     Ok(CopyVerdict::from_bytes(response).unwrap_or(CopyVerdict::Mismatch))
 }

@@ -23,6 +23,7 @@ impl Builder {
         let policy_file = builder.policy_file.take();
         let token_file = builder.token_file.take();
         let node = builder.start_node()?;
+        node.attach(std::sync::Arc::new(crate::jobs::CheckedQueues::default()));
         replica::Locators::attach(&node);
         let handled = access::start_service(&node, policy_file)
             .and_then(|()| site::start_service(&node, hubs, sites))

@@ -93,6 +93,18 @@ pub struct LogReader<'a, L: Log> {
     pub(super) applied: u64,
     pub(super) now: Option<u64>,
     pub(super) depends_on_now: Cell<bool>,
+    /// Whether a read through this view has failed.
+    pub(super) has_failed: Cell<bool>,
+    /// Receives each read that fails.
+    pub(super) failed_read: &'a Cell<Option<FailedRead>>,
+}
+
+/// The arguments of a read of the log that has failed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FailedRead {
+    pub(crate) from: u64,
+    pub(crate) end: u64,
+    pub(crate) bytes_max: u64,
 }
 
 impl<L: Log> AppliedLog for LogReader<'_, L> {
@@ -114,9 +126,11 @@ impl<L: Log> AppliedLog for LogReader<'_, L> {
         if from >= end {
             return Ok(past);
         }
-        let entries = self.consensus.entries(from, end, bytes_max);
-        let entries =
-            entries.map_err(|error| AppliedLogError::Unreadable { reason: error.reason })?;
+        let entries = self.consensus.entries(from, end, bytes_max).map_err(|error| {
+            self.has_failed.set(true);
+            self.failed_read.set(Some(FailedRead { from, end, bytes_max }));
+            AppliedLogError::Unreadable { reason: error.reason }
+        })?;
         for entry in entries {
             past.next = entry.index + 1;
             // A new leader's first entry has no command.

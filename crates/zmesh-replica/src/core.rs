@@ -388,9 +388,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The applied commands that are still in the log.
     #[doc(hidden)]
     pub fn past(&self) -> LogReader<'_, L> {
-        let now = self.log_now();
-        let depends_on_now = Cell::new(false);
-        LogReader { consensus: &self.consensus, applied: self.applier.index(), now, depends_on_now }
+        LogReader {
+            consensus: &self.consensus,
+            applied: self.applier.index(),
+            now: self.log_now(),
+            depends_on_now: Cell::new(false),
+            has_failed: Cell::new(false),
+            failed_read: self.damage.failed_read(),
+        }
     }
 
     /// The status of this replica.

@@ -290,6 +290,9 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
             }
             self.scrub();
             self.turn().await;
+            if let Some(step) = self.core.take_failed_read().and_then(|it| self.store.reread(it)) {
+                self.core.scrubbed(&step);
+            }
             if self.core.has_more() {
                 tokio::task::yield_now().await;
             }

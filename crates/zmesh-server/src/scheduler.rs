@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use zmesh_base::time::{Clock, Time};
-use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_node::__private::{Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task};
 
 use crate::codec::Row;
 use crate::kv::command::schedules::{ScheduleId, SchedulePage};
@@ -24,6 +24,8 @@ use crate::replica::Replica;
 
 /// The runs that are proposed concurrently, and so share the Raft log with other commands.
 const CONCURRENT_RUNS: usize = 256;
+/// A common cause, such as a log without a leader, fails all schedules, and a few of them show it.
+const REPORTED_SCHEDULES: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often all schedules are read again, which drops the deleted ones.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -40,6 +42,7 @@ struct Scheduler {
     times: BTreeMap<ScheduleId, Time>,
     queue: BTreeSet<(Time, ScheduleId)>,
     runs: JoinSet<(ScheduleId, Result<Option<Duration>, TaskError>)>,
+    failing: BTreeMap<ScheduleId, RepeatedFailure>,
 }
 
 pub(crate) fn start(node: &Node, store: &Replica) {
@@ -53,6 +56,7 @@ pub(crate) fn start(node: &Node, store: &Replica) {
         times: BTreeMap::new(),
         queue: BTreeSet::new(),
         runs: JoinSet::new(),
+        failing: BTreeMap::new(),
     });
 }
 
@@ -61,7 +65,6 @@ impl LeaderTask for Scheduler {
 
     async fn step(&mut self, store: &Leader) -> Result<(), TaskError> {
         let mut declared = pin!(store.wait(LastDeclaration { seen: self.seen }.request()?));
-        let mut has_warned = false;
         let response = loop {
             let due = self.start_runs(store);
             let wakes_at = self.clock.instant(due.unwrap_or(Time::ZERO));
@@ -70,9 +73,7 @@ impl LeaderTask for Scheduler {
                 response = &mut declared => break response?,
                 Some(ended) = self.runs.join_next() => {
                     let (id, wait) = ended?;
-                    if let Err(error) = &wait && !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(id.topic, id.name, %error, "a periodic job cannot run");
-                    }
+                    self.note(store, &id, wait.as_ref().err());
                     self.plan(id, wait.unwrap_or(Some(RETRY_DELAY)));
                 }
                 () = tokio::time::sleep_until(wakes_at), if due.is_some() => {}
@@ -102,6 +103,15 @@ impl Scheduler {
         None
     }
 
+    /// Has the status show a schedule for as long as it cannot run.
+    fn note(&mut self, store: &Leader, id: &ScheduleId, error: Option<&TaskError>) {
+        let Some(error) = error else { return drop(self.failing.remove(id)) };
+        if self.failing.len() < REPORTED_SCHEDULES || self.failing.contains_key(id) {
+            let error = format!("{} of {} cannot run: {error}", id.name, id.topic);
+            self.failing.entry(id.clone()).or_default().add(store, Self::NAME, error);
+        }
+    }
+
     /// Looks at a schedule after `wait` at the latest. Looking too early does no harm.
     fn plan(&mut self, id: ScheduleId, wait: Option<Duration>) {
         let Some(time) = wait.map(|wait| self.clock.now() + wait) else { return };
@@ -124,7 +134,7 @@ impl Scheduler {
         let has_stepped =
             wall.abs_diff(self.loaded.1 + u64::try_from(age.as_millis())?) > CLOCK_STEP_MS;
         if declared < self.seen || has_stepped || age > RELOAD_INTERVAL {
-            (self.seen, self.times, self.queue) = Default::default();
+            (self.seen, self.times, self.queue, self.failing) = Default::default();
             self.loaded = (self.clock.now(), wall);
         }
         let mut next = (declared > self.seen).then(Bytes::new);

@@ -59,6 +59,10 @@ use storage::{RaftWindow, entry_to_log, membership_entry};
 use wire::Envelope;
 use zmesh_base::SmallMap;
 
+/// The most committed entries that a candidate may have left to apply. Before an election, the
+/// `raft` crate reads all of them into memory at once.
+const CAMPAIGN_UNAPPLIED_MAX: u64 = 8;
+
 /// The Raft state machine of one replica. The [module documentation](self) describes how to drive
 /// it.
 pub struct Consensus<L: Log> {
@@ -481,8 +485,10 @@ impl<L: Log> Consensus<L> {
     fn tick_once(&mut self, number: u128) {
         self.ticks += 1;
         let would_campaign = self.node.raft.election_elapsed + 1 >= self.election_ticks;
-        let is_bound = would_campaign && self.promise.holds(self.now);
-        if self.role() != Role::Leader && (self.is_behind() || is_bound) {
+        let log = &self.node.raft.raft_log;
+        let is_replaying = log.committed.saturating_sub(log.applied) > CAMPAIGN_UNAPPLIED_MAX;
+        let must_wait = would_campaign && (self.promise.holds(self.now) || is_replaying);
+        if self.role() != Role::Leader && (self.is_behind() || must_wait) {
             // Skip the tick so that no election starts. The `raft` crate assumes that a replica
             // with unpersisted entries cannot win an election, and a replica that has promised a
             // leader not to vote must not start one.

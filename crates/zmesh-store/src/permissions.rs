@@ -1,7 +1,8 @@
 //! Which rights the commands of the store need. [`queries`] has those of its queries.
 //!
 //! A condition and a returned value are reads. Both branches of a transaction are checked, because
-//! the state is not known yet. Only administrators name the rows that are not keys.
+//! the state is not known yet. Only administrators name the rows that are not keys. The rights on a
+//! topic cover the results of its jobs.
 //!
 //! Pure. Invariant: bytes are decoded as the state machine decodes them, and denied if that fails.
 
@@ -9,6 +10,7 @@ mod batches;
 mod queries;
 
 use bytes::Bytes;
+use zmesh_commands::log::jobs::topic_of_result;
 use zmesh_commands::restriction;
 use zmesh_commands::restriction::{ByteAllowance, Restriction};
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
@@ -239,14 +241,22 @@ impl RightsCheck<'_, '_> {
         if is_internal(key) {
             self.administrator(Read, "the store's own rows")?;
         }
-        self.inspection.require(Read, key)
+        let (verb, name) = self.of_result(Read, key, &[Append, Consume]).unwrap_or((Read, key));
+        self.inspection.require(verb, name)
+    }
+
+    /// The right on a topic that stands in for the missing `verb` on the results of its jobs.
+    fn of_result<'k>(&self, verb: Verb, key: &'k [u8], by: &[Verb]) -> Option<(Verb, &'k [u8])> {
+        let topic = topic_of_result(key).filter(|_| !self.rights().allows(verb, key))?;
+        Some((*by.iter().find(|it| self.rights().allows(**it, topic))?, topic))
     }
 
     fn write(&mut self, key: &[u8]) -> Result<(), Denied> {
         if is_internal(key) {
             self.administrator(Write, "the store's own rows")?;
         }
-        self.inspection.require(Write, key)?;
+        let (verb, name) = self.of_result(Write, key, &[Consume]).unwrap_or((Write, key));
+        self.inspection.require(verb, name)?;
         // The mark of a mirror makes the keys with its prefix read-only.
         if let Some(prefix) = key.strip_prefix(MARKS) {
             self.range(Write, &KeyRange::prefix(prefix.to_vec()))?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+use zmesh::__private::fail_job;
 use zmesh::ErrorCode;
 use zmesh::jobs::ResultKey;
 use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
@@ -24,6 +25,7 @@ use crate::operation::Operation;
 /// A record that is assigned to the consumer.
 pub(crate) struct Job {
     record: Record,
+    id: String,
     tries: u32,
     pub(crate) claim: Claim,
     result: Option<ResultKey>,
@@ -31,6 +33,8 @@ pub(crate) struct Job {
     delivery: Mutex<Option<groups::Delivery>>,
     /// Whether Python has received it. If not, dropping it does not count as an attempt.
     is_seen: AtomicBool,
+    /// Whether Python has begun to process it.
+    has_started: AtomicBool,
     /// `None` for the job of a worker, which extends it and reports its loss.
     ack_timeout: Option<Duration>,
     /// When another consumer may receive the record, if that is known.
@@ -45,11 +49,28 @@ impl Job {
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
         let result = ResultKey::of(delivery.group().topic().name(), delivery.headers());
+        let id = delivery.job_id();
         let claim = delivery.claim();
         let delivery = Some(delivery).into();
         let expires = watch::Sender::new(ack_timeout.map(|time| Instant::now() + time));
         let is_seen = false.into();
-        Arc::new(Self { record, tries, claim, result, delivery, is_seen, ack_timeout, expires })
+        let has_started = false.into();
+        Arc::new(Self {
+            record,
+            id,
+            tries,
+            claim,
+            result,
+            delivery,
+            is_seen,
+            has_started,
+            ack_timeout,
+            expires,
+        })
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::SeqCst)
     }
 
     pub(super) fn lose(&self) {
@@ -190,7 +211,12 @@ impl Delivery {
     /// The record, and the number of its deliveries.
     fn content(&self) -> PyResult<(Record, u32)> {
         let job = &self.0.get()?.0;
+        job.has_started.store(true, Ordering::SeqCst);
         Ok((job.record.clone(), job.tries))
+    }
+
+    fn id(&self) -> PyResult<String> {
+        Ok(self.0.get()?.0.id.clone())
     }
 
     fn ack(&self) -> PyResult<Operation> {
@@ -228,10 +254,9 @@ impl Delivery {
         self.with_job(move |job| async move { Ok(job.take().await?.postpone(after.0).await?) })
     }
 
-    fn fail(&self, error: String, buries: bool) -> PyResult<Operation> {
+    fn fail(&self, error: String, traceback: String, buries: bool) -> PyResult<Operation> {
         self.with_job(move |job| async move {
-            let delivery = job.take().await?;
-            Ok(if buries { delivery.bury_with(error).await } else { delivery.fail(error).await }?)
+            Ok(fail_job(job.take().await?, &error, &traceback, buries).await?)
         })
     }
 

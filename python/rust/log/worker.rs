@@ -1,7 +1,8 @@
 //! Shell: The library's worker, with handlers that run in Python.
 //!
 //! Each handler of the library lends its delivery to one of Python's threads or tasks, and runs
-//! until that has finished, so the library extends the delivery and counts it in a drain.
+//! until that has finished, so the library extends the delivery and counts it in a drain. Nothing
+//! here needs the GIL, which a handler may hold for ever.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -9,48 +10,57 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio::time::timeout;
-use zmesh::__private::job_lost;
+use tokio::time::{sleep, timeout};
+use zmesh::__private::{WorkerLane, fail_job, job_lost, start_worker};
 use zmesh::log::groups::{self, Group};
 
 use super::job::{Delivery, Job, Membership};
+use super::supervisor::Supervision;
 use crate::convert::Seconds;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
 use crate::operation::Operation;
+
+/// How long an interrupted handler may clean up before a supervised process ends.
+const CLEANUP_TIME: Duration = Duration::from_secs(1);
 
 /// A worker that has joined.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(super) struct Worker(Owned<Arc<Started>>);
 
 struct Started {
-    worker: groups::Worker,
-    jobs: Mutex<mpsc::UnboundedReceiver<(Delivery, Loan, u64)>>,
+    worker: Arc<groups::Worker>,
+    /// Each job with the number of its loan and of its lane.
+    jobs: Mutex<mpsc::UnboundedReceiver<(Delivery, Loan, u64, usize)>>,
     /// The numbers of the loans that have exceeded the time limit.
     overdue: Mutex<mpsc::UnboundedReceiver<u64>>,
 }
 
 /// Keeps a handler of the library running, until it is ended or dropped.
 #[pyclass(frozen, module = "zmesh._native")]
-pub(super) struct Loan(Owned<watch::Sender<bool>>);
+pub(super) struct Loan(Owned<LoanState>);
+
+struct LoanState {
+    has_ended: watch::Sender<bool>,
+    /// Where the handler was at its time limit.
+    traceback: Arc<parking_lot::Mutex<String>>,
+}
+
+/// What the handlers of a worker share.
+struct Lender {
+    engine: &'static Engine,
+    node: zmesh::Node,
+    loans: AtomicU64,
+    /// The library's concurrency limits the queue.
+    jobs: mpsc::UnboundedSender<(Delivery, Loan, u64, usize)>,
+    overdue: mpsc::UnboundedSender<u64>,
+    supervision: Option<Arc<Supervision>>,
+}
 
 /// Returns an unsettled job when the library's handler ends. An abort cannot stop Python's.
 struct Recall {
     node: zmesh::Node,
     job: Weak<Job>,
-}
-
-impl Recall {
-    /// Fails the job at its time limit, even while Python is blocked.
-    async fn expire(&self, limit: Duration) {
-        tokio::time::sleep(limit).await;
-        if let Some(job) = self.job.upgrade()
-            && let Ok(delivery) = job.take().await
-        {
-            job.lose();
-            self.node.spawn(delivery.fail(format!("the time limit of {limit:?} was exceeded")));
-        }
-    }
 }
 
 impl Drop for Recall {
@@ -61,55 +71,90 @@ impl Drop for Recall {
     }
 }
 
+impl Lender {
+    async fn lend(&self, job: groups::Job, lane: usize, time_limit: Option<Duration>) {
+        let Self { engine, node, .. } = self;
+        let number = self.loans.fetch_add(1, Ordering::Relaxed);
+        let (has_ended, mut left) = watch::channel(false);
+        let record_time = groups::TIMEOUT_MAX;
+        let membership = Membership { node: node.clone(), record_time, left: left.clone() };
+        let lost = job_lost(&job);
+        let job = Job::new(job.into_delivery(), None);
+        let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
+        let traceback = Arc::<parking_lot::Mutex<String>>::default();
+        let loan =
+            Loan(Owned::new(engine, LoanState { has_ended, traceback: Arc::clone(&traceback) }));
+        drop(self.jobs.send((Delivery::new(engine, job, membership), loan, number, lane)));
+        let report = async {
+            lost.await;
+            recall.job.upgrade().inspect(|job| job.lose());
+            std::future::pending::<()>().await;
+        };
+        let expired = async {
+            sleep(time_limit?).await;
+            time_limit
+        };
+        let limit = tokio::select! {
+            Some(limit) = expired => limit,
+            () = report => return,
+            _ = left.wait_for(|has_ended| *has_ended) => return,
+        };
+        let Some(job) = recall.job.upgrade() else { return };
+        let delivery = job.take().await.ok();
+        job.lose();
+        if !job.has_started() {
+            // Another handler holds the GIL.
+            return delivery.into_iter().for_each(groups::Delivery::release);
+        }
+        let _unless_ended = self.overdue.send(number);
+        // The attempt fails only when its handler has ended, so that the next does not overlap it.
+        let cleanup = if self.supervision.is_some() { CLEANUP_TIME } else { Duration::MAX };
+        let is_stuck = timeout(cleanup, left.wait_for(|has_ended| *has_ended)).await.is_err();
+        if let Some(delivery) = delivery {
+            let error = format!("the time limit of {limit:?} was exceeded");
+            let traceback = traceback.lock().clone();
+            let failed = fail_job(delivery, &error, &traceback, false);
+            drop(timeout(CLEANUP_TIME, failed).await);
+        }
+        if let Some(supervision) = self.supervision.as_ref().filter(|_| is_stuck) {
+            supervision.end_stuck();
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 impl Worker {
+    /// `lanes` are the consumer groups with their time limits, in order of priority.
     pub(super) async fn start(
         engine: &'static Engine,
         node: zmesh::Node,
-        group: Group,
+        lanes: Vec<(Group, Option<Duration>)>,
         name: String,
         concurrency: usize,
-        time_limit: Option<Duration>,
+        supervision: Option<Arc<Supervision>>,
     ) -> Result<Self, Failure> {
-        // The library's concurrency limits the queue.
         let (lend, jobs) = mpsc::unbounded_channel();
         let (expired, overdue) = mpsc::unbounded_channel();
         let loans = AtomicU64::new(1);
-        let handler = move |job: groups::Job| {
-            let expired = expired.clone();
-            let number = loans.fetch_add(1, Ordering::Relaxed);
-            let (end, mut left) = watch::channel(false);
-            let record_time = groups::TIMEOUT_MAX;
-            let membership = Membership { node: node.clone(), record_time, left: left.clone() };
-            let lost = job_lost(&job);
-            let job = Job::new(job.into_delivery(), None);
-            let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
-            let delivery = Delivery::new(engine, job, membership);
-            drop(lend.send((delivery, Loan(Owned::new(engine, end)), number)));
-            async move {
-                let report = async {
-                    lost.await;
-                    recall.job.upgrade().inspect(|job| job.lose());
-                    std::future::pending::<()>().await;
-                };
-                let expire = async {
-                    recall.expire(time_limit?).await;
-                    expired.send(number).ok()?;
-                    std::future::pending().await
-                };
-                tokio::select! {
-                    Some(()) = expire => {}
-                    () = report => {}
-                    _ = left.wait_for(|has_ended| *has_ended) => {}
-                }
-                drop(recall);
-                Ok(())
-            }
-        };
-        let worker = group.worker(name).concurrency(concurrency).start(handler).await?;
-        Ok(Self(Owned::new(
-            engine,
-            Arc::new(Started { worker, jobs: jobs.into(), overdue: overdue.into() }),
-        )))
+        let lender = Lender { engine, node, loans, jobs: lend, overdue: expired, supervision };
+        let lender = Arc::new(lender);
+        let lanes = lanes.into_iter().enumerate().map(|(lane, (group, time_limit))| {
+            let lender = Arc::clone(&lender);
+            let handler = Arc::new(move |job| {
+                let lender = Arc::clone(&lender);
+                Box::pin(async move {
+                    lender.lend(job, lane, time_limit).await;
+                    Ok(())
+                }) as _
+            });
+            WorkerLane { group, handler, time_limit, is_cancelled: false }
+        });
+        let worker = Arc::new(start_worker(name, concurrency, lanes.collect()).await?);
+        if let Some(supervision) = &lender.supervision {
+            lender.node.spawn(Arc::clone(supervision).follow(Arc::clone(&worker)));
+        }
+        let started = Started { worker, jobs: jobs.into(), overdue: overdue.into() };
+        Ok(Self(Owned::new(engine, Arc::new(started))))
     }
 
     fn run<F, T>(&self, call: impl FnOnce(Arc<Started>) -> F) -> PyResult<Operation>
@@ -143,9 +188,9 @@ impl Worker {
         self.wait()
     }
 
-    /// Leaves without waiting for the handlers, even if the operation is dropped or `wait` elapses.
+    /// Returns the running jobs and leaves, even if the operation is dropped or `wait` elapses.
     fn leave(&self, wait: Seconds) -> PyResult<Operation> {
-        self.0.with(|it| poll_once(it.worker.abort()))?;
+        self.0.with(|it| poll_once(it.worker.shutdown(Duration::ZERO)))?;
         self.run(|it| async move {
             let _outcome = timeout(wait.0, it.worker.wait()).await;
             Ok(())
@@ -156,8 +201,20 @@ impl Worker {
 #[pymethods]
 impl Loan {
     fn end(&self) -> PyResult<()> {
-        self.0.with(|end| end.send_replace(true))?;
+        self.0.with(|it| it.has_ended.send_replace(true))?;
         Ok(())
+    }
+
+    /// Returns whether it has ended within `wait`.
+    fn ended(&self, wait: Seconds) -> PyResult<Operation> {
+        self.0.start(|it| {
+            let mut has_ended = it.has_ended.subscribe();
+            async move { Ok(timeout(wait.0, has_ended.wait_for(|it| *it)).await.is_ok()) }
+        })
+    }
+
+    fn set_traceback(&self, traceback: String) -> PyResult<()> {
+        Ok(self.0.with(|it| *it.traceback.lock() = traceback)?)
     }
 }
 

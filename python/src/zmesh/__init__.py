@@ -13,7 +13,8 @@ from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
 from ._interrupts import TimeLimitExceeded
-from ._jobs import PeriodicJob, encode_job
+from ._jobs import JobStatus, PeriodicJob, encode_job
+from ._lanes import handler
 from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
@@ -33,6 +34,7 @@ from ._sync import (
     Log,
     Node,
     Outbox,
+    Queue,
     Replies,
     Subscription,
     Watch,
@@ -78,6 +80,7 @@ __all__ = [
     "HandlerError",
     "Identity",
     "Job",
+    "JobStatus",
     "Keys",
     "Kv",
     "Lease",
@@ -95,6 +98,7 @@ __all__ = [
     "PeriodicJob",
     "Promotion",
     "Publication",
+    "Queue",
     "QueueHolder",
     "QueueStatus",
     "Raw",
@@ -115,5 +119,6 @@ __all__ = [
     "Worker",
     "encode_job",
     "error_of",
+    "handler",
     "txn",
 ]

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import traceback
 import weakref
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from . import _deprecated, _native
+from ._failures import described, traceback_of
 from ._log_base import LogBase
 from ._records import Record
 from ._stream import Stream
@@ -16,7 +16,7 @@ from ._time import Duration
 from .errors import Error
 
 if TYPE_CHECKING:
-    from ._runtime import Runtime
+    from ._node import Node
 
 
 @dataclass(frozen=True, init=False)
@@ -76,7 +76,7 @@ class GroupOptions:
 
     @property
     def pending_max(self) -> int:
-        """The most records that are in flight or wait for a redelivery."""
+        """The most records that are in flight. With 1, all records are processed in order."""
         return self.pending
 
     @property
@@ -158,13 +158,24 @@ class Delivery:
     As a context manager, it acknowledges the record on exit, or schedules a retry after an exception.
     """
 
-    def __init__(self, runtime: Runtime, native: _native.Delivery) -> None:
+    def __init__(self, log: LogBase, native: _native.Delivery) -> None:
         row, tries = native.content()
         self.record = Record(*row)
         self.tries = tries
         """Number of deliveries of this record, including this one."""
-        self._runtime, self._native = runtime, native
-        self._has_verdict, self._has_result, self._receiver = False, False, runtime.caller()
+        self._log, self._runtime, self._native = log, log._runtime, native
+        self._has_verdict = self._has_result = self._is_acknowledged = False
+        self._receiver = self._runtime.caller()
+
+    @property
+    def id(self) -> str:
+        """The id of its job, for :meth:`Queue.job` and `zmesh job show`."""
+        return self._native.id()
+
+    @property
+    def node(self) -> Node:
+        """The node that has received it, with which a handler can enqueue further jobs or use the store."""
+        return cast("Node", self._log._node)
 
     @property
     def processed(self) -> bool:
@@ -193,7 +204,7 @@ class Delivery:
             await self.ack()
         else:
             with contextlib.suppress(Error):  # The record is redelivered when it times out.
-                await self._settle(self._native.fail(_described(error), False))
+                await self._settle(self._native.fail(described(error), traceback_of(error), False))
 
     async def ack(self) -> None:
         """Acknowledges the record. Raises :class:`LockLost` if it was redelivered to another consumer.
@@ -202,6 +213,7 @@ class Delivery:
         """
         if not self.processed:
             await self._settle(self._native.ack())
+            self._is_acknowledged = True
 
     async def retry(self, after: Duration | None = None) -> None:
         """Reports a failure. The record is redelivered after the backoff, or else like with `nack`.
@@ -229,7 +241,7 @@ class Delivery:
 
         >>> await job.bury()
         """
-        await self._settle(self._native.bury() if error is None else self._native.fail(str(error), True))
+        await self._settle(self._native.bury() if error is None else self._native.fail(str(error), "", True))
 
     async def extend(self) -> None:
         """Extends the time to settle the record by restarting :attr:`GroupOptions.ack_timeout`.
@@ -290,7 +302,7 @@ class Consumer(Stream[Delivery]):
         raise RuntimeError("use the consumer as a context manager: `with log.join(...) as consumer`")
 
     def _item(self, row: _native.Delivery) -> Delivery:
-        delivery = Delivery(self._runtime, row)
+        delivery = Delivery(self._log, row)
         self._last = weakref.ref(delivery)
         return delivery
 
@@ -298,11 +310,3 @@ class Consumer(Stream[Delivery]):
         """Whether the calling thread or task has yet to settle the latest record."""
         last = self._last() if self._last else None
         return last is not None and not last._settled and last._receiver == self._runtime.caller()
-
-
-def _described(error: BaseException) -> str:
-    """The exception and the place where it was raised."""
-    text = traceback.format_exception_only(type(error), error)[0].strip()
-    for frame in traceback.extract_tb(error.__traceback__, -1):
-        text += f" ({frame.filename}:{frame.lineno})"
-    return text.encode(errors="replace").decode()

@@ -6,6 +6,7 @@ import asyncio
 import ctypes
 import sys
 import threading
+import traceback
 from typing import Any
 
 from . import _greenlets
@@ -35,6 +36,19 @@ class Interruptible:
             runner, self._runner = self._runner, None
             if self.is_interrupted and isinstance(runner, int):
                 _raise_in(runner, None)  # It must not arrive after the block.
+
+    def stack(self) -> traceback.StackSummary:
+        """Where the block is, as far as that is known."""
+        runner = self._runner
+        if isinstance(runner, asyncio.Task):
+            frames = []
+            awaited: object = runner.get_coro()
+            while frame := getattr(awaited, "cr_frame", None):
+                frames.append((frame, frame.f_lineno))
+                awaited = getattr(awaited, "cr_await", None)
+            return traceback.StackSummary.extract(frames)
+        frame = sys._current_frames().get(runner) or getattr(runner, "gr_frame", None)
+        return traceback.extract_stack(frame) if frame else traceback.StackSummary()
 
     def interrupt(self) -> None:
         """Raises an exception in the block, if that is running."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import os
+import weakref
 from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -69,10 +70,14 @@ class _Acquisition:
     """The process, and the thread or task."""
     is_first: bool
     is_released: bool = False
+    is_block: bool = False
+    """Whether a `with` block has acquired it, and will release it."""
 
 
 _acquisitions: ContextVar[Mapping[Lock, _Acquisition]] = ContextVar("zmesh_locks")
 """The acquisitions under which the code runs. A task keeps those from the time of its creation."""
+_refusals: ContextVar[tuple[weakref.ref[Lock], ...]] = ContextVar("zmesh_refused_locks", default=())
+"""The locks that the code has last failed to acquire."""
 
 
 class Lock:
@@ -116,7 +121,9 @@ class Lock:
         return held.native.time_left() if held else 0.0
 
     async def __aenter__(self) -> Lock:
-        return await self.acquire()
+        bound = await self.acquire()
+        self._holds[self._caller()].is_block = True
+        return bound
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         with _unless_failed(error):
@@ -131,11 +138,14 @@ class Lock:
         if caller in self._holds:
             raise RuntimeError(f"the lock {self.name} is already held")
         value = connection.node.id if self._value is None else self._value
+        refused = tuple(it for it in _refusals.get() if it() not in (None, self))
+        _refusals.set((*refused, weakref.ref(self)))
         held = await self._node._runtime.wait(connection.kv.lock(self.name, value, self._ttl, self._timeout))
         if held is None:
             text = f"another client holds the lock {self.name}, or the store has not answered in time"
             step = "increase the timeout, or try again later"
             raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
+        _refusals.set(refused)
         connection.held.add(held)
         shared, bound = self._shared or self, copy.copy(self)
         acquisition = _Acquisition(held, caller, is_first=shared._latest is None)
@@ -162,7 +172,8 @@ class Lock:
         >>> await lock.release()
         """
         held = self._own()
-        if held is None or held.is_released or (len(self._holds) > 1 and not self._is_known()):
+        is_taken = held and (held.is_block or len(self._holds) > 1) and not self._is_known()
+        if held is None or held.is_released or is_taken:
             raise RuntimeError(f"the lock {self.name} is not held by this caller")
         released = held.native.release()
         held.is_released = True
@@ -177,7 +188,9 @@ class Lock:
         return os.getpid(), self._node._runtime.caller()
 
     def _own(self) -> _Acquisition | None:
-        """The caller's acquisition, or else the latest: any thread may observe or release the lock."""
+        """The caller's acquisition. One that has never asked for the lock observes the latest."""
+        if weakref.ref(self) in _refusals.get() and self._shared is None:
+            return None
         return _acquisitions.get({}).get(self, self._latest)
 
     def _is_known(self) -> bool:

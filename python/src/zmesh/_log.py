@@ -10,6 +10,7 @@ from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
 from ._jobs import Job, PeriodicJob, encode_job
+from ._lanes import Lane
 from ._native import encoded
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
@@ -20,6 +21,7 @@ from ._worker import Worker
 
 _TOPIC_DEFAULTS = TopicOptions()
 _Row = tuple[Optional[Text], Text, Optional[Mapping[str, str]]]
+_JobRow = tuple[Optional[Text], object, Optional[Mapping[str, str]]]
 
 
 class Log(SubjectLog):
@@ -146,10 +148,23 @@ class Log(SubjectLog):
 
         >>> job = await log.enqueue("jobs", {"file": "cat.png", "width": 640})
         """
-        value, hashes = encode_job(payload), None
+        jobs = self._jobs(topic, timeout)
+        return await self._enqueue(jobs, topic, (key, payload, headers), keep_result, idempotency_key)
+
+    async def _enqueue(
+        self,
+        jobs: _native.TopicJobs,
+        topic: str,
+        job: _JobRow,
+        keep: Duration,
+        idempotency_key: IdempotencyKey | None,
+        due: tuple[float | None, float | None] = (None, None),
+    ) -> Job:
+        key, value, headers, hashes = job[0], encode_job(job[1]), job[2], None
         if idempotency_key is not None:
-            hashes = once(idempotency_key, topic, ["enqueue", _content((key, value, headers))])
-        operation = self._jobs(topic, timeout).enqueue((key, value, traced(headers)), keep_result, hashes)
+            delay = [] if due == (None, None) else [[it and float(it) for it in due]]
+            hashes = once(idempotency_key, topic, ["enqueue", _content((key, value, headers)), *delay])
+        operation = jobs.enqueue((key, value, traced(headers)), keep, hashes, *due)
         return Job(self, topic, await self._runtime.wait(operation))
 
     def job(self, topic: str, id: str) -> Job:
@@ -183,9 +198,22 @@ class Log(SubjectLog):
         >>> await log.periodic("jobs", "nightly", cron="0 3 * * *", zone="Europe/Berlin")
         True
         """
+        jobs = self._jobs(topic, timeout)
+        return await self._declare(jobs, name, (key, payload, headers), every, cron, zone, skip_overlap)
+
+    async def _declare(
+        self,
+        jobs: _native.TopicJobs,
+        name: str,
+        job: _JobRow,
+        every: Duration | None,
+        cron: str | None,
+        zone: str,
+        skip_overlap: bool,
+    ) -> bool:
         if (every is None) == (cron is None):
             raise TypeError("give either `every` or `cron`")
-        jobs, record = self._jobs(topic, timeout), (key, encode_job(payload), headers)
+        record = job[0], encode_job(job[1]), job[2]
         return await self._runtime.wait(
             jobs.declare(name, record, every, cron or "", str(zone), bool(skip_overlap))
         )
@@ -497,13 +525,14 @@ class Log(SubjectLog):
         A handler with a second parameter gets the payload there, as the annotated type. What it returns is
         the result of a job from `enqueue`.
 
-        :param time_limit: fail the attempt after this many seconds, and interrupt its handler
+        :param time_limit: interrupt a handler after this many seconds, which fails its attempt. If it
+            continues, the worker takes no jobs for ten seconds, and then replaces its thread or task
 
         >>> async def send(job): print(job.record.text)
         >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:
         ...     await worker.drain()  # or `wait`, to work until the node drains
         """
-        return Worker(self, topic, group, handler, concurrency, time_limit)
+        return Worker(self, [Lane(handler, topic, group, time_limit, is_queue=False)], concurrency)
 
     async def dead_records(
         self, topic: str, group: str, offset: int = 0, *, limit: int = 100, timeout: Duration | None = None
@@ -532,7 +561,7 @@ class Log(SubjectLog):
     ) -> None:
         """Requeues dead letters for delivery, and ignores other offsets, so it is safe to repeat.
 
-        Raises ``GROUP_FULL`` if some do not fit within :attr:`GroupOptions.pending_max`.
+        Raises ``GROUP_FULL`` if the consumer group has no room for some.
 
         >>> await log.retry_dead_letters("jobs", "mailers", [7])
         """

@@ -37,12 +37,12 @@ class LogBase:
     def _native(self) -> _native.Log:
         return self._node._connection.log
 
-    def _jobs(self, topic: str, timeout: Duration | None = None) -> TopicJobs:
-        return TopicJobs(self._node._connection.kv, self._native, topic, timeout)
+    def _jobs(self, topic: str, timeout: Duration | None = None, is_queue: bool = False) -> TopicJobs:
+        return TopicJobs(self._node._connection.kv, self._native, topic, timeout, is_queue)
 
-    def _claim_name(self, topic: str, group: str, consumer: Joined) -> tuple[str, str, str]:
+    def _claim_name(self, topic: str, group: str, consumer: Joined, name: str = "") -> tuple[str, str, str]:
         """Takes the first name that no other consumer of this node has: a namesake would be replaced."""
-        node, joined = self._node.id, self._node._connection.consumers
+        node, joined = name or self._node.id, self._node._connection.consumers
         names = itertools.chain([node], (f"{node}.{number}" for number in itertools.count(2)))
         places = ((topic, group, name) for name in names)
         return next(place for place in places if joined.setdefault(place, consumer) is consumer)

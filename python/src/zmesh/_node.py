@@ -17,17 +17,20 @@ from ._calls import Replies, converted
 from ._connection import Connection
 from ._documents import Documents
 from ._handlers import Handler, Handlers, Tasks, current
+from ._lanes import lanes_of
 from ._log import Log
 from ._mirrors import Mirror, Promotion, mirrors_of, promotion_of
 from ._outbox import Outbox
 from ._payload import with_unset
 from ._peers import Events, Peer, Selection, To
+from ._queue import Queue
 from ._runtime import Loop, Runtime, start_thread, wait
 from ._settings import Allow, AllowList, Preset, Settings
 from ._store import Kv
 from ._subscription import OnLoss, OnSlow, Options, Subscription
 from ._time import Duration, seconds
 from ._tracing import traced
+from ._worker import Worker
 from .errors import Error, Unreachable, error_of
 from .keys import Keys
 
@@ -294,6 +297,32 @@ class Node:
         0
         """
         await self._runtime.wait(self._native.stopped())
+
+    # Jobs
+
+    def queue(self, name: str) -> Queue:
+        """Returns a queue of background jobs, which the first job or worker creates.
+
+        >>> job = await node.queue("mails").enqueue("ada@example.com")
+        """
+        return Queue(self.log, name)
+
+    def worker(self, *handlers: Callable[..., object], concurrency: int = 1) -> Worker:
+        """Returns a context manager that runs jobs inside this program. Leaving the block drains it.
+
+        The handlers are marked with :func:`zmesh.handler`. A job starts only while the queues of the
+        earlier handlers have none waiting. A handler that does not end at its time limit stops the worker;
+        the command `zmesh-worker` has processes of its own, and replaces such a process.
+
+        >>> @zmesh.handler("sums")
+        ... async def add(job, numbers: list[int]) -> int:
+        ...     return sum(numbers)
+        >>> async with node.worker(add, concurrency=8):
+        ...     job = await node.queue("sums").enqueue([1, 2, 3])
+        ...     print(await job.result(timeout=30))
+        6
+        """
+        return Worker(self.log, [lane for it in handlers for lane in lanes_of(it)], concurrency)
 
     # Calls
 

@@ -7,13 +7,14 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar, cast
 
 from . import _native, _warnings, aio
 from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
 from ._group import GroupOptions
 from ._handlers import Handlers, Pool
+from ._jobs import JobStatus
 from ._node import UNCONVERTED, R
 from ._peers import Event
 from ._records import Record
@@ -106,6 +107,8 @@ class Replies(_Entered[aio.Replies[T]]):
 
 
 class _Node(aio.Node):
+    wrapper: Node
+
     def _new_runtime(self) -> Runtime:
         return Threads() if _warnings.may_use_thread() else _warnings.FlushingThreads()
 
@@ -119,6 +122,7 @@ class Node(_Entered[aio.Node]):
     @arguments_of(aio.Node.__init__)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._inner = _Node(*args, **kwargs)
+        self._inner.wrapper = self
         self.kv = Kv(self._inner.kv)
         """The key-value store."""
         self.store = self.kv
@@ -169,6 +173,14 @@ class Node(_Entered[aio.Node]):
     wait_for = blocking(aio.Node.wait_for)
     mirrors = blocking(aio.Node.mirrors)
     promote_mirrors = blocking(aio.Node.promote_mirrors)
+
+    def queue(self, name: str) -> Queue:
+        return Queue(self._inner.queue(name))
+
+    def worker(self, *handlers: Callable[..., object], concurrency: int = 1) -> Worker:
+        return _blocking_worker(self._inner.worker(*handlers, concurrency=concurrency))
+
+    queue.__doc__, worker.__doc__ = plain(aio.Node.queue.__doc__), plain(aio.Node.worker.__doc__)
 
     # Type checkers cannot infer a reply's type through `blocking`.
 
@@ -257,7 +269,7 @@ class Lock(_Entered[aio.Lock]):
         return self._inner.time_left
 
     def __enter__(self) -> Lock:
-        return self.acquire()
+        return Lock(run(self._inner.__aenter__()))
 
     def acquire(self) -> Lock:
         return Lock(run(self._inner.acquire()))
@@ -299,6 +311,16 @@ class Delivery(_Entered[aio.Delivery]):
     def record(self) -> Record:
         """The delivered record."""
         return self._inner.record
+
+    @property
+    def id(self) -> str:
+        """The id of its job, for :meth:`Queue.job` and `zmesh job show`."""
+        return self._inner.id
+
+    @property
+    def node(self) -> Node:
+        """The node that has received it, with which a handler can enqueue further jobs or use the store."""
+        return cast(_Node, self._inner.node).wrapper
 
     @property
     def tries(self) -> int:
@@ -369,14 +391,31 @@ class Job(_Counterpart[aio.Job]):
 
     @property
     def id(self) -> str:
-        """The text with which any program gets this job from :meth:`Log.job`."""
+        """The text with which any program gets this job from :meth:`Queue.job`."""
         return self._inner.id
 
+    cancel = blocking(aio.Job.cancel)
+    requeue = blocking(aio.Job.requeue)
     result = blocking(aio.Job.result)
+    status = blocking(aio.Job.status)
 
 
 def _enqueued(enqueueing: Coroutine[Any, Any, aio.Job]) -> Job:
     return Job(run(enqueueing))
+
+
+class Queue(_Counterpart[aio.Queue]):
+    __doc__ = plain(aio.Queue.__doc__)
+
+    @property
+    def name(self) -> str:
+        """The name of the queue, which is that of its topic."""
+        return self._inner.name
+
+    enqueue = wrapping(aio.Queue.enqueue, _enqueued)
+    job = wrapping(aio.Queue.job, Job)
+    jobs = wrapping(aio.Queue.jobs, Steps[JobStatus])
+    periodic = blocking(aio.Queue.periodic)
 
 
 def _blocking_worker(inner: aio.Worker) -> Worker:

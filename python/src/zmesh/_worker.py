@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import os
+import re
+import secrets
+import socket
 from typing import TYPE_CHECKING, Callable
 
 from . import txn
-from ._annotations import payload_annotation
+from ._failures import stack_text
 from ._group import Delivery
 from ._interrupts import Interruptible
-from ._jobs import encode_job, job_reader
+from ._jobs import encode_job
+from ._lanes import Lane
 from ._log_base import LogBase
-from ._time import Duration, seconds
 from ._tracing import continued
 from .errors import Error, error_of
 
@@ -21,38 +25,44 @@ if TYPE_CHECKING:
     from . import _native
 
 _LOG = logging.getLogger("zmesh")
+_REPLACED_AFTER = 10.0
+"""Seconds after the time limit at which `Log.worker` gives up on a handler that continues."""
 _HUNG_PER_HANDLER = 16
 """With this many hung threads for each that works, the worker ends, so that its process is restarted."""
 
 
-class Worker:
-    """A consumer that runs a handler for each record; see :meth:`Log.worker`."""
+def process_name() -> str:
+    """Returns a name by which an operator finds this process. Containers may share the first two parts."""
+    host = re.sub(r"[^A-Za-z0-9._-]", "_", socket.gethostname())[:64].strip("._-") or "host"
+    return f"{host}-{os.getpid()}-{secrets.token_hex(2)}"
 
-    def __init__(
-        self,
-        log: LogBase,
-        topic: str,
-        group: str,
-        handler: Callable[..., object],
-        concurrency: int,
-        time_limit: Duration | None = None,
-    ) -> None:
-        if time_limit is not None and not seconds(time_limit) > 0:
-            raise ValueError(f"a time limit must be above 0, not {time_limit}")
+
+class Worker:
+    """Runs a handler for each job; see :meth:`Node.worker` and :meth:`Log.worker`."""
+
+    def __init__(self, log: LogBase, lanes: list[Lane], concurrency: int) -> None:
         if concurrency < 1:
             raise ValueError(f"concurrency must be at least 1, not {concurrency}")
-        if inspect.iscoroutinefunction(handler) and not log._runtime.is_async:
+        if not lanes:
+            raise TypeError("a worker needs a handler")
+        topics = [lane.topic for lane in lanes]
+        if twice := [it for it in topics if topics.count(it) > 1]:
+            raise ValueError(f"the queue {twice[0]} has two handlers")
+        if not log._runtime.is_async and any(inspect.iscoroutinefunction(it.handler) for it in lanes):
             raise TypeError("an `async` function cannot be used here: use zmesh.aio")
         self._log, self._runtime = log, log._runtime
-        self._place, self._handler, self._concurrency = (topic, group, ""), handler, concurrency
+        self._lanes, self._concurrency = lanes, concurrency
+        self._place = lanes[0].topic, lanes[0].group or "", ""
         self._native: _native.Worker | None = None
-        self._read = job_reader(payload_annotation(handler)) if _takes_payload(handler) else None
         self._present: Callable[[Delivery], object] = lambda job: job
         """Gives a job the class that the handler expects."""
-        self._time_limit = time_limit
+        self._name = ""
+        self._supervisor: _native.Supervisor | None = None
+        """`zmesh-worker` sets both."""
         self._servers: dict[int, object] = {}
         """The threads or tasks, which an event loop references only weakly."""
-        self._loans: dict[int, tuple[_native.Loan, Interruptible]] = {}
+        self._replacing: dict[int, object] = {}
+        self._loans: dict[int, tuple[_native.Loan, Interruptible, Lane]] = {}
         self._error: Error | None = None
         self._handling: set[object] = set()
         """The threads or tasks that run a handler."""
@@ -60,20 +70,23 @@ class Worker:
     async def __aenter__(self) -> Worker:
         if self._native:
             raise RuntimeError("this worker has already started")
-        self._place = self._log._claim_name(*self._place[:2], self)
+        name = self._name or (process_name() if self._lanes[0].is_queue else "")
+        self._place = self._log._claim_name(*self._place[:2], self, name)
         try:
+            self._jobs = [self._log._jobs(it.topic, is_queue=it.is_queue) for it in self._lanes]
+            lanes = [(jobs, it.group, it.time_limit) for jobs, it in zip(self._jobs, self._lanes)]
             native = await self._runtime.wait(
-                self._log._native.worker(*self._place, self._concurrency, self._time_limit)
+                self._log._native.worker(lanes, self._place[2], self._concurrency, self._supervisor)
             )
         except BaseException:
             self._log._free_name(self._place)
             raise
-        self._native = native
-        self._jobs, self._error = self._log._jobs(self._place[0]), None
+        self._native, self._error = native, None
         self._servers = {
             -it: self._runtime.spawn(self._serve(native, -it)) for it in range(self._concurrency)
         }
-        self._watcher = self._time_limit and self._runtime.spawn(self._watch(native))
+        is_limited = any(it.time_limit for it in self._lanes)
+        self._watcher = is_limited and self._runtime.spawn(self._watch(native))
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
@@ -103,7 +116,7 @@ class Worker:
 
     def _started(self) -> _native.Worker:
         if not self._native:
-            raise RuntimeError("use the worker as a context manager: `with log.worker(...) as worker`")
+            raise RuntimeError("use the worker as a context manager: `with node.worker(...) as worker`")
         return self._native
 
     def _waits_for_caller(self) -> bool:
@@ -111,84 +124,85 @@ class Worker:
 
     async def _serve(self, native: _native.Worker, server: int) -> None:
         while lent := await self._runtime.wait(native.next()):
-            (delivery, loan, number), block = lent, Interruptible(self._runtime.is_async)
-            self._loans[number] = loan, block
+            (delivery, loan, number, lane), block = lent, Interruptible(self._runtime.is_async)
+            self._loans[number] = loan, block, self._lanes[lane]
             try:
-                if not (self._time_limit and delivery.is_lost()):
-                    await self._runtime.isolate(self._handle(delivery, block))
+                job = Delivery(self._log, delivery)
+                if not delivery.is_lost():
+                    await self._runtime.isolate(self._handle(job, lane, block))
             finally:
+                is_replaced = not self._loans.pop(number, False)
                 loan.end()
-            if not self._loans.pop(number, None):  # The watcher has started a successor.
+            if is_replaced:
                 self._servers.pop(server, None)
                 return
 
     async def _watch(self, native: _native.Worker) -> None:
-        """Interrupts each handler at its time limit. It may never notice, so another takes its place."""
+        """Interrupts each handler at its time limit."""
         while number := await self._runtime.wait(native.overdue()):
-            if not (overdue := self._loans.pop(number, None)):
+            if not (overdue := self._loans.get(number)):
                 continue
-            _LOG.error("a job of %s/%s has exceeded its time limit", *self._place[:2])
-            overdue[1].interrupt()
+            loan, block, lane = overdue
+            loan.set_traceback(stack_text(block.stack()))
+            block.interrupt()
+            _LOG.error("a job of %s has exceeded its time limit", lane.topic)
+            if not lane.is_queue:
+                self._replacing[number] = self._runtime.spawn(self._replace(native, loan, number))
+
+    async def _replace(self, native: _native.Worker, loan: _native.Loan, number: int) -> None:
+        """A handler may never notice its interruption, so another takes its place."""
+        if not await self._runtime.wait(loan.ended(_REPLACED_AFTER)) and self._loans.pop(number, False):
             if len(self._servers) > _HUNG_PER_HANDLER * self._concurrency:
                 self._error = error_of("HANDLER_ERROR", "too many handlers hang: restart the process")
                 _LOG.error("the worker of %s/%s ends: %s", *self._place[:2], self._error)
                 native.drain().cancel()
             self._servers[number] = self._runtime.spawn(self._serve(native, number))
-            overdue[0].end()
+            loan.end()
+        self._replacing.pop(number, None)
 
-    async def _call(self, job: Delivery) -> object:
-        result = self._handler(self._present(job), *([self._read(job.record.value)] if self._read else []))
+    async def _call(self, job: Delivery, lane: Lane) -> object:
+        result = lane.handler(self._present(job), *lane.arguments(job.record))
         if inspect.isawaitable(result):
             result = await result
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise TypeError("the handler of a worker must not be a generator, whose body would not run")
         return result
 
-    async def _complete(self, job: Delivery, result: object) -> None:
+    async def _complete(self, job: Delivery, jobs: _native.TopicJobs, result: object) -> None:
         """Stores the result, if the producer wants it and the handler has not rejected the job."""
-        if not (wanted := job._native.result_key()) or job._has_verdict:
+        if not (wanted := job._native.result_key()) or (job._has_verdict and not job._is_acknowledged):
             return
-        if not job.processed:
+        if not job._settled:
             try:
                 encoded = encode_job(result)
             except Exception as error:  # Another attempt would only repeat the job's effects.
                 await job.bury(f"the job has run, but its result cannot be stored: {error}")
                 raise
-            await job._settle(self._jobs.complete(job._native, encoded))
+            await job._settle(jobs.complete(job._native, encoded))
         elif not job._has_result:
             key, ttl = wanted
             await self._log._node.kv.transact(
                 [txn.set(key, encode_job(result), ttl=ttl)], when=[txn.absent(key)] if result is None else []
             )
 
-    async def _handle(self, delivery: _native.Delivery, block: Interruptible) -> None:
+    async def _handle(self, job: Delivery, lane: int, block: Interruptible) -> None:
         """Runs the handler. Whatever it raises fails only this job."""
-        job, caller, has_run = Delivery(self._runtime, delivery), self._runtime.caller(), False
+        caller = job._receiver = self._runtime.caller()
+        has_run = False
         self._handling.add(caller)
         try:
             async with job:
                 with continued(job.record.headers), block:
-                    result = await self._call(job)
+                    result = await self._call(job, self._lanes[lane])
                 has_run = True
-                await self._complete(job, result)
+                await self._complete(job, self._jobs[lane], result)
         except BaseException as error:
             if self._runtime.is_async and isinstance(error, (KeyboardInterrupt, GeneratorExit)):
                 raise  # It is meant for the event loop.
-            name = f"job {job.record.offset} of {'/'.join(self._place[:2])}"
+            name = f"job {job.id} of {self._lanes[lane].topic}"
             if has_run and isinstance(error, Error):
                 _LOG.warning("%s was not acknowledged, and may be repeated: %s", name, error)
             else:
                 _LOG.exception("%s failed in attempt %d", name, job.tries)
         finally:
             self._handling.discard(caller)
-
-
-def _takes_payload(handler: Callable[..., object]) -> bool:
-    """Whether a handler needs a second argument."""
-    try:
-        inspect.signature(handler).bind(None)
-    except TypeError:
-        return True
-    except ValueError:  # A built-in function may have no signature.
-        return False
-    return False

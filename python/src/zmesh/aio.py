@@ -14,6 +14,7 @@ from ._locks import Lease, Lock
 from ._log import Log, Tail
 from ._node import Node
 from ._outbox import Outbox
+from ._queue import Queue
 from ._store import Kv, Watch
 from ._subscription import Subscription
 from ._worker import Worker
@@ -35,6 +36,7 @@ __all__ = [
     "Member",
     "Node",
     "Outbox",
+    "Queue",
     "Replies",
     "Store",
     "Subscription",

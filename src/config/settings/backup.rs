@@ -37,12 +37,12 @@ settings! {
         #[arg(long = "backup-keep", env = "ZMESH_BACKUP_KEEP", value_name = "COUNT")]
         keep: u32 = 28, where not_zero;
 
-        /// Time without progress after which a backup fails [default: 2m].
+        /// Time without progress after which a backup fails [default: 4m].
         ///
         /// The target must accept 8MiB in this time. With a longer timeout, another member takes
         /// over later if the target hangs.
         #[arg(long = "backup-timeout", env = "ZMESH_BACKUP_TIMEOUT", value_name = "DURATION")]
-        timeout: Period = Period(Duration::from_secs(120)), where within(SECOND..=DAY);
+        timeout: Period = Period(Duration::from_secs(240)), where within(SECOND..=DAY);
     }
 }
 

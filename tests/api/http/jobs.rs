@@ -67,3 +67,45 @@ async fn jobs_without_a_consumer_are_counted_unless_paused() {
         assert!(String::from_utf8_lossy(&metrics.body).contains(&line), "{line}");
     }
 }
+
+#[tokio::test]
+async fn queued_job_is_listed_cancelled_and_requeued() {
+    let served = serve(None).await;
+    let ask = async |method, path: &str, body: &str| {
+        let response = request(&served, method, path, &[], body.as_bytes()).await;
+        (response.status, if response.status == 204 { Value::Null } else { response.json() })
+    };
+    let enqueue = async |query: &str| {
+        let (status, job) = ask("POST", &format!("/v1/queues/q/jobs{query}"), "[2, 3]").await;
+        assert_eq!(status, 201, "{job}");
+        job["status"].as_str().unwrap().to_owned()
+    };
+    let later = enqueue("?deliver_after=1h").await;
+    let status = ask("GET", &later, "").await.1;
+    assert_eq!([&status["state"], &status["payload"]], [&json!("waiting"), &json!([2, 3])]);
+    assert_eq!([ask("POST", &later, "").await.0, ask("DELETE", &later, "").await.0], [409, 204]);
+    assert_eq!(ask("GET", &later, "").await.1["state"], "cancelled");
+
+    let job = enqueue("").await;
+    let has_failed = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let add = move |job: zmesh::log::groups::Job, (a, b): (u8, u8)| {
+        let is_first = !has_failed.swap(true, std::sync::atomic::Ordering::Relaxed);
+        async move {
+            if is_first {
+                job.into_delivery().bury_with("no ink").await?;
+            }
+            Ok(a + b)
+        }
+    };
+    let _worker = Jobs::queue(&served.nodes[1], "q").work(add).start().await.unwrap();
+    assert_eq!(ask("GET", &format!("{job}?wait=30s"), "").await.1["failure"]["error"], "no ink");
+    assert_eq!(ask("GET", "/v1/queues", "").await.1["queues"][0]["dead"], 1);
+    let dead = ask("GET", "/v1/queues/q/jobs?state=dead", "").await.1;
+    assert!(job.ends_with(dead["jobs"][0]["id"].as_str().unwrap()), "{dead}");
+    assert_eq!(ask("POST", &job, "").await.0, 204);
+    assert_eq!(ask("GET", &format!("{job}?wait=30s"), "").await.1["result"], 5);
+    assert_eq!(ask("DELETE", &job, "").await.0, 409);
+    for invalid in ["/v1/queues/q/jobs?state=lost", "/v1/queues/q/jobs/x"] {
+        assert_eq!(ask("GET", invalid, "").await.0, 400, "{invalid}");
+    }
+}

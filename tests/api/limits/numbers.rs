@@ -129,7 +129,7 @@ const FIXED: [Row; 13] = [
         "It becomes a dead letter. Raise `tries_max`.",
     ),
     (
-        "Pending jobs of a consumer group",
+        "Running jobs of a consumer group",
         |_| grouped(GroupOptions::default().pending_max.into()),
         "New jobs wait in the topic. Raise `pending_max`.",
     ),

@@ -42,7 +42,7 @@ impl Site {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_applies_each_job_once_although_it_renumbers_them() {
+async fn restore_applies_each_job_once() {
     let source = Site::start().await;
     let target = Site::start().await;
     let group = source.jobs(&["a"; 5]).await;
@@ -56,7 +56,7 @@ async fn restore_applies_each_job_once_although_it_renumbers_them() {
     let dump = dump(&source).await;
     merge(&target, &dump).await;
     merge(&target, &dump).await;
-    assert_eq!(target.work().await, (vec![0, 2, 3], vec![0, 3]));
+    assert_eq!(target.work().await, (vec![1, 3, 4], vec![1, 4]));
     assert_eq!(target.count().await, 5);
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use zmesh::access::AUDIT_TOPIC;
+use zmesh::jobs::{JobState, Jobs};
 use zmesh::kv::Operation;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{ReadLimits, Record, Start, TopicOptions};
@@ -126,4 +127,19 @@ async fn a_refused_feed_creates_no_topic() {
     }
     let error = log.topic("second").view().await.unwrap_err();
     assert_eq!(error.code(), zmesh::ErrorCode::TopicUnknown);
+}
+
+#[tokio::test]
+async fn rights_on_a_queue_cover_its_results() {
+    let site = Site::start(RULES).await;
+    let queue = |name| Jobs::of(&site.kv(name), &site.log(name).topic("jobs")).into_queue();
+    let job = queue("append").enqueue(&20).await.unwrap();
+    let unwanted = queue("append").enqueue(&0).await.unwrap();
+    assert!(unwanted.cancel().await.unwrap());
+    let _worker = queue("consume").work(async |_, it: u8| Ok(it + 1)).start().await.unwrap();
+    assert_eq!(job.result::<u8>(DEADLINE).await.unwrap(), 21);
+    assert_eq!(job.status().await.unwrap().state, JobState::Done);
+    denied(queue("stranger").job(&job.id()).unwrap().status().await);
+    denied(site.kv("append").set("_result/jobs/1", "forged").await);
+    denied(site.kv("consume").get("_result/other/1").await);
 }

@@ -156,11 +156,10 @@ async fn dump_reports_what_it_omits() {
     let report = store.export().write_with_report(&mut dump, &mut |_, _, _| {}).await.unwrap();
     let omitted =
         [report.counts.leased, report.cursors, report.consumer_groups, report.renumbered_topics];
-    assert_eq!(omitted, [1, 0, 0, 1]);
-    let cursor = r#"{"cursor":{"topic":"orders","name":"billing","offset":0}}"#;
+    assert_eq!(omitted, [1, 0, 0, 0]);
+    let cursor = r#"{"cursor":{"topic":"orders","name":"billing","offset":1}}"#;
     assert!(String::from_utf8_lossy(&dump).contains(cursor));
-    topic.cursor("billing").clear().await.unwrap();
-    topic.group("packers").delete().await.unwrap();
+    topic.delete().await.unwrap();
     dump.clear();
     store.export().write(&mut dump, &mut |_, _, _| {}).await.unwrap();
     assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#), "every release reads plain keys");

@@ -288,7 +288,7 @@ fn dump_is_restored_completely_or_not_at_all() {
     let mode = served.dir().join("all.dump").metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "others can read the dump");
     let text = std::fs::read_to_string(served.dir().join("all.dump")).unwrap();
-    assert!(text.starts_with("{\"zmesh\":{\"version\":1,\"cluster\":\"zmesh\","), "{text}");
+    assert!(text.starts_with("{\"zmesh\":{\"version\":5,\"cluster\":\"zmesh\","), "{text}");
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
     assert_eq!(served.run(&["dump"]).stdout, text, "standard output gets the same dump");
     let again = served.run(&["dump", "all.dump"]);
@@ -324,8 +324,8 @@ fn dump_is_restored_completely_or_not_at_all() {
     assert_eq!(merged.exit, 0, "{merged:?}");
     let first = text.lines().skip(1);
     let second = other.run(&["dump"]).stdout;
-    // The first and last lines are dump metadata.
-    let keys = |line: &&str| !line.starts_with("{\"zmesh\"") && !line.starts_with("{\"end\"");
+    // These lines name the cluster, or count the others.
+    let keys = |line: &&str| !["zmesh", "topic", "end"].contains(&line.split('"').nth(1).unwrap());
     let second: Vec<&str> = second.lines().filter(keys).collect();
     assert_eq!(first.filter(keys).collect::<Vec<_>>(), second, "the restored content differs");
 }
@@ -376,18 +376,45 @@ fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
     assert_eq!(served.run(&["dump", "all.dump"]).exit, 0);
     assert_eq!(served.run(&["log", "trim", "orders", "--before", "2"]).exit, 0);
     let merge = ["restore", "all.dump", "--merge"];
-    let text = served.run(&merge).stdout;
-    let start = "restored 0 keys, 1 records of 1 topics\nnot restored: 2 records ";
-    assert!(text.starts_with(start), "{text}");
+    assert_eq!(served.run(&merge).stdout, "restored 0 keys, 1 records of 1 topics\n");
     let run = served.run(&[&merge[..], &["--json"]].concat());
-    assert!(
-        run.exit == 0 && run.stderr.contains("2 records of the topic orders"),
-        "{}",
-        run.stderr
-    );
+    assert!(run.exit == 1 && run.stderr.contains("not restored: 2 records"), "{}", run.stderr);
     let json: Value = serde_json::from_str(&run.stdout).unwrap();
     assert_eq!(json["restored"]["records"], 3);
     assert_eq!(json["omitted"]["removed_records"], 2);
+}
+
+#[test]
+fn restore_of_a_part_changes_nothing_else() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    let run = |command: &str| served.run(&Vec::from_iter(command.split(' ')));
+    let before = ["log append orders a b c", "log trim orders --before 1", "log append other x"];
+    let keys = ["kv set app/a 1", "kv set balance 100", "dump all.dump"];
+    let after = ["log delete orders", "log delete other", "kv set app/a 2", "kv set balance 40"];
+    for command in [&before[..], &keys, &after].concat() {
+        assert_eq!(run(command).exit, 0, "{command}");
+    }
+    let plan = run("restore all.dump --topic orders --prefix app/ --dry-run").stdout;
+    assert_eq!(
+        plan,
+        "dry run:\nkeys: 0 new, 1 replaced\ntopic orders: is new, and gets 2 of 2 records\n"
+    );
+    assert_eq!(run("restore all.dump --topic orders").exit, 0);
+    assert_eq!(run("restore all.dump --prefix app/ --as old/").exit, 0);
+    assert_eq!(run("log read orders --from 2").stdout, "c\n");
+    let values = ["old/a", "app/a", "balance"].map(|key| run(&format!("kv get {key}")).stdout);
+    assert_eq!(values, ["1", "2", "40"]);
+    assert_ne!(run("log read other").exit, 0);
+
+    assert_eq!(run("log append other new").exit, 0);
+    for (flags, hint) in
+        [("--topic other", "--as NEW"), ("--topic odrers", "has no topic"), ("--add", "--as NEW")]
+    {
+        let refused = run(&format!("restore all.dump {flags}"));
+        assert!(refused.exit == 1 && refused.stderr.contains(hint), "{flags}: {}", refused.stderr);
+    }
+    assert_eq!(run("restore all.dump --topic other --as other.old").exit, 0);
+    assert_eq!([run("log read other").stdout, run("log read other.old").stdout], ["new\n", "x\n"]);
 }
 
 /// A job that fails every night would otherwise fill the disk with partial files.

@@ -81,8 +81,36 @@ fn terminal_is_asked_before_jobs_are_discarded() {
     let mut terminal = super::terminal::Terminal::open(served.dir());
     for (answer, outcome) in [("n\n", "nothing was done"), ("y\n", "OK")] {
         terminal.press("$BINARY log groups delete t g --connect ipc://socket --timeout 30s\n");
-        terminal.wait_for("2 unprocessed jobs of consumer group g. Continue?");
+        terminal.wait_for("2 unprocessed jobs of consumer group g, unless");
+        terminal.wait_for("Continue?");
         terminal.press(answer);
         assert!(terminal.until_prompt().contains(outcome));
     }
+}
+
+#[test]
+fn job_is_enqueued_shown_cancelled_and_requeued() {
+    let served = serve();
+    let job = |line: &str| served.run(&Vec::from_iter(["job"].into_iter().chain(line.split(' '))));
+    let [first, later] = ["enqueue q 7", "enqueue q 8 --after 1h"].map(|it| job(it).stdout);
+    let [first, later] = [first.trim(), later.trim()];
+    let state = |id| served.json(&["job", "show", "q", id])["state"].clone();
+    assert_eq!(job(&format!("cancel q {later}")).exit, 0);
+    assert_eq!([state(first), state(later)], ["waiting", "cancelled"]);
+    assert_eq!(job(&format!("show q {first} --wait 0s")).exit, 3);
+
+    log(&served, "groups create q workers --tries-max 1");
+    let consume = |program| {
+        finish(
+            served
+                .command(&["log", "consume", "q", "workers", "--count", "1"])
+                .args(["--", program]),
+        )
+    };
+    consume("false");
+    assert_eq!(served.json(&["job", "list"])["dead"], 1);
+    assert_eq!(job("requeue q --all").exit, 0);
+    consume("cat");
+    assert_eq!(served.json(&["job", "show", "q", first, "--wait", "30s"])["result"], 7);
+    assert_says(&job(&format!("cancel q {first}")), 1, "done");
 }

@@ -173,7 +173,7 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::JobResult | Recipe::LeasedKey | Recipe::Lock => {}
-            // With records of its own, the merge would be refused.
+            // If a topic had records of its own, the merge would be refused.
             Recipe::IndexedTopic => create_indexed(&to.log.topic(name)).await?,
             // A merge does not replace one that exists.
             Recipe::PeriodicJob => {}
@@ -184,7 +184,7 @@ impl Data {
             | Recipe::Queue
             | Recipe::ScheduledRecord
             | Recipe::Topic => {
-                write_topic(&to.log.topic(name), 2).await?;
+                write_topic(&to.log.topic(name), 0).await?;
             }
             Recipe::Document => {
                 // Its versions go beyond those in the dump.

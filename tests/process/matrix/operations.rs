@@ -69,12 +69,9 @@ impl Evidence {
         let file = file.to_str().unwrap();
         let summary = site.zmesh(&[&["dump", file], flags].concat()).await.unwrap();
         assert_eq!(summary["omitted"]["cursors"], 0);
-        for (omission, field) in
-            [(Omission::LeasedKey, "leased_keys"), (Omission::Offsets, "renumbered_topics")]
-        {
-            let count = summary["omitted"][field].as_u64().unwrap();
-            *self.reported.entry(omission).or_default() += count;
-        }
+        assert_eq!(summary["omitted"]["renumbered_topics"], 0);
+        let leased = summary["omitted"]["leased_keys"].as_u64().unwrap();
+        *self.reported.entry(Omission::LeasedKey).or_default() += leased;
         file.to_owned()
     }
 }

@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "\
 This table shows what each operation does to each kind of data. A test checks every cell.
 
 - **kept**: the data reads exactly as before, with its type, elements, expiry, lease, offsets or position.
-- **left out**, **without**: the data or a part of it is missing, and the command reports that.
+- **left out**: the data is missing, and the command reports that.
 - **refused**: the write fails with an error that names the cause, and changes nothing.
 - **n/a**: the operation does not cover this kind of data.
 ";
@@ -39,11 +39,6 @@ fn cell(outcome: Outcome, notes: &mut Vec<&'static str>) -> String {
             "Without its lease, the key would stay forever. `zmesh dump` reports how many leased \
              keys and locks it omits.",
         ),
-        Outcome::LeftOut(Omission::Offsets) => (
-            "without offsets",
-            "Restored records are numbered from 0, without gaps. `zmesh dump` reports how many \
-             topics that changes, including those that have lost their oldest records.",
-        ),
         Outcome::NotApplicable(reason) => ("n/a", reason),
         Outcome::Refused => return "refused".to_owned(),
     };
@@ -65,10 +60,9 @@ fn meaning(operation: Operation) -> &'static str {
         }
         Operation::Merge => {
             "`zmesh restore --merge` into a cluster that has other keys and documents of the same \
-             names, and the start of the topics. The dump's data is kept, except that an existing \
-             periodic job is not replaced. \
-             A topic with a subject index is empty, because records of its own \
-             would [prevent the merge](dump.md)."
+             names. The dump's data is kept, except that an existing periodic job is not replaced. \
+             Its topics are empty, because records of their own would \
+             [prevent the merge](backups.md#restore)."
         }
         Operation::Failover => {
             "A [mirror](../operating/mirrors.md) of the whole cluster catches up, the source is lost, \

@@ -1,11 +1,13 @@
 //! A cluster of three members on a network of its own, in virtual time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use zmesh::host::Host;
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Options;
-use zmesh::transport::memory::Network;
+use zmesh::transport::memory::{Network, Station};
 use zmesh::wal::MemoryDisk;
 use zmesh::{Address, Node, NodeId, Wall};
 
@@ -15,8 +17,20 @@ pub(super) struct Site {
     pub(super) network: Network,
     pub(super) wall: Wall,
     pub(super) groups: u16,
-    disks: Vec<MemoryDisk>,
+    pub(super) disks: Vec<MemoryDisk>,
     pub(super) members: Vec<(Node, Host)>,
+    /// Whether a member with an empty disk waits to be added.
+    pub(super) joins: bool,
+    /// The latest station of each node, and the nodes that receive nothing from some others.
+    stations: Mutex<BTreeMap<String, Station>>,
+    cuts: Mutex<Vec<(String, Isolation)>>,
+}
+
+/// What a member does not receive.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Isolation {
+    FromMembers,
+    FromAll,
 }
 
 fn address(member: usize) -> Address {
@@ -28,14 +42,39 @@ impl Site {
         let network = Network::new(rng.u64(..));
         let groups = rng.u16(1..4);
         let disks = (0..MEMBERS).map(|_| MemoryDisk::new()).collect();
-        let mut site = Self { network, wall: wall.clone(), groups, disks, members: Vec::new() };
+        let (members, stations, cuts) = Default::default();
+        let wall = wall.clone();
+        let mut site = Self { network, wall, groups, disks, members, joins: false, stations, cuts };
         site.members = (0..MEMBERS).map(|member| site.member(member, rng)).collect();
         site
     }
 
     fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::node::Builder {
-        let node = Node::builder(name).seed(rng.u64(..)).wall(self.wall.clone());
-        node.transport(self.network.transport(Options::default()))
+        let transport = self.network.transport(Options::default());
+        self.stations.lock().insert(name.clone(), transport.station());
+        self.apply_cuts();
+        Node::builder(name).seed(rng.u64(..)).wall(self.wall.clone()).transport(transport)
+    }
+
+    /// Cuts a member off until the site is healed, also from nodes that start later.
+    pub(super) fn isolate(&self, member: usize, isolation: Isolation) {
+        self.cuts.lock().push((format!("n{member}"), isolation));
+        self.apply_cuts();
+    }
+
+    pub(super) fn heal(&self) {
+        self.cuts.lock().clear();
+        self.network.heal();
+    }
+
+    fn apply_cuts(&self) {
+        let stations = self.stations.lock();
+        for (member, isolation) in self.cuts.lock().iter() {
+            let is_cut = |name: &str| *isolation == Isolation::FromAll || name.starts_with('n');
+            for (_, other) in stations.iter().filter(|(name, _)| *name != member && is_cut(name)) {
+                self.network.partition(stations[member], *other);
+            }
+        }
     }
 
     pub(super) fn member(&self, member: usize, rng: &mut fastrand::Rng) -> (Node, Host) {
@@ -44,6 +83,7 @@ impl Site {
         let node = others.fold(node, |node, other| node.connect(address(other))).start().unwrap();
         let all = (0..MEMBERS).map(|it| NodeId::new(&format!("n{it}")).unwrap()).collect();
         let mut settings = ReplicaSettings::new("/data", all);
+        settings.join = self.joins;
         settings.wal.segment_bytes = 1 << 20;
         settings.wal.reserve_bytes = 0;
         // Restarts and catch-ups then load snapshots of a standby.

@@ -9,6 +9,7 @@
 //! ```
 
 mod restores;
+mod sick_members;
 
 use std::collections::BTreeSet;
 use std::error::Error;

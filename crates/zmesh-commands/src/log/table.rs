@@ -11,11 +11,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::ancestry::{ANCESTORS_MAX, TopicAncestor};
 use super::batch::{Batch, Batches};
 use super::command::answer::{Answer, AppendedRange, Dirty, NamedPage, Page, TopicView};
 use super::command::query::Read;
 use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
+use super::jobs::{
+    DiscardedJobs, JobNote, JobNotes, JobPlace, JobReport, JobReports, JobState, QueueSummary,
+};
 use super::name::NAME_BYTES_MAX;
 use super::options::TopicOptions;
 use super::queue::{QueueOptions, QueueStatus};
@@ -44,6 +48,7 @@ pub type AsRelayedNumber = Tagged<21, Tagged<0>>;
 /// The encoding of a command, or its body, that the leader should propose. Empty if there is none.
 type AsProposal = Tagged<9, Rest>;
 type AsSubjects<E = Plain> = Tagged<33, E>;
+type AsJobs = Tagged<34>;
 
 zmesh_protocol::table! {
     /// A command that changes the log. See also [`Command`](super::Command).
@@ -181,6 +186,24 @@ zmesh_protocol::table! {
         -> () as AsSubjects;
     /// Declares that no later entry has a record that was erased by a request up to the number `covers`.
     [33, 8] Subjects => PlaceBarrier { covers: u64 } -> () as AsSubjects;
+
+    /// Creates a topic as a job queue, unless a topic has that name.
+    [34, 0] JobQueues => OpenQueue { topic: ValidName } -> QueueStatus as AsJobs;
+    /// Cancels a job that is neither running nor done, and responds whether it is cancelled. The other
+    /// fields are from its [`JobReport`]. `is_producer` is set for a caller that may not consume.
+    [34, 1] JobQueues => CancelJob {
+        topic: ValidName, id: u64, place: JobPlace, key_hash: u64, keep_ms: u64, is_producer: bool
+    } -> bool as AsJobs;
+    /// Gives a copy the [`JobNotes`] of a consumer group that has just been placed, or without a
+    /// `group` the cancellations.
+    #[wire(ensure = |it: &Self| it.notes.len() <= IDS_MAX as usize)]
+    [34, 2] JobQueues => RestoreJobNotes {
+        topic: ValidName, id: u64, group: NamePrefix, start: u64, notes: Vec<JobNote>
+    } -> () as AsJobs;
+    /// Replaces the ancestors of a topic that is being restored, newest first.
+    #[wire(ensure = |it: &Self| it.ancestors.len() <= ANCESTORS_MAX)]
+    [34, 3] JobQueues => SetAncestors { topic: ValidName, id: u64, ancestors: Vec<TopicAncestor> }
+        -> () as AsJobs;
 }
 
 zmesh_protocol::table! {
@@ -266,7 +289,7 @@ zmesh_protocol::table! {
     /// Where a topic has put a store's entries after a sequence number.
     [28] Queues => ListPlacements { topic: ValidName, source: u64, after: u128 }
         -> Placements as Tagged<28>;
-    /// A [`ListTopics`] or [`CountScheduled`], limited to the topics that its caller may see.
+    /// A query that lists topics, limited to the topics that its caller may see.
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
     /// How much of the next topics after a name a standby has.
     [32] ClusterCopies => ListCopies { after: Bytes as Name } -> Bytes as Tagged<32, Rest>;
@@ -312,6 +335,27 @@ zmesh_protocol::table! {
     /// The start and the end of the ids of scheduled records that the topic skipped before its own.
     [33, 13] Subjects => GetSkippedIds { topic: ValidName }
         -> (u64, u64) as AsSubjects<(Plain, Plain)>;
+
+    /// Describes a job. `None` if the topic has not come that far, or has a record without `token` there.
+    [34, 0] JobQueues => GetJob {
+        topic: ValidName, place: JobPlace, token: Option<u128>, with_record: bool
+    } -> Option<JobReport> as AsJobs;
+    /// Whether a job is over. As a waiting query, it waits until then.
+    [34, 1] JobQueues => AwaitJob { topic: ValidName, id: u64, place: JobPlace, key_hash: u64 }
+        -> bool as AsJobs;
+    /// The jobs in a state other than done, with their records.
+    [34, 2] JobQueues => ListJobs { topic: ValidName, state: JobState, from: JobPlace, limit: u16 }
+        -> JobReports as AsJobs;
+    /// The next queues and topics with consumer groups after a name. An empty page is the last.
+    [34, 3] JobQueues => ListQueues { after: NamePrefix } -> Vec<QueueSummary> as AsJobs;
+    /// A page of the notes of a consumer group, or without a `group` of the cancellations.
+    [34, 4] JobQueues => ListJobNotes { topic: ValidName, group: NamePrefix, from: JobPlace }
+        -> JobNotes as AsJobs;
+    /// The unprocessed jobs that a command for this topic would discard.
+    [34, 5] JobQueues => CountDiscards { topic: ValidName, command: Bytes as Rest }
+        -> Vec<DiscardedJobs> as AsJobs;
+    /// The topics from which the topic with this id was restored, newest first.
+    [34, 6] JobQueues => ListAncestors { topic: ValidName, id: u64 } -> Vec<TopicAncestor> as AsJobs;
 }
 
 /// What the leader of a Raft group must know to erase records.

@@ -25,7 +25,7 @@ pub struct BackupTarget {
 }
 
 impl BackupTarget {
-    /// Prepares access to `location`, without contacting it. A request to S3 fails after `timeout`.
+    /// Prepares access to `location`, without contacting it. A request to S3 is repeated, and fails within `timeout`.
     ///
     /// # Errors
     ///

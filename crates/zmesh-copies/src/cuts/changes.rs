@@ -41,6 +41,8 @@ const PIECE_KEYS: usize = 256;
 pub(super) struct ChangeStream<'a> {
     cutter: &'a Cutter,
     out: PageWriter,
+    /// The feature level of the standby.
+    level: u32,
     /// The policy that was sent last.
     policy: Bytes,
     /// The number of bytes that had been written at the last break.
@@ -48,8 +50,8 @@ pub(super) struct ChangeStream<'a> {
 }
 
 impl<'a> ChangeStream<'a> {
-    pub(super) fn new(cutter: &'a Cutter, out: PageWriter) -> Self {
-        Self { cutter, out, policy: Bytes::new(), last_break: 0 }
+    pub(super) fn new(cutter: &'a Cutter, out: PageWriter, level: u32) -> Self {
+        Self { cutter, out, level, policy: Bytes::new(), last_break: 0 }
     }
 
     /// Sends `cut` to a standby whose store is at `revision` and whose log has `topics`, and then
@@ -107,7 +109,7 @@ impl<'a> ChangeStream<'a> {
             // The standby's topics that the source lacks get a plan too, which deletes them.
             let gone = topics.keys().filter(is_here).filter(|name| log.topic(name).is_none());
             for name in Vec::from_iter(gone.chain(log.copied_names())) {
-                self.send_topic(cut, group, log.plan(name, topics.get(name))).await?;
+                self.send_topic(cut, group, log.plan(name, topics.get(name), self.level)).await?;
             }
         }
         self.send_keys(cut, None).await;
@@ -125,7 +127,7 @@ impl<'a> ChangeStream<'a> {
         self.send_store(cut, StoreBase::Cut(base.store())).await;
         for (group, log) in cut.logs() {
             let Some(before) = base.states[group].machine() else { continue };
-            for plan in log.plans_since(before) {
+            for plan in log.plans_since(before, self.level) {
                 self.send_topic(cut, group, plan).await?;
             }
         }

@@ -142,6 +142,13 @@ impl Cutter {
         all.iter().any(|it| matches!(it, Progress::Running(status) if !status.has_room))
     }
 
+    /// Whether a replica has found damage in its files.
+    pub(super) async fn is_damaged(&self) -> bool {
+        let all = join_all(self.groups.iter().map(|(replica, _)| replica.status())).await;
+        all.iter()
+            .any(|it| matches!(it, Progress::Running(status) if status.scrub.damage.is_some()))
+    }
+
     /// Answers a query of a Raft group as of a cut.
     pub(super) async fn query(
         &self,

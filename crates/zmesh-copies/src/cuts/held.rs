@@ -53,15 +53,20 @@ struct CutHolders {
 }
 
 impl HeldCut {
-    /// Has one of the connected members take a cut.
+    /// Has one of the connected members take a cut. A member that lags cannot, so each gets a turn.
     pub(crate) async fn take(node: &Node) -> Result<Self, HandlerError> {
-        let members = copy_request::members(node, BRIEF_TIMEOUT).await;
+        let mut members = copy_request::members(node, BRIEF_TIMEOUT).await;
         let mut error = HandlerError::new(ErrorCode::NoHandler, "no member runs the log");
-        for _ in &members {
+        let mut turn = 0;
+        while turn < members.len() {
+            members.rotate_left(turn);
             error = match CutHolders::take(node, &members).await {
                 Ok(holders) => return Ok(Self::renewing(Arc::new(holders))),
                 Err(error) => error,
             };
+            // Further members may have connected.
+            members = copy_request::members(node, BRIEF_TIMEOUT).await;
+            turn += 1;
         }
         Err(error)
     }

@@ -45,6 +45,9 @@ pub(crate) struct StandbyNote {
     /// for an undo.
     pub(crate) replaces: bool,
     pub(crate) has_aside: bool,
+    /// If the standby's disk has refused a cut: the most bytes of a cut that it has accepted since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) full_after: Option<u64>,
     /// How long before the commit the source last had this state, in milliseconds.
     pub(crate) lag_ms: u64,
     /// The number of revisions that the last commit has added, and the number of records that it

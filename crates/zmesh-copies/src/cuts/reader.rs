@@ -14,6 +14,7 @@ use super::wire::{CopyRequest, CutInfo, SessionInfo, SessionPage, StreamPiece};
 use crate::codec::Wire;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
+use crate::node::route::Filter;
 use crate::node::{HandlerError, Node};
 
 pub(crate) use super::digests::LOG_KEYS;
@@ -57,10 +58,16 @@ impl CopyMember {
         let id = members.get(turn % members.len().max(1)).cloned();
         let id =
             id.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "no member is connected"))?;
-        Ok(Self::named(node, id))
+        Ok(Self { node: node.clone(), id })
     }
 
-    pub(crate) fn named(node: &Node, id: NodeId) -> Self {
+    /// Gives a member time to connect, since a new node knows only those whose addresses it has.
+    pub(crate) async fn named(node: &Node, id: NodeId) -> Self {
+        if id != *node.id() {
+            let wanted = id.clone();
+            let is_member = Filter::predicate(move |it| it.up && *it.node == wanted);
+            drop(node.wait_for_peers(&is_member, 1, CONNECT_TIMEOUT).await);
+        }
         Self { node: node.clone(), id }
     }
 

@@ -20,9 +20,10 @@ use super::changes::ChangeStream;
 use super::cut::{ClusterCut, Cutter, failed};
 use super::digests;
 use super::pages::PageWriter;
-use super::wire::{CopyRequest, SessionInfo, SessionPage};
+use super::wire::{CopyRequest, FOLLOW_LEVEL, SessionInfo, SessionPage};
 use crate::codec::Wire;
 use crate::error::ErrorCode;
+use crate::log::changes::TopicPosition;
 use crate::node::{HandlerError, Node, RegisterError};
 use crate::replica::Replica;
 use crate::service::Service;
@@ -100,15 +101,10 @@ impl CopyService {
         match request {
             CopyRequest::Describe {} => Ok(cutter.take(Duration::ZERO).await?.info.to_bytes()),
             CopyRequest::Follow { revision, above, topics } => {
-                cutter.store().number_above(above).await.map_err(failed)?;
-                let cut = cutter.take(Duration::ZERO).await?;
-                let kept = Arc::clone(&self.kept);
-                self.open(cut, false, |cut, out| async move {
-                    let keep = |cut: &ClusterCut| kept.lock().add(cut);
-                    let Err(error) =
-                        ChangeStream::new(&cutter, out).run(cut, revision, topics, keep).await;
-                    error
-                })
+                self.follow(FOLLOW_LEVEL, revision, above, topics).await
+            }
+            CopyRequest::FollowAt { level, revision, above, topics } => {
+                self.follow(level, revision, above, topics).await
             }
             CopyRequest::Hold { cut, wants_digests } => {
                 let cut = match cut {
@@ -126,6 +122,10 @@ impl CopyService {
                 })
             }
             CopyRequest::Expect { name } => {
+                // It may be unable to apply the cut, so it takes one only if no other member can.
+                if cutter.lacks_space().await {
+                    return Err(HandlerError::new(ErrorCode::NoSpace, "the member's disk is full"));
+                }
                 let mut expecting = self.expecting.lock();
                 while expecting.try_join_next().is_some() {}
                 expecting.spawn(boxed(cutter.expect(name)));
@@ -152,6 +152,25 @@ impl CopyService {
                 Ok(Bytes::new())
             }
         }
+    }
+
+    async fn follow(
+        &self,
+        level: u32,
+        revision: Option<u64>,
+        above: u64,
+        topics: Vec<TopicPosition>,
+    ) -> Result<Bytes, HandlerError> {
+        let cutter = Arc::clone(&self.cutter);
+        cutter.store().number_above(above).await.map_err(failed)?;
+        let cut = cutter.take(Duration::ZERO).await?;
+        let kept = Arc::clone(&self.kept);
+        self.open(cut, false, |cut, out| async move {
+            let keep = |cut: &ClusterCut| kept.lock().add(cut);
+            let stream = ChangeStream::new(&cutter, out, level);
+            let Err(error) = stream.run(cut, revision, topics, keep).await;
+            error
+        })
     }
 
     /// Begins a session, whose pages `write` produces until it fails.
@@ -231,9 +250,12 @@ impl CopySession {
         now > self.used.load(Ordering::Relaxed) + millis
     }
 
-    /// Waits until the session is idle or the disk becomes full, and returns that as its error.
+    /// Waits until the session is idle, the disk becomes full or damage is found, and returns that
+    /// as its error. The reader then turns to another member.
     async fn watch(&self, cutter: &Cutter) -> HandlerError {
         let mut has_had_space = false;
+        // A dump turns to another member for each query that fails.
+        let ends_at_damage = !self.is_dump && !cutter.is_damaged().await;
         loop {
             if self.is_idle(cutter.now(), if self.is_dump { DUMP_IDLE_MS } else { IDLE_MS }) {
                 return gone("session");
@@ -245,6 +267,9 @@ impl CopySession {
                 return HandlerError::new(ErrorCode::NoSpace, "the member's disk has become full");
             }
             has_had_space = has_space;
+            if ends_at_damage && cutter.is_damaged().await {
+                return HandlerError::new(ErrorCode::Corrupt, "the member's files are damaged");
+            }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -9,6 +9,9 @@ use zmesh_protocol::replica::copy::CopiedKey;
 use crate::codec::{List, Plain, Rest, Value, Wire};
 use crate::log::changes::TopicPosition;
 
+/// The feature level of a standby that asks with [`CopyRequest::Follow`].
+pub(crate) const FOLLOW_LEVEL: u32 = 6;
+
 #[derive(Clone, Debug, Wire)]
 pub(crate) enum CopyRequest {
     /// Answered with the [`CutInfo`] of a new cut.
@@ -50,6 +53,9 @@ pub(crate) enum CopyRequest {
     /// Keeps a session from being idle.
     #[wire(tag = 10)]
     Renew { session: u64 },
+    /// Like `Follow`, for a standby whose feature level is above 6.
+    #[wire(tag = 11)]
+    FollowAt { level: u32, revision: Option<u64>, above: u64, topics: Vec<TopicPosition> },
 }
 
 #[derive(Clone, Debug, Wire)]

@@ -28,9 +28,12 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 use super::elements::{CollectionBuilder, line_of};
 use super::group::DumpedGroup;
 use super::leased::Leased;
-use super::line::Line;
+use super::line::{Line, TopicPlace};
 use super::piece::Piece;
-use super::{Counts, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION, VERSION_MAX, Writer};
+use super::{
+    Counts, Header, INDEXED_VERSION, QUEUES_VERSION, TYPED_VERSION, VERSION, VERSION_MAX, Writer,
+    jobs,
+};
 use crate::cuts::held::HeldCut;
 use crate::error::ErrorCode;
 use crate::kv::mirror::is_note;
@@ -38,7 +41,7 @@ use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
-use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
+use crate::log::{self, Log, ReadLimits, Refusal, Stored, Topic, TopicView};
 use crate::node::{HandlerError, Node};
 use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
@@ -92,7 +95,7 @@ pub struct Report {
     /// otherwise those that were created during the export.
     pub consumer_groups: u64,
     /// The topics whose records get other offsets when they are restored, because retention or
-    /// compaction has removed some.
+    /// compaction has removed some. From feature level 7 on, there are none.
     pub renumbered_topics: u64,
     /// The records that retention, a trim or the deletion of their topic removed during the export,
     /// before it had read them. In a compacted topic, this is an upper bound. From feature level 6
@@ -298,8 +301,10 @@ impl Export {
         let has_jobs = outbox.as_ref().is_some_and(|it| it.has_schedules)
             || cut.is_some_and(|cut| cut.groups.has_failures());
         let has_indexes = cut.is_some_and(|cut| !cut.indexes.is_empty());
-        let version = if has_cursors || has_jobs || has_indexes {
+        let version = if self.has_places(cut).await? {
             VERSION_MAX
+        } else if has_cursors || has_jobs || has_indexes {
+            INDEXED_VERSION
         } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
             QUEUES_VERSION
         } else if outbox.is_some() || has_scheduled || has_groups {
@@ -339,6 +344,17 @@ impl Export {
             outbox.write(&mut writer).await?;
         }
         Ok(Report { counts: writer.end()?.1, ..report })
+    }
+
+    /// Whether a topic keeps its offsets.
+    async fn has_places(&self, cut: Option<&Cut>) -> Result<bool, log::Error> {
+        let Some((log, cut)) = self.log.as_ref().zip(cut) else { return Ok(false) };
+        for name in cut.topics.keys() {
+            if jobs::has_places(&log.topic(name)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Writes the first line and the keys.
@@ -487,6 +503,7 @@ async fn topics<W: Write>(
     let mut groups = Vec::new();
     let mut cursors = Vec::new();
     let mut queues = Vec::new();
+    let mut cancelled = Vec::new();
     for (name, (noted, _)) in &cut.topics {
         let topic = log.topic(name.clone());
         let before = writer.counts().records;
@@ -494,7 +511,14 @@ async fn topics<W: Write>(
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
         let index = cut.indexes.get(name, &view);
-        writer.start_topic(name, &options, index.as_ref())?;
+        let has_place = writer.version() == VERSION_MAX && jobs::has_places(&topic).await?;
+        let mut place = None;
+        if has_place {
+            let ancestry = jobs::ancestry(&topic, &view).await?;
+            place = Some(TopicPlace { first: view.first, ancestry });
+            cancelled.extend(jobs::notes(&topic, "").await?.0.into_iter().map(Line::Jobs));
+        }
+        writer.start_topic(name, &options, index.as_ref(), place)?;
         if index.is_some() {
             subjects::write_details(&topic, view.next, writer).await?;
         }
@@ -513,13 +537,12 @@ async fn topics<W: Write>(
         }
         let written = writer.counts().records - before;
         removed = removed.max(cut.indexes.records_below(name, end).saturating_sub(written));
-        let keeps_offsets = index.is_some() || removed == 0 && written == end;
+        let keeps_offsets = has_place || index.is_some() || removed == 0 && written == end;
         let mut held_ids = BTreeSet::new();
         for (offset, held) in outbox.iter().flat_map(|outbox| outbox.placed(name)) {
             numbering.add(*offset);
             held_ids.extend(id_in(&held.headers));
-            let Record { key, value } = held.record.clone();
-            writer.write_with(&Item::Record { key, value }, &held.headers)?;
+            writer.write_held(*offset, held)?;
         }
         if let Some(pending) = pending {
             removed += scheduled::write(&topic, end, pending, &held_ids, writer).await?;
@@ -529,7 +552,9 @@ async fn topics<W: Write>(
         }
         report.removed_records += removed;
         report.renumbered_topics += u64::from(!keeps_offsets);
-        let (own_groups, own_cursors) = numbering.finish(index.is_some());
+        let (mut own_groups, own_cursors) = numbering.finish(has_place || index.is_some());
+        // The cluster may have reached feature level 7 during the export.
+        own_groups.iter_mut().filter(|_| !has_place).for_each(|group| group.jobs.clear());
         if !cut.is_held {
             match count_positions(&topic, &view, own_groups.len(), report).await {
                 Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
@@ -540,8 +565,8 @@ async fn topics<W: Write>(
         cursors.extend(own_cursors.into_iter().map(Line::Cursor));
     }
     let groups = groups.into_iter().flat_map(DumpedGroup::into_lines);
-    let groups = groups.map(|line| Line::ConsumerGroup(line.into()));
-    Ok(groups.chain(cursors).chain(queues).try_for_each(|line| writer.line(&line))?)
+    let mut lines = groups.chain(cancelled).chain(cursors).chain(queues);
+    Ok(lines.try_for_each(|line| writer.line(&line))?)
 }
 
 /// Adds a topic's cursors and omitted consumer groups to the report.

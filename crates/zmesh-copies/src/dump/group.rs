@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::line::{BacklogLine, GroupLine};
+use super::line::{BacklogLine, GroupLine, JobsLine, Line};
 use super::subjects::{terms_line, terms_of};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
@@ -39,6 +39,8 @@ pub(super) struct DumpedGroup {
     /// Both are present if the topic has a subject index.
     pub(super) terms: Option<GroupTerms>,
     pub(super) history: Option<GroupHistory>,
+    /// The lines that follow its own. They also have the jobs for which `position` has no room.
+    pub(super) jobs: Vec<JobsLine>,
 }
 
 impl DumpedGroup {
@@ -87,12 +89,22 @@ impl DumpedGroup {
         let terms = line.terms.map(terms_of).transpose()?;
         let topic = line.topic;
         let history = line.history;
-        Ok(Self { topic, position, is_paused, processed, failures, terms, history })
+        Ok(Self {
+            topic,
+            position,
+            is_paused,
+            processed,
+            failures,
+            terms,
+            history,
+            jobs: Vec::new(),
+        })
     }
 
     /// The lines of the consumer group. There are several if one cannot hold all processed ranges
     /// or failures.
-    pub(super) fn into_lines(mut self) -> Vec<GroupLine> {
+    pub(super) fn into_lines(mut self) -> Vec<Line> {
+        let jobs = std::mem::take(&mut self.jobs).into_iter().map(Line::Jobs);
         let processed = std::mem::take(&mut self.processed);
         let failures = Vec::from_iter(std::mem::take(&mut self.failures));
         let mut runs = processed.chunks(LINE_RUNS_MAX);
@@ -102,7 +114,7 @@ impl DumpedGroup {
             failures: failures.next().unwrap_or_default().to_vec(),
             ..self.clone().into_line()
         });
-        lines.collect()
+        lines.map(|line| Line::ConsumerGroup(line.into())).chain(jobs).collect()
     }
 
     fn into_line(self) -> GroupLine {

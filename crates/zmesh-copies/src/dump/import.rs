@@ -7,13 +7,16 @@
 use std::io::BufRead;
 use std::time::Duration;
 
+use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_protocol::access::ledger::StoredPolicy;
 
+use super::line::TopicPlace;
 use super::outbox::OutboxPart;
 use super::piece::Piece;
 use super::rows::WholeKeys;
 use super::subjects::DumpedIndex;
-use super::{Counts, DumpError, Progress, Reader, TYPED_VERSION, VERSION};
+use super::{Counts, DumpError, DumpSelection, Progress, Reader, TYPED_VERSION, VERSION};
 use crate::error::ErrorCode;
 use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
 use crate::kv::{self, Kind, Kv};
@@ -27,7 +30,10 @@ use crate::replica::session::NUMBER_MAX;
 mod documents;
 mod error;
 mod index_conflicts;
+mod placed;
+mod plan;
 mod preflight;
+mod record_copies;
 mod subjects;
 mod topic;
 mod unchanged;
@@ -35,10 +41,12 @@ mod unchanged;
 use documents::OpenDocuments;
 pub use error::ImportError;
 use index_conflicts::IndexConflicts;
-use preflight::DumpPreview;
+use plan::ImportMode;
+pub use plan::{ImportPlan, PlannedTopic};
+use preflight::{DumpPreview, Preflight};
 use subjects::RestoredIndex;
 use topic::Restored;
-use unchanged::Present;
+use unchanged::{KeyPresence, Present};
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -71,7 +79,10 @@ pub struct Import {
     node: Node,
     kv: Kv,
     log: Log,
-    is_merge: bool,
+    mode: ImportMode,
+    selection: Option<DumpSelection>,
+    plan: ImportPlan,
+    kept_keys: u64,
     keys: Writer,
     written: Counts,
     removed_records: u64,
@@ -86,8 +97,8 @@ pub struct Import {
 }
 
 impl Import {
-    /// Creates an import into the cluster reached through `node`. The cluster must be empty unless
-    /// [`merge`](Self::merge) is called.
+    /// Creates an import into the cluster reached through `node`. The cluster must be empty, unless
+    /// one of the next four methods is called.
     pub fn new(node: &Node) -> Self {
         let kv = Kv::new(node).with_timeout(OPERATION_MAX);
         let log = Log::new(node);
@@ -96,7 +107,10 @@ impl Import {
             keys: Writer::new(&zmesh_node::__private::restoring(&kv), None),
             kv,
             log: log.with_timeout(OPERATION_MAX),
-            is_merge: false,
+            mode: ImportMode::Empty,
+            selection: None,
+            plan: ImportPlan::default(),
+            kept_keys: 0,
             written: Counts::default(),
             removed_records: 0,
             credentials: RestoredCredentials::default(),
@@ -111,7 +125,35 @@ impl Import {
     /// Allows importing into a non-empty cluster. Each key of the dump replaces the whole key of
     /// that name. A topic's existing records must match the dump, and the rest are appended.
     pub fn merge(self) -> Self {
-        Self { is_merge: true, ..self }
+        Self { mode: ImportMode::Merge, ..self }
+    }
+
+    /// Continues an import that was interrupted. The keys that the store has [are kept](Self::kept_keys).
+    pub fn resume(self) -> Self {
+        Self { mode: ImportMode::Resume, ..self }
+    }
+
+    /// Adds the dump to the data of another cluster. The [check](Self::check) fails if that has one of
+    /// its keys, or records in one of its topics.
+    pub fn beside(self) -> Self {
+        Self { mode: ImportMode::Add, ..self }
+    }
+
+    /// Imports only some topics and keys, and changes nothing else in the cluster. Unless another
+    /// method says otherwise, they are [merged](Self::merge).
+    pub fn select(self, selection: DumpSelection) -> Self {
+        let mode = if self.mode == ImportMode::Empty { ImportMode::Merge } else { self.mode };
+        Self { mode, selection: Some(selection), ..self }
+    }
+
+    /// Returns what the import will change, once it has been [checked](Self::check).
+    pub fn plan(&self) -> &ImportPlan {
+        &self.plan
+    }
+
+    /// Returns how many keys a resumed import has left as they were, although they differ from the dump.
+    pub fn kept_keys(&self) -> u64 {
+        self.kept_keys
     }
 
     /// Restores identities, rules and revocations, but none of the dump's keys and tokens. Use it if
@@ -183,9 +225,12 @@ impl Import {
     /// Dropping the future has no effect.
     pub async fn check<R: BufRead>(
         &mut self,
-        open: impl FnMut() -> Result<Reader<R>, DumpError>,
+        mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
     ) -> Result<(), ImportError> {
-        self.ahead = preflight::check(&self.kv, &self.log, self.is_merge, open).await?;
+        let Self { kv, log, mode, selection, .. } = &*self;
+        let preflight = Preflight { kv, log, mode: *mode, is_selection: selection.is_some() };
+        (self.ahead, self.plan) =
+            preflight.check(|| Ok(open()?.select(selection.as_ref()))).await?;
         Ok(())
     }
 
@@ -201,15 +246,17 @@ impl Import {
     /// Dropping the future and calling [`abandon`](Self::abandon) leaves the same state as an error.
     pub async fn run<R: BufRead>(
         &mut self,
-        mut reader: Reader<R>,
+        reader: Reader<R>,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
         self.abandon().await;
+        let mut reader = reader.select(self.selection.as_ref());
+        self.kept_keys = 0;
         self.kept_groups.clear();
         self.indexes.clear();
         let keys = self.kv.state().await?.keys;
-        if keys > 0 && counts.keys > 0 && !self.is_merge {
+        if keys > 0 && counts.keys > 0 && self.mode == ImportMode::Empty {
             return Err(ImportError::StoreInUse { keys });
         }
         if reader.header().version > TYPED_VERSION {
@@ -217,17 +264,17 @@ impl Import {
         } else if reader.header().version > VERSION {
             self.kv.require_level().await?;
         }
-        if let Some(backup) = reader.take_policy()? {
-            let access = self.node.access().with_timeout(OPERATION_MAX);
+        if self.selection.is_none() {
             // This comes before any data, so that no client sees what the policy would hide.
-            let revived =
-                policy_copy::restore(&access, backup, &self.credentials, self.is_merge).await?;
-            self.has_restored_policy = Some(revived.is_some());
-            self.revived.extend(revived.into_iter().flatten());
+            self.restore_policy(reader.take_policy()?).await?;
+            self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         }
-        self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
-        let mut present =
-            if keys > 0 { Present::read(&self.kv).await? } else { Present::default() };
+        let compares_all = self.mode == ImportMode::Resume;
+        let mut present = if keys > 0 {
+            Present::read(&self.kv, compares_all).await?
+        } else {
+            Present::default()
+        };
         let written = self.write(WholeKeys::new(reader), &mut present, counts, progress).await;
         present.release().await;
         self.ahead.expiries.clear();
@@ -235,6 +282,24 @@ impl Import {
         // Ending the session is best effort, because it would expire anyway.
         drop(self.kv.client().end().await);
         written
+    }
+
+    async fn restore_policy(&mut self, backup: Option<StoredPolicy>) -> Result<(), ImportError> {
+        let Some(backup) = backup else { return Ok(()) };
+        let access = self.node.access().with_timeout(OPERATION_MAX);
+        let is_merge = self.mode != ImportMode::Empty;
+        let revived = policy_copy::restore(&access, backup, &self.credentials, is_merge).await?;
+        // The rules that a resumed import finds are those of its first run.
+        self.has_restored_policy = Some(revived.is_some() || self.mode == ImportMode::Resume);
+        self.revived.extend(revived.into_iter().flatten());
+        Ok(())
+    }
+
+    /// Whether a key of the dump is written, given what the store has.
+    fn writes(&mut self, presence: KeyPresence) -> bool {
+        let is_kept = presence == KeyPresence::Different && self.mode == ImportMode::Resume;
+        self.kept_keys += u64::from(is_kept);
+        presence != KeyPresence::Same && !is_kept
     }
 
     /// Makes the cluster assign revisions, session ids and fencing tokens above `number`, so that
@@ -277,7 +342,7 @@ impl Import {
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
         let mut told = 0;
-        let total = counts.keys + counts.records;
+        let total = self.total(counts);
         let mut staged = None;
         let mut topic = None::<Restored>;
         let mut documents = OpenDocuments::default();
@@ -287,10 +352,10 @@ impl Import {
                     // Only a stream exists without elements.
                     let empty = || (shape.kind == Kind::Stream).then(|| self.keys.new_collection());
                     let staged: Option<Staged> = staged.take().or_else(empty);
-                    let steps = if present.has_collection(&key, shape, expires_at).await? {
-                        staged.map(|staged| self.keys.discard(&staged))
-                    } else {
+                    let steps = if self.writes(present.collection(&key, shape, expires_at).await?) {
                         staged.map(|staged| staged.publish(key, shape, expires_at))
+                    } else {
+                        staged.map(|staged| self.keys.discard(&staged))
                     };
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }
@@ -322,16 +387,11 @@ impl Import {
                     self.written.records += current(&mut topic).schedule(item).await?;
                 }
                 Piece::String { key, value, expires_at } => {
-                    let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
-                    let mut steps = Vec::from_iter(documents.step_with(&key));
-                    if !present.has_string(&key, &value, expires_at).await? {
-                        steps.extend(string_steps(key, value, expires_at));
-                    }
-                    self.keys.push(steps).await?;
+                    self.write_string(key, value, expires_at, present, &mut documents).await?;
                 }
-                Piece::Topic { name, options, index } => {
+                Piece::Topic { name, options, index, place } => {
                     self.end(topic.take()).await?;
-                    topic = Some(self.begin(name, options, index).await?);
+                    topic = Some(self.begin(name, options, index, place).await?);
                 }
             }
             let done = self.keys.written() + self.written.records;
@@ -343,6 +403,31 @@ impl Import {
         self.end(topic).await?;
         self.complete_indexes().await?;
         self.clear_holds().await
+    }
+
+    /// The number of keys and records that are imported from a dump with these counts.
+    fn total(&self, counts: Counts) -> u64 {
+        let selected = self.plan.keys + self.plan.topics.iter().map(|it| it.records).sum::<u64>();
+        if self.selection.is_some() { selected } else { counts.keys + counts.records }
+    }
+
+    async fn write_string(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        expires_at: Option<u64>,
+        present: &mut Present,
+        documents: &mut OpenDocuments,
+    ) -> Result<(), ImportError> {
+        let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
+        let mut steps = Vec::from_iter(documents.step_with(&key));
+        let presence = present.string(&key, &value, expires_at).await?;
+        if self.writes(presence) {
+            steps.extend(string_steps(key, value, expires_at));
+        } else if presence == KeyPresence::Different {
+            steps.clear();
+        }
+        Ok(self.keys.push(steps).await?)
     }
 
     async fn clear_holds(&mut self) -> Result<(), ImportError> {
@@ -383,17 +468,28 @@ impl Import {
         name: String,
         options: log::TopicOptions,
         index: Option<Box<DumpedIndex>>,
+        place: Option<TopicPlace>,
     ) -> Result<Restored, ImportError> {
-        let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
+        let continues = self.mode.continues_topics();
+        let mut topic = Restored::begin(&self.log, name.clone(), options, continues).await?;
+        if let Some(place) = place.as_ref().filter(|_| self.mode == ImportMode::Resume) {
+            topic.is_resumed = topic.descends_from(place).await?;
+        }
         if let Some(index) = index {
             let groups = self.ahead.held.get(&name).cloned().unwrap_or_default();
             // An application may have created the topic since the dump was checked.
             if let Some(conflicts) = IndexConflicts::begin(&self.log, &name, &index).await? {
                 conflicts.finish(groups.clone()).await?;
             }
-            topic.set_index(*index, groups);
-        } else if self.ahead.held.contains_key(&name) {
+            topic.set_index(*index, groups, place);
+            return Ok(topic);
+        }
+        if self.ahead.held.contains_key(&name) {
             topic.hold().await?;
+        }
+        if let Some(place) = place {
+            topic.set_place(place).await?;
+            self.release_at_end(&name);
         }
         Ok(topic)
     }
@@ -403,13 +499,13 @@ impl Import {
         self.keys.flush().await?;
         if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
+            if topic.is_resumed {
+                topic.removed = 0;
+            }
             if topic.removed > 0 {
-                // A dump does not show whether this is the topic that was dumped, or a new one of
-                // the same name.
                 tracing::warn!(
                     "{} records of the topic {} were not restored, because it has already passed their \
-                     offsets or ids. If it has never had them, restore the dump into an empty cluster, \
-                     and copy its oldest records from there",
+                     offsets or ids. Restore it under another name to get them",
                     topic.removed,
                     topic.topic.name()
                 );

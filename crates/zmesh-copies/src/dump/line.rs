@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::{Counts, Header};
 use crate::kv::command::schedules::{ScheduleProgress, Timing};
 use crate::kv::layout::{self, Row};
-use crate::log::Compaction;
 use crate::log::subjects::details::GroupHistory;
+use crate::log::{Compaction, Record};
 use crate::protocol::headers::Headers;
+use zmesh_node::log::ancestry::TopicAncestor;
 use zmesh_node::log::consumers::failure::JobFailure;
+use zmesh_node::log::jobs::JobNote;
 
 /// The maximum size of a string after JSON escaping. A larger string is written as base64, which is
 /// more compact, because other readers of version 1 accept lines of only up to 16 MiB.
@@ -88,6 +90,7 @@ pub(super) enum Line {
     },
     #[serde(rename = "consumer_group")]
     ConsumerGroup(Box<GroupLine>),
+    Jobs(JobsLine),
     Cursor(CursorLine),
     Queue(QueueLine),
     Outbox(PendingLine),
@@ -96,7 +99,34 @@ pub(super) enum Line {
     End(End),
 }
 
-/// A consumer group. Its offsets count the dump's records of the topic from 0.
+/// Some unfinished jobs of a consumer group, or without one the cancelled jobs of a topic.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct JobsLine {
+    pub(super) topic: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) group: String,
+    pub(super) start: u64,
+    pub(super) notes: Vec<JobNote>,
+}
+
+/// Where the records of a topic are, and whose they are.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TopicPlace {
+    pub(super) first: u64,
+    /// The topic itself, and then those from which it was restored.
+    pub(super) ancestry: Vec<TopicAncestor>,
+}
+
+impl TopicPlace {
+    /// The offset of the topic's next record.
+    pub(super) fn next(&self) -> u64 {
+        self.ancestry.first().map_or(self.first, |own| own.end)
+    }
+}
+
+/// A consumer group. If its topic has no `place`, its offsets count the dump's records from 0.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupLine {
@@ -315,6 +345,8 @@ pub(super) struct TopicLine {
     pub(super) compaction: Option<CompactionLine>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) subjects: Option<Box<SubjectsLine>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) place: Option<TopicPlace>,
 }
 
 /// The state of a subject index that cannot be derived from the topic's records.
@@ -400,6 +432,25 @@ pub(super) struct RecordLine {
     pub(super) value: Blob,
     #[serde(default, skip_serializing_if = "Headers::is_empty")]
     pub(super) headers: Headers,
+    /// In a topic with a `place`: the offset, unless it follows that of the last record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) offset: Option<u64>,
+    /// In such a topic: the timestamp, unless it is that of the last record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) time: Option<u64>,
+}
+
+impl RecordLine {
+    pub(super) fn of(record: &Record, headers: &Headers) -> Self {
+        let key = record.key.as_deref().map(Blob::of);
+        Self {
+            key,
+            value: Blob::of(&record.value),
+            headers: headers.clone(),
+            offset: None,
+            time: None,
+        }
+    }
 }
 
 #[derive(Debug, Deserialize, Serialize)]

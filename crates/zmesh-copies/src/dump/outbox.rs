@@ -4,7 +4,9 @@ use bytes::Bytes;
 use zmesh_base::erased;
 
 use super::group::DumpedGroup;
-use super::line::{Blob, CursorLine, FeedLine, PendingLine, PeriodicLine, QueueLine, RecordLine};
+use super::line::{
+    Blob, CursorLine, FeedLine, JobsLine, PendingLine, PeriodicLine, QueueLine, RecordLine,
+};
 use crate::codec::{Row, Wire};
 use crate::feed_repair;
 use crate::kv::command::Response;
@@ -24,6 +26,7 @@ pub(super) enum OutboxPart {
     Cursor(CursorLine),
     Feed(Feed),
     Group(Box<DumpedGroup>),
+    Jobs(JobsLine),
     Pending(Parcel, EntryOrigin),
     Periodic(Box<StoredSchedule>),
     Queue(QueueLine),
@@ -83,6 +86,29 @@ impl OutboxPart {
         parcel.map(|parcel| Self::Pending(parcel, origin)).map_err(|error| error.to_string())
     }
 
+    /// The topic to which the part belongs. Feeds and periodic jobs outlast the deletion of theirs.
+    pub(super) fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Cursor(CursorLine { topic, .. })
+            | Self::Jobs(JobsLine { topic, .. })
+            | Self::Queue(QueueLine { topic, .. }) => Some(topic),
+            Self::Feed(_) | Self::Periodic(_) => None,
+            Self::Group(group) => Some(&group.topic),
+            Self::Pending(parcel, _) => str::from_utf8(&parcel.topic).ok(),
+        }
+    }
+
+    pub(super) fn set_topic(&mut self, name: &str) {
+        match self {
+            Self::Cursor(CursorLine { topic, .. })
+            | Self::Jobs(JobsLine { topic, .. })
+            | Self::Queue(QueueLine { topic, .. }) => name.clone_into(topic),
+            Self::Feed(_) | Self::Periodic(_) => {}
+            Self::Group(group) => name.clone_into(&mut group.topic),
+            Self::Pending(parcel, _) => parcel.topic = name.to_owned().into(),
+        }
+    }
+
     /// Estimates the bytes that the part takes in a store. A store `is_compact` from feature level
     /// 5 on.
     pub(super) fn cost(&self, is_compact: bool) -> u64 {
@@ -90,7 +116,7 @@ impl OutboxPart {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
             Self::Group(group) if is_compact => group.processed.len() * 4 + group.topic.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
-            Self::Cursor(_) | Self::Queue(_) => return 0,
+            Self::Cursor(_) | Self::Jobs(_) | Self::Queue(_) => return 0,
             Self::Periodic(schedule) => schedule.size() + schedule.id.size(),
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
@@ -125,6 +151,14 @@ impl OutboxPart {
                 if !group.restore(kv, log).await? && kept.last() != Some(&names) {
                     kept.push(names);
                 }
+            }
+            Self::Jobs(line)
+                if kept
+                    .iter()
+                    .any(|(topic, group)| (topic, group) == (&line.topic, &line.group)) => {}
+            Self::Jobs(line) => {
+                let topic = log.topic(&line.topic);
+                line.restore(&topic).await?;
             }
             Self::Pending(parcel, entry) => {
                 let count = parcel.count;
@@ -198,7 +232,9 @@ async fn row_value(kv: &Kv, row: Bytes) -> Result<Option<Bytes>, kv::Error> {
     Ok(kv.rows().list(KeyRange::key(row)).await?.entries.pop().map(|row| row.value))
 }
 
-fn record_of(RecordLine { key, value, headers }: RecordLine) -> Result<log::WithHeaders, String> {
+fn record_of(
+    RecordLine { key, value, headers, .. }: RecordLine,
+) -> Result<log::WithHeaders, String> {
     Ok(Record { key: key.map(Blob::bytes).transpose()?, value: value.bytes()? }
         .with_headers(headers))
 }

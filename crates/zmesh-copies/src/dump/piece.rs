@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use super::line::TopicPlace;
 use super::subjects::DumpedIndex;
 use super::{Item, outbox};
 use crate::kv::Kind;
@@ -30,7 +31,7 @@ pub(super) enum Piece {
         key: Bytes,
         expires_at: u64,
     },
-    /// A record of a topic with a subject index.
+    /// A record of a topic with a subject index or a place.
     Indexed(Stored),
     /// Follows the topics.
     Outbox(outbox::OutboxPart),
@@ -46,6 +47,7 @@ pub(super) enum Piece {
         name: String,
         options: TopicOptions,
         index: Option<Box<DumpedIndex>>,
+        place: Option<TopicPlace>,
     },
 }
 
@@ -78,8 +80,9 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
-            Self::Detail(_) | Self::Indexed(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
-            Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
+            Self::Detail(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
+            Self::Indexed(Stored { record: Record { key, value }, .. })
+            | Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =
                     expires_at.map(|expires_at| Self::Expiry { key: key.clone(), expires_at });

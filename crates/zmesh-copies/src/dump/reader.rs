@@ -15,12 +15,15 @@ use super::details::detail_of;
 use super::elements::{CollectionBuilder, kind_named};
 use super::group::DumpedGroup;
 use super::line::{
-    Blob, CollectionLine, End, Line, LineTally, Pair, RecordLine, TopicLine, checksum,
+    Blob, CollectionLine, End, Line, LineTally, Pair, RecordLine, TopicLine, TopicPlace, checksum,
 };
 use super::outbox;
 use super::piece::Piece;
+use super::selection::DumpSelection;
 use super::subjects::DumpedIndex;
-use super::{Counts, DumpError, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION_MAX};
+use super::{
+    Counts, DumpError, Header, INDEXED_VERSION, Item, QUEUES_VERSION, TYPED_VERSION, VERSION_MAX,
+};
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
@@ -70,6 +73,13 @@ pub struct Reader<R> {
     scheduled: u64,
     /// The lowest offset of the next record, if the current topic has a subject index.
     offset_min: Option<u64>,
+    /// If it has a place instead: the offset and the time of a record that states none.
+    implied: Option<(u64, u64)>,
+    /// The name of the current topic in the dump.
+    topic: String,
+    selection: Option<DumpSelection>,
+    /// Whether the current collection is not selected.
+    is_skipping: bool,
     /// Whether a line of the outbox was read, which ends the last topic.
     has_outbox: bool,
     has_ended: bool,
@@ -100,6 +110,10 @@ impl<R: BufRead> Reader<R> {
             rows_id: None,
             scheduled: 0,
             offset_min: None,
+            implied: None,
+            topic: String::new(),
+            selection: None,
+            is_skipping: false,
             has_outbox: false,
             has_ended: false,
             is_audit: false,
@@ -196,6 +210,25 @@ impl<R: BufRead> Reader<R> {
         Ok(self.pieces.pop_front())
     }
 
+    /// Limits the pieces to a selection. The whole dump is still validated.
+    pub(super) fn select(mut self, selection: Option<&DumpSelection>) -> Self {
+        self.selection = selection.cloned();
+        self
+    }
+
+    /// The name in the cluster of a key of the dump, unless it is not selected.
+    pub(super) fn selected(&self, key: Bytes) -> Result<Option<Bytes>, DumpError> {
+        let Some(selection) = &self.selection else { return Ok(Some(key)) };
+        let Some(key) = selection.key(&key) else { return Ok(None) };
+        if is_internal(&key) {
+            return Err(self.wrong(&InvalidCommand::Reserved.to_string()));
+        }
+        let checked = Item::Key { key: key.clone(), value: Bytes::new() }.check();
+        checked
+            .map(|()| Some(key))
+            .map_err(|reason| self.wrong(&format!("with the new prefix, {reason}")))
+    }
+
     /// Returns the access policy, if the dump has one.
     pub(super) fn take_policy(&mut self) -> Result<Option<StoredPolicy>, DumpError> {
         if self.line == 1 {
@@ -219,14 +252,7 @@ impl<R: BufRead> Reader<R> {
     fn accept(&mut self, line: Line) -> Result<(), String> {
         self.check_place(&line)?;
         let piece = match line {
-            Line::Collection(CollectionLine { key, r#type, expires_at }) => {
-                let key = self.typed_key(key.bytes()?)?;
-                self.tally.counts.keys += 1;
-                self.close_collection();
-                self.collection =
-                    Some(CollectionBuilder::new(key, kind_named(&r#type)?, expires_at));
-                return Ok(());
-            }
+            Line::Collection(line) => return self.open_collection(line),
             Line::Consumer { .. }
             | Line::Entry { .. }
             | Line::Field { .. }
@@ -237,7 +263,7 @@ impl<R: BufRead> Reader<R> {
             | Line::Pending { .. } => {
                 let collection =
                     self.collection.as_mut().ok_or("an element without a collection")?;
-                self.pieces.extend(collection.add(line)?);
+                self.pieces.extend(collection.add(line)?.into_iter().filter(|_| !self.is_skipping));
                 return Ok(());
             }
             Line::End(_) | Line::Zmesh(_) => return Err("a second dump starts here".to_owned()),
@@ -245,8 +271,15 @@ impl<R: BufRead> Reader<R> {
                 self.rename(&mut group.topic);
                 Piece::Outbox(outbox::OutboxPart::Group(DumpedGroup::of_line(*group)?.into()))
             }
-            Line::Cursor(_) | Line::Periodic(_) if self.header.version < VERSION_MAX => {
-                return Err(format!("cursors and periodic jobs need version {VERSION_MAX}"));
+            Line::Cursor(_) | Line::Periodic(_) if self.header.version < INDEXED_VERSION => {
+                return Err(format!("cursors and periodic jobs need version {INDEXED_VERSION}"));
+            }
+            Line::Jobs(_) if self.header.version < VERSION_MAX => {
+                return Err(format!("the states of jobs need version {VERSION_MAX}"));
+            }
+            Line::Jobs(mut line) => {
+                self.rename(&mut line.topic);
+                Piece::Outbox(outbox::OutboxPart::Jobs(line.checked()?))
             }
             Line::Cursor(mut cursor) => {
                 self.rename(&mut cursor.topic);
@@ -277,13 +310,35 @@ impl<R: BufRead> Reader<R> {
             }
             Line::Detail(line) => Piece::Detail(detail_of(line)?),
             Line::Indexed { offset, time, record } => self.indexed(offset, time, record)?,
-            Line::Record(record) => Piece::Record(self.record(record)?),
+            Line::Record(record) => self.placed(record)?,
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
             Line::Topic(topic) => self.topic(topic)?,
         };
         self.close_collection();
-        self.pieces.push_back(piece);
+        self.pieces.extend(self.of_selected_topic(piece));
         Ok(())
+    }
+
+    fn open_collection(&mut self, line: CollectionLine) -> Result<(), String> {
+        let CollectionLine { key, r#type, expires_at } = line;
+        let key = self.typed_key(key.bytes()?)?;
+        self.tally.counts.keys += 1;
+        self.close_collection();
+        let selected = self.selected(key.clone()).map_err(|it| it.to_string())?;
+        self.is_skipping = selected.is_none();
+        let key = selected.unwrap_or(key);
+        self.collection = Some(CollectionBuilder::new(key, kind_named(&r#type)?, expires_at));
+        Ok(())
+    }
+
+    /// Strings pass, because they may be the rows of a collection. See `WholeKeys`.
+    fn of_selected_topic(&self, piece: Piece) -> Option<Piece> {
+        let Some(selection) = self.selection.as_ref().filter(|_| piece.key().is_none()) else {
+            return Some(piece);
+        };
+        let topic = if let Piece::Outbox(part) = &piece { part.topic()? } else { &self.topic };
+        let name = topic.to_owned();
+        selection.of_topic(&name, piece)
     }
 
     fn set_policy(&mut self, policy: StoredPolicy, version: u32) -> Result<(), String> {
@@ -311,6 +366,7 @@ impl<R: BufRead> Reader<R> {
             Line::ConsumerGroup(_)
                 | Line::Cursor(_)
                 | Line::Feed(_)
+                | Line::Jobs(_)
                 | Line::Outbox(_)
                 | Line::Periodic(_)
                 | Line::Queue(_)
@@ -341,11 +397,36 @@ impl<R: BufRead> Reader<R> {
         };
         Item::Topic { name: topic.name.clone(), options }.check()?;
         let index = topic.subjects.map(|line| DumpedIndex::of_line(*line)).transpose()?;
-        if index.is_some() && self.header.version < VERSION_MAX {
-            return Err(format!("a subject index needs version {VERSION_MAX}"));
+        if index.is_some() && self.header.version < INDEXED_VERSION {
+            return Err(format!("a subject index needs version {INDEXED_VERSION}"));
         }
         self.offset_min = index.as_ref().map(|index| index.first);
-        Ok(Piece::Topic { name: topic.name, options, index: index.map(Box::new) })
+        let place = topic.place;
+        let is_valid = |it: &TopicPlace| {
+            !it.ancestry.is_empty() && (it.first..NUMBER_MAX).contains(&it.next())
+        };
+        if place.as_ref().is_some_and(|it| self.header.version < VERSION_MAX || !is_valid(it)) {
+            return Err(format!(
+                "a place needs version {VERSION_MAX}, and an ancestry that ends from `first` to 2^60"
+            ));
+        }
+        self.implied = place.as_ref().map(|it| (it.first, 0));
+        self.topic.clone_from(&topic.name);
+        Ok(Piece::Topic { name: topic.name, options, index: index.map(Box::new), place })
+    }
+
+    /// Gives a record its offset and its time, if its topic has a place.
+    fn placed(&mut self, record: RecordLine) -> Result<Piece, String> {
+        let Some((least, last_time)) = self.implied else {
+            return self.record(record).map(Piece::Record);
+        };
+        let offset = record.offset.unwrap_or(least);
+        let timestamp = record.time.unwrap_or(last_time);
+        if offset < least || offset >= NUMBER_MAX {
+            return Err("offsets must ascend from `first`, and be below 2^60".to_owned());
+        }
+        self.implied = Some((offset + 1, timestamp));
+        Ok(Piece::Indexed(Stored { offset, timestamp, record: self.record(record)? }))
     }
 
     /// Renames the dump's audit topic. Every cluster has an audit topic of its own, so the dumped
@@ -357,7 +438,10 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Checks and counts a record, and keeps its headers.
-    fn record(&mut self, RecordLine { key, value, headers }: RecordLine) -> Result<Record, String> {
+    fn record(
+        &mut self,
+        RecordLine { key, value, headers, .. }: RecordLine,
+    ) -> Result<Record, String> {
         if self.tally.counts.topics == 0 {
             return Err("a record before the first topic".to_owned());
         }
@@ -396,7 +480,8 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn close_collection(&mut self) {
-        self.pieces.extend(self.collection.take().into_iter().flat_map(CollectionBuilder::finish));
+        let collection = self.collection.take().filter(|_| !self.is_skipping);
+        self.pieces.extend(collection.into_iter().flat_map(CollectionBuilder::finish));
     }
 
     /// Checks the name of a collection or of a key that expires.

@@ -49,13 +49,13 @@ impl<R: BufRead> WholeKeys<R> {
             if self.after_keys.is_none() {
                 match self.reader.piece()? {
                     Some(Piece::String { key, value, expires_at }) => {
-                        self.accept(key, value, expires_at);
+                        self.accept(key, value, expires_at)?;
                     }
                     next @ (Some(Piece::Topic { .. }) | None) => self.after_keys = Some(next),
                     piece @ Some(_) => return Ok(piece),
                 }
             } else if let Some((key, header)) = self.headers.pop_first() {
-                self.assemble(key, &header);
+                self.reader.selected(key)?.into_iter().for_each(|key| self.assemble(key, &header));
             } else {
                 self.elements.clear();
                 return Ok(self.after_keys.take().flatten());
@@ -63,7 +63,12 @@ impl<R: BufRead> WholeKeys<R> {
         }
     }
 
-    fn accept(&mut self, name: Bytes, value: Bytes, expires_at: Option<u64>) {
+    fn accept(
+        &mut self,
+        name: Bytes,
+        value: Bytes,
+        expires_at: Option<u64>,
+    ) -> Result<(), DumpError> {
         match Row::of(&name) {
             Row::Element { id, part } => {
                 self.elements.entry(id).or_default().push((name.slice_ref(part), value));
@@ -73,10 +78,12 @@ impl<R: BufRead> WholeKeys<R> {
             }
             Row::Header { .. } | Row::Other => {}
             Row::String { .. } => {
-                self.ready.push_back(Piece::String { key: name, value, expires_at })
+                let key = self.reader.selected(name.clone())?;
+                self.ready.extend(key.map(|key| Piece::String { key, value, expires_at }));
             }
             Row::Trim { id, start } => self.trims.insert(id, start, &value),
         }
+        Ok(())
     }
 
     fn assemble(&mut self, key: Bytes, header: &Header) {

@@ -179,9 +179,9 @@ fn what_no_cluster_takes_is_refused_by_line() {
 /// memory.
 #[test]
 fn newer_and_endless_dumps_are_refused() {
-    let newer = br#"{"zmesh":{"version":5,"cluster":"zmesh","revision":7}}"#;
+    let newer = br#"{"zmesh":{"version":6,"cluster":"zmesh","revision":7}}"#;
     let newer = [&newer[..], b"\n"].concat();
-    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 5 })));
+    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 6 })));
     let mut endless = io::BufReader::new(io::repeat(b'x'));
     let error = Reader::new(&mut endless).unwrap_err();
     assert!(matches!(error, DumpError::Line { line: 1, .. }), "{error}");

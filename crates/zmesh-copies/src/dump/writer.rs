@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use super::line::{
     Blob, CollectionLine, CompactionLine, End, Line, LineTally, Pair, RecordLine, TopicLine,
-    checksum,
+    TopicPlace, checksum,
 };
 use super::piece::Piece;
 use super::subjects::DumpedIndex;
@@ -20,10 +20,13 @@ use crate::protocol::headers::Headers;
 #[derive(Debug)]
 pub struct Writer<W> {
     out: W,
+    version: u32,
     pub(super) tally: LineTally,
     checksum: u32,
     /// Whether the current topic has a subject index.
     is_indexed: bool,
+    /// If it has a place: the offset and the time that its next record need not state.
+    implied: Option<(u64, u64)>,
 }
 
 impl<W: Write> Writer<W> {
@@ -33,7 +36,14 @@ impl<W: Write> Writer<W> {
     ///
     /// Returns any error from `out`.
     pub fn new(out: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Self { out, tally: LineTally::default(), checksum: 0, is_indexed: false };
+        let mut writer = Self {
+            out,
+            version: header.version,
+            tally: LineTally::default(),
+            checksum: 0,
+            is_indexed: false,
+            implied: None,
+        };
         writer.line(&Line::Zmesh(header.clone()))?;
         Ok(writer)
     }
@@ -57,13 +67,12 @@ impl<W: Write> Writer<W> {
             Item::Key { key, value } => return self.write_string(key, value, None),
             Item::Record { key, value } => {
                 self.tally.counts.records += 1;
-                Line::Record(RecordLine {
-                    key: key.as_deref().map(Blob::of),
-                    value: Blob::of(value),
-                    headers: headers.clone(),
-                })
+                Line::Record(RecordLine::of(
+                    &Record { key: key.clone(), value: value.clone() },
+                    headers,
+                ))
             }
-            Item::Topic { name, options } => return self.start_topic(name, options, None),
+            Item::Topic { name, options } => return self.start_topic(name, options, None, None),
         };
         self.line(&line)
     }
@@ -91,6 +100,10 @@ impl<W: Write> Writer<W> {
         Ok((self.out, self.tally.counts))
     }
 
+    pub(super) fn version(&self) -> u32 {
+        self.version
+    }
+
     /// Writes a string. An expiry needs version 2.
     pub(super) fn write_string(
         &mut self,
@@ -116,15 +129,17 @@ impl<W: Write> Writer<W> {
         self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
     }
 
-    /// Starts a topic. A subject index needs version 4.
+    /// Starts a topic. A subject index needs version 4, and a place version 5.
     pub(super) fn start_topic(
         &mut self,
         name: &str,
         options: &TopicOptions,
         index: Option<&DumpedIndex>,
+        place: Option<TopicPlace>,
     ) -> io::Result<()> {
         self.tally.counts.topics += 1;
         self.is_indexed = index.is_some();
+        self.implied = place.as_ref().map(|it| (it.first, 0));
         // The limits of such a topic only repeat those of its index.
         let unlimited = TopicOptions { age: None, bytes: None, records: None, ..*options };
         let options = if self.is_indexed { &unlimited } else { options };
@@ -136,21 +151,31 @@ impl<W: Write> Writer<W> {
             record_bytes_max: options.record_bytes_max,
             compaction: options.compaction.map(CompactionLine::from),
             subjects: index.map(|index| index.line().into()),
+            place,
         }))
     }
 
     /// Writes a record of the current topic, with its offset and time if the topic has a subject
-    /// index.
+    /// index or a place.
     pub(super) fn write_stored(&mut self, stored: &Stored, headers: &Headers) -> io::Result<()> {
         self.tally.counts.records += 1;
-        let key = stored.record.key.as_deref().map(Blob::of);
-        let value = Blob::of(stored.value());
-        let record = RecordLine { key, value, headers: headers.clone() };
-        self.line(&if self.is_indexed {
-            Line::Indexed { offset: stored.offset, time: stored.timestamp, record }
-        } else {
-            Line::Record(record)
-        })
+        let Stored { offset, timestamp: time, .. } = *stored;
+        let mut record = RecordLine::of(&stored.record, headers);
+        if self.is_indexed {
+            return self.line(&Line::Indexed { offset, time, record });
+        }
+        if let Some(implied) = &mut self.implied {
+            record.offset = Some(offset).filter(|it| *it != implied.0);
+            record.time = Some(time).filter(|it| *it != implied.1);
+            *implied = (offset + 1, time);
+        }
+        self.line(&Line::Record(record))
+    }
+
+    /// Writes a record that a mirror holds for an offset of the current topic.
+    pub(super) fn write_held(&mut self, offset: u64, held: &WithHeaders) -> io::Result<()> {
+        let timestamp = self.implied.map_or(0, |(_, time)| time);
+        self.write_stored(&Stored { offset, timestamp, record: held.record.clone() }, &held.headers)
     }
 
     /// Writes a pending scheduled record of the current topic. It needs version 2.
@@ -161,10 +186,7 @@ impl<W: Write> Writer<W> {
         record: &WithHeaders,
     ) -> io::Result<()> {
         self.tally.counts.records += 1;
-        let WithHeaders { record: Record { key, value }, headers } = record;
-        let key = key.as_deref().map(Blob::of);
-        let value = Blob::of(value);
-        let record = RecordLine { key, value, headers: headers.clone() };
+        let record = RecordLine::of(&record.record, &record.headers);
         self.line(&Line::Scheduled { id, due, record })
     }
 

@@ -1,6 +1,6 @@
 //! Shell: Checks that a mirror makes before it changes the target, which may hold the only copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, ta
 use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
-use crate::log::{self, Log, PAGE_ROWS_MAX};
+use crate::log::{self, Log, PAGE_ROWS_MAX, TopicView};
 use crate::node::Node;
 use crate::replica::{Client, ClientError};
 
@@ -115,13 +115,18 @@ pub(super) async fn first_own(
 
 /// The topics of a cluster that are mirrored with it.
 pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
+    Ok(views(node).await?.into_keys().filter(|name| is_of_cluster(name)).collect())
+}
+
+/// All topics of a cluster.
+pub(super) async fn views(node: &Node) -> Result<BTreeMap<String, TopicView>, log::Error> {
     let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
-    let mut all = BTreeSet::new();
+    let mut all = BTreeMap::new();
     let mut after = String::new();
     loop {
         let page = log.topics("", &after, PAGE_ROWS_MAX).await?;
         let Some((last, _)) = page.last() else { return Ok(all) };
         after.clone_from(last);
-        all.extend(page.into_iter().map(|(name, _)| name).filter(|name| is_of_cluster(name)));
+        all.extend(page);
     }
 }

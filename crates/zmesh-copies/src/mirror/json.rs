@@ -24,6 +24,7 @@ impl Report {
             "kind": what.kind(), "name": what.name(), "state": self.state.name(),
             "position": position, "lag": lag, "silent_seconds": silent.as_secs(),
             "incomplete": self.is_incomplete, "lag_seconds": self.behind.map(|it| it.as_secs_f64()),
+            "lacks_space": self.lacks_space,
         })
     }
 }

@@ -241,7 +241,7 @@ async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undon
             // to the copy since. They belong in the restored topic.
             if let Some(copy) = &copy
                 && !is_promoted
-                && is_undone_standby(&store).await?
+                && undone_standby(&store).await?.is_some()
             {
                 let record = store.get(checkpoint::promoted_key(what)).await?;
                 let end = record.map_or(0, |it| Promoted::of(&it.value).end);
@@ -269,18 +269,23 @@ async fn is_of_standby(store: &Kv, what: &What) -> Result<bool, MirrorError> {
 
 /// Whether the data is no longer a mirror, for another reason than an undo.
 async fn is_promoted(store: &Kv, what: &What) -> Result<bool, MirrorError> {
-    Ok(match store.get(checkpoint::promoted_key(what)).await? {
-        Some(record) => !Promoted::of(&record.value).is_undo,
+    let record = store.get(checkpoint::promoted_key(what)).await?.map(|it| Promoted::of(&it.value));
+    // An older record was copied with the keys, and is about a promotion of the source.
+    let undone = undone_standby(store).await?;
+    let is_own = |it: &Promoted| undone.as_ref().is_none_or(|undone| it.told >= undone.told);
+    Ok(match record.filter(is_own) {
+        Some(record) => !record.is_undo,
         // The source lacked this topic, so it has no record of its own. The standby was ended by
         // the undo of another part.
-        None if is_undone_standby(store).await? => false,
+        None if undone.is_some() => false,
         None => !is_mirror(store, what).await?,
     })
 }
 
-async fn is_undone_standby(store: &Kv) -> Result<bool, kv::Error> {
+/// The record of the keys, if an undo has ended a standby.
+async fn undone_standby(store: &Kv) -> Result<Option<Promoted>, kv::Error> {
     let record = store.get(checkpoint::promoted_key(&all_keys())).await?;
-    Ok(record.map(|it| Promoted::of(&it.value)).is_some_and(|it| it.is_of_standby && it.is_undo))
+    Ok(record.map(|it| Promoted::of(&it.value)).filter(|it| it.is_of_standby && it.is_undo))
 }
 
 async fn is_mirror(store: &Kv, what: &What) -> Result<bool, MirrorError> {

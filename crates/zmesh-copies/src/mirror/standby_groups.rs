@@ -52,6 +52,11 @@ impl StandbyGroups {
         &self.0[group]
     }
 
+    /// The lowest feature level of the Raft groups.
+    pub(super) fn level(&self) -> u32 {
+        self.0.iter().map(Client::agreed_level).min().unwrap_or(0)
+    }
+
     /// The index of the client for a topic's Raft group, if the cluster has a log.
     pub(super) fn place_of(&self, topic: &str) -> Option<usize> {
         let count = u16::try_from(self.len() - 1).ok().filter(|count| *count > 0)?;

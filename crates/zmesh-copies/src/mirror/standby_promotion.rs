@@ -47,6 +47,10 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
     if is_undo {
         super::standby_policy::undo(target, &state.memo).await?;
     }
+    // This needs the records of the source's own promotion, which are overwritten below.
+    if note.replaces && note.is_whole && !is_undo {
+        super::duplicates::delete(target).await?;
+    }
     release(&groups, &state, is_undo).await?;
     let is_partial = !note.is_whole || verdicts.contains(&CopyVerdict::Full);
     let record = |position, end| Promoted {

@@ -53,6 +53,8 @@ pub struct Report {
     /// For a standby of a whole cluster, how long ago the source is last known to have had the
     /// standby's state. A promotion now would lose at most the writes of this period.
     pub behind: Option<Duration>,
+    /// Whether a standby cannot follow because its disk is full.
+    pub lacks_space: bool,
 }
 
 /// What a mirror is doing.
@@ -104,7 +106,8 @@ impl Report {
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
         let lag = status.lag.max(u64::from(state != State::Following || lacks_records));
-        Self { state, status: Status { lag, ..status }, is_incomplete: false, behind: None }
+        let status = Status { lag, ..status };
+        Self { state, status, is_incomplete: false, behind: None, lacks_space: false }
     }
 
     fn of_promoted(what: What, record: Promoted, now: u64) -> Self {
@@ -116,6 +119,7 @@ impl Report {
             status: Status { lag, ..status },
             is_incomplete,
             behind: None,
+            lacks_space: false,
         }
     }
 }

@@ -9,6 +9,7 @@
 
 pub(super) mod compare;
 mod follower;
+mod full_disk;
 pub(super) mod start;
 
 use super::MirrorError;

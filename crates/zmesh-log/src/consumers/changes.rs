@@ -17,14 +17,17 @@ impl GroupState {
         if policy.ordered_by_key != self.policy.ordered_by_key {
             return Err(Refusal::Differs);
         }
+        let is_lowered = options.tries_max < self.options.tries_max;
         self.options = options;
         self.policy = policy;
         // Every record that waits keeps one attempt, so that a change buries none.
         let cap = |tried: &mut DeliveryHistory, max: u32| tried.tries = tried.tries.min(max);
-        let delayed = self.delayed.values_mut().map(|it| &mut it.tried);
-        self.available.values_mut().chain(delayed).for_each(|it| cap(it, options.tries_max - 1));
-        let in_flight = self.in_flight.values_mut().map(|it| &mut it.tried);
-        self.dead.values_mut().chain(in_flight).for_each(|it| cap(it, options.tries_max));
+        if is_lowered {
+            self.available.change_all(|it| cap(it, options.tries_max - 1));
+            self.delayed.change_all(|it| cap(&mut it.tried, options.tries_max - 1));
+            self.dead.change_all(|it| cap(it, options.tries_max));
+            self.in_flight.values_mut().for_each(|it| cap(&mut it.tried, options.tries_max));
+        }
         Ok(())
     }
 
@@ -37,6 +40,7 @@ impl GroupState {
         moved.dead = self.dead.range(..next).map(|(offset, tried)| (*offset, *tried)).collect();
         moved.failures = self.failures.range(..next).map(|(at, it)| (*at, it.clone())).collect();
         moved.ahead = self.ahead;
+        moved.notes = self.notes.as_ref().map(|notes| notes.moved(&moved.dead).into());
         let placed = || KeyOrder::placed(moved.dead.keys().copied(), Vec::new(), &[]);
         moved.order = self.policy.ordered_by_key.then(placed);
         moved.deliveries = self.deliveries;
@@ -78,6 +82,7 @@ mod tests {
                 now: Some(index),
                 counts_revocations: true,
                 counts_gaps: true,
+                has_queues: true,
                 rows: None,
             };
             groups.apply_in(context, command, &mut Vec::new()).unwrap();

@@ -5,13 +5,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::cow::Map;
+
 /// A consumer group's view of the replicated clock.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct GroupClock {
     /// The log time of the last change.
     pub(super) now: u64,
-    /// The timers, each with the first log time at which it is due.
-    pub(super) queue: BTreeSet<(u64, GroupTimer)>,
+    /// The timeouts, each with the first log time at which it is due.
+    pub(super) timeouts: BTreeSet<(u64, GroupTimer)>,
+    /// The same for the delays, by offset. There may be millions.
+    pub(super) delays: Map<(u64, u64), ()>,
 }
 
 /// What a timer measures.
@@ -23,6 +27,33 @@ pub(super) enum GroupTimer {
     Delay(u64),
     /// The session timeout of the consumer with this id.
     Session(u64),
+}
+
+impl GroupClock {
+    pub(super) fn start(&mut self, time: u64, timer: GroupTimer) {
+        match timer {
+            GroupTimer::Delay(offset) => _ = self.delays.insert((time, offset), ()),
+            GroupTimer::Ack(_) | GroupTimer::Session(_) => _ = self.timeouts.insert((time, timer)),
+        }
+    }
+
+    pub(super) fn cancel(&mut self, time: u64, timer: GroupTimer) {
+        match timer {
+            GroupTimer::Delay(offset) => _ = self.delays.remove(&(time, offset)),
+            GroupTimer::Ack(_) | GroupTimer::Session(_) => _ = self.timeouts.remove(&(time, timer)),
+        }
+    }
+
+    /// The timer that is due first, with its time.
+    pub(super) fn first(&self) -> Option<(u64, GroupTimer)> {
+        let timeout = self.timeouts.first().copied();
+        if self.delays.is_empty() {
+            return timeout;
+        }
+        let delay =
+            self.delays.iter().next().map(|((time, at), ())| (*time, GroupTimer::Delay(*at)));
+        timeout.into_iter().chain(delay).min()
+    }
 }
 
 /// The first log time at which `duration` has certainly passed: a stamp is rounded down.

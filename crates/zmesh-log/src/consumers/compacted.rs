@@ -80,6 +80,7 @@ impl GroupState {
 
     fn count_skipped(&mut self, offset: u64) {
         self.add_skipped(1);
+        self.forget_attempt(offset);
         if let Some(order) = &mut self.order {
             order.skip(offset);
             self.revocations.contested.remove(&offset);

@@ -45,13 +45,22 @@ impl GroupState {
         self.advance_finished(offset);
     }
 
-    pub(super) fn fail(&mut self, command: &FailRecords, bounds: Bounds) -> Vec<Outcome> {
+    /// `tracebacks` is empty, or has an item for each delivery.
+    pub(super) fn fail(
+        &mut self,
+        command: &FailRecords,
+        tracebacks: &[String],
+        bounds: Bounds,
+    ) -> Vec<Outcome> {
         let FailRecords { member, buries, ref deliveries, .. } = *command;
         let verdict = if buries { Verdict::Bury } else { Verdict::Again { after: Duration::ZERO } };
         let settlements = Vec::from_iter(deliveries.iter().map(|it| it.settlement));
         let outcomes = self.settle(member, verdict, true, &settlements, bounds);
-        for (failed, _) in deliveries.iter().zip(&outcomes).filter(|it| *it.1 == Outcome::Done) {
-            self.note_failure(failed.settlement.offset, member, &failed.error);
+        for (at, failed) in
+            deliveries.iter().enumerate().filter(|it| outcomes[it.0] == Outcome::Done)
+        {
+            let traceback = tracebacks.get(at).map_or("", String::as_str);
+            self.note_failure(failed.settlement.offset, member, &failed.error, traceback);
         }
         outcomes
     }
@@ -80,7 +89,7 @@ impl GroupState {
 
     fn requeue_one(&mut self, offset: u64) -> Outcome {
         let Some(tried) = self.dead.remove(&offset) else { return Outcome::Stale };
-        if self.pending() >= u64::from(self.options.pending_max) {
+        if !self.has_room() {
             self.dead.insert(offset, tried);
             return Outcome::Full;
         }

@@ -5,17 +5,20 @@
 //!
 //! Invariant: every offset from the start position up to `next` is either done or in exactly one of
 //! `in_flight`, `available`, `delayed`, `dead` and `order`, so completed records use no memory.
-//! [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and
-//! `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
+//! [`GroupOptions::pending_max`] limits the records in flight, and the memory account the others;
+//! see [`GroupState::has_room`] for the exceptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::attempts::QueueNotes;
+use super::cancellations::Cancellations;
 use super::clock::{GroupClock, GroupTimer};
 use super::failure::JobFailure;
 use super::fields::GroupText;
-use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
+use super::offset_map::OffsetMap;
+use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX, PENDING_MAX};
 use super::order::KeyOrder;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
@@ -25,10 +28,15 @@ use super::wheel::Wheel;
 use crate::codec::Wire;
 use crate::subjects::IndexRows;
 
+/// The error of a delivery whose consumer has left or was replaced.
+const LEFT: &str = "the consumer left or was restarted";
+
 /// The id under which the outbox acknowledges. No consumer has it.
 pub(super) const RELAY: u64 = u64::MAX;
 /// The holder of the records that were taken without a session.
 pub(super) const ANYONE: u64 = 0;
+/// The most records that one fetch delivers or passes because they are cancelled.
+const FETCH_VISITS: usize = 16 * BATCH_MAX;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<GroupState>>;
@@ -45,9 +53,9 @@ pub(super) struct GroupState {
     /// The last delivery number, counted from 1. Each redelivery gets a new number.
     pub(super) deliveries: u64,
     pub(super) in_flight: BTreeMap<u64, InFlightRecord>,
-    pub(super) available: BTreeMap<u64, DeliveryHistory>,
-    pub(super) delayed: BTreeMap<u64, Delayed>,
-    pub(super) dead: BTreeMap<u64, DeliveryHistory>,
+    pub(super) available: OffsetMap<DeliveryHistory>,
+    pub(super) delayed: OffsetMap<Delayed>,
+    pub(super) dead: OffsetMap<DeliveryHistory>,
     /// The consumers by id, which is the log index of their join command.
     pub(super) members: BTreeMap<u64, GroupMember>,
     /// Present if the records are ordered by key.
@@ -65,7 +73,9 @@ pub(super) struct GroupState {
     pub(super) revocations: Revocations,
     /// Present once it takes [notes](super::job_notes): how far log time is ahead of the wall clocks.
     pub(super) ahead: Option<u64>,
-    pub(super) failures: BTreeMap<u64, Arc<JobFailure>>,
+    pub(super) failures: OffsetMap<Arc<JobFailure>>,
+    /// Present once it has been used at feature level 7.
+    pub(super) notes: Option<Box<QueueNotes>>,
     /// Set if the topic has a subject index.
     pub(super) selection: Option<Box<GroupSelection>>,
 }
@@ -137,9 +147,9 @@ impl GroupState {
             next: start,
             deliveries: 0,
             in_flight: BTreeMap::new(),
-            available: BTreeMap::new(),
-            delayed: BTreeMap::new(),
-            dead: BTreeMap::new(),
+            available: OffsetMap::default(),
+            delayed: OffsetMap::default(),
+            dead: OffsetMap::default(),
             members: BTreeMap::new(),
             order: policy.ordered_by_key.then(KeyOrder::default),
             clock: None,
@@ -149,13 +159,16 @@ impl GroupState {
             repeats: 0,
             revocations: Revocations::default(),
             ahead: None,
-            failures: BTreeMap::new(),
+            failures: OffsetMap::default(),
+            notes: None,
             selection: None,
         }
     }
 
     /// Adds a consumer with id `index`, replacing any consumer of the same name. The records of
     /// that one are available immediately, so that a restarted worker resumes where it stopped.
+    /// From feature level 7, those that have failed before wait for the backoff, because they may
+    /// be what crashes it.
     pub(super) fn join(&mut self, index: u64, name: &str) -> Result<(), Refusal> {
         let earlier = self.members.iter().find(|(_, member)| member.name == name);
         let earlier = earlier.map(|(id, _)| *id);
@@ -163,7 +176,12 @@ impl GroupState {
             return Err(Refusal::TooManyMembers);
         }
         if let Some(earlier) = earlier {
-            self.leave(earlier);
+            let delay = |group: &Self, tried: DeliveryHistory| {
+                let is_repeated = group.notes.is_some() && tried.tries > 1;
+                if is_repeated { group.backoff(tried) } else { Duration::ZERO }
+            };
+            self.remove_member(earlier, delay, LEFT);
+            self.stop_idle_wheels();
         }
         let time = self.start_timer(GroupTimer::Session(index), self.options.session_timeout);
         let member = GroupMember { name: name.to_owned(), time, in_flight: 0 };
@@ -175,7 +193,7 @@ impl GroupState {
 
     /// Removes a consumer, if present, and makes its records available.
     pub(super) fn leave(&mut self, member: u64) {
-        self.remove_member(member, |_, _| Duration::ZERO, "the consumer left or was restarted");
+        self.remove_member(member, |_, _| Duration::ZERO, LEFT);
         self.stop_idle_wheels();
     }
 
@@ -199,6 +217,7 @@ impl GroupState {
         bounds: Bounds,
         rows: Option<&IndexRows>,
         counts_revocations: bool,
+        cancellations: &Cancellations,
     ) -> Result<Vec<Delivered>, Refusal> {
         self.trim(bounds.first);
         self.keep_alive(member)?;
@@ -206,14 +225,21 @@ impl GroupState {
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
         let mut delivered = Vec::new();
         let mut from = 0;
-        while delivered.len() < limit.min(BATCH_MAX) {
+        for _ in 0..FETCH_VISITS {
+            if delivered.len() == limit.min(BATCH_MAX) {
+                break;
+            }
             let again = self.next_available(member, from);
             from = again.unwrap_or(u64::MAX);
             self.revocations
                 .contested
                 .extend(again.filter(|_| counts_revocations && self.order.is_some()));
             let Some(offset) = again.or_else(|| self.take_new(bounds, rows)) else { break };
-            delivered.push(self.deliver(member, offset));
+            if cancellations.contains(offset) {
+                self.drop_cancelled(offset);
+            } else {
+                delivered.push(self.deliver(member, offset));
+            }
         }
         self.stop_idle_wheels();
         Ok(delivered)
@@ -261,15 +287,16 @@ impl GroupState {
             self.take_in_flight(offset);
             skipped += 1;
         }
-        while let Some((&offset, _)) = self.delayed.first_key_value().filter(|it| *it.0 < first) {
+        while let Some(offset) = self.delayed.first().filter(|offset| *offset < first) {
             self.take_delayed(offset);
             skipped += 1;
         }
-        skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
+        skipped += self.available.cut(first) + self.dead.cut(first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
         // A subject index has reported each of its records.
         self.add_skipped(if self.selection.is_some() { 0 } else { skipped });
-        cut(&mut self.failures, first);
+        self.failures.cut(first);
+        self.notes.iter_mut().for_each(|notes| notes.trim(first));
         while self.revocations.contested.first().is_some_and(|offset| *offset < first) {
             self.revocations.contested.pop_first();
         }
@@ -337,8 +364,28 @@ impl GroupState {
         alive as u64 + (self.dead.len() as u64).saturating_sub(u64::from(self.options.dead_max))
     }
 
+    /// Whether the records that wait for a redelivery, and dead letters, leave the window to others.
+    ///
+    /// A window of one record is how a consumer group processes all records in order. JetStream's
+    /// consumers, which have no sessions, count as those of nats-server do.
+    pub(super) fn parks_records(&self) -> bool {
+        self.notes.is_some()
+            && self.options.pending_max > 1
+            && (self.selection.is_none() || !self.members.is_empty())
+    }
+
+    /// Whether a further record may be taken from the topic. A copy gets the position of an ordered
+    /// or filtered consumer group in one piece, which limits the records that it parks.
+    pub(super) fn has_room(&self) -> bool {
+        if !self.parks_records() {
+            return self.pending() < u64::from(self.options.pending_max);
+        }
+        self.order.is_none() && self.selection.is_none() || self.pending() < PENDING_MAX.into()
+    }
+
     /// The first record from offset `from` on that may be redelivered to this consumer.
     fn next_available(&self, member: u64, from: u64) -> Option<u64> {
+        self.available.first()?;
         let mut available = self.available.range(from..);
         let (offset, tried) = available.next()?;
         let is_held = |record: &InFlightRecord| record.member == member && record.tried.is_suspect;
@@ -349,7 +396,12 @@ impl GroupState {
     }
 
     pub(super) fn has_new(&self, bounds: Bounds) -> bool {
-        let is_there = match (&self.order, &self.selection) {
+        self.has_unread(bounds) && self.has_room()
+    }
+
+    /// Whether a record waits for its first delivery, and not for an earlier one of its key.
+    pub(super) fn has_unread(&self, bounds: Bounds) -> bool {
+        match (&self.order, &self.selection) {
             (None, None) => self.next.max(bounds.first) < bounds.next,
             (None, Some(selection)) => selection.waiting > 0,
             (Some(order), None) => order.has_ready(),
@@ -357,8 +409,7 @@ impl GroupState {
             (Some(order), Some(_)) => {
                 order.has_ready() || order.scans(self.next, bounds.next).next().is_some()
             }
-        };
-        is_there && self.pending() < u64::from(self.options.pending_max)
+        }
     }
 
     /// Takes the next record that was never delivered, if one may be.
@@ -379,7 +430,12 @@ impl GroupState {
     /// How many more records may be assigned to a consumer.
     fn capacity_of(&self, member: u64) -> u32 {
         let in_flight = self.members.get(&member).map_or(u32::MAX, |member| member.in_flight);
-        self.options.member_pending_max.saturating_sub(in_flight)
+        let capacity = self.options.member_pending_max.saturating_sub(in_flight);
+        if !self.parks_records() {
+            return capacity;
+        }
+        let all = u32::try_from(self.in_flight.len()).unwrap_or(u32::MAX);
+        capacity.min(self.options.pending_max.saturating_sub(all))
     }
 
     /// Assigns a record that is available or new.
@@ -446,7 +502,14 @@ impl GroupState {
                 self.available.insert(offset, tried);
             }
         }
-        self.note_failure(offset, record.member, "the consumer rejected it without a reason");
+        if matches!(verdict, Verdict::Again { .. } | Verdict::Bury) {
+            self.note_failure(
+                offset,
+                record.member,
+                "the consumer rejected it without a reason",
+                "",
+            );
+        }
         Outcome::Done
     }
 
@@ -467,6 +530,7 @@ impl GroupState {
 
     /// Removes a record that was delivered, whatever its state.
     pub(super) fn withdraw(&mut self, offset: u64) -> Option<DeliveryHistory> {
+        self.forget_attempt(offset);
         self.take_in_flight(offset)
             .or_else(|| self.available.remove(&offset))
             .or_else(|| self.take_delayed(offset))
@@ -487,6 +551,7 @@ impl GroupState {
     /// Like [`finish`](Self::finish), but the topic's retention does not count the record as processed.
     pub(super) fn release_key(&mut self, offset: u64) {
         self.advance_finished(offset);
+        self.forget_attempt(offset);
         if let Some(order) = &mut self.order {
             order.finish(offset);
             self.revocations.contested.remove(&offset);
@@ -507,9 +572,10 @@ impl GroupState {
         for (offset, tried) in assigned {
             self.take_in_flight(offset);
             self.abandon(offset, tried, delay(self, tried));
-            self.note_failure(offset, member, reason);
+            self.note_failure(offset, member, reason, "");
         }
         self.members.remove(&member);
+        self.notes.iter_mut().for_each(|notes| notes.stops.retain(|(id, _)| *id != member));
         if let Some((selection, clock)) = self.selection.as_mut().zip(self.clock.as_ref()) {
             selection.active_at = clock.now;
         }
@@ -531,13 +597,4 @@ impl GroupState {
         self.cancel_timer(GroupTimer::Delay(offset), record.time);
         Some(record.tried)
     }
-}
-
-/// Removes the entries below `first` and returns their number.
-fn cut<T>(records: &mut BTreeMap<u64, T>, first: u64) -> u64 {
-    let before = records.len();
-    while let Some(oldest) = records.first_entry().filter(|oldest| *oldest.key() < first) {
-        oldest.remove();
-    }
-    (before - records.len()) as u64
 }

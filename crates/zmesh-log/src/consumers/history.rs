@@ -63,7 +63,10 @@ impl Groups {
         it.finished_deliveries = finished_deliveries.min(deliveries);
         it.finished_end = finished_end.min(it.delivered_end);
         // A position has the backlog among its open offsets.
-        it.backlog.extend(group.available.split_off(&it.delivered_end).into_keys());
+        for offset in Vec::from_iter(group.available.range(it.delivered_end..).map(|it| *it.0)) {
+            group.available.remove(&offset);
+            it.backlog.insert(offset);
+        }
         it.is_counted = false;
         group.deliveries = deliveries.max((group.available.len() + group.dead.len() > 0).into());
         for UnfinishedDelivery { offset, tries, last, first } in unfinished {

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
-use super::failure::{JobFailure, JobState, OldestJobs};
+use super::failure::{JobFailure, OldestJobs, RecordState};
 use super::group::GroupState;
 use super::order::KeyOrder;
 use super::{BATCH_MAX, Bounds, Groups, Refusal};
+use crate::log::jobs::FailedAttempt;
 
 impl GroupState {
     /// The time in milliseconds since the Unix epoch, if the consumer group takes notes.
@@ -15,17 +16,26 @@ impl GroupState {
         Some(self.clock.as_ref()?.now.saturating_sub(self.ahead?))
     }
 
-    /// Notes the failure of a consumer, if that has made its record a dead letter.
-    pub(super) fn note_failure(&mut self, offset: u64, member: u64, error: &str) {
-        if let Some(time) = self.wall().filter(|_| self.dead.contains_key(&offset)) {
-            let consumer = self.members.get(&member).map_or("", |it| &it.name);
-            self.failures.insert(offset, JobFailure::new(error, consumer, time).into());
+    /// Notes the failure of a consumer's attempt.
+    pub(super) fn note_failure(&mut self, offset: u64, member: u64, error: &str, traceback: &str) {
+        let Some(time) = self.wall().filter(|_| self.last_delivery(offset).is_some()) else {
+            return;
+        };
+        let consumer = self.members.get(&member).map_or("", |it| &it.name);
+        let failure = JobFailure::new(error, consumer, time);
+        if self.dead.contains_key(&offset) {
+            self.failures.insert(offset, failure.clone().into());
+        }
+        if let Some(notes) = &mut self.notes {
+            notes.add(offset, FailedAttempt { failure, traceback: traceback.to_owned() });
         }
     }
 
     pub(super) fn restore_failures(&mut self, failures: &[(u64, JobFailure)]) {
-        for (offset, failure) in failures.iter().filter(|it| self.dead.contains_key(&it.0)) {
-            self.failures.entry(*offset).or_insert_with(|| failure.clone().into());
+        for (offset, failure) in failures {
+            if self.dead.contains_key(offset) && !self.failures.contains_key(offset) {
+                self.failures.insert(*offset, failure.clone().into());
+            }
         }
     }
 
@@ -38,9 +48,12 @@ impl GroupState {
 
 impl Groups {
     /// Has a consumer group take notes. Log time is `ahead` of the wall clocks.
-    pub(crate) fn take_notes(&mut self, name: &str, ahead: u64) {
+    pub(crate) fn take_notes(&mut self, name: &str, ahead: u64, has_queues: bool) {
         if let Some(mut group) = self.groups.get_mut(name) {
             group.ahead = Some(ahead);
+            if has_queues {
+                group.notes.get_or_insert_default();
+            }
         }
     }
 
@@ -80,19 +93,21 @@ impl Groups {
         self.groups.iter().map(oldest).collect()
     }
 
-    pub(crate) fn job_state(&self, offset: u64, bounds: Bounds) -> JobState {
+    pub(crate) fn job_state(&self, offset: u64, bounds: Bounds) -> RecordState {
         let is_dead = |it: &&Arc<GroupState>| it.dead.contains_key(&offset);
         let is_over = |it| is_dead(&it) || it.has_finished(offset);
         let is_retained = (bounds.first..bounds.next).contains(&offset);
         if is_retained && (self.is_empty() || !self.groups.values().all(is_over)) {
             return if self.groups.len() > 1 {
-                JobState::PartlyUnfinished
+                RecordState::PartlyUnfinished
             } else {
-                JobState::Unfinished
+                RecordState::Unfinished
             };
         }
-        self.groups.values().find(is_dead).map_or(JobState::Finished, |group| {
-            JobState::Dead(group.failures.get(&offset).map(|it| (**it).clone()).unwrap_or_default())
+        self.groups.values().find(is_dead).map_or(RecordState::Finished, |group| {
+            RecordState::Dead(
+                group.failures.get(&offset).map(|it| (**it).clone()).unwrap_or_default(),
+            )
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::log::record::{self, InvalidRecord};
 use crate::position::hash;
 
 /// The hash that stands for a record without a key.
-pub(super) const NO_KEY: u64 = 0;
+pub(crate) const NO_KEY: u64 = 0;
 /// The maximum number of records per scan.
 pub(crate) const SCAN_RECORDS_MAX: usize = 4_096;
 

@@ -48,10 +48,11 @@ impl GroupState {
     /// Converts the delays from rounds to log time, and stops the wheels for good.
     pub(super) fn leave_wheels(&mut self, now: u64) {
         let step = WheelKind::Deliveries.step(self.options.ack_timeout);
-        for delayed in self.delayed.values_mut() {
-            let rounds = delayed.time.saturating_sub(self.delivery_wheel.round);
+        let round = self.delivery_wheel.round;
+        self.delayed.change_all(|delayed| {
+            let rounds = delayed.time.saturating_sub(round);
             delayed.time = due(now, step.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX)));
-        }
+        });
         self.delivery_wheel = Wheel::default();
         self.member_wheel = Wheel::default();
     }

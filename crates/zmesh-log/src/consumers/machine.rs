@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::attempts::QueueNotes;
+use super::cancellations::Cancellations;
 use super::command::row_of;
 use super::group::GroupState;
 use super::keys::ScannedKeys;
@@ -14,8 +16,8 @@ use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
 use super::roster::{GroupGuard, GroupRoster};
 use super::table::{
-    ConsumerCommand, FetchRecords, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
-    TurnWheel,
+    ConsumerCommand, FailJobs, FetchRecords, PostponeRecords, RetryRecords, SettleRecords,
+    SkipRecords, TurnWheel,
 };
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
@@ -23,6 +25,7 @@ use super::{
     Verdict, snapshot,
 };
 use crate::codec::{Encoding, Row};
+use crate::log::ancestry::TopicAncestor;
 use crate::log::batch::Batch;
 use crate::replica::InvalidSnapshot;
 use crate::subjects::IndexRows;
@@ -37,6 +40,9 @@ pub struct Groups {
     pub(super) paused: BTreeSet<String>,
     /// The last [`GROUPS_MAX`] names that were deleted, oldest first.
     pub(super) deleted: Vec<String>,
+    pub(super) cancellations: Cancellations,
+    /// The topics whose bookmarks are positions in this one too.
+    pub(crate) ancestors: Vec<TopicAncestor>,
 }
 
 /// The circumstances in which a command is applied.
@@ -51,6 +57,8 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) counts_revocations: bool,
     /// Whether the offsets without a record count as skipped.
     pub(crate) counts_gaps: bool,
+    /// Whether the members have agreed on feature level 7.
+    pub(crate) has_queues: bool,
 }
 
 impl Groups {
@@ -71,7 +79,10 @@ impl Groups {
 
     /// Whether there is nothing to store.
     pub(crate) fn is_blank(&self) -> bool {
-        self.groups.is_empty() && self.deleted.is_empty()
+        self.groups.is_empty()
+            && self.deleted.is_empty()
+            && self.cancellations.sweep.is_none()
+            && self.ancestors.is_empty()
     }
 
     /// Keeps the polls of stateless consumers from recreating a consumer group.
@@ -106,7 +117,14 @@ impl Groups {
             let unfinished = it.in_flight.len() + it.available.len() + it.delayed.len();
             unfinished + it.dead.len() + it.order.as_ref().map_or(0, KeyOrder::tracked)
         });
-        (groups().map(|it| it.members.len()).sum::<usize>() as u64, tracked.sum::<usize>() as u64)
+        let Cancellations { jobs, offsets, .. } = &self.cancellations;
+        let tracked = tracked.sum::<usize>() + jobs.len() + offsets.len();
+        (groups().map(|it| it.members.len()).sum::<usize>() as u64, tracked as u64)
+    }
+
+    /// The memory of the failed attempts.
+    pub(crate) fn attempt_bytes(&self) -> u64 {
+        self.groups.values().flat_map(|it| &it.notes).map(|notes| notes.bytes as u64).sum()
     }
 
     /// The most records that a fetch adds to those of its consumer group. It counts for nothing if
@@ -134,6 +152,7 @@ impl Groups {
             now: None,
             counts_revocations: false,
             counts_gaps: true,
+            has_queues: false,
             rows: None,
         };
         let response = self.apply_in(context, &row_of(command.clone()), alarms);
@@ -158,7 +177,11 @@ impl Groups {
     /// consumer group. Consumer ids can: an id is the log index of the join, so it is lower than
     /// the id of any consumer group created later.
     pub(crate) fn refuse_former(&self, command: &ConsumerCommand) -> Option<Bytes> {
-        let (group, member, count) = if let ConsumerCommand::FailRecords(it) = command {
+        let (group, member, count) = if let ConsumerCommand::FailRecords(it)
+        | ConsumerCommand::FailJobs(FailJobs {
+            fail: it, ..
+        }) = command
+        {
             (&it.group, &it.member, it.deliveries.len())
         } else if let ConsumerCommand::RetryRecords(RetryRecords { group, member, deliveries })
         | ConsumerCommand::PostponeRecords(PostponeRecords {
@@ -333,7 +356,8 @@ impl Groups {
 
     /// When the first timer on the clock is due.
     pub(crate) fn next_timer(&self) -> Option<u64> {
-        self.groups.summary().timers.least()
+        let sweep = self.cancellations.sweep.map(|it| it.due);
+        self.groups.summary().timers.least().into_iter().chain(sweep).min()
     }
 
     /// Runs timers that are due at log time `now`, in a topic that begins at `first`.
@@ -362,13 +386,10 @@ impl Groups {
 
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
-        snapshot::with_selections(
-            &self.groups,
-            snapshot::with_notes(
-                &self.groups,
-                snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()]),
-            ),
-        )
+        let groups = &self.groups;
+        let marked = snapshot::encode_all(groups, &[self.paused(), self.deleted.clone()]);
+        let selected = snapshot::with_selections(groups, snapshot::with_notes(groups, marked));
+        snapshot::with_queues(self, selected)
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -377,8 +398,7 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        let (groups, [paused, deleted]) = snapshot::decode_selected(bytes)?;
-        Ok(Self { groups: groups.into(), paused: paused.into_iter().collect(), deleted })
+        snapshot::decode_queued(bytes)
     }
 
     #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
@@ -407,8 +427,11 @@ impl Groups {
             ConsumerCommand::DropDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.drop_dead(&it.offsets)))
             }
+            ConsumerCommand::FailJobs(it) => {
+                respond(it, || Ok(self.group(name, now)?.fail(&it.fail, &it.tracebacks, bounds)))
+            }
             ConsumerCommand::FailRecords(it) => {
-                respond(it, || Ok(self.group(name, now)?.fail(it, bounds)))
+                respond(it, || Ok(self.group(name, now)?.fail(it, &[], bounds)))
             }
             ConsumerCommand::FetchJobs(it) => respond(it, || self.fetch(context, &it.fetch)),
             ConsumerCommand::FetchRecords(it) => respond(it, || Ok(self.fetch(context, it)?.0)),
@@ -430,6 +453,7 @@ impl Groups {
                 self.note_deleted(name);
                 Ok(())
             }),
+            ConsumerCommand::NoteStop(it) => respond(it, || self.group(name, now)?.note_stop(it)),
             ConsumerCommand::PauseGroup(it) => respond(it, || self.pause(name, it.is_paused)),
             ConsumerCommand::PostponeRecords(it) => {
                 respond(it, || Ok(self.group(name, now)?.postpone(it, bounds)))
@@ -487,13 +511,15 @@ impl Groups {
         fetch: &FetchRecords,
     ) -> Result<(Vec<Delivered>, Option<u64>), Refusal> {
         let max = if self.is_paused(&fetch.group) { 0 } else { fetch.max };
-        let mut group = self.group(&fetch.group, context.now)?;
+        let mut group = self.groups.get_mut(&fetch.group).ok_or(Refusal::NoGroup)?;
+        context.now.into_iter().for_each(|now| group.set_time(now));
         let delivered = group.fetch(
             fetch.member,
             max,
             context.bounds,
             context.rows,
             context.counts_revocations,
+            &self.cancellations,
         )?;
         Ok((delivered, group.count_revocations()))
     }
@@ -550,8 +576,12 @@ impl Groups {
             Some(_) => Err(Refusal::Differs),
             None if self.is_full() => Err(Refusal::TooManyGroups),
             None => {
-                let group =
-                    GroupState::new(context.index, options, policy, start.resolve(context.bounds));
+                let next = start.resolve(context.bounds);
+                let mut group = GroupState::new(context.index, options, policy, next);
+                let start =
+                    if next > context.bounds.first && context.rows.is_none() { next } else { 0 };
+                let notes = || QueueNotes { start, ..QueueNotes::default() }.into();
+                group.notes = context.has_queues.then(notes);
                 self.groups.insert(name.to_owned(), group);
                 Ok(())
             }

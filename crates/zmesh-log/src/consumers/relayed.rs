@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::group::{GroupState, RELAY};
+use super::group::{DeliveryHistory, GroupState, RELAY};
 use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
 
 impl Groups {
@@ -81,11 +81,15 @@ impl Groups {
 
 impl GroupState {
     pub(super) fn last_delivery(&self, offset: u64) -> Option<u64> {
-        let tried = (self.in_flight.get(&offset).map(|it| &it.tried))
+        self.history(offset).map(|tried| tried.delivery)
+    }
+
+    /// The history of a record that was delivered and is not done.
+    pub(super) fn history(&self, offset: u64) -> Option<&DeliveryHistory> {
+        (self.in_flight.get(&offset).map(|it| &it.tried))
             .or_else(|| self.delayed.get(&offset).map(|it| &it.tried))
             .or_else(|| self.available.get(&offset))
-            .or_else(|| self.dead.get(&offset));
-        tried.map(|tried| tried.delivery)
+            .or_else(|| self.dead.get(&offset))
     }
 
     /// Some offsets in the range that may still be delivered, including the lowest and the highest.

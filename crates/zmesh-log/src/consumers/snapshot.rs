@@ -1,6 +1,9 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
+//! queued     6 u8 | ancestor list | cancellations | queue notes list, by name | the rest   if any has items
+//! cancellations  sweep, optional | list of key u64 and cancellation | list of id u64 and offset u64
+//! queue notes    name text | start u64 | list of offset u64 and attempt | list of member u64 and reason
 //! selected   5 u8 | selection list, by name | noted, marked or groups              with a subject index
 //! noted      4 u8 | notes list | marked or groups                                  if the list has items
 //! notes      name text | ahead u64 | list of each delivery's start u64 | list of offset u64 and failure
@@ -26,11 +29,14 @@
 //! Equal states produce equal bytes: the version is 2 only if a consumer group uses the clock, has
 //! a policy or has repeats.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::Groups;
+use super::attempts::QueueNotes;
+use super::cancellations::Cancellations;
 use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::group::Revocations;
@@ -41,6 +47,8 @@ use super::policy::GroupPolicy;
 use super::selection::GroupSelection;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
+use crate::log::ancestry::TopicAncestor;
+use crate::log::jobs::{FailedAttempt, StopReason};
 use crate::position::are_valid_with_index;
 use crate::replica::InvalidSnapshot;
 
@@ -53,9 +61,77 @@ const POLICY_VERSION: u8 = 2;
 const MARKED_VERSION: u8 = 3;
 const NOTED_VERSION: u8 = 4;
 const SELECTED_VERSION: u8 = 5;
+const QUEUED_VERSION: u8 = 6;
 
 /// The names of the paused consumer groups, and of the deleted ones.
 type MarkedNames = [Vec<String>; 2];
+
+/// Puts the state of feature level 7 before the rest of a snapshot.
+pub(super) fn with_queues(all: &Groups, rest: Bytes) -> Bytes {
+    let Groups { groups, cancellations, ancestors, .. } = all;
+    let noted =
+        Vec::from_iter(groups.iter().filter_map(|(name, it)| Some((name, it.notes.as_ref()?))));
+    if noted.is_empty() && cancellations.sweep.is_none() && ancestors.is_empty() {
+        return rest;
+    }
+    let mut out = BytesMut::from(&[QUEUED_VERSION][..]);
+    ancestors.write(&mut out);
+    cancellations.sweep.write(&mut out);
+    put_map(&mut out, cancellations.jobs.iter());
+    put_map(&mut out, cancellations.offsets.iter());
+    out.put_list(&noted, |out, (name, notes)| {
+        GroupText::write(name, out);
+        notes.start.write(out);
+        put_map(out, notes.attempts.iter().map(|(offset, it)| (offset, &**it)));
+        put_map(out, notes.stops.iter().map(|(member, reason)| (member, reason)));
+    });
+    out.extend_from_slice(&rest);
+    out.freeze()
+}
+
+pub(super) fn decode_queued(bytes: &[u8]) -> Result<Groups, InvalidSnapshot> {
+    let whole = |groups: GroupMap, [paused, deleted]: MarkedNames| Groups {
+        groups: groups.into(),
+        paused: paused.into_iter().collect(),
+        deleted,
+        ..Groups::default()
+    };
+    let Some(rest) = bytes.strip_prefix(&[QUEUED_VERSION]) else {
+        return decode_selected(bytes).map(|(groups, marked)| whole(groups, marked));
+    };
+    let invalid =
+        || InvalidSnapshot::new("the ancestors, cancellations or failed attempts are invalid");
+    let mut input = Bytes::copy_from_slice(rest);
+    let ancestors = Vec::<TopicAncestor>::read(&mut input).map_err(|Malformed| invalid())?;
+    let cancellations = read_cancellations(&mut input).map_err(|Malformed| invalid())?;
+    let noted = input.list(|it| Ok((GroupText::read(it)?, read_queue_notes(it)?)));
+    let noted = noted.ok().filter(|it| it.is_sorted_by(|one, other| one.0 < other.0));
+    let is_needed = cancellations.sweep.is_some() || !ancestors.is_empty();
+    let (mut groups, marked) = decode_selected(&input)?;
+    for (name, notes) in noted.filter(|it| is_needed || !it.is_empty()).ok_or_else(invalid)? {
+        Arc::make_mut(groups.get_mut(&name).ok_or_else(invalid)?).notes = Some(notes.into());
+    }
+    Ok(Groups { cancellations, ancestors, ..whole(groups, marked) })
+}
+
+fn read_cancellations(input: &mut Bytes) -> Result<Cancellations, Malformed> {
+    let sweep = Option::read(input)?;
+    let it = Cancellations { sweep, jobs: read_map(input)?, offsets: read_map(input)? };
+    (sweep.is_some() || it == Cancellations::default()).then_some(it).ok_or(Malformed)
+}
+
+fn read_queue_notes(input: &mut Bytes) -> Result<QueueNotes, Malformed> {
+    let start = input.u64()?;
+    let attempts: Vec<(u64, FailedAttempt)> = read_map(input)?;
+    let attempts = attempts.into_iter().map(|(offset, it)| (offset, it.into())).collect();
+    let stops = input.list(|it| Ok((it.u64()?, StopReason::read(it)?)))?;
+    if !stops.is_sorted_by(|one, other| one < other) {
+        return Err(Malformed);
+    }
+    let mut notes = QueueNotes { start, attempts, bytes: 0, stops: stops.into_iter().collect() };
+    notes.recount();
+    Ok(notes)
+}
 
 pub(super) fn with_selections(groups: &GroupMap, rest: Bytes) -> Bytes {
     let selected =
@@ -72,7 +148,7 @@ pub(super) fn with_selections(groups: &GroupMap, rest: Bytes) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode_selected(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
+fn decode_selected(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
     let Some(rest) = bytes.strip_prefix(&[SELECTED_VERSION]) else { return decode_noted(bytes) };
     let invalid = || InvalidSnapshot::new("the filter of a consumer group is invalid");
     let mut input = Bytes::copy_from_slice(rest);
@@ -97,10 +173,7 @@ pub(super) fn with_notes(groups: &GroupMap, rest: Bytes) -> Bytes {
         GroupText::write(name, out);
         ahead.write(out);
         Vec::from_iter(group.in_flight.values().map(|it| it.since)).write(out);
-        out.put_list(&Vec::from_iter(&group.failures), |out, (offset, failure)| {
-            offset.write(out);
-            failure.write(out);
-        });
+        put_map(out, group.failures.iter().map(|(offset, it)| (offset, &**it)));
     });
     out.extend_from_slice(&rest);
     out.freeze()
@@ -111,7 +184,12 @@ fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot
     let invalid = || InvalidSnapshot::new("the notes of a consumer group are invalid");
     let mut input = Bytes::copy_from_slice(rest);
     let noted = input.list(|it| {
-        Ok((GroupText::read(it)?, it.u64()?, it.list(Reader::u64)?, read_map::<JobFailure>(it)?))
+        Ok((
+            GroupText::read(it)?,
+            it.u64()?,
+            it.list(Reader::u64)?,
+            read_map::<JobFailure, Vec<_>>(it)?,
+        ))
     });
     let noted = noted.ok().filter(|it| !it.is_empty() && it.is_sorted_by(|a, b| a.0 < b.0));
     let noted = noted.ok_or_else(invalid)?;
@@ -119,7 +197,7 @@ fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot
     for (name, ahead, starts, failures) in noted {
         let group = groups.get_mut(&name).map(Arc::make_mut).ok_or_else(invalid)?;
         if starts.len() != group.in_flight.len()
-            || !failures.keys().all(|it| group.dead.contains_key(it))
+            || !failures.iter().all(|it| group.dead.contains_key(&it.0))
         {
             return Err(invalid());
         }
@@ -235,7 +313,7 @@ fn read_policy(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malforme
     }
     group.policy = Wire::read(input)?;
     group.repeats = input.u64()?;
-    for (offset, ()) in read_map::<()>(input)? {
+    for (offset, ()) in read_map::<(), Vec<_>>(input)? {
         let tried = (group.in_flight.get_mut(&offset).map(|it| &mut it.tried))
             .or_else(|| group.delayed.get_mut(&offset).map(|it| &mut it.tried))
             .or_else(|| group.available.get_mut(&offset));
@@ -251,7 +329,8 @@ fn read_policy(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malforme
 fn suspects(group: &GroupState) -> Vec<u64> {
     let in_flight = group.in_flight.iter().map(|(offset, it)| (offset, &it.tried));
     let delayed = group.delayed.iter().map(|(offset, it)| (offset, &it.tried));
-    let suspects = in_flight.chain(delayed).chain(&group.available).filter(|it| it.1.is_suspect);
+    let suspects =
+        in_flight.chain(delayed).chain(group.available.iter()).filter(|it| it.1.is_suspect);
     let mut offsets = Vec::from_iter(suspects.map(|(offset, _)| *offset));
     offsets.sort_unstable();
     offsets
@@ -273,14 +352,14 @@ fn put_group(out: &mut BytesMut, name: &String, group: &GroupState) {
     [group.next, group.deliveries].write(out);
     [group.delivery_wheel, group.member_wheel].write(out);
     group.counts.write(out);
-    put_map(out, &group.members);
-    put_map(out, &group.in_flight);
-    put_map(out, &group.available);
-    put_map(out, &group.delayed);
-    put_map(out, &group.dead);
+    put_map(out, group.members.iter());
+    put_map(out, group.in_flight.iter());
+    put_map(out, group.available.iter());
+    put_map(out, group.delayed.iter());
+    put_map(out, group.dead.iter());
 }
 
-fn put_map(out: &mut BytesMut, map: &BTreeMap<u64, impl Wire>) {
+fn put_map<'a>(out: &mut BytesMut, map: impl Iterator<Item = (&'a u64, &'a (impl Wire + 'a))>) {
     out.put_list(&Vec::from_iter(map), |out, (key, value)| {
         key.write(out);
         value.write(out);
@@ -311,7 +390,11 @@ fn read_group(input: &mut Bytes, version: u8) -> Result<(String, GroupState), Ma
 }
 
 /// Reads a map whose keys must be in ascending order.
-fn read_map<T: Wire<Error = Malformed>>(input: &mut Bytes) -> Result<BTreeMap<u64, T>, Malformed> {
+fn read_map<T, M>(input: &mut Bytes) -> Result<M, Malformed>
+where
+    T: Wire<Error = Malformed>,
+    M: FromIterator<(u64, T)>,
+{
     let items = input.list(|input| Ok((input.u64()?, T::read(input)?)))?;
     let in_order = items.windows(2).all(|pair| pair[0].0 < pair[1].0);
     if in_order { Ok(items.into_iter().collect()) } else { Err(Malformed) }
@@ -324,13 +407,13 @@ fn is_consistent(group: &GroupState) -> bool {
     let are_known = delivered(group).iter().chain([&group.next]).is_sorted_by(|a, b| a < b);
 
     let with_members = in_flight.values().map(|record| &record.tried);
-    let waiting = available.values().chain(delayed.values().map(|record| &record.tried));
-    let tried = with_members.clone().chain(waiting.clone()).chain(dead.values());
+    let waiting = || available.values().chain(delayed.values().map(|record| &record.tried));
+    let tried = with_members.clone().chain(waiting()).chain(dead.values());
     let are_numbered = tried.into_iter().all(|tried| {
         tried.tries <= options.tries_max && (1..=group.deliveries).contains(&tried.delivery)
     });
     let are_tried = with_members.clone().all(|tried| tried.tries > 0);
-    let may_be_tried = waiting.into_iter().all(|tried| tried.tries < options.tries_max);
+    let may_be_tried = waiting().all(|tried| tried.tries < options.tries_max);
     let wheels = [group.delivery_wheel.round, group.member_wheel.round];
     // A mirror may have any offsets, so neither the position nor the skipped offsets have a bound.
     let [counts @ .., _skipped] = group.counts.numbers();

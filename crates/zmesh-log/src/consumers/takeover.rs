@@ -17,6 +17,7 @@ impl Groups {
     /// Continues at log time `now`, which is `shift` ahead of the source's. The consumers stay with the
     /// source. Their records are not at fault, so those lose no attempt.
     pub(crate) fn take_over(&mut self, now: u64, shift: i64) {
+        self.cancellations.resume(now);
         self.groups.change_all(|_, group| {
             for (offset, mut record) in std::mem::take(&mut group.in_flight) {
                 record.tried.tries -= 1;
@@ -25,10 +26,11 @@ impl Groups {
             group.members.clear();
             // A standby gets only the records that have rows.
             group.skip_replaced(|_| true);
-            group
-                .delayed
-                .values_mut()
-                .for_each(|it| it.time = it.time.saturating_add_signed(shift));
+            group.delayed.change_all(|it| it.time = it.time.saturating_add_signed(shift));
+            if group.clock.is_some() {
+                group.queue_timers(now);
+            }
+            group.notes.iter_mut().for_each(|notes| notes.stops.clear());
             group.restart_timeouts(now);
         });
     }

@@ -18,18 +18,20 @@ struct Topic {
     /// Log time, once there is a clock.
     now: Option<u64>,
     changes: Vec<AlarmChange>,
+    /// Whether the cluster has feature level 7.
+    has_queues: bool,
 }
 
 impl Topic {
     fn new(records: u64, options: GroupOptions) -> Self {
-        Self { now: Some(1), ..Self::without_clock(records, options) }
+        Self { now: Some(1), has_queues: true, ..Self::without_clock(records, options) }
     }
 
     /// A topic at feature levels 1 to 3.
     fn without_clock(records: u64, options: GroupOptions) -> Self {
         let bounds = Bounds { first: 0, next: records };
-        let mut topic =
-            Self { groups: Groups::new(), bounds, index: 0, now: None, changes: Vec::new() };
+        let (groups, changes) = Default::default();
+        let mut topic = Self { groups, bounds, index: 0, now: None, changes, has_queues: false };
         let create = GroupCommand::Create { group: g(), start: Start::First, options };
         assert_eq!(topic.apply(create), GroupResponse::Done);
         topic
@@ -44,9 +46,13 @@ impl Topic {
             now,
             counts_revocations: true,
             counts_gaps: true,
+            has_queues: self.has_queues,
             rows: None,
         };
         let command = command::row_of(command);
+        if self.has_queues {
+            self.groups.take_notes(&g(), 0, true);
+        }
         let response = self.groups.apply_in(context, &command, &mut self.changes);
         response.map(|response| GroupResponse::decode(&response).unwrap()).into()
     }
@@ -240,6 +246,7 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
         now: Some(1),
         counts_revocations: true,
         counts_gaps: true,
+        has_queues: true,
         rows: None,
     };
     topic.groups.apply_in(context, &command, &mut topic.changes).unwrap();
@@ -249,11 +256,23 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
     assert_eq!(tries(&topic.fetch(a, 9)), [(999, 1)]);
 }
 
-/// Unhandled dead letters are never discarded: the consumer group stalls instead.
+#[test]
+fn dead_letters_and_retries_leave_the_window_to_other_records() {
+    let mut topic = Topic::new(10, GroupOptions { pending_max: 2, dead_max: 1, ..options() });
+    let a = topic.join("a");
+    let later = Verdict::Again { after: Duration::from_secs(60) };
+    for verdict in [Verdict::Bury, later].repeat(3) {
+        let record = topic.fetch(a, 1)[0];
+        topic.settle(a, verdict, record);
+    }
+    assert_eq!(tries(&topic.fetch(a, 9)), [(6, 1), (7, 1)]);
+}
+
+/// Below feature level 7, the consumer group stalls rather than discard a dead letter.
 #[test]
 fn excess_dead_letters_stall_delivery_and_are_kept() {
     let tight = GroupOptions { pending_max: 2, dead_max: 1, ..options() };
-    let mut topic = Topic::new(10, tight);
+    let mut topic = Topic { has_queues: false, ..Topic::new(10, tight) };
     let a = topic.join("a");
     for _ in 0..3 {
         let record = topic.fetch(a, 1)[0];

@@ -3,7 +3,7 @@
 //! On the replicated clock, a timer's time is the first log time at which it is due. Below feature
 //! level 4 it is a round of a [wheel](super::legacy).
 //!
-//! Pure and deterministic. Invariant: with a [`GroupClock`], the wheels are stopped, and its queue
+//! Pure and deterministic. Invariant: with a [`GroupClock`], the wheels are stopped, and the clock
 //! has exactly the times of the consumers and of the records in flight or delayed.
 
 use std::time::Duration;
@@ -24,6 +24,7 @@ impl GroupState {
             return;
         }
         self.leave_wheels(now);
+        self.queue_timers(now);
         self.restart_on_clock(now, None);
     }
 
@@ -34,35 +35,43 @@ impl GroupState {
         self.restart_on_clock(now, self.selection.is_some().then_some(VERDICT_GRACE));
     }
 
-    /// Sets the clock, and derives its queue from times that are log times.
+    /// Sets the clock, and derives its timers from times that are log times.
     pub(super) fn queue_timers(&mut self, now: u64) {
+        let mut clock = GroupClock::default();
+        self.delayed.iter().for_each(|(at, it)| clock.start(it.time, GroupTimer::Delay(*at)));
+        self.clock = Some(clock);
+        self.queue_timeouts(now);
+    }
+
+    fn queue_timeouts(&mut self, now: u64) {
         let acks = self.in_flight.iter().map(|(offset, it)| (it.time, GroupTimer::Ack(*offset)));
-        let delays = self.delayed.iter().map(|(offset, it)| (it.time, GroupTimer::Delay(*offset)));
         let sessions = self.members.iter().map(|(id, it)| (it.time, GroupTimer::Session(*id)));
-        self.clock = Some(GroupClock { now, queue: acks.chain(delays).chain(sessions).collect() });
+        let clock = self.clock.get_or_insert_default();
+        clock.now = now;
+        clock.timeouts = acks.chain(sessions).collect();
     }
 
     /// Starts a timer that lasts `duration`, and returns its time.
     pub(super) fn start_timer(&mut self, timer: GroupTimer, duration: Duration) -> u64 {
         let Some(clock) = &mut self.clock else { return self.start_on_wheel(timer, duration) };
         let time = due(clock.now, duration);
-        clock.queue.insert((time, timer));
+        clock.start(time, timer);
         time
     }
 
     pub(super) fn cancel_timer(&mut self, timer: GroupTimer, time: u64) {
         if let Some(clock) = &mut self.clock {
-            clock.queue.remove(&(time, timer));
+            clock.cancel(time, timer);
         }
     }
 
     /// Runs timers that are due on the clock.
     pub(super) fn run_timers(&mut self) {
         for _ in 0..TICK_TIMERS {
-            let Some(GroupClock { now, queue }) = &self.clock else { return };
-            let Some(&(_, timer)) = queue.first().filter(|(time, _)| time <= now) else { return };
+            let Some(clock) = &self.clock else { return };
+            let Some((_, timer)) = clock.first().filter(|it| it.0 <= clock.now) else { return };
             if let Some(it) = self.selection.as_mut().filter(|it| it.terms.pushes_to.is_empty()) {
-                it.active_at = *now;
+                it.active_at = clock.now;
             }
             self.fire(timer);
         }
@@ -78,7 +87,7 @@ impl GroupState {
 
     /// When the first timer on the clock is due.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.clock.as_ref()?.queue.first().map(|(time, _)| *time)
+        self.clock.as_ref()?.first().map(|(time, _)| time)
     }
 
     /// With a `grace`, the ack timeouts without a session continue, for at least that long.
@@ -95,7 +104,7 @@ impl GroupState {
         self.selection.iter_mut().for_each(|selection| selection.active_at = now);
         let session = due(now, self.options.session_timeout);
         self.members.values_mut().for_each(|member| member.time = session);
-        self.queue_timers(now);
+        self.queue_timeouts(now);
     }
 
     pub(super) fn fire(&mut self, timer: GroupTimer) {
@@ -105,7 +114,12 @@ impl GroupState {
                 let Some(tried) = self.take_in_flight(offset) else { return };
                 self.counts.expired += 1;
                 self.abandon(offset, tried, self.backoff(tried));
-                self.note_failure(offset, member, "it was not acknowledged within the ack timeout");
+                self.note_failure(
+                    offset,
+                    member,
+                    "it was not acknowledged within the ack timeout",
+                    "",
+                );
             }
             GroupTimer::Delay(offset) => {
                 let Some(tried) = self.take_delayed(offset) else { return };

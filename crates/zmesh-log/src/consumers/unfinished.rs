@@ -16,13 +16,13 @@ impl Groups {
     ) -> impl Iterator<Item = (u64, HolderKind, &[u8])> {
         self.groups.iter().map(move |(name, group)| {
             let GroupState { in_flight, available, delayed, dead, order, .. } = &**group;
-            let firsts = [in_flight.keys().next(), available.keys().next(), delayed.keys().next()];
-            let alive = firsts.into_iter().flatten().copied();
+            let firsts = [in_flight.keys().next().copied(), available.first(), delayed.first()];
+            let alive = firsts.into_iter().flatten();
             let alive = alive
                 .chain(order.as_ref().and_then(KeyOrder::oldest))
                 .fold(group.unread(end), u64::min);
-            match dead.keys().next().filter(|dead| **dead <= alive) {
-                Some(dead) => (*dead, HolderKind::DeadLetter, name.as_bytes()),
+            match dead.first().filter(|dead| *dead <= alive) {
+                Some(dead) => (dead, HolderKind::DeadLetter, name.as_bytes()),
                 None => (alive, HolderKind::Group, name.as_bytes()),
             }
         })

@@ -45,6 +45,7 @@ impl LogMachine {
             let (consumers, tracked) = topic.groups.population();
             let bytes = consumers * CONSUMER_BYTES
                 + tracked * TRACKED_BYTES
+                + topic.groups.attempt_bytes()
                 + topic.groups.failure_count() * FAILURE_BYTES;
             footprint.add(StatePart::ConsumerGroups, bytes);
         }
@@ -86,6 +87,7 @@ impl LogMachine {
             Ok(LogCommand::DefineSubjects(it)) => new_topic(&it.topic),
             Ok(LogCommand::ConfigureQueue(it)) if !it.must_exist => new_topic(&it.topic),
             Ok(LogCommand::CreateTopic(it)) => new_topic(&it.topic),
+            Ok(LogCommand::OpenQueue(it)) => new_topic(&it.topic),
             Ok(LogCommand::RelayedAppend(it)) => append(&it.append),
             Ok(LogCommand::RestoreDetail(it)) => {
                 Some(Growth::new(StatePart::Topics, it.detail.size() as u64))
@@ -146,7 +148,8 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::RelayedAppend(_)
         | C::ScheduleRecords(_) => DiskUse::Retains,
         C::CompactTopic(_) | C::ReleaseScheduled(_) | C::RelocateRecords(_) => DiskUse::Rewrites,
-        C::CancelScheduled(_)
+        C::CancelJob(_)
+        | C::CancelScheduled(_)
         | C::ConfigureQueue(_)
         | C::ConfigureTopic(_)
         | C::DefineSubjects(_)
@@ -167,7 +170,10 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::HoldRecords(_)
         | C::LearnKeys(_)
         | C::MoveIndexPage(_)
+        | C::OpenQueue(_)
         | C::PlaceBarrier(_)
+        | C::RestoreJobNotes(_)
+        | C::SetAncestors(_)
         | C::SetCursor(_) => DiskUse::Transient,
     }
 }

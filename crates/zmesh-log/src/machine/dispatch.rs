@@ -25,8 +25,10 @@ impl LogMachine {
             return self.has_clock();
         }
         feature.is_enabled_at(effects.level())
-            && (!matches!(feature, Feature::GroupChanges | Feature::Queues | Feature::Subjects)
-                || self.has_clock())
+            && (!matches!(
+                feature,
+                Feature::GroupChanges | Feature::JobQueues | Feature::Queues | Feature::Subjects
+            ) || self.has_clock())
     }
 
     pub(super) fn apply_command(
@@ -63,6 +65,7 @@ impl LogMachine {
     /// Whether a waiting query has to keep waiting.
     pub(super) fn must_wait(&self, bytes: &Bytes) -> bool {
         match LogQuery::parse(bytes) {
+            Ok(LogQuery::AwaitJob(it)) => !self.is_job_over(&it),
             Ok(LogQuery::FindRelayed(it)) => self.find_relayed(&it) == RelayedOffset::Pending,
             Ok(LogQuery::ListReady(it)) => it.known == self.ready_version(&it.topic),
             Ok(LogQuery::ListCatalog(it)) => it.known == Some(self.catalog.version),
@@ -116,6 +119,13 @@ impl LogMachine {
             }),
             LogCommand::RemoveGroup(it) => it.answer(|it| self.remove_group(&it)),
             LogCommand::RestoreDetail(it) => it.answer(|it| self.restore_detail(it)),
+            LogCommand::CancelJob(it) => it.answer(|it| self.cancel_job(it, effects)),
+            LogCommand::OpenQueue(it) => it.answer(|it| self.open_queue(index, it.topic, effects)),
+            LogCommand::RestoreJobNotes(it) => it.answer(|it| self.restore_job_notes(&it)),
+            LogCommand::SetAncestors(it) => it.answer(|it| {
+                self.identified(&it.topic, it.id)?;
+                self.with(&it.topic, |topic| topic.groups.ancestors = it.ancestors)
+            }),
             LogCommand::CancelScheduled(it) => it.answer(|it| self.cancel(&it)),
             LogCommand::ChangeGroups(it) => {
                 it.answer(|it| self.group(index, &it.topic, &it.command, effects))
@@ -134,7 +144,7 @@ impl LogMachine {
                 self.configure(&it.topic, it.options, effects)
             }),
             LogCommand::ControlMirror(it) => it.answer(|it| self.control(index, &it, effects)),
-            LogCommand::CopyRecords(it) => it.answer(|it| self.copy(index, &it)),
+            LogCommand::CopyRecords(it) => it.answer(|it| self.copy(index, &it, level)),
             LogCommand::CopyScheduled(it) => it.answer(|it| self.copy_scheduled(index, &it, level)),
             LogCommand::CreateTopic(it) => {
                 it.answer(|it| self.create(index, &it.topic, it.options, effects))
@@ -147,7 +157,7 @@ impl LogMachine {
             LogCommand::MoveIndexPage(it) => it.answer(|it| self.page(index, &Paging::of(&it)?)),
             LogCommand::RelayedAppend(it) => it.answer(|it| self.append_relayed(index, it, level)),
             LogCommand::ReleaseScheduled(it) => it.answer(|it| {
-                self.release(index, it.parts);
+                self.release(index, it.parts, level);
                 Ok(())
             }),
             LogCommand::RelocateRecords(it) => it.answer(|it| {
@@ -168,6 +178,17 @@ impl LogMachine {
 
     fn handle_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         match LogQuery::parse(bytes)? {
+            LogQuery::AwaitJob(it) => it.answer(|it| Ok(self.is_job_over(&it))),
+            LogQuery::CountDiscards(it) => {
+                it.answer(|it| self.count_discards(&it.topic, &it.command))
+            }
+            LogQuery::GetJob(it) => it.answer(|it| self.get_job(&it, past)),
+            LogQuery::ListAncestors(it) => {
+                it.answer(|it| Ok(self.identified(&it.topic, it.id)?.groups.ancestors.clone()))
+            }
+            LogQuery::ListJobNotes(it) => it.answer(|it| self.list_job_notes(&it)),
+            LogQuery::ListJobs(it) => it.answer(|it| self.list_jobs(&it, past)),
+            LogQuery::ListQueues(it) => it.answer(|it| Ok(self.list_queues(&it.after, |_| true))),
             LogQuery::CountScheduled(it) => it.answer(|it| Ok(self.count_scheduled(&it, |_| true))),
             LogQuery::ListReady(it) => it.answer(|it| Ok(self.list_ready(&it.topic))),
             LogQuery::CountSubjects(it) => it.answer(|it| self.count_subjects(&it)),
@@ -231,6 +252,9 @@ impl LogMachine {
                 it.answer(|it| Ok(self.count_scheduled(&it, is_listed)))
             }
             Ok(LogQuery::ListCatalog(it)) => it.answer(|it| Ok(self.list_catalog(&it, is_listed))),
+            Ok(LogQuery::ListQueues(it)) => {
+                it.answer(|it| Ok(self.list_queues(&it.after, is_listed)))
+            }
             Ok(LogQuery::ListTopics(it)) => it.answer(|it| Ok(self.list_topics(&it, is_listed))),
             Ok(_) | Err(_) => Err(Refusal::Invalid),
         }

@@ -55,6 +55,7 @@ impl LogMachine {
         }
         let counts_revocations = self.has(Feature::JobTransactions, effects);
         let takes_notes = self.has(Feature::JobControl, effects);
+        let has_queues = self.has(Feature::JobQueues, effects);
         let notes_deletions = self.has(Feature::GroupChanges, effects);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
         if Feature::StaleSettlements.is_enabled_at(effects.level())
@@ -71,9 +72,10 @@ impl LogMachine {
             now,
             counts_revocations,
             counts_gaps: topic.counts_gaps(),
+            has_queues,
         };
         if takes_notes {
-            topic.groups.take_notes(command.group(), self.time.ahead);
+            topic.groups.take_notes(command.group(), self.time.ahead, has_queues);
         }
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
@@ -168,6 +170,8 @@ impl LogMachine {
     pub(super) fn run_group_timers(&mut self, name: &Bytes) {
         if let Some(topic) = self.topics.get_mut(name).map(Arc::make_mut) {
             topic.groups.run_timers(self.time.time, topic.first);
+            let cleaned = if topic.counts_gaps() { 0 } else { topic.cleaned };
+            topic.groups.sweep(self.time, topic.bounds(), cleaned);
         }
         self.update_timers(name);
     }

@@ -18,7 +18,7 @@ use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
 use crate::log::record;
 use crate::log::table::{ControlMirror, CopyRecords};
-use crate::position::GroupPosition;
+use crate::position::{GroupPosition, HOLD};
 use crate::replica::Effects;
 use crate::schedule::pending::TopicSchedule;
 use crate::topic::{Copied, TopicState};
@@ -28,6 +28,13 @@ impl LogMachine {
     pub(super) fn check_writable(&self, name: &Bytes, level: u32) -> Result<(), Refusal> {
         match self.topics.get(name) {
             Some(topic) if topic.is_restoring() => Err(Refusal::Restoring),
+            Some(topic)
+                if topic.is_mirror()
+                    && topic.cursors.contains_key(HOLD.as_bytes())
+                    && Feature::JobQueues.is_enabled_at(level) =>
+            {
+                Err(Refusal::Restoring)
+            }
             Some(topic) if Feature::Mirrors.is_enabled_at(level) && topic.is_mirror() => {
                 Err(Refusal::Mirror)
             }
@@ -58,6 +65,7 @@ impl LogMachine {
         &mut self,
         index: u64,
         copy: &CopyRecords,
+        level: u32,
     ) -> Result<AppendedRange, Refusal> {
         let CopyRecords { topic: name, id, next, batches } = copy;
         let current = self.mirror(name, *id)?.end();
@@ -73,6 +81,7 @@ impl LogMachine {
             topic.next
         })?;
         self.forget_delivered(name, batches);
+        self.note_delayed_jobs(name, batches, level);
         Ok(AppendedRange { id: *id, first: copy.next, next })
     }
 

@@ -25,6 +25,12 @@ pub(super) struct LogInspector;
 impl Inspector for LogInspector {
     fn command(&self, inspection: &mut Inspection<'_>, bytes: &Bytes) -> Checked {
         let checked = match LogCommand::parse(bytes, FEATURE_LEVEL, |_| true) {
+            Ok((LogCommand::CancelJob(it), _))
+                if !inspection.rights().allows(Consume, &*it.topic) =>
+            {
+                inspection.require(Append, &it.topic)?;
+                return Ok(table::CancelJob { is_producer: true, ..it }.request().ok());
+            }
             Ok((command, _)) => check_command(inspection, &command),
             Err(_) => upkeep(inspection),
         };
@@ -34,9 +40,20 @@ impl Inspector for LogInspector {
     fn query(&self, inspection: &mut Inspection<'_>, bytes: &Bytes) -> Checked {
         let Ok(query) = LogQuery::parse(bytes) else { return upkeep(inspection).map(|()| None) };
         let checked = match query {
-            LogQuery::CountScheduled(_) | LogQuery::ListCatalog(_) | LogQuery::ListTopics(_) => {
+            LogQuery::CountScheduled(_)
+            | LogQuery::ListCatalog(_)
+            | LogQuery::ListQueues(_)
+            | LogQuery::ListTopics(_) => {
                 return Ok(Some(filtered(inspection, bytes)));
             }
+            LogQuery::AwaitJob(it) => require_any(inspection, &it.topic),
+            LogQuery::CountDiscards(it) => require_any(inspection, &it.topic),
+            // Only the producer of a job knows its token.
+            LogQuery::GetJob(it) if it.token.is_some() => require_any(inspection, &it.topic),
+            LogQuery::GetJob(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ListAncestors(it) => require_any(inspection, &it.topic),
+            LogQuery::ListJobNotes(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ListJobs(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListReady(it) => require_any(inspection, &it.topic),
             LogQuery::CountSubjects(it) => inspection.require(Consume, &it.topic),
             LogQuery::FindOverlap(it) => inspection.require(Manage, &it.topic),
@@ -113,6 +130,10 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
         LogCommand::RemoveGroup(it) => {
             inspection.require(if it.if_idles { Consume } else { Manage }, &it.topic)
         }
+        LogCommand::CancelJob(it) => inspection.require(Consume, &it.topic),
+        LogCommand::OpenQueue(it) => require_any(inspection, &it.topic),
+        LogCommand::SetAncestors(it) => require_all(inspection, &it.topic),
+        LogCommand::RestoreJobNotes(it) => require_all(inspection, &it.topic),
         LogCommand::CancelScheduled(it) if it.mirror == 0 => inspection.require(Append, &it.topic),
         LogCommand::CancelScheduled(it) => require_all(inspection, &it.topic),
         LogCommand::ChangeGroups(it) => check_group_command(inspection, &it.topic, &it.command),
@@ -167,6 +188,7 @@ fn check_group_command(
             | ConsumerCommand::CreateGroup(_)
             | ConsumerCommand::CreateWithPolicy(_)
             | ConsumerCommand::DropDead(_)
+            | ConsumerCommand::FailJobs(_)
             | ConsumerCommand::FailRecords(_)
             | ConsumerCommand::FetchJobs(_)
             | ConsumerCommand::FetchRecords(_)
@@ -174,6 +196,7 @@ fn check_group_command(
             | ConsumerCommand::JoinUnlessDeleted(_)
             | ConsumerCommand::KeepMember(_)
             | ConsumerCommand::LeaveGroup(_)
+            | ConsumerCommand::NoteStop(_)
             | ConsumerCommand::PostponeRecords(_)
             | ConsumerCommand::RenewMember(_)
             | ConsumerCommand::RequeueDead(_)

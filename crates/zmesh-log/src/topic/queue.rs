@@ -3,6 +3,8 @@
 //! The finished records before the first unfinished one are trimmed immediately. Those behind it go in a
 //! compaction round, which the leader starts for a [pinned](PinnedQueue) queue.
 //!
+//! Invariant: a queue discards no record that every consumer group has merely started behind.
+//!
 //! Pure and deterministic.
 
 use std::collections::BTreeMap;
@@ -17,6 +19,8 @@ use crate::subjects::SubjectIndex;
 
 /// A topic with a subject index is not compacted for less garbage than this.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
+/// Stands for the records that no consumer group has claimed, among the cursors that hold a queue.
+const UNCLAIMED: &[u8] = b"_unclaimed";
 /// While a disk is nearly full, the garbage that a round waits for is halved so many times.
 pub const SHORTAGE_HALVINGS: u32 = 5;
 
@@ -166,6 +170,11 @@ impl TopicState {
         })
     }
 
+    /// Whether it keeps jobs that no consumer group will get.
+    pub(crate) fn has_unclaimed(&self) -> bool {
+        self.first < self.groups.claimed_from()
+    }
+
     /// The cursors, and the holds that have not ended at log time `now`. Producers never wait for a
     /// copy, so holds count only while a quarter of the size limit is free.
     fn readers(&self, now: u64) -> impl Iterator<Item = (u64, HolderKind, &[u8])> {
@@ -175,5 +184,6 @@ impl TopicState {
         cursors
             .map(|(name, offset)| (*offset, HolderKind::Cursor, &name[..]))
             .chain(holds.map(|(name, hold)| (hold.offset, HolderKind::Copy, &name[..])))
+            .chain(self.has_unclaimed().then_some((self.first, HolderKind::Cursor, UNCLAIMED)))
     }
 }

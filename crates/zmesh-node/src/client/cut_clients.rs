@@ -15,8 +15,8 @@ use crate::error::ErrorCode;
 use crate::kv::Kv;
 use crate::log::Log;
 use crate::node::{HandlerError, Node};
-
-use crate::replica::{AckLevel, Applied, LocalFuture, LocalReplica};
+use crate::replica::{AckLevel, Applied, Client, LocalFuture, LocalReplica};
+use crate::service::Service;
 
 /// A cut that some members hold.
 pub trait CutSource: Debug + Send + Sync {
@@ -33,12 +33,17 @@ struct GroupAtCut {
     group: u16,
     cluster: Uuid,
     index: u64,
+    /// The feature level that the Raft group has now, and so the queries that its members know.
+    level: u32,
 }
 
 /// Returns clients of the store and the log that read a cut, and refuse to write.
 pub fn cut_clients(node: &Node, source: &Arc<dyn CutSource>) -> (Kv, Log) {
     let mut groups = (0..).zip(source.groups()).map(|(group, (cluster, index))| {
-        Arc::new(GroupAtCut { source: Arc::clone(source), group, cluster, index }) as _
+        let service = u16::checked_sub(group, 1).map_or(Service::Store, Service::Log);
+        let level = Client::new(node, service.name()).agreed_level();
+        let level = level.max(Feature::ClusterCopies.level());
+        Arc::new(GroupAtCut { source: Arc::clone(source), group, cluster, index, level }) as _
     });
     (Kv::unmerged(node, groups.next()), Log::with_local_replicas(node, groups.collect()))
 }
@@ -49,7 +54,7 @@ impl LocalReplica for GroupAtCut {
     }
 
     fn agreed_level(&self) -> u32 {
-        Feature::ClusterCopies.level()
+        self.level
     }
 
     fn has_leader(&self) -> bool {

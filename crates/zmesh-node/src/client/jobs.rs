@@ -1,54 +1,89 @@
-//! Typed jobs with results, and periodic jobs.
+//! Background jobs: queues, workers, results, and periodic jobs.
 //!
-//! A job is an ordinary record of a topic, which a [worker](crate::log::groups::Worker) processes. Its
-//! result is a key that expires, written in the transaction that acknowledges it. A periodic job is a
-//! schedule in the store, whose leader appends its runs through the outbox.
+//! A [queue](Jobs::queue) needs only a name. Its jobs can be delayed and cancelled, are retried for
+//! hours, and have a [status](JobHandle::status) and a [result](JobHandle::result).
 //!
 //! ```no_run
 //! # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
 //! use std::time::Duration;
 //! use zmesh::jobs::{Jobs, Timing};
 //!
-//! let sums = Jobs::new(&node, "sums");
-//! sums.periodic("nightly", Timing::cron("0 3 * * *", "Europe/Berlin"), &(1, 1)).await?;
-//! let _worker = sums.worker("adders").serve(async |_job, (a, b): (u32, u32)| Ok(a + b)).await?;
+//! let sums = Jobs::queue(&node, "sums");
+//! let worker = sums.work(async |_job, (a, b): (u32, u32)| Ok(a + b)).start().await?;
 //! let sum: u32 = sums.enqueue(&(2, 3)).await?.result(Duration::from_secs(10)).await?;
+//! sums.periodic("nightly", Timing::cron("0 3 * * *", "Europe/Berlin"), &(1, 1)).await?;
+//! worker.shutdown(Duration::from_secs(30)).await?;
 //! # Ok(()) }
 //! ```
+//!
+//! A queue is a topic, a job is one of its records, and the workers are a consumer group. A result is
+//! a key that expires, written in the transaction that acknowledges the job. A periodic job is a
+//! schedule in the store, whose leader appends its runs through the outbox.
 
+mod enqueue;
 mod error;
+mod id;
+mod listing;
 mod moving;
 mod periodic;
 mod results;
 mod serving;
+mod status;
+mod working;
 
+use zmesh_base::erased;
+use zmesh_base::feature::Feature;
+
+pub(crate) use enqueue::CheckedQueues;
+pub use enqueue::Enqueue;
 pub use error::Error;
+pub use listing::JobPage;
 pub use periodic::{Periodic, PeriodicStatus};
-pub use results::{Enqueue, JobHandle, ResultKey};
+pub use results::{JobHandle, ResultKey};
+pub use status::{JobStatus, payload_to_json};
+pub use working::QueueWorker;
+pub(crate) use working::workers_of;
 
 use crate::kv::Kv;
 pub use crate::kv::command::schedules::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing};
 use crate::log::groups::WorkerBuilder;
+pub use crate::log::jobs::{JobState, QueueStop, QueueSummary, StopReason};
+use crate::log::table::OpenQueue;
 pub use crate::log::typed::{decode, encode};
-use crate::log::{Log, Topic};
+use crate::log::{self, Log, QueueOptions, QueueStatus, Refusal, Topic, request};
 use crate::node::Node;
 
-/// The jobs of one topic. Cloning is cheap.
+/// The jobs of one queue or topic. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Jobs {
     kv: Kv,
     topic: Topic,
+    /// Whether a missing topic is created as a queue.
+    is_queue: bool,
 }
 
 impl Jobs {
-    /// Returns the handle for a topic, which the first job or worker creates.
+    /// Returns the handle for a queue, which the first job or worker creates. It discards each job
+    /// once that is finished, and never before.
+    pub fn queue(node: &Node, name: impl Into<String>) -> Self {
+        Self::new(node, name).into_queue()
+    }
+
+    /// Returns the handle for a topic. The first job or worker creates it as a plain topic, which
+    /// keeps all records.
     pub fn new(node: &Node, topic: impl Into<String>) -> Self {
         Self::of(&Kv::new(node), &Log::new(node).topic(topic))
     }
 
     /// Like [`new`](Self::new), with the timeouts and the identity of these handles.
     pub fn of(kv: &Kv, topic: &Topic) -> Self {
-        Self { kv: kv.clone(), topic: topic.clone() }
+        Self { kv: kv.clone(), topic: topic.clone(), is_queue: false }
+    }
+
+    /// Makes this the handle of a [`queue`](Self::queue).
+    #[must_use]
+    pub fn into_queue(self) -> Self {
+        Self { kv: self.kv, topic: self.topic.existing(), is_queue: true }
     }
 
     /// The jobs of a topic, with a store that acts as its log does.
@@ -63,8 +98,34 @@ impl Jobs {
         &self.topic
     }
 
-    /// Prepares a worker that joins a consumer group under the node's id.
+    /// Prepares a worker that joins a consumer group under the node's id. The worker of a queue
+    /// needs no consumer group: see [`work`](Self::work).
     pub fn worker(&self, group: impl Into<String>) -> WorkerBuilder {
         self.topic.group(group).worker(self.topic.log().node.id())
+    }
+
+    /// Creates the queue, unless its topic exists.
+    #[erased]
+    async fn open(&self) -> Result<QueueStatus, log::Error> {
+        self.require_level().await?;
+        request::command(
+            &*self.topic.client().await?,
+            OpenQueue { topic: self.topic.valid_name()? },
+        )
+        .await
+    }
+
+    fn warn_if_plain(&self, status: &QueueStatus) {
+        if status.options == QueueOptions::default() {
+            let queue = self.topic.name();
+            tracing::warn!(
+                "{queue} is a plain topic, which keeps finished jobs, and at a limit drops \
+                 unfinished ones: see `zmesh log queue enable`"
+            );
+        }
+    }
+
+    async fn require_level(&self) -> Result<(), log::Error> {
+        Ok(self.topic.gains(Feature::JobQueues).await?.then_some(()).ok_or(Refusal::Outdated)?)
     }
 }

@@ -23,10 +23,12 @@ pub mod groups {
 pub use bookmark::{Bookmark, InvalidBookmark};
 #[doc(hidden)]
 pub use client::consumers::claim::Claim;
+pub use client::consumers::worker::{JobHandler, WorkerLane, start_worker};
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
+pub use client::{Discarding, discarded_by, discarding};
 pub use client::{ScheduleCommand, define_subjects, define_subjects_as, log_clients};
 pub use error::Error;
 #[doc(hidden)]

@@ -137,7 +137,7 @@ struct Handle {
     own_keys: Arc<credentials::OwnKeys>,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 7]>,
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 8]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }

@@ -27,6 +27,7 @@ mod monitor;
 mod outbox;
 mod policy;
 mod publications;
+mod queues;
 mod scheduled;
 mod status;
 mod topics;
@@ -86,6 +87,9 @@ pub(super) async fn handle(
         HttpRoute::Mirrors => mirrors::list(mesh).await,
         HttpRoute::Promotion => mirrors::promote(mesh, request).await,
         HttpRoute::Queue { topic } => topics::queue(mesh, request, topic).await,
+        HttpRoute::QueuedJob { queue, id } => queues::job(mesh, request, queue, id).await,
+        HttpRoute::QueuedJobs { queue } => queues::jobs(mesh, request, queue).await,
+        HttpRoute::Queues => queues::list(mesh).await,
         HttpRoute::MonitorHistory => monitor::history(mesh, request),
         HttpRoute::MonitorNodes => monitor::nodes(mesh, request).await,
         HttpRoute::MonitorRules => Ok(monitor::rules()),

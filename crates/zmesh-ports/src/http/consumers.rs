@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_node::jobs::QueueStop;
 use zmesh_node::log::consumers::table::{ListOldest, ListPaused};
 
 use crate::codec::{Malformed, Row};
 use crate::log::NamePrefix;
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
-use crate::log::table::{CountScheduled, GetQueue, ReadRecords};
+use crate::log::table::{CountScheduled, GetQueue, ListQueues, ReadRecords};
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, QueueOptions, Read, TopicView};
 use crate::mirror::{Report, State, What};
 use crate::replica::{Client, Replica};
@@ -33,6 +34,8 @@ pub(super) struct Consumers {
     /// The jobs that wait without a consumer, by topic and consumer group. The latter is empty for a
     /// queue that has none.
     pub(super) unattended: Vec<(String, String, u64)>,
+    /// What keeps queues from working, each with its topic name.
+    pub(super) stops: Vec<(String, QueueStop)>,
     /// The topic, the consumer group, and the ages of its oldest waiting and running job in seconds.
     pub(super) ages: Vec<(String, String, [Option<u64>; 2])>,
     /// The wall clock in milliseconds since the Unix epoch, if the ages are wanted.
@@ -98,6 +101,7 @@ impl Consumers {
         for source in sources {
             all.add_topics(source).await;
             all.add_scheduled(source).await;
+            all.add_stops(source).await;
         }
         // The consumers of a copy are at its source.
         for mirror in mirrors.iter().filter(|it| it.state != State::Promoted) {
@@ -136,6 +140,21 @@ impl Consumers {
         let Ok(query) = (CountScheduled { after: NamePrefix::EMPTY }).request() else { return };
         if let Some(Answer::Cursors { cursors: counts, .. }) = source.ask(query).await {
             self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
+        }
+    }
+
+    async fn add_stops(&mut self, source: &GroupSource) {
+        for queue in source.query(ListQueues { after: NamePrefix::EMPTY }).await.unwrap_or_default()
+        {
+            if queue.is_idle() {
+                let own = self.unattended.iter_mut().filter(|it| it.0 == queue.queue);
+                own.for_each(|(.., jobs)| *jobs = 0);
+            }
+            // Each worker of a queue may report the same.
+            let reasons = queue.stops.into_iter().map(|stop| (stop.reason, stop));
+            self.stops.extend(
+                BTreeMap::from_iter(reasons).into_values().map(|it| (queue.queue.clone(), it)),
+            );
         }
     }
 

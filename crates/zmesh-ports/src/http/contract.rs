@@ -106,6 +106,12 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::PeriodicJobs { .. } => vec![get(&[])],
         HttpRoute::Promotion => vec![post(&[])],
         HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
+        HttpRoute::QueuedJob { .. } => vec![get(&["wait"]), post(&[]), delete(&[])],
+        HttpRoute::QueuedJobs { .. } => vec![
+            get(&["state", "from", "limit"]),
+            post(&["key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
+        ],
+        HttpRoute::Queues => vec![get(&[])],
         HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],
         HttpRoute::MonitorNodes | HttpRoute::MonitorRules | HttpRoute::MonitorTopics => {
             vec![get(&[])]

@@ -99,17 +99,17 @@ pub(super) fn records(
     Ok(batch.records)
 }
 
-fn raw(request: &Request) -> Result<Bytes, HttpProblem> {
+pub(super) fn raw(request: &Request) -> Result<Bytes, HttpProblem> {
     request.reserve(COPIES * request.body.len())?;
     Ok(request.body.clone())
 }
 
-fn text(request: &Request) -> &[u8] {
+pub(super) fn text(request: &Request) -> &[u8] {
     // Some editors prepend a byte order mark, which is meaningless in UTF-8.
     request.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&request.body)
 }
 
-fn invalid(error: impl fmt::Display) -> HttpProblem {
+pub(super) fn invalid(error: impl fmt::Display) -> HttpProblem {
     HttpProblem::invalid(format!("invalid request body: {error}"))
 }
 

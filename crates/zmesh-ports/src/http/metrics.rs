@@ -108,6 +108,7 @@ impl Numbers {
         self.consumers.groups.retain(|(topic, _)| sees(topic));
         self.consumers.cursors.retain(|(topic, ..)| sees(topic));
         self.consumers.unattended.retain(|(topic, ..)| sees(topic));
+        self.consumers.stops.retain(|(topic, _)| sees(topic));
         self.consumers.ages.retain(|(topic, ..)| sees(topic));
         self.consumers.scheduled.retain(|topic, _| sees(topic));
         self.mirrors.retain(|report| match &report.status.what {
@@ -283,6 +284,11 @@ impl Numbers {
         let mut unattended = text.gauge("zmesh_jobs_without_consumer", help);
         for (topic, group, jobs) in &self.consumers.unattended {
             unattended.with(&[("topic", topic), ("group", group)], *jobs);
+        }
+        let mut stopped =
+            text.gauge("zmesh_queue_stopped", "1 for each reason that keeps a queue from working.");
+        for (topic, stop) in &self.consumers.stops {
+            stopped.with(&[("topic", topic), ("reason", stop.reason.name())], true);
         }
         let names = [
             ("zmesh_group_oldest_waiting_seconds", "Age of the oldest waiting job, or 0."),

@@ -37,6 +37,8 @@ const FILES: &[(&str, &str)] = files![
     "/views/alerts.js",
     "/views/group.js",
     "/views/groups.js",
+    "/views/job.js",
+    "/views/jobs.js",
     "/views/key.js",
     "/views/keys.js",
     "/views/locks.js",

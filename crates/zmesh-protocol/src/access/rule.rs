@@ -186,6 +186,8 @@ impl FromStr for Rule {
     type Err = InvalidPolicy;
 
     fn from_str(text: &str) -> Result<Self, InvalidPolicy> {
+        // A key may end with a space, so only a rule that also begins with one is padded.
+        let text = if text.starts_with(char::is_whitespace) { text.trim() } else { text };
         let mut words = text.splitn(3, ' ');
         match (words.next(), words.next(), words.next()) {
             (Some(who), Some(verb), Some(what)) => Self::new(who.parse()?, verb.parse()?, what),

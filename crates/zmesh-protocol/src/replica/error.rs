@@ -171,6 +171,9 @@ pub enum ReplicaError {
     /// The members have no memory for the state that the command adds. It was not proposed.
     #[error(transparent)]
     StateFull(StateFull),
+    /// A query could not read the replica's log, which another member can. Nothing was changed.
+    #[error("a member cannot read its log, which may be damaged: see `zmesh status --all`")]
+    Unreadable,
 }
 
 impl ReplicaError {
@@ -188,7 +191,9 @@ impl ReplicaError {
             Self::MemberName => ErrorCode::InvalidPayload,
             Self::MemberOutdated { .. } => ErrorCode::Refused,
             Self::MemberUnknown { .. } => ErrorCode::MemberUnknown,
-            Self::Memory(_) | Self::Overloaded | Self::ScriptsRunning => ErrorCode::Busy,
+            Self::Memory(_) | Self::Overloaded | Self::ScriptsRunning | Self::Unreadable => {
+                ErrorCode::Busy
+            }
             Self::StateFull(_) => ErrorCode::QuotaExceeded,
             Self::NoQuorum => ErrorCode::NoQuorum,
             Self::NoSpace => ErrorCode::NoSpace,

@@ -1,12 +1,15 @@
 //! What a replica does about failed writes, a diverged state and corrupt files.
 //!
-//! The first two stop it for good. If scrubbing finds corruption, the in-memory state and future
-//! writes are still correct, so the replica keeps participating. But it may be unable to send old
-//! entries or to restart, so it leads only if no other replica can.
+//! The first two stop it for good. If scrubbing or a read finds corruption, the in-memory state and
+//! future writes are still correct, so the replica keeps participating. But it may be unable to send
+//! old entries or to restart, so it leads only if no other replica can.
 //!
 //! Pure. Invariant: after a failure, every operation is answered with it.
 
+use std::cell::Cell;
+
 use super::Core;
+use crate::applied_log::FailedRead;
 use crate::consensus::Log;
 use crate::disk::scrub::ScrubStep;
 use crate::error::ReplicaError;
@@ -21,6 +24,7 @@ pub(super) struct KnownDamage {
     /// Whether it has stopped because the state or the files are corrupt.
     is_condemned: bool,
     scrub: Scrub,
+    failed_read: Cell<Option<FailedRead>>,
 }
 
 impl KnownDamage {
@@ -38,9 +42,19 @@ impl KnownDamage {
     pub(super) fn scrub(&self) -> &Scrub {
         &self.scrub
     }
+
+    pub(super) fn failed_read(&self) -> &Cell<Option<FailedRead>> {
+        &self.failed_read
+    }
 }
 
 impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Takes the latest read of the state machine that has failed, unless damage is known already.
+    /// The driver scrubs its entries.
+    pub(crate) fn take_failed_read(&mut self) -> Option<FailedRead> {
+        self.damage.failed_read.take().filter(|_| self.damage.scrub.damage.is_none())
+    }
+
     /// Handles the result of a scrub step.
     pub(crate) fn scrubbed(&mut self, step: &ScrubStep) {
         match step {
@@ -50,6 +64,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.damage.scrub.damage.get_or_insert_with(|| reason.clone());
                 // If the damaged file is a snapshot, a new one replaces it.
                 self.snapshots.want();
+                self.has_more = true;
             }
             ScrubStep::Ended => self.damage.scrub.passes += 1,
             ScrubStep::Failed { reason } => {

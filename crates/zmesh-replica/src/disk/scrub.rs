@@ -12,6 +12,8 @@ use crate::options::Options;
 use crate::time::Time;
 use crate::wal::{Disk, Identity, SegmentScrub, WalError};
 
+/// The error of a bad sector, or of a file system whose own checksum does not match.
+const EIO: i32 = 5;
 /// Maximum bytes read per step, so that other work is not delayed.
 const STEP_BYTES_MAX: u64 = 1 << 20;
 /// Minimum bytes read per step.
@@ -149,9 +151,15 @@ impl Scrubber {
     }
 }
 
-fn of_log(error: WalError) -> ScrubStep {
+pub(super) fn of_log(error: WalError) -> ScrubStep {
     let reason = error.to_string();
-    if error.is_damage() { ScrubStep::Damaged { reason } } else { ScrubStep::Failed { reason } }
+    let is_bad_sector =
+        matches!(&error, WalError::Io { source, .. } if source.raw_os_error() == Some(EIO));
+    if error.is_damage() || is_bad_sector {
+        ScrubStep::Damaged { reason }
+    } else {
+        ScrubStep::Failed { reason }
+    }
 }
 
 fn of_snapshot(error: SnapshotError) -> ScrubStep {

@@ -14,10 +14,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::condemned;
 use super::error::StoreError;
-use super::scrub::Scrubber;
+use super::scrub::{self, ScrubStep, Scrubber};
 use super::snapshot::{LoadedSnapshots, SnapshotFiles};
 use super::unsynced_mark::{self, Confidence};
 use super::writer::Writer;
+use crate::applied_log::FailedRead;
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Log, LogError, Persist, Snapshot};
 use crate::id::NodeId;
@@ -339,6 +340,11 @@ impl Store {
     /// The log, for [`Setup::log`](crate::Setup::log).
     pub fn log(&self) -> SharedLog {
         SharedLog(Arc::clone(&self.wal))
+    }
+
+    /// Repeats a read that has failed, and reports a further failure as scrubbing does.
+    pub(crate) fn reread(&self, read: FailedRead) -> Option<ScrubStep> {
+        self.wal.lock().entries(read.from, read.end, read.bytes_max).err().map(scrub::of_log)
     }
 
     /// The stored hard state.

@@ -17,7 +17,7 @@ use crate::kv::table::{AdvanceSchedule, ListSchedules};
 use crate::log::relayed::RelayedOffset;
 use crate::log::table::{FindRelayed, QueryGroups};
 use crate::log::{self, Log, Refusal, Topic, request};
-use zmesh_node::log::consumers::failure::JobState;
+use zmesh_node::log::consumers::failure::RecordState;
 use zmesh_node::log::consumers::table::GetJobState;
 
 /// How soon the offset of a run is asked for again. The log remembers it only for a while.
@@ -113,7 +113,7 @@ async fn is_unfinished(topic: &Topic, offset: Option<u64>) -> Result<bool, log::
         Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(false),
         response => Ok(matches!(
             GetJobState::response(&response?),
-            Some(JobState::Unfinished | JobState::PartlyUnfinished)
+            Some(RecordState::Unfinished | RecordState::PartlyUnfinished)
         )),
     }
 }

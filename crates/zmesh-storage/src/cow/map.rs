@@ -11,6 +11,7 @@
 mod entries;
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::convert::identity;
 use std::fmt;
 use std::hint::black_box;
@@ -507,6 +508,40 @@ impl<K: SortKey, V> DoubleEndedIterator for Range<'_, K, V> {
         Some(entry)
     }
 }
+
+impl<K: SortKey, V: PartialEq> Map<K, V> {
+    /// The keys at which two maps differ, in order. The leaves that they share are not compared.
+    pub fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a K> {
+        let mut keys = Vec::new();
+        let [mut left, mut right] = [self.iter(), other.iter()];
+        loop {
+            let order = match (left.front.first(), right.front.first()) {
+                (None, None) => return keys,
+                (Some(one), Some(other)) if std::ptr::eq(one, other) => {
+                    left.front = &left.front[left.front.len() - 1..];
+                    right.front = left.front;
+                    Ordering::Equal
+                }
+                (Some(one), Some(other)) => one.0.cmp(&other.0),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+            };
+            let one = order.is_le().then(|| left.next()).flatten();
+            let other = order.is_ge().then(|| right.next()).flatten();
+            if one.map(|it| &it.1) != other.map(|it| &it.1) {
+                keys.extend(one.or(other).map(|it| &it.0));
+            }
+        }
+    }
+}
+
+impl<K: SortKey, V: PartialEq> PartialEq for Map<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.differences(other).is_empty()
+    }
+}
+
+impl<K: SortKey, V: Eq> Eq for Map<K, V> {}
 
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {

@@ -1,12 +1,12 @@
 //! Shell: The due times of a periodic job, in milliseconds since the Unix epoch.
 //!
-//! Members may have different databases of time zones. So only queries and the leader use this, and
-//! commands carry its results.
+//! Members of different releases may have different rules for a time zone. So only queries and the
+//! leader use this, and commands carry its results.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use crate::kv::command::schedules::Timing;
 
@@ -33,10 +33,10 @@ impl DueTimes {
                 if expression.len() + zone.len() <= TEXT_BYTES_MAX =>
             {
                 let cron = parse(expression).map_err(|error| locate(expression, &error))?;
-                let unknown = |_| {
+                let unknown = || {
                     format!("unknown time zone {zone:?}: use a name such as Europe/Berlin or UTC")
                 };
-                Ok(Self::Cron(cron.into(), TimeZone::get(zone).map_err(unknown)?))
+                Ok(Self::Cron(cron.into(), time_zone(zone).ok_or_else(unknown)?))
             }
             Timing::Every { millis } if INTERVALS.contains(millis) => Ok(Self::Every(*millis)),
             Timing::Every { .. } => Err("an interval is from 100 ms to ten years".to_owned()),
@@ -76,6 +76,12 @@ impl DueTimes {
             && self.after(now).is_some_and(|it| it < through);
         if is_corrected { now } else { through }
     }
+}
+
+/// Looks up a zone in the bundled rules, which all members of a release share. The files of the
+/// machine serve only for its own names, such as `localtime`, which a stored schedule may have.
+pub fn time_zone(name: &str) -> Option<TimeZone> {
+    TimeZoneDatabase::bundled().get(name).or_else(|_| TimeZone::get(name)).ok()
 }
 
 /// As in Vixie cron, a job at fixed times runs once on a day that skips or repeats them.

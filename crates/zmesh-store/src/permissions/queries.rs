@@ -6,9 +6,10 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_commands::log::jobs::RESULT_PREFIX;
 use zmesh_commands::restriction;
 use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
-use zmesh_protocol::access::{Denied, Ranges};
+use zmesh_protocol::access::{Denied, Ranges, Span};
 use zmesh_protocol::replica::merged;
 
 use super::{RightsCheck, StoreInspector};
@@ -122,6 +123,17 @@ impl RightsCheck<'_, '_> {
 
     /// Limits the response to the readable keys in `range`, of which there must be some.
     fn filter(&mut self, range: &KeyRange) -> Result<(), Denied> {
+        // A producer sees only the results whose keys it knows.
+        let is_one = *range == KeyRange::key(range.start.clone());
+        let by: &[_] = if is_one { &[Append, Consume] } else { &[Consume] };
+        if let Some((verb, topic)) = self.of_result(Read, &range.start, by)
+            && let all = KeyRange::prefix([RESULT_PREFIX.as_bytes(), topic, b"/"].concat())
+            && (all.start..=all.end).contains(&range.end)
+        {
+            let span = Span { start: range.start.clone(), end: range.end.clone() };
+            self.restrict().readable = Ranges::new(vec![span]);
+            return self.inspection.require(verb, topic);
+        }
         self.inspection.require_some(Read, &range.start, &range.end)?;
         let readable = Ranges::new(self.rights().parts(Read, &range.start, &range.end));
         self.restrict().readable = readable;

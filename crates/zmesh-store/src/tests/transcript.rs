@@ -12,8 +12,8 @@
 //! The rows are those that changed, with the growth of the store. Long replies end in a digest.
 //!
 //! Invariant: a line of a released level never changes, so nothing regenerates a transcript. If all
-//! its lines hold but cases are missing, the test fails and offers an extended copy. A new level
-//! starts with no file.
+//! its lines hold but cases are missing, the test fails and offers an extended copy. A level without a
+//! file has the transcript of the level before it, and one that differs starts with an empty file.
 
 mod cases;
 mod runner;
@@ -46,9 +46,10 @@ fn every_command_has_a_case() {
 
 /// Describes how this build differs from the transcript of a level.
 fn fault(level: u32) -> Option<String> {
-    let name = format!("src/tests/transcript/level-{level}.txt");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
-    let recorded = std::fs::read_to_string(&path).unwrap_or_default();
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/transcript");
+    let mut paths = (1..=level).rev().map(|level| folder.join(format!("level-{level}.txt")));
+    let path = paths.find(|it| it.exists()).unwrap();
+    let recorded = std::fs::read_to_string(&path).unwrap();
     let found = runner::run(level);
     let mut rest = found.iter();
     let mut changed = Vec::new();

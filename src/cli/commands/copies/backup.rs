@@ -2,6 +2,7 @@
 //! finds the backup for `zmesh restore`, and describes the backups for `zmesh status`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use crate::cli::{Connect, Context, period_above_zero};
 pub(crate) enum Command {
     /// List the verified backups in a target, oldest first. Needs no running cluster.
     List(ListArgs),
-    /// Make a member take a backup, and wait until it is verified.
+    /// Make a member take a backup, and wait until it is verified. If it fails, the next one tries.
     Now(Box<NowArgs>),
 }
 
@@ -72,14 +73,23 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
         let state = BackupState::of(&client.node.peer(member.as_str())?.labels)?;
         Some((state.error.is_some(), member))
     });
-    let Some((_, member)) = members.min() else {
-        return Err(Failure::new(Exit::Refused, "no reachable member has a backup target")
-            .next("start the members with --backup-target, or run `zmesh dump FILE`"));
-    };
-    let request = backup::request(&client.node, &member, client.time_left());
-    let reply = with_deadline(client, request).await;
-    let reply = reply.map_err(|failure| failure.adding(&format!("{member} continues")))??;
-    serde_json::from_slice(&reply).map_err(|error| Failure::from_error(Exit::Unknown, &error))
+    let mut failure = Failure::new(Exit::Refused, "no reachable member has a backup target")
+        .next("start the members with --backup-target, or run `zmesh dump FILE`");
+    for (_, member) in BTreeSet::from_iter(members) {
+        let request = backup::request(&client.node, &member, client.time_left());
+        let reply = with_deadline(client, request).await;
+        match reply.map_err(|failure| failure.adding(&format!("{member} continues")))? {
+            Ok(reply) => {
+                return serde_json::from_slice(&reply)
+                    .map_err(|error| Failure::from_error(Exit::Unknown, &error));
+            }
+            Err(error) => {
+                tracing::warn!(%member, %error, "this member has taken no backup");
+                failure = error.into();
+            }
+        }
+    }
+    Err(failure)
 }
 
 fn list(target: &BackupTarget) -> Result<Vec<Backup>, Failure> {

@@ -3,19 +3,27 @@
 //! The command connects to two clusters: the source with `--from`, and the target with `--connect`.
 //! It runs until interrupted. A second instance stands by until the first exits.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde_json::json;
 use zmesh::mirror::{
     self, ClusterComparison, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion,
-    Report, State, Status, What,
+    Report, State, Status, Undone, What,
 };
 use zmesh::{Address, Effect, ErrorCode, Node};
 use zmesh_base::future::boxed;
+use zmesh_copies::scope::replaced_name;
 
 use crate::cli::connect::client::{self, Client};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Connect, Context, interrupted};
+
+mod disk;
+
+/// What a standby with a full disk needs.
+pub(crate) const STANDBY_FULL: &str =
+    "the standby's disk is full: enlarge it, or trim or delete topics in the source";
 
 /// Arguments of `zmesh mirror`.
 #[derive(Debug, clap::Args)]
@@ -35,6 +43,9 @@ pub(crate) struct Args {
     /// source's admin.token, or the key file of one of its administrators or members.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["topic", "prefix"])]
     keep_tokens: Option<PathBuf>,
+    /// With --all, only say how much disk space the copy needs, and fail if the target lacks it.
+    #[arg(long, conflicts_with_all = ["topic", "prefix"])]
+    dry_run: bool,
     #[command(flatten)]
     connect: Connect,
 }
@@ -127,6 +138,7 @@ impl MirroredArgs {
 /// Runs `zmesh mirror`.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
+        None if args.dry_run => disk::dry_run(args, context).await,
         None => copy(args).await,
         Some(Command::Compare(args)) => compare(args, context).await,
         Some(Command::End(args)) => promote(args, false, context).await,
@@ -168,6 +180,9 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     }
     let copying = async {
         let Some(what) = args.what.what() else {
+            if args.replace {
+                disk::announce(&source, &target).await;
+            }
             let mirror = ClusterMirror::new(&source, &target);
             let mirror = holder.into_iter().fold(mirror, ClusterMirror::keep_tokens);
             return if args.replace { mirror.replace() } else { mirror }.run().await;
@@ -206,7 +221,7 @@ async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
     }
     Err(Failure::new(Exit::Refused, format!("{} of {parts} parts differ", differing.len())).next(
         if is_same_moment {
-            "do not rely on this standby: check the members of both clusters with `zmesh check`, and mirror into an empty cluster"
+            "if a mirror process or a member runs an earlier release, upgrade it and compare again. Otherwise do not rely on this standby: check the members of both clusters with `zmesh check`, and mirror into an empty cluster"
         } else {
             "no mirror is keeping up with this source, so its later writes count as differences; see `zmesh mirror status`"
         },
@@ -245,9 +260,11 @@ async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> R
         let age = behind.map(|it| {
             format!("that state is {:.1} s old: later writes to the source are not here, and their offsets are used again", it.as_secs_f64())
         });
-        context
-            .out
-            .text(&Vec::from_iter(describe_all(&promotion).into_iter().chain(age)).join("\n"))?;
+        let full = reports.iter().any(|it| it.lacks_space).then(|| {
+            "the standby's disk was full, so it could copy nothing since that state".to_owned()
+        });
+        let lines = describe_all(&promotion).into_iter().chain(age).chain(full);
+        context.out.text(&Vec::from_iter(lines).join("\n"))?;
     }
     if promotion.is_consistent() {
         return Ok(());
@@ -340,18 +357,43 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
 }
 
 async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
-    let Some(what) = args.what.what() else {
-        return Err(Failure::new(Exit::Usage, "undo takes one --topic or --prefix at a time")
-            .next("see `zmesh mirror status`; the keys of a whole cluster are --prefix ''"));
-    };
     let client = Client::connect(&args.connect).await?;
-    let undone = if args.force {
-        mirror::force_undo(&client.node, &what).await
-    } else {
-        mirror::undo(&client.node, &what).await
-    };
+    let undone = undo_parts(&client.node, args, context).await;
     client.close().await;
-    let undone = undone.map_err(unfinished)?;
+    undone
+}
+
+/// Undoes the named part or, with `--all`, the keys and each topic that was set aside.
+async fn undo_parts(target: &Node, args: &UndoArgs, context: &Context) -> Result<(), Failure> {
+    let parts = match args.what.what() {
+        Some(what) => vec![what],
+        None => {
+            let topics = disk::topics(target).await?.into_keys();
+            let replaced =
+                topics.filter_map(|it| Some(What::Topic(replaced_name(&it)?.to_owned())));
+            Vec::from_iter(BTreeSet::from_iter(replaced.chain([What::Keys(String::new())])))
+        }
+    };
+    let mut nothing = None;
+    let mut has_undone = false;
+    for what in parts {
+        let undone = if args.force {
+            mirror::force_undo(target, &what).await
+        } else {
+            mirror::undo(target, &what).await
+        };
+        match undone {
+            Err(error @ MirrorError::NothingSetAside(_)) => nothing = Some(error),
+            undone => {
+                print_undone(&what, undone.map_err(unfinished)?, context)?;
+                has_undone = true;
+            }
+        }
+    }
+    nothing.filter(|_| !has_undone).map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn print_undone(what: &What, undone: Undone, context: &Context) -> Result<(), Failure> {
     if context.out.is_json() {
         return context.out.json(&json!({
             "kind": what.kind(), "name": what.name(), "restored": undone.restored,
@@ -372,6 +414,7 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     if found.is_empty() && !context.out.is_json() {
         return context.out.text("no mirrors");
     }
+    let lacks_space = found.iter().any(|it| it.lacks_space);
     for report in found {
         let Report { state, status: Status { what, position, lag, silent }, is_incomplete, .. } =
             report.clone();
@@ -390,6 +433,9 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
             let line = format!("{what}  {state}  lag {lag}  heard {silent} s ago  at {at}");
             context.out.text(&(line + &behind.unwrap_or_default()))?;
         }
+    }
+    if lacks_space && !context.out.is_json() {
+        context.out.text(STANDBY_FULL)?;
     }
     Ok(())
 }

@@ -1,39 +1,40 @@
 //! `zmesh restore`: imports a dump or a scheduled backup into a cluster.
 //!
-//! The whole dump is validated, and checked against the cluster, before anything is written. A pipe
-//! or a download is read only once, so its contents are spooled to an unnamed temporary file.
+//! The whole dump is validated, and checked against the cluster, before anything is written.
 
-use std::env;
-use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
-use std::os::fd::AsFd;
+mod parts;
+mod source;
+
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader, RevivedCredentials};
+use zmesh::dump::{Counts, Import, ImportError, PlannedTopic, RevivedCredentials};
 use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh::{Effect, ErrorCode, kv};
-use zmesh_copies::backup::{Backup, BackupName, BackupTarget, Location};
+use zmesh_copies::backup::BackupName;
 
 use super::backup;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
+use crate::cli::commands::data::kv::review;
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
+use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
+use parts::PartArgs;
+use source::{DumpSource, refused};
 
 /// The suggested next step after an interrupted restore.
-const AGAIN: &str = "run the command again with --merge to resume";
-/// The suggested next step when there is no space for the spool file.
-const NO_SPACE: &str = "use a directory with more free space: TMPDIR=DIR zmesh restore ...";
+const AGAIN: &str = "run the command again with --resume";
+/// The suggested next step when the cluster's topic cannot take the records.
+const RENAMED: &str = "restore that --topic or --bucket alone, under an unused name, with --as NEW";
 /// The suggested next step when the store is full.
 const STORE_FULL: &str = "raise the limit with `zmesh kv limits`; if a restore was killed, first wait \
                           5 minutes, after which the store drops its unfinished collection";
-/// The suggested next step when the cluster is below feature level 4.
-const OUTDATED: &str = "upgrade every member to feature level 4; a dump from before an upgrade can \
+/// The suggested next step when the cluster is below the dump's feature level.
+const OUTDATED: &str = "upgrade every member; a dump from before an upgrade can \
                         also be restored with the zmesh of the members' release";
-/// Size of the read buffer in bytes.
-const BUFFER_BYTES: usize = 1 << 20;
 
 /// Arguments of `zmesh restore`.
 #[derive(Debug, clap::Args)]
@@ -46,24 +47,48 @@ pub(crate) struct Args {
     /// The backup in the target, as `zmesh backup list` names it [default: the newest].
     #[arg(long, value_name = "NAME")]
     backup: Option<BackupName>,
-    /// Restore into a non-empty cluster. Each key in the dump replaces the whole key of that name.
-    /// A non-empty topic must match the start of the dump's topic, as after an interrupted restore,
-    /// and receives the remaining records.
-    #[arg(long)]
+    /// Continue a restore that was interrupted. Keys that exist stay as they are.
+    #[arg(long, group = "mode")]
+    resume: bool,
+    /// Add the dump to the data of another cluster; refused if one of its names is in use.
+    #[arg(long, group = "mode")]
+    add: bool,
+    /// Restore into a non-empty cluster: every key in the dump replaces the key of that name, and
+    /// topics receive the records that they lack. To restore only what was lost, use --topic or --prefix.
+    #[arg(long, group = "mode")]
     merge: bool,
+    /// Print what would change, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// With --prefix, replace keys without a prompt.
+    #[arg(long)]
+    yes: bool,
     /// Restore identities, rules and revocations, but none of the keys and tokens, which may have
     /// been revoked since.
     #[arg(long)]
     without_credentials: bool,
     /// Keep the services' join tokens valid. FILE is the old cluster's admin.token, or the key file
     /// of one of its administrators or members.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["merge", "without_credentials"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mode", "without_credentials", "topic", "bucket", "prefix"])]
     keep_tokens: Option<PathBuf>,
     #[command(flatten)]
     connect: Connect,
+    #[command(flatten)]
+    parts: PartArgs,
 }
 
 impl Args {
+    fn import(&self, client: &Client) -> Import {
+        let import = Import::new(&client.node);
+        let import = if self.without_credentials { import.without_credentials() } else { import };
+        match self {
+            Self { add: true, .. } => import.beside(),
+            Self { merge: true, .. } => import.merge(),
+            Self { resume: true, .. } => import.resume(),
+            _ => import,
+        }
+    }
+
     /// The argument, if it is a backup target rather than a dump.
     fn target(&self) -> Option<&str> {
         let text = self.file.to_str()?;
@@ -76,75 +101,153 @@ impl Args {
 /// Runs `zmesh restore`.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let holder = args.keep_tokens.as_deref().map(read_holder).transpose()?;
+    let selection = args.parts.selection()?;
+    let is_part = selection.is_some();
     let found = match args.target() {
-        Some(target) => Some(backup::find(target, args.backup, args.merge, &args.connect).await?),
+        Some(target) => {
+            Some(backup::find(target, args.backup, args.merge || is_part, &args.connect).await?)
+        }
         None => None,
     };
-    let (source, counts) = match &found {
+    let (source, mut counts) = match &found {
         Some((target, backup)) => DumpSource::of_backup(target, backup, context)?,
         None => DumpSource::checked(&args.file, context)?,
     };
     let name = found.map(|(_, backup)| backup.name);
     let client = Client::connect(&args.connect).await?;
-    let mut import = Import::new(&client.node);
-    if args.merge {
-        import = import.merge();
-    }
-    if args.without_credentials {
-        import = import.without_credentials();
-    }
+    let import = args.import(&client);
+    let import = selection.into_iter().fold(import, Import::select);
     let mut import = holder.into_iter().fold(import, Import::keep_tokens);
-    let restored = restore(&client, &mut import, &source, counts, context).await;
+    let restored = async {
+        let needs_log = counts.topics + counts.records > 0 && !is_part;
+        let checked = check(&client, &mut import, &source, needs_log).await;
+        let announced = checked.and_then(|()| announce(args, &import, name, is_part, context));
+        announced.map_err(|failure| failure.adding("nothing was written"))?;
+        if args.dry_run {
+            Ok(())
+        } else {
+            restore(&client, &mut import, &source, counts, context).await
+        }
+    };
+    let restored = restored.await;
     client.close().await;
     import.revived_credentials().iter().for_each(warn_of_revival);
-    let removed = restored?;
+    restored?;
+    if is_part {
+        counts = import.written();
+    }
+    if args.dry_run { Ok(()) } else { report(&import, counts, name, context) }
+}
+
+async fn check(
+    client: &Client,
+    import: &mut Import,
+    source: &DumpSource,
+    needs_log: bool,
+) -> Result<(), Failure> {
+    if needs_log && !has_log(client).await {
+        let message = "the dump has topics, but no node in this mesh runs the log";
+        return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));
+    }
+    require_quorum(client).await?;
+    with_deadline(client, import.check(|| source.rewind())).await?.map_err(|it| unchecked(&it))
+}
+
+/// Says what will change. Released scripts rely on standard error being empty, so those for a whole
+/// dump are not told.
+fn announce(
+    args: &Args,
+    import: &Import,
+    backup: Option<BackupName>,
+    is_part: bool,
+    context: &Context,
+) -> Result<(), Failure> {
+    let plan = import.plan();
+    args.parts.check(plan)?;
+    for topic in plan.topics.iter().filter(|it| it.expired_records > 0) {
+        let PlannedTopic { name, expired_records: records, .. } = topic;
+        tracing::warn!(
+            "{records} records of {name} are older than its age limit, which removes them again"
+        );
+    }
+    let source = backup.filter(|_| args.backup.is_none()).map(|name| {
+        format!(
+            "from {name}, the newest; if that was taken after the loss, choose one with --backup"
+        )
+    });
+    let lines = Vec::from_iter(source.into_iter().chain(parts::describe(plan, args.resume)));
+    if args.dry_run && context.out.is_json() {
+        return context.out.json(&json!({ "dry_run": true, "plan": plan, "backup": backup }));
+    }
+    if args.dry_run {
+        return context.out.text(&format!("dry run:\n{}", lines.join("\n")));
+    }
+    let mut stderr = terminal::stderr();
+    if (is_part || stderr.is_terminal()) && !context.out.is_json() {
+        lines.iter().for_each(|line| drop(writeln!(stderr, "{line}")));
+    }
+    let replaces = is_part && plan.existing_keys > 0 && !args.resume;
+    if replaces && !args.yes && review::is_interactive() {
+        review::confirm(&format!("replaces {} keys", plan.existing_keys))?;
+    }
+    Ok(())
+}
+
+/// Prints what was restored, and fails if something was not.
+fn report(
+    import: &Import,
+    counts: Counts,
+    name: Option<BackupName>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let removed = import.removed_records();
+    let kept = import.kept_keys();
     if context.out.is_json() {
-        let omitted = json!({ "removed_records": removed });
-        let mut json = json!({ "restored": counts, "omitted": omitted });
+        let mut json = json!({ "restored": counts, "omitted": { "removed_records": removed } });
+        if kept > 0 {
+            json["omitted"]["kept_keys"] = kept.into();
+        }
         if import.has_restored_policy() == Some(true) {
             json["revived"] = json!(import.revived_credentials());
         }
         if let Some(name) = name {
             json["backup"] = json!(name);
         }
-        return context.out.json(&json);
+        context.out.json(&json)?;
+    } else {
+        let records = counts.records.saturating_sub(removed);
+        let summary =
+            summarize(&Counts { keys: counts.keys.saturating_sub(kept), records, ..counts });
+        let source = name.map(|name| format!(" from {name}")).unwrap_or_default();
+        context.out.text(&format!("restored {summary}{source}"))?;
     }
-    let summary = summarize(&Counts { records: counts.records.saturating_sub(removed), ..counts });
-    let summary = summary + &name.map(|name| format!(" from {name}")).unwrap_or_default();
-    context.out.text(&match removed {
-        0 => format!("restored {summary}"),
-        _ => format!(
-            "restored {summary}\nnot restored: {removed} records that their topics no longer have; \
-             to get them back, restore into an empty cluster"
-        ),
-    })
+    let omitted = |what| Failure::new(Exit::Refused, format!("not restored: {what}"));
+    if removed > 0 {
+        return Err(
+            omitted(format!("{removed} records that their topics no longer have")).next(RENAMED)
+        );
+    }
+    if kept > 0 {
+        return Err(omitted(format!("{kept} keys that have other values in the cluster"))
+            .next("if those are not newer, replace them with --prefix PREFIX"));
+    }
+    Ok(())
 }
 
-/// Restores the dump, and returns how many of its records their topics no longer have.
 async fn restore(
     client: &Client,
     import: &mut Import,
     source: &DumpSource,
     counts: Counts,
     context: &Context,
-) -> Result<u64, Failure> {
-    if counts.topics + counts.records > 0 && !has_log(client).await {
-        let message =
-            "the dump has topics, but no node in this mesh runs the log; nothing was written";
-        return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));
-    }
-    let checked = async {
-        require_quorum(client).await?;
-        with_deadline(client, import.check(|| source.rewind())).await?.map_err(|it| unchecked(&it))
-    };
-    checked.await.map_err(|failure| failure.adding("nothing was written"))?;
+) -> Result<(), Failure> {
     let reader = source.rewind().map_err(|error| refused(&source.name, 1, &error))?;
     let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
     warn_of_omissions(client, import).await;
     let (failure, effect) = match restored {
-        Ok(Ok(())) => return Ok(import.removed_records()),
+        Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => (failed(&error), error.effect()),
         Err(failure) => {
             import.abandon().await;
@@ -217,7 +320,7 @@ fn failed(error: &ImportError) -> Failure {
             return failure.next(OUTDATED);
         }
         return if error.code() == ErrorCode::QuotaExceeded {
-            failure.next(format!("{STORE_FULL}; then run the command with --merge"))
+            failure.next(format!("{STORE_FULL}; then run the command with --resume"))
         } else {
             failure.next(AGAIN)
         };
@@ -242,167 +345,35 @@ fn failed(error: &ImportError) -> Failure {
         return failure.next("restore into the mirror's source, or see `zmesh mirror status`");
     }
     if let ImportError::StoreInUse { .. } = error {
-        let next = "restore into an empty cluster, or use --merge to overwrite existing keys";
+        let next = "restore only what was lost, with --topic, --bucket or --prefix; or continue an interrupted restore with --resume";
         return failure.next(next);
     }
     if let ImportError::TopicInUse { .. } = error {
-        let next = "restore into an empty cluster, or resume an interrupted restore with --merge";
-        return failure.next(next);
+        return failure
+            .next(format!("{RENAMED}; or continue an interrupted restore with --resume"));
     }
     if let ImportError::ScheduleDiffers { topic } = error {
         return failure.next(format!(
             "restore into an empty cluster; or stop the producers, note the pending records with \
              `zmesh log scheduled list {topic} --records`, process the others, delete the topic, run \
-             the command with --merge, and schedule them again"
+             the command with --resume, and schedule them again"
         ));
     }
     if let ImportError::IndexDiffers { .. } = error {
-        return failure.next(
-            "restore into an empty cluster; or stop the producers, process or save the records of \
-             the conflicting topic, delete it, and run the command with --merge. Topics that are \
-             partly restored stay unavailable until then",
-        );
+        return failure.next(format!(
+            "{RENAMED}; or stop the producers, process or save the records of the conflicting \
+             topic, delete it, and run the command with --resume. Topics that are partly restored \
+             stay unavailable until then"
+        ));
     }
-    if let ImportError::TopicDiffers { .. } = error {
-        return failure.next("restore into an empty cluster: this topic has different records");
+    if let ImportError::TopicDiffers { .. } | ImportError::TopicPassed { .. } = error {
+        return failure.next(RENAMED);
+    }
+    if let ImportError::TopicUnfinished { .. } = error {
+        return failure.next("name the backup of the interrupted restore with --backup NAME");
+    }
+    if let ImportError::KeysExist { .. } = error {
+        return failure.next("restore them under another prefix with --prefix PREFIX --as NEW, or replace them with --merge");
     }
     failure.next(AGAIN)
-}
-
-/// A dump that can be re-read from its start.
-#[derive(Debug)]
-struct DumpSource {
-    name: String,
-    file: File,
-    start: u64,
-}
-
-impl DumpSource {
-    /// Validates a whole dump, so that a partial one is never restored.
-    fn checked(file: &Path, context: &Context) -> Result<(Self, Counts), Failure> {
-        let is_stdin = file == Path::new("-");
-        let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
-        let cannot = |error| Failure::new(Exit::Usage, format!("cannot open {name}: {error}"));
-        let opened = if is_stdin {
-            io::stdin().as_fd().try_clone_to_owned().map(File::from)
-        } else {
-            File::open(file)
-        };
-        let mut file = opened.map_err(cannot)?;
-        let found = file.metadata().map_err(cannot)?;
-        if !found.is_file() {
-            return Self::spooled(name, file, 0, context);
-        }
-        let start = file.stream_position().map_err(cannot)?;
-        let counts = check(&name, &file, found.len(), context)?;
-        Ok((Self { name, file, start }, counts))
-    }
-
-    /// Validates the dump of a backup.
-    fn of_backup(
-        target: &BackupTarget,
-        backup: &Backup,
-        context: &Context,
-    ) -> Result<(Self, Counts), Failure> {
-        let location = target.location();
-        let file = backup.name.dump_file();
-        let checked = match location {
-            Location::Directory(folder) => Self::checked(&folder.join(file), context),
-            Location::S3 { .. } => Self::spooled(
-                format!("{location}{file}"),
-                target.read(backup),
-                backup.bytes,
-                context,
-            ),
-        };
-        checked.map_err(|failure| {
-            if failure.exit() == Exit::Corrupt {
-                failure.next("choose another from `zmesh backup list` with --backup NAME")
-            } else {
-                failure
-            }
-        })
-    }
-
-    /// Validates a dump of about `bytes` bytes while it copies it to a temporary file.
-    fn spooled(
-        name: String,
-        from: impl Read,
-        bytes: u64,
-        context: &Context,
-    ) -> Result<(Self, Counts), Failure> {
-        let folder = spool_dir();
-        let spool = tempfile::tempfile_in(&folder).map_err(|error| {
-            let message = format!("cannot spool {name} to {}: {error}", folder.display());
-            Failure::new(Exit::Refused, message).next(NO_SPACE)
-        })?;
-        let counts = check(&name, Tee { from, to: &spool, folder: &folder }, bytes, context)?;
-        Ok((Self { name, file: spool, start: 0 }, counts))
-    }
-
-    /// Returns a reader positioned at the start of the dump.
-    fn rewind(&self) -> Result<Reader<BufReader<&File>>, DumpError> {
-        let mut file = &self.file;
-        file.seek(SeekFrom::Start(self.start))?;
-        Reader::new(BufReader::with_capacity(BUFFER_BYTES, file))
-    }
-}
-
-/// Returns the directory for spooling piped input, preferring one that is on disk.
-fn spool_dir() -> PathBuf {
-    let on_disk = || Some(PathBuf::from("/var/tmp")).filter(|folder| folder.is_dir());
-    env::var_os("TMPDIR").map(PathBuf::from).or_else(on_disk).unwrap_or_else(env::temp_dir)
-}
-
-fn check(name: &str, input: impl Read, total: u64, context: &Context) -> Result<Counts, Failure> {
-    let mut progress = ProgressMeter::at_terminal(context.out);
-    let mut on_progress = |bytes| progress.set("bytes checked", bytes, total.max(bytes));
-    let input = BufReader::with_capacity(BUFFER_BYTES, input);
-    let mut reader = Reader::new(input).map_err(|error| refused(name, 1, &error))?;
-    reader.check(&mut on_progress).map_err(|error| refused(name, reader.lines(), &error))
-}
-
-/// Converts an error that prevents the restore from starting.
-fn refused(name: &str, line: u64, error: &DumpError) -> Failure {
-    let message = format!("{name}: {error}");
-    let nothing = "nothing was written";
-    let refused = |message| Failure::new(Exit::Refused, message).adding(nothing);
-    if let DumpError::Io(error) = error {
-        return if error.kind() == ErrorKind::StorageFull {
-            refused(message).next(NO_SPACE)
-        } else {
-            refused(message)
-        };
-    }
-    if let DumpError::Newer { .. } = error {
-        return refused(message).next("use a newer version of zmesh");
-    }
-    if let DumpError::Packed { unpack, .. } = error {
-        return refused(message).next(format!("{unpack} FILE | zmesh restore -"));
-    }
-    // The other errors already include the line number.
-    let message = if matches!(error, DumpError::Cut | DumpError::Damaged { .. }) {
-        format!("{name}, line {line}: {error}")
-    } else {
-        message
-    };
-    Failure::coded(Exit::Corrupt, ErrorCode::Corrupt, message).adding(nothing)
-}
-
-/// A reader that also writes all data to a spool file.
-struct Tee<'a, R> {
-    from: R,
-    to: &'a File,
-    folder: &'a Path,
-}
-
-impl<R: Read> Read for Tee<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(buffer)?;
-        self.to.write_all(&buffer[..count]).map_err(|error| {
-            let message = format!("cannot spool to {}: {error}", self.folder.display());
-            io::Error::new(error.kind(), message)
-        })?;
-        Ok(count)
-    }
 }

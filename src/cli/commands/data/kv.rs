@@ -32,7 +32,7 @@ mod outbox;
 mod prefix;
 mod print;
 mod read;
-pub(super) mod review;
+pub(crate) mod review;
 mod txn;
 mod typed;
 mod watch;

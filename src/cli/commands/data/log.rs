@@ -24,7 +24,7 @@ mod group_options;
 mod groups;
 mod input;
 mod periodic;
-mod print;
+pub(super) mod print;
 mod queue;
 mod read;
 mod results;
@@ -104,13 +104,13 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 /// One command's client node and log client.
-struct LogSession {
+pub(super) struct LogSession {
     client: Client,
     log: Log,
 }
 
 impl LogSession {
-    async fn open(connect: &Connect) -> Result<Self, Failure> {
+    pub(super) async fn open(connect: &Connect) -> Result<Self, Failure> {
         let client = Client::connect(connect).await?;
         let log = Log::new(&client.node).with_timeout(client.time_left());
         Ok(Self { client, log })
@@ -118,7 +118,7 @@ impl LogSession {
 
     /// Returns a log client that applies the full timeout to each operation, for long-running
     /// commands.
-    fn long_running(&self) -> Log {
+    pub(super) fn long_running(&self) -> Log {
         Log::new(&self.client.node).with_timeout(self.client.timeout())
     }
 
@@ -126,12 +126,17 @@ impl LogSession {
         Kv::new(&self.client.node).with_timeout(self.client.time_left())
     }
 
-    fn jobs(&self, topic: &str) -> Jobs {
+    pub(super) fn jobs(&self, topic: &str) -> Jobs {
         Jobs::of(&self.kv(), &self.log.topic(topic))
     }
 
+    /// Like [`long_running`](Self::long_running), for the jobs of a topic.
+    pub(super) fn long_running_jobs(&self, topic: &str) -> Jobs {
+        Jobs::of(&self.kv().with_timeout(self.client.timeout()), &self.long_running().topic(topic))
+    }
+
     /// Awaits a read-only operation and closes the session.
-    async fn read<T, E: Into<LogFailure>>(
+    pub(super) async fn read<T, E: Into<LogFailure>>(
         self,
         query: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
@@ -142,7 +147,7 @@ impl LogSession {
     }
 
     /// Awaits a read-only operation that precedes a change. Closes the session only if it fails.
-    async fn check<T, E: Into<LogFailure>>(
+    pub(super) async fn check<T, E: Into<LogFailure>>(
         self,
         query: impl Future<Output = Result<T, E>>,
     ) -> Result<(Self, T), Failure> {
@@ -158,7 +163,7 @@ impl LogSession {
 
     /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the
     /// outcome is reported as unknown.
-    async fn change<T, E: Into<LogFailure>>(
+    pub(super) async fn change<T, E: Into<LogFailure>>(
         self,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
@@ -193,10 +198,10 @@ fn out_of_limits(option: &str, limits: &str) -> Failure {
 
 /// Why an operation on the log failed.
 #[derive(Debug)]
-struct LogFailure {
-    code: ErrorCode,
-    effect: Effect,
-    message: String,
+pub(super) struct LogFailure {
+    pub(super) code: ErrorCode,
+    pub(super) effect: Effect,
+    pub(super) message: String,
 }
 
 impl LogFailure {

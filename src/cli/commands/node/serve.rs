@@ -76,7 +76,7 @@ fn pattern(text: &str) -> Result<String, String> {
 
 /// Why a node stops.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum StopReason {
+enum ShutdownCause {
     /// Standard input was closed under `--exit-with-parent`.
     ParentGone,
     /// SIGINT, SIGTERM or SIGHUP.
@@ -275,7 +275,7 @@ impl StopRequests {
     /// Waits until the node should stop.
     ///
     /// Cancel safe: a signal that arrives between two calls is seen by the second.
-    async fn requested(&mut self) -> StopReason {
+    async fn requested(&mut self) -> ShutdownCause {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -283,11 +283,11 @@ impl StopRequests {
             }
         };
         tokio::select! {
-            _ = hangup => StopReason::Signal,
-            _ = self.interrupt.recv() => StopReason::Signal,
-            _ = self.terminate.recv() => StopReason::Signal,
+            _ = hangup => ShutdownCause::Signal,
+            _ = self.interrupt.recv() => ShutdownCause::Signal,
+            _ = self.terminate.recv() => ShutdownCause::Signal,
             // Nothing is ever sent: this completes when the last sender is dropped.
-            _ = self.parent.recv() => StopReason::ParentGone,
+            _ = self.parent.recv() => ShutdownCause::ParentGone,
         }
     }
 }
@@ -315,7 +315,7 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(20);
 
-    async fn requested(stop: &mut StopRequests) -> StopReason {
+    async fn requested(stop: &mut StopRequests) -> ShutdownCause {
         tokio::time::timeout(DEADLINE, stop.requested()).await.unwrap()
     }
 
@@ -329,15 +329,19 @@ mod tests {
         let early = tokio::time::timeout(Duration::from_millis(50), child.requested()).await;
         assert!(early.is_err(), "stopped while the parent lived");
         drop(writer);
-        assert_eq!(requested(&mut child).await, StopReason::ParentGone);
-        assert_eq!(requested(&mut child).await, StopReason::ParentGone, "the state is permanent");
+        assert_eq!(requested(&mut child).await, ShutdownCause::ParentGone);
+        assert_eq!(
+            requested(&mut child).await,
+            ShutdownCause::ParentGone,
+            "the state is permanent"
+        );
 
         let mut without_parent = StopRequests::new(None::<io::Empty>).unwrap();
         // Under `nohup`, SIGHUP is ignored and cannot be tested.
         let hangup = Some(Signal::HUP).filter(|hangup| !process::is_ignored(*hangup));
         for signal in [Signal::TERM, Signal::INT].into_iter().chain(hangup) {
             kill_process(getpid(), signal).unwrap();
-            assert_eq!(requested(&mut without_parent).await, StopReason::Signal);
+            assert_eq!(requested(&mut without_parent).await, ShutdownCause::Signal);
         }
     }
 }

@@ -20,6 +20,7 @@ use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 
 use super::unlinked;
 use crate::cli::commands::copies::backup;
+use crate::cli::commands::copies::mirror::STANDBY_FULL;
 use crate::cli::commands::data::kv::WHEN_FULL;
 use crate::cli::commands::data::log::unattended_remarks;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
@@ -109,7 +110,7 @@ async fn mirror_reports(client: &Client) -> Option<Vec<mirror::Report>> {
     tokio::time::timeout(MIRRORS_TIMEOUT, mirror::reports(&client.node)).await.ok()?.ok()
 }
 
-/// Says how far a standby is behind its source, or that a mirror has stopped.
+/// Says how far a standby is behind its source, and why it does not follow.
 fn mirror_remark(reports: &[mirror::Report]) -> Option<String> {
     let has_stopped = reports.iter().any(|it| it.state == mirror::State::NoContact);
     let stopped =
@@ -117,7 +118,12 @@ fn mirror_remark(reports: &[mirror::Report]) -> Option<String> {
     let behind = reports.iter().find_map(|it| it.behind).map(|behind| {
         format!("this cluster is a standby, {:.1} s behind its source", behind.as_secs_f64())
     });
-    behind.into_iter().chain(stopped).reduce(|first, second| format!("{first}\n{second}"))
+    let full = reports.iter().any(|it| it.lacks_space).then(|| format!("warning: {STANDBY_FULL}"));
+    behind
+        .into_iter()
+        .chain(stopped)
+        .chain(full)
+        .reduce(|first, second| format!("{first}\n{second}"))
 }
 
 async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {

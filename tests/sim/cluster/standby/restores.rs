@@ -1,6 +1,6 @@
 //! A restored dump equals its source, whatever commands that has applied.
 //!
-//! A restore assigns new revisions and offsets, so the digests of a standby do not apply. The parts
+//! A restore assigns new revisions and ids, so the digests of a standby do not apply. The parts
 //! are read through the client API instead, which shows what the dump has lost. A second dump shows
 //! what the restore has lost.
 
@@ -19,7 +19,7 @@ const SIMULATION: Simulation<usize> = Simulation { module: "cluster::standby::re
 static OMITTED: LazyLock<Vec<&str>> =
     LazyLock::new(|| [UPKEEP, &["shape", "RelayedAppend", "_restoring"]].concat());
 
-type Parts = BTreeMap<String, String>;
+pub(super) type Parts = BTreeMap<String, String>;
 
 async fn topics(node: &Node) -> Result<Vec<Topic>, Failure> {
     let log = Log::new(node).with_timeout(TIMEOUT);
@@ -52,7 +52,7 @@ async fn settle(node: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn parts(node: &Node) -> Result<Parts, Failure> {
+pub(super) async fn parts(node: &Node) -> Result<Parts, Failure> {
     let kv = Kv::new(node);
     let mut parts = Parts::new();
     let mut pages = kv.list(KeyRange::all()).pages();
@@ -75,40 +75,36 @@ async fn parts(node: &Node) -> Result<Parts, Failure> {
 async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
     let view = topic.view().await?;
     let mut parts = Parts::new();
-    let mut offsets = Vec::new();
+    let mut from = view.first;
     let mut add =
         |part: &str, it: &dyn std::fmt::Debug| parts.insert(part.to_owned(), format!("{it:?}"));
     loop {
-        let from = offsets.last().map_or(view.first, |last| last + 1);
         let (page, headers) = topic.read_with_headers(from, Default::default()).await?;
         if page.records.is_empty() {
             break;
         }
         for (stored, headers) in page.records.iter().zip(headers) {
-            add(&format!("record {}", offsets.len()), &(&stored.record, headers));
-            offsets.push(stored.offset);
+            add(&format!("record {}", stored.offset), &(&stored.record, stored.timestamp, headers));
+            from = stored.offset + 1;
         }
     }
-    let number = |offset: u64| offsets.partition_point(|it| *it < offset);
+    add("next offset", &view.next);
     add("options", &(view.options, topic.queue_status().await?.options));
     add("scheduled records", &topic.scheduled_with_records(0, 1_000).await?);
     for (name, offset) in topic.cursors("", 100).await? {
-        add(&format!("cursor {name}"), &number(offset));
+        add(&format!("cursor {name}"), &offset);
     }
     for status in topic.groups().await? {
         let group = topic.group(&status.name);
         let name = format!("group {}", status.name);
         let dead = group.dead_records(0, 1_000).await?.into_iter().filter(|it| it.stored.is_some());
-        let dead = Vec::from_iter(dead.map(|it| (number(it.offset), it.tries, it.failure)));
-        add(
-            &name,
-            &(status.options, group.policy_status().await?.policy, number(status.floor), dead),
-        );
+        let dead = Vec::from_iter(dead.map(|it| (it.offset, it.tries, it.failure)));
+        add(&name, &(status.options, group.policy_status().await?.policy, status.floor, dead));
     }
     Ok(parts)
 }
 
-async fn dump(node: &Node) -> Result<String, Failure> {
+pub(super) async fn dump(node: &Node) -> Result<String, Failure> {
     let mut dump = Vec::new();
     Export::new(node, "zmesh").write(&mut dump, &mut |_, _, _| {}).await?;
     Ok(String::from_utf8(dump)?)

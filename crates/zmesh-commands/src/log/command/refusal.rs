@@ -153,9 +153,15 @@ pub enum Refusal {
     OptionInUse,
     /// A restore has yet to give the topic its records, its consumer groups or its options.
     #[error(
-        "the topic is being restored: try again later, or resume an interrupted restore with `zmesh restore --merge`"
+        "the topic is being restored: try again later, or repeat an interrupted `zmesh restore` with --resume"
     )]
     Restoring,
+    /// The jobs of a topic with a subject index cannot be cancelled, and a producer can cancel only
+    /// those of a queue.
+    #[error(
+        "jobs cannot be cancelled in a topic with a subject index, nor by a producer in a topic that is no queue"
+    )]
+    NotCancellable,
 }
 
 impl Refusal {
@@ -180,6 +186,7 @@ impl Refusal {
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
             Self::NoRoomForAll | Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
             Self::NoSubjects
+            | Self::NotCancellable
             | Self::OptionInUse
             | Self::OptionsChanged
             | Self::Outdated
@@ -230,6 +237,7 @@ impl Refusal {
             Self::OptionsChanged => (26, 0),
             Self::Sealed => (27, 0),
             Self::OptionInUse => (28, 0),
+            Self::NotCancellable => (34, 0),
         }
     }
 
@@ -267,6 +275,7 @@ impl Refusal {
             26 => Self::OptionsChanged,
             27 => Self::Sealed,
             28 => Self::OptionInUse,
+            34 => Self::NotCancellable,
             _ => return None,
         };
         Some(refusal)

@@ -10,6 +10,30 @@ use crate::codec::{Key, Optional, Wire};
 
 /// How much of an error a dead letter keeps. Each member has that in memory.
 pub const ERROR_BYTES_MAX: usize = 512;
+/// How much of a traceback is kept.
+pub const TRACEBACK_BYTES_MAX: usize = 8 << 10;
+
+/// The cause of a [`QueueStop`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Wire)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum StopReason {
+    /// The topic has reached its size limit, and rejects new jobs.
+    #[wire(tag = 0)]
+    Full,
+    /// The members have no memory for further unfinished jobs.
+    #[wire(tag = 1)]
+    Memory,
+    /// A handler has not ended at its time limit.
+    #[wire(tag = 2)]
+    Stuck,
+    /// Some jobs precede the start of every consumer group, so nothing is discarded.
+    #[wire(tag = 3)]
+    Unclaimed,
+    /// Retrying and dead jobs fill the limit of a consumer group.
+    #[wire(tag = 4)]
+    Window,
+}
 
 /// The last attempt of a dead letter.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize, Wire)]
@@ -38,7 +62,7 @@ pub struct FailedDelivery {
 
 /// What the consumer groups of a topic have done with a record.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
-pub enum JobState {
+pub enum RecordState {
     /// One has yet to finish it, or there is none.
     #[wire(tag = 0)]
     Unfinished,

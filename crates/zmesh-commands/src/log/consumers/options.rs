@@ -39,15 +39,14 @@ pub struct GroupOptions {
     pub session_timeout: Duration,
     /// Delivery attempts before a record becomes a dead letter [default: 5; at least 1].
     pub tries_max: u32,
-    /// Maximum records in flight or awaiting redelivery [default: 4,096; from 1 to 65,536]. At the
-    /// limit, no new records are delivered.
+    /// Maximum records in flight [default: 4,096; from 1 to 65,536]. With 1, and below feature level 7,
+    /// the records that await redelivery count too, so 1 delivers all records in order.
     pub pending_max: u32,
     /// Maximum records in flight per consumer [default: 256; from 1 to 65,536]. Lower values spread
     /// slow work more evenly.
     pub member_pending_max: u32,
     /// The number of dead letters that do not count as pending [default: 4,096; at most 65,536].
-    /// Any excess does count, so a consumer group with unhandled dead letters stops delivering
-    /// instead of losing records.
+    /// Any excess counts like a record that awaits redelivery.
     pub dead_max: u32,
 }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::failure::{FailedDelivery, JobFailure, JobState, OldestJobs};
+use super::failure::{FailedDelivery, JobFailure, OldestJobs, RecordState};
+use super::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::fields::{GroupText, RoundedUp};
 use super::legacy::WheelKind;
 use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
@@ -19,7 +20,7 @@ use super::refusal::Refusal;
 use super::response::{
     DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
 };
-use crate::codec::{Feature, List, Malformed, Plain, Rest, Tagged, Wire};
+use crate::codec::{Feature, Key, List, Malformed, Plain, Rest, Tagged, Wire};
 
 /// The policy status of each consumer group of a topic, by name.
 pub type Policies = BTreeMap<String, PolicyStatus>;
@@ -107,6 +108,14 @@ zmesh_protocol::table! {
     [28] JobControl => RestoreFailures {
         group: String as GroupText, failures: Vec<(u64, JobFailure)> as List<(Plain, Plain)>
     } -> () as AsDone;
+    /// Like [`FailRecords`], with a traceback for each delivery.
+    #[wire(ensure = |it: &Self| it.tracebacks.iter().all(|it| it.len() <= TRACEBACK_BYTES_MAX))]
+    [29] JobQueues => FailJobs { fail: FailRecords, tracebacks: Vec<String> as List<Key> }
+        -> Vec<Outcome> as AsOutcomes;
+    /// Says whether something keeps a consumer from taking records.
+    [30] JobQueues => NoteStop {
+        group: String as GroupText, member: u64, reason: StopReason, is_stopped: bool
+    } -> () as AsDone;
 }
 
 zmesh_protocol::table! {
@@ -144,7 +153,7 @@ zmesh_protocol::table! {
     /// The oldest jobs of all consumer groups.
     [100] JobControl => ListOldest {} -> Vec<OldestJobs> as Tagged<100>;
     /// What has become of a record.
-    [101] JobControl => GetJobState { offset: u64 } -> JobState as Tagged<101>;
+    [101] JobControl => GetJobState { offset: u64 } -> RecordState as Tagged<101>;
 }
 
 /// The state of a record in a consumer group, for a transaction that acknowledges it.
@@ -178,6 +187,7 @@ impl ConsumerCommand {
             | Self::ConfigureGroup(ConfigureGroup { group, .. })
             | Self::DeleteGroup(DeleteGroup { group })
             | Self::DropDead(DropDead { group, .. })
+            | Self::FailJobs(FailJobs { fail: FailRecords { group, .. }, .. })
             | Self::FailRecords(FailRecords { group, .. })
             | Self::FetchJobs(FetchJobs { fetch: FetchRecords { group, .. } })
             | Self::FetchRecords(FetchRecords { group, .. })
@@ -187,6 +197,7 @@ impl ConsumerCommand {
             | Self::LeaveGroup(LeaveGroup { group, .. })
             | Self::MoveGroup(MoveGroup { group, .. })
             | Self::NoteDeleted(NoteDeleted { group })
+            | Self::NoteStop(NoteStop { group, .. })
             | Self::PauseGroup(PauseGroup { group, .. })
             | Self::PostponeRecords(PostponeRecords { group, .. })
             | Self::RestoreFailures(RestoreFailures { group, .. })
@@ -223,7 +234,9 @@ impl ConsumerCommand {
             {
                 Err(Refusal::InvalidOptions)
             }
-            Self::FailRecords(it) => check_count(it.deliveries.len()),
+            Self::FailJobs(FailJobs { fail: it, .. }) | Self::FailRecords(it) => {
+                check_count(it.deliveries.len())
+            }
             Self::PostponeRecords(it) => check_count(it.deliveries.len()),
             Self::RestoreFailures(it) => check_count(it.failures.len()),
             Self::SettleRecords(it) => check_count(it.deliveries.len()),
@@ -234,6 +247,7 @@ impl ConsumerCommand {
             | Self::LeaveGroup(_)
             | Self::MoveGroup(_)
             | Self::NoteDeleted(_)
+            | Self::NoteStop(_)
             | Self::PauseGroup(_)
             | Self::RenewMember(_)
             | Self::RetryRecords(_)

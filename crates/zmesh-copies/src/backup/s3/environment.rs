@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::{BackoffConfig, RetryConfig};
 use ureq::http::Uri;
 
 use super::http::Connector;
@@ -29,10 +29,11 @@ const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_EN
 /// The variables whose values go into HTTP headers.
 const IN_HEADERS: [&str; 4] =
     ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"];
-/// How often a failed request is repeated.
-const RETRIES_MAX: usize = 4;
+const CHECKSUM: &str = "AWS_CHECKSUM_ALGORITHM";
+/// The longest pause before a failed request is repeated.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Creates a client of `bucket`, whose requests time out after `timeout`.
+/// Creates a client of `bucket`. It repeats a failed request until `timeout` has nearly passed.
 pub(super) fn store(
     bucket: &str,
     variables: impl IntoIterator<Item = (String, String)>,
@@ -40,17 +41,26 @@ pub(super) fn store(
 ) -> Result<AmazonS3, String> {
     // A secret that was made from a file often ends with a line break.
     let variables = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
-    let variables: BTreeMap<_, _> =
+    let mut variables: BTreeMap<_, _> =
         variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect();
     check(&variables)?;
+    // A bucket with Object Lock refuses uploads without a checksum, but not every server knows them.
+    let is_off = |value: &String| value.eq_ignore_ascii_case("none");
+    if is_off(variables.entry(CHECKSUM.to_owned()).or_insert_with(|| "sha256".to_owned())) {
+        variables.remove(CHECKSUM);
+    }
     let mut builder = AmazonS3Builder::new();
     for (name, value) in &variables {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
         }
     }
-    let retry =
-        RetryConfig { max_retries: RETRIES_MAX, retry_timeout: timeout / 2, ..Default::default() };
+    // The last error is reported before a backup is given up for its lack of progress.
+    let retry = RetryConfig {
+        max_retries: usize::MAX,
+        retry_timeout: timeout * 3 / 4,
+        backoff: BackoffConfig { max_backoff: PAUSE_MAX.min(timeout / 8), ..Default::default() },
+    };
     let connector = Connector::new(variables.get("AWS_CA_BUNDLE").map(String::as_str), timeout)?;
     let builder = builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(connector);
     // Files are deleted one at a time, and not every server has the bulk request.

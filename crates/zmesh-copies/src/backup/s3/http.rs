@@ -1,7 +1,7 @@
 //! Shell: Sends the requests of `object_store` with `ureq`, blocking the thread that polls them.
 //!
 //! Responses are read into memory, so a dump must be requested in ranges. The body of an error is
-//! reduced to its code, because servers repeat the access key and the session token in it.
+//! reduced to its code and message, because servers repeat the access key and the session token in it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,11 +15,13 @@ use object_store::client::{
 #[expect(deprecated, reason = "mesh links are not post-quantum either")]
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use ureq::Agent;
-use ureq::http::{Method, Request};
+use ureq::http::{HeaderMap, Method, Request};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+/// The longest error of a server that is shown.
+const ERROR_CHARS_MAX: usize = 200;
 
 /// An HTTP client with a pool of connections.
 #[derive(Clone, Debug)]
@@ -43,6 +45,7 @@ impl Connector {
 
     async fn send(&self, request: HttpRequest) -> HttpResult {
         let (head, mut body) = request.into_parts();
+        let secrets = secrets(&head.headers);
         let mut chunks = Vec::new();
         while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
         {
@@ -58,8 +61,18 @@ impl Connector {
         let (head, body) = response.map_err(failed)?.into_parts();
         let body =
             body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(failed)?;
-        let body = if head.status.is_success() { body } else { error_code(&body).into_bytes() };
-        Ok(HttpResponse::from_parts(head, body.into()))
+        if head.status.is_success() {
+            return Ok(HttpResponse::from_parts(head, body.into()));
+        }
+        let error = error_text(&body, &secrets);
+        // `object_store` takes the status of this error, 400, as final.
+        if error.starts_with("RequestTimeout") {
+            return Err(HttpError::new_boxed(HttpErrorKind::Request, error.into()));
+        }
+        if head.status.is_server_error() {
+            tracing::warn!(status = %head.status, error, "a request to S3 has failed");
+        }
+        Ok(HttpResponse::from_parts(head, error.into()))
     }
 }
 
@@ -98,13 +111,45 @@ fn failed(error: ureq::Error) -> HttpError {
     // The URL of a request for credentials contains a token.
     let is_url = matches!(error, ureq::Error::BadUri(_));
     let message = if is_url { "invalid URL".to_owned() } else { error.to_string() };
-    // `Request` is always retried, which is safe because only one member writes each file.
+    // `Request` is always retried, which is safe because only one member writes each file. A wrong
+    // address or certificate stays wrong.
+    let is_final = is_url || message.contains("certificate");
+    if is_final {
+        return HttpError::new_boxed(HttpErrorKind::Unknown, message.into());
+    }
+    tracing::warn!(error = message, "a request to S3 has failed");
     HttpError::new_boxed(HttpErrorKind::Request, message.into())
 }
 
-/// The code in an S3 error document, such as `AccessDenied`.
-fn error_code(body: &[u8]) -> String {
+/// The access key and the session token of a request.
+fn secrets(headers: &HeaderMap) -> Vec<String> {
+    let header = |name| headers.get(name)?.to_str().ok();
+    let key =
+        header("authorization").and_then(|it| it.split_once("Credential=")?.1.split('/').next());
+    key.into_iter().chain(header("x-amz-security-token")).map(str::to_owned).collect()
+}
+
+/// The code and the message of an S3 error document, as one line without the `secrets`.
+fn error_text(body: &[u8], secrets: &[String]) -> String {
     let body = String::from_utf8_lossy(body);
-    let (_, rest) = body.split_once("<Code>").unwrap_or_default();
-    rest.chars().take_while(char::is_ascii_alphanumeric).collect()
+    let element = |tag: &str| body.split_once(tag).and_then(|(_, rest)| rest.split('<').next());
+    let parts = Vec::from_iter([element("<Code>"), element("<Message>")].into_iter().flatten());
+    let text = secrets.iter().fold(parts.join(": "), |text, secret| text.replace(secret, "***"));
+    text.chars().map(|it| if it.is_control() { ' ' } else { it }).take(ERROR_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_keeps_its_message_but_no_credentials() {
+        let mut headers = HeaderMap::new();
+        headers
+            .insert("authorization", "AWS4 Credential=KEY/2027/s3, Signature=1".parse().unwrap());
+        headers.insert("x-amz-security-token", "TOKEN".parse().unwrap());
+        let body = "<Error><Code>Denied</Code><Message>KEY has\nno TOKEN</Message><Key>KEY</Key>";
+        assert_eq!(error_text(body.as_bytes(), &secrets(&headers)), "Denied: *** has no ***");
+        assert_eq!(error_text(b"<html>Bad gateway", &[]), "");
+    }
 }

@@ -1,7 +1,7 @@
 //! Shell: The consumer groups and cursors in a dump.
 //!
-//! A restore numbers the records of a topic from 0, so positions are renumbered while the records
-//! are written. Only a topic with a subject index keeps its offsets.
+//! Below feature level 7, a restore numbers the records of a topic without a subject index from 0, so
+//! positions are renumbered while the records are written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use zmesh_base::feature::Feature;
 
 use super::subjects::history;
 use crate::dump::group::DumpedGroup;
+use crate::dump::jobs::{has_places, notes};
 use crate::dump::line::CursorLine;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::whole::concurrently;
@@ -62,7 +63,14 @@ impl DumpedGroups {
                     Default::default()
                 };
                 let mut groups = Vec::new();
-                for (lineage, position) in found.into_iter().flatten() {
+                for (lineage, mut position) in found.into_iter().flatten() {
+                    let mut jobs = Vec::new();
+                    if has_places(&topic).await? && !terms.contains_key(&position.name) {
+                        let unread;
+                        (jobs, unread) = notes(&topic, &position.name).await?;
+                        position.next =
+                            unread.filter(|_| position.is_cut_short()).unwrap_or(position.next);
+                    }
                     let failures = if position.dead.is_empty() {
                         BTreeMap::new()
                     } else {
@@ -87,6 +95,7 @@ impl DumpedGroups {
                             failures,
                             terms,
                             history,
+                            jobs,
                         },
                     ));
                 }
@@ -170,18 +179,13 @@ impl Numbering<'_> {
             if keeps_offsets { offset } else { passed.copied().unwrap_or(self.records) }
         };
         let renumbered = |(_, group): &(Lineage, DumpedGroup)| {
-            let DumpedGroup { topic, position, is_paused, processed, failures, terms, history } =
-                group;
-            let processed = processed.iter().map(|range| number(range.start)..number(range.end));
-            let processed = processed.filter(|range| !range.is_empty()).collect();
+            let processed =
+                group.processed.iter().map(|range| number(range.start)..number(range.end));
             DumpedGroup {
-                topic: topic.clone(),
-                position: position.renumbered(number),
-                is_paused: *is_paused,
-                failures: failures.iter().map(|(at, it)| (number(*at), it.clone())).collect(),
-                processed,
-                terms: terms.clone(),
-                history: history.clone(),
+                position: group.position.renumbered(number),
+                failures: group.failures.iter().map(|(at, it)| (number(*at), it.clone())).collect(),
+                processed: processed.filter(|range| !range.is_empty()).collect(),
+                ..group.clone()
             }
         };
         let cursors = self.cursors.iter();

@@ -177,7 +177,5 @@ fn periodic_line(schedule: StoredSchedule) -> Option<Line> {
 }
 
 fn record_line(it: WithHeaders) -> RecordLine {
-    let key = it.record.key.as_deref().map(Blob::of);
-    let value = Blob::of(&it.record.value);
-    RecordLine { key, value, headers: it.headers }
+    RecordLine::of(&it.record, &it.headers)
 }

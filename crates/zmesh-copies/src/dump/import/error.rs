@@ -73,6 +73,29 @@ pub enum ImportError {
         /// Its name.
         topic: String,
     },
+    /// The store has keys of the dump, which was to be [added](super::Import::beside). Nothing was written.
+    #[error("the store already has {keys} of the dump's keys, such as {example}")]
+    KeysExist {
+        /// Their number.
+        keys: u64,
+        /// One of them, with escapes.
+        example: String,
+    },
+    /// A selected topic has removed records of the dump, and cannot get them again. Nothing was written.
+    #[error("topic {topic} has removed {records} records of the dump, and its offsets only grow")]
+    TopicPassed {
+        /// Its name.
+        topic: String,
+        /// The number of records.
+        records: u64,
+    },
+    /// The dump has a topic as an interrupted restore has left it, so it cannot complete that topic.
+    /// Nothing was written.
+    #[error("this dump was taken while topic {topic} was being restored")]
+    TopicUnfinished {
+        /// Its name.
+        topic: String,
+    },
 }
 
 impl ImportError {
@@ -84,7 +107,10 @@ impl ImportError {
             Self::Policy(error) => error.effect(),
             Self::Dump(_)
             | Self::IndexDiffers { .. }
+            | Self::KeysExist { .. }
             | Self::Mirrored { .. }
+            | Self::TopicPassed { .. }
+            | Self::TopicUnfinished { .. }
             | Self::NoSpace { .. }
             | Self::ScheduleDiffers { .. }
             | Self::StoreInUse { .. }

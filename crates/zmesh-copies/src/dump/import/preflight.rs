@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 use std::io::BufRead;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_node::log::ancestry::TopicAncestor;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts};
+use super::plan::{ImportMode, ImportPlan, PlannedTopic};
 use super::topic::Restored;
+use crate::dump::jobs::ancestry;
+use crate::dump::line::TopicPlace;
 use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
+use crate::dump::subjects::DumpedIndex;
 use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
 use crate::kv::mirror::{MARKS, is_of_system};
@@ -19,8 +25,10 @@ use crate::kv::whole::{
     ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
-use crate::log::{self, Log, Topic};
+use crate::log::position::HOLD;
+use crate::log::{self, Log, Topic, TopicOptions};
 use crate::mirror::target;
+use crate::protocol::headers::Headers;
 use crate::subjects::index_of;
 
 /// How many of the store's keys are looked up together.
@@ -62,80 +70,198 @@ struct PresentIndexes {
 /// The keys of the store that a merge replaces.
 #[derive(Debug, Default)]
 struct Replaced {
+    keys: u64,
+    example: Option<Bytes>,
     bytes: u64,
     /// The size of the largest collection.
     largest: u64,
 }
 
-/// Checks a dump.
-pub(super) async fn check<R: BufRead>(
-    kv: &Kv,
-    log: &Log,
-    is_merge: bool,
-    mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
-) -> Result<DumpPreview, ImportError> {
-    let usage = kv.usage().await?;
-    if crate::mirror::is_standby(kv).await? {
-        return Err(ImportError::Mirrored { what: "the whole cluster".to_owned() });
-    }
-    let state = usage.state;
-    let mirrored = mirrored_prefixes(kv).await?;
-    let mut pieces = WholeKeys::new(open()?);
-    let mut needs = Needs::default();
-    let mut topic = None;
-    let mut indexes = PresentIndexes::default();
-    needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
-    while let Some(piece) = pieces.next()? {
-        needs.add(&piece, usage.time);
-        indexes.add(&piece).await?;
-        if matches!(piece, Piece::Scheduled(_)) {
-            needs.ahead.held.entry(indexes.current.clone()).or_default();
+/// The check of one dump.
+pub(super) struct Preflight<'a> {
+    pub(super) kv: &'a Kv,
+    pub(super) log: &'a Log,
+    pub(super) mode: ImportMode,
+    pub(super) is_selection: bool,
+}
+
+/// The topics of the dump that have been read.
+#[derive(Default)]
+struct CheckedTopics {
+    planned: Vec<PlannedTopic>,
+    /// The last one, if the cluster has it.
+    present: Option<Restored>,
+    /// The records of the last one expire if they are older than this.
+    expiry: u64,
+    indexes: PresentIndexes,
+}
+
+impl Preflight<'_> {
+    pub(super) async fn check<R: BufRead>(
+        &self,
+        mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
+    ) -> Result<(DumpPreview, ImportPlan), ImportError> {
+        let Self { kv, mode, .. } = *self;
+        let usage = kv.usage().await?;
+        if crate::mirror::is_standby(kv).await? {
+            return Err(ImportError::Mirrored { what: "the whole cluster".to_owned() });
         }
-        if needs.keys > 0 && state.keys > 0 && !is_merge {
-            return Err(ImportError::StoreInUse { keys: state.keys });
-        }
-        let key = piece.key().filter(|key| !is_of_system(key));
-        if let Some(prefix) = key.and_then(|key| mirrored.iter().find(|it| key.starts_with(it))) {
-            return Err(ImportError::Mirrored { what: format!("keys {}*", prefix.escape_ascii()) });
-        }
-        if let Piece::Topic { name, options, index } = piece {
-            topic = Restored::existing(log, name.clone(), options, is_merge).await?;
-            if topic.is_some() && is_mirror(&log.topic(name.clone())).await? {
-                return Err(ImportError::Mirrored { what: format!("topic {name}") });
+        let state = usage.state;
+        let mirrored = mirrored_prefixes(kv).await?;
+        let mut pieces = WholeKeys::new(open()?);
+        let mut needs = Needs::default();
+        let mut topics = CheckedTopics::default();
+        needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
+        while let Some(piece) = pieces.next()? {
+            needs.add(&piece, usage.time);
+            if matches!(piece, Piece::Scheduled(_)) {
+                needs.ahead.held.entry(topics.indexes.current.clone()).or_default();
             }
-            if let Some(index) = index {
-                zmesh_node::__private::require(kv, Feature::Subjects).await?;
-                let conflicts = IndexConflicts::begin(log, &name, &index).await?;
-                indexes.topics.extend(conflicts.map(|it| (name, it)));
+            if needs.keys > 0 && state.keys > 0 && mode == ImportMode::Empty {
+                return Err(ImportError::StoreInUse { keys: state.keys });
             }
-        } else if let (Piece::Scheduled(item), Some(topic)) = (&piece, &mut topic) {
-            topic.check_scheduled(item.base).await?;
-        } else if let (Piece::Indexed(stored), Some(topic)) = (&piece, &mut topic) {
-            topic.has_indexed(stored, &pieces.reader().headers().clone()).await?;
-        } else if let (Piece::Record(record), Some(topic)) = (piece, &mut topic) {
-            topic.has(&record.with_headers(pieces.reader().headers().clone())).await?;
+            let key = piece.key().filter(|key| !is_of_system(key));
+            if let Some(prefix) = key.and_then(|key| mirrored.iter().find(|it| key.starts_with(it)))
+            {
+                return Err(ImportError::Mirrored {
+                    what: format!("keys {}*", prefix.escape_ascii()),
+                });
+            }
+            if piece.key().is_none() && !matches!(piece, Piece::Element(_)) {
+                self.check_topic(&mut topics, piece, pieces.reader().headers().clone()).await?;
+            }
+        }
+        drop(pieces);
+        self.end_topic(&mut topics)?;
+        for (name, conflicts) in topics.indexes.topics {
+            conflicts.finish(needs.ahead.held.get(&name).cloned().unwrap_or_default()).await?;
+        }
+        if needs.level {
+            kv.require_level().await?;
+        }
+        if needs.has_long_members {
+            zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
+        }
+        let has_keys = state.keys > 0 && needs.keys > 0;
+        let replaced = if has_keys {
+            replaced(kv, WholeKeys::new(open()?)).await?
+        } else {
+            Replaced::default()
+        };
+        if let (ImportMode::Add, Some(key)) = (mode, &replaced.example) {
+            return Err(ImportError::KeysExist {
+                keys: replaced.keys,
+                example: key.escape_ascii().to_string(),
+            });
+        }
+        check_space(kv, &usage, needs.bytes, &replaced).await?;
+        Ok((
+            needs.ahead,
+            ImportPlan { keys: needs.keys, existing_keys: replaced.keys, topics: topics.planned },
+        ))
+    }
+
+    #[erased]
+    async fn check_topic(
+        &self,
+        topics: &mut CheckedTopics,
+        piece: Piece,
+        headers: Headers,
+    ) -> Result<(), ImportError> {
+        topics.indexes.add(&piece).await?;
+        let mut is_expired = false;
+        let has_record = match (piece, &mut topics.present) {
+            (Piece::Topic { name, options, index, place }, _) => {
+                self.end_topic(topics)?;
+                return self.begin_topic(topics, name, options, index, place).await;
+            }
+            (Piece::Outbox(OutboxPart::Pending(parcel, _)), _) => {
+                let mut planned =
+                    topics.planned.iter_mut().filter(|it| it.name.as_bytes() == parcel.topic);
+                planned.next().into_iter().for_each(|it| it.records += u64::from(parcel.count));
+                return Ok(());
+            }
+            (Piece::Scheduled(item), Some(topic)) => {
+                topic.check_scheduled(item.base).await.map(|()| false)?
+            }
+            (Piece::Indexed(stored), topic) => {
+                is_expired = stored.timestamp < topics.expiry;
+                match topic {
+                    Some(topic) => topic.has_indexed(&stored, &headers).await?,
+                    None => false,
+                }
+            }
+            (Piece::Record(record), Some(topic)) => {
+                topic.has(&record.with_headers(headers)).await?
+            }
+            (Piece::Record(_) | Piece::Scheduled(_), None) => false,
+            _ => return Ok(()),
+        };
+        if let Some(planned) = topics.planned.last_mut() {
+            planned.records += 1;
+            planned.existing_records += u64::from(has_record);
+            planned.expired_records += u64::from(is_expired && !has_record);
+        }
+        Ok(())
+    }
+
+    async fn begin_topic(
+        &self,
+        topics: &mut CheckedTopics,
+        name: String,
+        options: TopicOptions,
+        index: Option<Box<DumpedIndex>>,
+        place: Option<TopicPlace>,
+    ) -> Result<(), ImportError> {
+        let Self { kv, log, mode, .. } = *self;
+        if place.is_some() {
+            zmesh_node::__private::require(kv, Feature::JobQueues).await?;
+        }
+        topics.present =
+            Restored::existing(log, name.clone(), options, mode.continues_topics()).await?;
+        if topics.present.is_some() && is_mirror(&log.topic(name.clone())).await? {
+            return Err(ImportError::Mirrored { what: format!("topic {name}") });
+        }
+        if let Some((present, place)) = topics.present.as_ref().zip(place.as_ref())
+            && is_of_unfinished(&present.topic, place).await?
+        {
+            return Err(ImportError::TopicUnfinished { topic: name });
+        }
+        let age = index.as_ref().map_or(options.age, |it| it.options.age);
+        let age = age.map_or(u64::MAX, |it| it.as_millis().try_into().unwrap_or(u64::MAX));
+        topics.expiry = kv.client().node().wall().unix_ms().saturating_sub(age);
+        let exists = topics.present.is_some();
+        topics.planned.push(PlannedTopic { name: name.clone(), exists, ..PlannedTopic::default() });
+        if let Some(index) = index {
+            zmesh_node::__private::require(kv, Feature::Subjects).await?;
+            let conflicts = IndexConflicts::begin(log, &name, &index).await?;
+            topics.indexes.topics.extend(conflicts.map(|it| (name, it)));
+        } else if let Some((topic, place)) = topics.present.as_mut().zip(place) {
+            topic.set_place(place).await?;
+        }
+        Ok(())
+    }
+
+    /// Whoever selects a topic wants the records that it has lost.
+    fn end_topic(&self, topics: &mut CheckedTopics) -> Result<(), ImportError> {
+        match topics.present.take().filter(|it| it.removed > 0) {
+            Some(it) if self.is_selection && self.mode != ImportMode::Resume => {
+                Err(ImportError::TopicPassed {
+                    topic: it.topic.name().to_owned(),
+                    records: it.removed,
+                })
+            }
+            Some(_) | None => Ok(()),
         }
     }
-    drop(pieces);
-    for (name, conflicts) in indexes.topics {
-        conflicts.finish(needs.ahead.held.get(&name).cloned().unwrap_or_default()).await?;
-    }
-    if needs.level {
-        kv.require_level().await?;
-    }
-    if needs.has_long_members {
-        zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
-    }
-    check_space(kv, &usage, needs.bytes, open).await?;
-    Ok(needs.ahead)
 }
 
 /// Fails unless the store has space for `bytes`, less those of the keys that the dump replaces.
-async fn check_space<R: BufRead>(
+async fn check_space(
     kv: &Kv,
     usage: &kv::Usage,
-    mut bytes: u64,
-    open: impl FnOnce() -> Result<Reader<R>, DumpError>,
+    bytes: u64,
+    replaced: &Replaced,
 ) -> Result<(), ImportError> {
     let state = usage.state;
     let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
@@ -143,18 +269,13 @@ async fn check_space<R: BufRead>(
         .filter(|_| Feature::ClusterCopies.is_enabled_at(kv.client().agreed_level()));
     let beyond = if may_exceed { kv::restore_allowance(state.limits, lowered) } else { 0 };
     let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
-    if state.keys > 0
-        && (bytes > free || !Feature::LogicalKeys.is_enabled_at(kv.client().agreed_level()))
-    {
-        let replaced = replaced(kv, WholeKeys::new(open()?)).await?;
-        if replaced.largest > 0 {
-            // Below this level, a string does not replace a collection.
-            kv.require_level().await?;
-        }
-        // A large collection exists twice while it is staged.
-        let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
-        bytes = bytes.saturating_sub(replaced.bytes - twice);
+    if replaced.largest > 0 {
+        // Below this level, a string does not replace a collection.
+        kv.require_level().await?;
     }
+    // A large collection exists twice while it is staged.
+    let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
+    let bytes = bytes.saturating_sub(replaced.bytes - twice);
     if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(()) }
 }
 
@@ -194,6 +315,9 @@ impl Needs {
                     let filters = self.ahead.held.entry(group.topic.clone()).or_default();
                     filters.extend(filter.map(|it| (group.position.name.clone(), it)));
                 }
+                if let OutboxPart::Jobs(line) = part {
+                    self.ahead.held.entry(line.topic.clone()).or_default();
+                }
                 return self.bytes += part.cost(self.is_compact);
             }
             Piece::Detail(_) | Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
@@ -210,10 +334,21 @@ impl Needs {
     }
 }
 
-/// Whether a topic is a mirror. A topic with a subject index cannot be one, so its mark was left by
-/// an interrupted restore.
+/// Whether a topic is being restored, and the dump's topic is that very one.
+async fn is_of_unfinished(topic: &Topic, place: &TopicPlace) -> Result<bool, log::Error> {
+    let is_unfinished =
+        target::mark(topic).load().await?.is_some() || topic.cursor(HOLD).load().await?.is_some();
+    let identity = |all: &[TopicAncestor]| all.first().map(|it| (it.cluster, it.id));
+    Ok(is_unfinished
+        && identity(&ancestry(topic, &topic.view().await?).await?) == identity(&place.ancestry))
+}
+
+/// Whether a topic is a mirror. The mark of one with a subject index or a hold was left by an
+/// interrupted restore.
 async fn is_mirror(topic: &Topic) -> Result<bool, log::Error> {
-    Ok(target::mark(topic).load().await?.is_some() && index_of(topic).await?.is_none())
+    Ok(target::mark(topic).load().await?.is_some()
+        && topic.cursor(HOLD).load().await?.is_none()
+        && index_of(topic).await?.is_none())
 }
 
 async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {
@@ -251,6 +386,8 @@ impl Replaced {
         for key in keys {
             let bytes = view.cost(&key).await?;
             self.bytes += bytes;
+            self.keys += 1;
+            self.example.get_or_insert_with(|| key.name.clone());
             if matches!(key.value, KeyContent::Collection { .. }) {
                 self.largest = self.largest.max(bytes);
             }

@@ -6,9 +6,12 @@
 //! read-only. A rerun recognizes these states, and continues.
 
 use bytes::Bytes;
+use zmesh_node::log::ancestry::TopicAncestor;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts, check_origin};
+use super::record_copies::RecordCopies;
+use crate::dump::jobs::set_ancestors;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
 use crate::log::position::{HOLD, IN_USE};
@@ -18,10 +21,6 @@ use crate::log::{Error, Refusal, Stored, Topic, TopicOptions, define_subjects_as
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
-
-/// The maximum size of a command with more than one record, and its maximum number of records.
-const COPY_BYTES_MAX: usize = 256 << 10;
-const COPY_RECORDS_MAX: usize = 1_000;
 
 /// A subject index that is being restored.
 #[derive(Debug)]
@@ -38,12 +37,12 @@ pub(super) struct RestoredIndex {
     copied: Option<u64>,
     /// Whether `end_records` has run. It is called again for each batch of scheduled records.
     has_ended: bool,
-    /// The records waiting to be copied, and their size.
-    records: Vec<(Stored, Headers)>,
-    bytes: usize,
+    copies: RecordCopies,
     /// The details of the index, which wait until the topic is marked as a mirror. A topic that is
     /// already beyond the dump keeps its own details.
     details: Vec<IndexDetail>,
+    /// The ancestors that the topic gets with the records.
+    pub(super) ancestry: Vec<TopicAncestor>,
 }
 
 impl RestoredIndex {
@@ -64,9 +63,9 @@ impl RestoredIndex {
             groups,
             copied: None,
             has_ended: false,
-            records: Vec::new(),
-            bytes: 0,
+            copies: RecordCopies::default(),
             details: Vec::new(),
+            ancestry: Vec::new(),
         }
     }
 
@@ -83,11 +82,9 @@ impl RestoredIndex {
         stored: Stored,
         headers: Headers,
     ) -> Result<u64, ImportError> {
-        let bytes = stored.record.bytes() + headers.as_bytes().len();
-        let is_full = self.bytes + bytes > COPY_BYTES_MAX || self.records.len() == COPY_RECORDS_MAX;
-        let written = if is_full { self.flush().await? } else { 0 };
-        self.records.push((stored, headers));
-        self.bytes += bytes;
+        let written =
+            if self.copies.has_room(&stored, &headers) { 0 } else { self.flush().await? };
+        self.copies.push(stored, headers);
         Ok(written)
     }
 
@@ -103,6 +100,9 @@ impl RestoredIndex {
         if target::mark(&self.topic).load().await?.is_some() {
             for detail in details {
                 restore_detail(&self.topic, self.id, detail).await?;
+            }
+            if !self.ancestry.is_empty() {
+                set_ancestors(&self.topic, self.id, self.ancestry.clone()).await?;
             }
             target::count(&self.topic, self.id, MirrorAction::Promote { next }).await?;
         }
@@ -124,12 +124,11 @@ impl RestoredIndex {
     }
 
     async fn flush(&mut self) -> Result<u64, ImportError> {
-        let records = std::mem::take(&mut self.records);
+        let records = self.copies.take();
         if !records.is_empty() {
             let end = self.stage().await?;
             self.copied = Some(target::copy(&self.topic, self.id, end, &records).await?);
         }
-        self.bytes = 0;
         Ok(records.len() as u64)
     }
 

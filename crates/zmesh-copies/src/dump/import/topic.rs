@@ -1,7 +1,8 @@
 //! Shell: Restores one topic.
 //!
-//! A topic's existing records are compared with the dump and the rest are appended, each at the
-//! offset given by its position in the dump.
+//! The dump states the offsets of [its records](super::placed), unless it is from below feature
+//! level 7. The topic's existing records are then compared with the dump and the rest are appended,
+//! each at the offset given by its position in the dump.
 //!
 //! Invariant: until a topic has all of the dump's records, its options accept any record and drop
 //! none. The options from the dump are applied last, because they might reject some of the records.
@@ -12,10 +13,15 @@ use std::ops::Range;
 
 use zmesh_base::feature::Feature;
 use zmesh_log::payloads::id_in;
+use zmesh_node::log::ancestry::common_end;
 
 use super::error::ImportError;
 use super::index_conflicts::GroupFilters;
+use super::placed::PlacedTopic;
+use super::record_copies::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use super::subjects::RestoredIndex;
+use crate::dump::jobs::ancestry;
+use crate::dump::line::TopicPlace;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
@@ -26,10 +32,6 @@ use crate::log::{
 };
 use crate::protocol::headers::Headers;
 
-/// The maximum size of a batch with more than one record.
-const BATCH_BYTES_MAX: usize = 256 << 10;
-/// The maximum number of records per batch.
-const BATCH_RECORDS_MAX: usize = 1_000;
 /// The maximum size of a command with more than one scheduled record. The whole command is read
 /// whenever one of them is due.
 const SCHEDULED_BYTES_MAX: usize = 64 << 10;
@@ -93,7 +95,12 @@ pub(super) struct Restored {
     skipped: Option<Range<u64>>,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
+    /// Whether an earlier run has restored those, so that they are not omitted.
+    pub(super) is_resumed: bool,
     pub(super) index: Option<RestoredIndex>,
+    placed: Option<PlacedTopic>,
+    /// The state of the topic before the import.
+    view: TopicView,
 }
 
 impl Restored {
@@ -147,16 +154,39 @@ impl Restored {
             appended_to: 0,
             skipped: None,
             removed: 0,
+            is_resumed: false,
             index: None,
+            placed: None,
+            view: *view,
         }
     }
 
+    /// Makes it a topic whose records come with their offsets. Writes nothing.
+    pub(super) async fn set_place(&mut self, place: TopicPlace) -> Result<(), ImportError> {
+        self.place = place.next();
+        self.placed = Some(PlacedTopic::check(&self.topic, &self.view, place).await?);
+        Ok(())
+    }
+
+    /// Whether the records that the topic has had are those of the dump's topic.
+    pub(super) async fn descends_from(&self, place: &TopicPlace) -> Result<bool, log::Error> {
+        Ok(common_end(&ancestry(&self.topic, &self.view).await?, &place.ancestry)
+            >= self.end.min(place.next()))
+    }
+
     /// Makes it a topic with a subject index, whose records come with their offsets.
-    pub(super) fn set_index(&mut self, index: DumpedIndex, groups: GroupFilters) {
+    pub(super) fn set_index(
+        &mut self,
+        index: DumpedIndex,
+        groups: GroupFilters,
+        place: Option<TopicPlace>,
+    ) {
         let topic = self.topic.clone();
         let record_bytes_max = self.options.record_bytes_max;
-        self.index =
-            Some(RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max, groups));
+        let mut index =
+            RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max, groups);
+        index.ancestry = place.map(|it| it.ancestry).unwrap_or_default();
+        self.index = Some(index);
     }
 
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
@@ -204,6 +234,11 @@ impl Restored {
         stored: &Stored,
         headers: &Headers,
     ) -> Result<bool, ImportError> {
+        if self.placed.is_some() {
+            // Beyond the last record that is gone, only a read would tell of those that are compacted.
+            self.removed += u64::from(stored.offset < self.view.first);
+            return Ok(stored.offset < self.end);
+        }
         self.place = stored.offset;
         self.found.drain(..self.found.partition_point(|(it, _)| it.offset < stored.offset));
         self.has(&stored.record.clone().with_headers(headers.clone())).await
@@ -218,8 +253,13 @@ impl Restored {
         if self.has_indexed(&stored, headers).await? {
             return Ok(1);
         }
-        let index = self.index.as_mut().expect("the reader rejects offsets without an index");
-        index.add(stored, headers.clone()).await
+        if let Some(index) = &mut self.index {
+            return index.add(stored, headers.clone()).await;
+        }
+        self.accept_any().await?;
+        let placed =
+            self.placed.as_mut().expect("the reader rejects offsets without an index or a place");
+        placed.add(stored, headers.clone()).await
     }
 
     /// Adds a scheduled record. Returns how many more records are now known to be in the topic.
@@ -273,14 +313,19 @@ impl Restored {
         }
     }
 
+    async fn accept_any(&mut self) -> Result<(), log::Error> {
+        if self.present != any_record() {
+            self.present = self.topic.configure(any_record()).await?.options;
+        }
+        Ok(())
+    }
+
     async fn flush(&mut self) -> Result<u64, ImportError> {
         let records = self.batch.take();
         if records.is_empty() {
             return Ok(0);
         }
-        if self.present != any_record() {
-            self.present = self.topic.configure(any_record()).await?.options;
-        }
+        self.accept_any().await?;
         // The expected offset ensures that a retry after a lost response does not append the
         // records twice.
         let count = self.topic.append_at(self.place, &records).await?.count;
@@ -291,9 +336,10 @@ impl Restored {
     /// Writes the remaining records, the options from the dump and the waiting scheduled records.
     /// The options are left unchanged if the topic already had more records than the dump.
     pub(super) async fn finish(&mut self) -> Result<u64, ImportError> {
-        let appended = match &mut self.index {
-            Some(index) => index.end_records().await?,
-            None => self.flush().await?,
+        let appended = match (&mut self.index, &mut self.placed) {
+            (Some(index), _) => index.end_records().await?,
+            (None, Some(placed)) => placed.end_records().await?,
+            (None, None) => self.flush().await?,
         };
         if self.index.is_none() && self.place >= self.end && self.present != self.options {
             self.topic.configure(self.options).await?;

@@ -1,6 +1,7 @@
-//! Shell: Recognizes the keys that a merge would not change, so that feeds report no change.
+//! Shell: Compares the keys of a dump with those of the store.
 //!
-//! Only keys that a feed covers are compared. A dump is sorted, so the store is read alongside it.
+//! A resumed restore keeps all keys that exist. A merge compares only those that a feed covers, so
+//! that the feed reports no change. A dump is sorted, so the store is read alongside it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -15,7 +16,16 @@ use crate::kv::{self, KeyRange, Kv};
 /// How many keys of the store are passed over before reading starts again at the wanted one.
 const PASSED_MAX: usize = 256;
 
-/// The fed keys of the store, as they were when the import began.
+/// What the store has under the name of a key of the dump.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum KeyPresence {
+    /// Nothing, or the key is not compared.
+    Missing,
+    Same,
+    Different,
+}
+
+/// The compared keys of the store, as they were when the import began.
 #[derive(Debug, Default)]
 pub(super) struct Present {
     prefixes: Vec<Bytes>,
@@ -27,8 +37,9 @@ pub(super) struct Present {
 }
 
 impl Present {
-    pub(super) async fn read(kv: &Kv) -> Result<Self, kv::Error> {
-        let prefixes = Vec::from_iter(kv.feeds().await?.into_iter().map(|feed| feed.prefix));
+    pub(super) async fn read(kv: &Kv, compares_all: bool) -> Result<Self, kv::Error> {
+        let mut prefixes = Vec::from_iter(kv.feeds().await?.into_iter().map(|feed| feed.prefix));
+        prefixes.extend(compares_all.then(Bytes::new));
         let view = if prefixes.is_empty() { None } else { Some(PinnedView::pinned(kv).await?) };
         Ok(Self { prefixes, view, ..Self::default() })
     }
@@ -40,31 +51,33 @@ impl Present {
         }
     }
 
-    pub(super) async fn has_string(
+    pub(super) async fn string(
         &mut self,
         name: &Bytes,
         value: &Bytes,
         expires_at: Option<u64>,
-    ) -> Result<bool, kv::Error> {
-        let key = self.find(name, expires_at).await?;
-        Ok(key.is_some_and(
-            |key| matches!(&key.value, KeyContent::String(present) if present == value),
-        ))
+    ) -> Result<KeyPresence, kv::Error> {
+        let Some(key) = self.find(name).await? else { return Ok(KeyPresence::Missing) };
+        Ok(presence(&key, expires_at, matches!(&key.value, KeyContent::String(it) if it == value)))
     }
 
-    /// Whether the store has the collection with the elements that were noted.
-    pub(super) async fn has_collection(
+    /// Compares the collection with the elements that were noted.
+    pub(super) async fn collection(
         &mut self,
         name: &Bytes,
         shape: CollectionShape,
         expires_at: Option<u64>,
-    ) -> Result<bool, kv::Error> {
+    ) -> Result<KeyPresence, kv::Error> {
         let wanted = std::mem::take(&mut self.elements);
-        let key = self.find(name, expires_at).await?;
-        let (Some(key), Some((view, _))) = (&key, &self.view) else { return Ok(false) };
-        let KeyContent::Collection { header, .. } = &key.value else { return Ok(false) };
+        let key = self.find(name).await?;
+        let (Some(key), Some((view, _))) = (&key, &self.view) else {
+            return Ok(KeyPresence::Missing);
+        };
+        let KeyContent::Collection { header, .. } = &key.value else {
+            return Ok(KeyPresence::Different);
+        };
         if (header.kind, header.length as u64) != (shape.kind, shape.length) {
-            return Ok(false);
+            return Ok(KeyPresence::Different);
         }
         // A restore renumbers a list, so the elements are compared as it would write them.
         let mut builder = CollectionBuilder::new(name.clone(), header.kind, None);
@@ -74,7 +87,7 @@ impl Present {
             let pieces = line_of(header, &element).and_then(|line| builder.add(line).ok());
             sum = pieces.into_iter().flatten().fold(sum, add);
         }
-        Ok(builder.finish().into_iter().fold(sum, add) == wanted)
+        Ok(presence(key, expires_at, builder.finish().into_iter().fold(sum, add) == wanted))
     }
 
     pub(super) async fn release(self) {
@@ -83,13 +96,8 @@ impl Present {
         }
     }
 
-    /// The store's key with this name, if a feed covers it, it has this expiry time, and it has no
-    /// lease that could end it earlier.
-    async fn find(
-        &mut self,
-        name: &Bytes,
-        expires_at: Option<u64>,
-    ) -> Result<Option<Key>, kv::Error> {
+    /// The store's key with this name, if it is compared.
+    async fn find(&mut self, name: &Bytes) -> Result<Option<Key>, kv::Error> {
         let is_fed = self.prefixes.iter().any(|prefix| name.starts_with(prefix));
         let Some((view, _)) = self.view.as_ref().filter(|_| is_fed) else { return Ok(None) };
         let is_behind = |next: &Option<Key>| next.as_ref().is_some_and(|key| key.name < *name);
@@ -107,12 +115,16 @@ impl Present {
                 (keys.next().await?, keys)
             }
         };
-        let is_alike =
-            |key: &&Key| key.name == *name && key.expires_at == expires_at && key.lease.is_none();
-        let found = next.as_ref().filter(is_alike).cloned();
+        let found = next.as_ref().filter(|key| key.name == *name).cloned();
         self.cursor = Some((name.clone(), next, keys));
         Ok(found)
     }
+}
+
+/// A lease could end the key earlier.
+fn presence(key: &Key, expires_at: Option<u64>, is_equal: bool) -> KeyPresence {
+    let is_same = is_equal && key.expires_at == expires_at && key.lease.is_none();
+    if is_same { KeyPresence::Same } else { KeyPresence::Different }
 }
 
 fn add(sum: u64, piece: Piece) -> u64 {

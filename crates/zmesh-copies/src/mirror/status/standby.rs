@@ -16,9 +16,10 @@ use crate::mirror::all_keys;
 pub(super) fn reports(state: &StandbyState, topics: &[TopicPosition], now: u64) -> Vec<Report> {
     let note = StandbyNote::of(&state.note);
     let silent = Duration::from_millis(now.abs_diff(state.heard));
+    let lacks_space = note.full_after.is_some();
     let state = if silent > SILENT_MAX || note.is_rewound {
         State::NoContact
-    } else if note.is_catching_up || !note.is_whole {
+    } else if note.is_catching_up || !note.is_whole || lacks_space {
         State::Copying
     } else {
         State::Following
@@ -27,7 +28,7 @@ pub(super) fn reports(state: &StandbyState, topics: &[TopicPosition], now: u64) 
         let status =
             Status { what, position, lag: lag.max(u64::from(state != State::Following)), silent };
         let behind = Some(silent + Duration::from_millis(note.lag_ms));
-        Report { state, status, is_incomplete: false, behind }
+        Report { state, status, is_incomplete: false, behind, lacks_space }
     };
     let keys = report(all_keys(), note.position().map(|it| it.to_string()), note.revisions);
     let topics = topics.iter().map(|topic| {

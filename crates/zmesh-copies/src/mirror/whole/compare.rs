@@ -51,13 +51,38 @@ pub struct ClusterComparison {
 /// Dropping the future has no effect.
 #[erased]
 pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, MirrorError> {
+    let mut turn = 0;
+    loop {
+        match compare_through(source, target, turn).await {
+            Err(error) if error.is_transient() && turn + 1 < member_count(source, target) => {
+                tracing::warn!(%error, "comparing through other members");
+            }
+            compared => return compared,
+        }
+        turn += 1;
+    }
+}
+
+/// The number of connected members, in the cluster that has more.
+fn member_count(source: &Node, target: &Node) -> usize {
+    let count = |node| Kv::new(node).client().replicas().len();
+    count(source).max(count(target))
+}
+
+/// Compares through the members whose `turn` it is.
+#[erased]
+async fn compare_through(
+    source: &Node,
+    target: &Node,
+    turn: usize,
+) -> Result<ClusterComparison, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     let source_id =
         Kv::new(source).with_timeout(OPERATION_TIMEOUT).pinned().await?.client().cluster();
     if source_id == store.pinned().await?.client().cluster() {
         return Err(MirrorError::SameCluster(crate::mirror::all_keys()));
     }
-    let standby = CopyMember::choose(target, 0).await.map_err(of_member)?;
+    let standby = CopyMember::choose(target, turn).await.map_err(of_member)?;
     let mut aligned = None;
     // When each member of the source was first asked, on its own clock.
     let mut began = BTreeMap::new();
@@ -68,7 +93,7 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
             && note.clusters.first().copied() == source_id
             && Duration::from_millis(time_of(&store).await?.abs_diff(state.heard)) < SILENT_MAX;
         let Some(member) = note.member.parse().ok().filter(|_| is_running) else { break };
-        let member = CopyMember::named(source, member);
+        let member = CopyMember::named(source, member).await;
         let now: u64 = member.ask(&CopyRequest::KeepCuts {}).await.map_err(of_member)?;
         if note.taken > *began.entry(member.id.clone()).or_insert(now) {
             aligned = align(&member, &standby).await.map_err(of_member)?;
@@ -87,7 +112,7 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     let lacks_credentials =
         is_copy && !is_same_moment && !standby_policy::is_current(source, &state.memo).await?;
     let present = async {
-        let source = CopyMember::choose(source, 0).await?;
+        let source = CopyMember::choose(source, turn).await?;
         Ok([source.open(&hold(None)).await?, standby.open(&hold(None)).await?])
     };
     let [one, other] = match aligned {

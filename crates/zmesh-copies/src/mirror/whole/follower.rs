@@ -3,9 +3,10 @@
 //! The store's commit decides: once the store has committed a cut, every Raft group of the log
 //! commits it too, through this run, the next run or the promotion.
 //!
-//! Invariant: a standby that has had a whole cut commits only whole cuts.
+//! Invariant: a standby that has had a whole cut commits only whole cuts, unless its disk is
+//! [full](super::full_disk).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -15,17 +16,18 @@ use zmesh_base::erased;
 use zmesh_base::time::{Clock, Time};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
-use super::{of_member, other_source};
+use super::{full_disk, of_member, other_source};
 use crate::codec::Wire;
 use crate::cuts::note::StandbyNote;
 use crate::cuts::reader::SessionReader;
 use crate::cuts::wire::{CutInfo, StreamPiece};
-use crate::log::changes::STAGED;
+use crate::error::ErrorCode;
+use crate::log::changes::{NamedChange, STAGED, TopicChange};
 use crate::mirror::all_keys;
 use crate::mirror::standby_groups::StandbyGroups;
 use crate::mirror::standby_policy::StandbyPolicy;
-use crate::mirror::{MirrorError, REPORT_INTERVAL};
-use crate::node::Node;
+use crate::mirror::{MirrorError, REPORT_INTERVAL, RETRY_DELAY, duplicates};
+use crate::node::{HandlerError, Node};
 
 /// The size up to which changes are collected in one entry. It is small, because a read of the log
 /// loads whole entries.
@@ -34,6 +36,8 @@ const ENTRY_BYTES: usize = 256 << 10;
 const UNSTAGED_BYTES_MAX: usize = 2 << 20;
 /// How long a run that is behind may merge further cuts into one commit.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(500);
+/// How long a run waits for disk space, which the parts of an earlier run may still occupy.
+const SPACE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most topics whose lag is stored in a note.
 const NOTED_TOPICS_MAX: usize = 256;
 
@@ -41,6 +45,8 @@ const NOTED_TOPICS_MAX: usize = 256;
 pub(super) struct StandbyRun {
     pub(super) groups: StandbyGroups,
     pub(super) note: StandbyNote,
+    /// The standby's feature level when the run began. The source sends only what that level has.
+    pub(super) level: u32,
     clock: Clock,
     run: u64,
     /// The last cut that the store has committed, and the number for the next cut.
@@ -57,10 +63,12 @@ pub(super) struct StandbyRun {
 /// The changes for one Raft group.
 #[derive(Default)]
 struct GroupQueue {
-    parts: Vec<QueuedPart>,
+    parts: VecDeque<QueuedPart>,
     bytes: usize,
     next_part: u64,
     is_staged: bool,
+    /// The size of the changes that were staged since the last commit.
+    staged_bytes: u64,
     /// The number of idempotency keys that the Raft group was last asked to keep. `None` if keys
     /// were added since.
     kept: Option<u64>,
@@ -80,12 +88,8 @@ impl StandbyRun {
         states: &[StandbyState],
         note: StandbyNote,
     ) -> Self {
-        let mut queues = Vec::from_iter(states.iter().map(|_| GroupQueue::default()));
-        for queue in &mut queues {
-            // A session begins by sending all idempotency keys, so the old ones are dropped.
-            queue.push_keys(KeyChanges { replaces: true, ..KeyChanges::default() });
-        }
         Self {
+            level: groups.level(),
             groups,
             note: StandbyNote { is_catching_up: true, ..note },
             clock: node.clock(),
@@ -94,7 +98,7 @@ impl StandbyRun {
             cut: states.iter().map(|state| state.cut).max().unwrap_or(0) + 1,
             noted: node.clock().now(),
             memo: states[0].memo.clone(),
-            queues,
+            queues: states.iter().map(|_| GroupQueue::default()).collect(),
             records: BTreeMap::new(),
         }
     }
@@ -115,6 +119,27 @@ impl StandbyRun {
         ))
     }
 
+    /// Drops each topic's records below an offset, without the cut that drops them.
+    pub(super) async fn trim(&mut self, trims: Vec<(String, u64)>) -> Result<(), MirrorError> {
+        if trims.is_empty() {
+            return Ok(());
+        }
+        tracing::warn!(
+            topics = trims.len(),
+            "the standby's disk is full: dropping the records that the source has dropped; until \
+             it has caught up, it is not one state of the source"
+        );
+        for (name, first) in trims {
+            let group = self.groups.place_of(&name).ok_or_else(|| too_small("it has no log"))?;
+            let change = NamedChange { topic: name.into(), change: TopicChange::Trim { first } };
+            self.queues[group].push(Some(STAGED), &change.to_bytes(), false);
+        }
+        self.stage().await?;
+        self.age_note();
+        self.note.is_whole = false;
+        self.commit().await
+    }
+
     /// Copies until an error occurs.
     pub(super) async fn run(
         &mut self,
@@ -123,6 +148,10 @@ impl StandbyRun {
     ) -> Result<Infallible, MirrorError> {
         self.check_source(&reader.info.cut).await?;
         self.report().await?;
+        for queue in &mut self.queues {
+            // A session begins by sending all idempotency keys, so the old ones are dropped.
+            queue.push_keys(KeyChanges { replaces: true, ..KeyChanges::default() });
+        }
         // A complete cut whose commit is deferred while further pieces have already arrived, so
         // that a run that is behind commits several cuts together.
         let mut ended = None;
@@ -153,6 +182,12 @@ impl StandbyRun {
             };
             if let StreamPiece::End { cut } = piece {
                 self.check_source(&cut).await?;
+                if self.groups.level() > self.level {
+                    return Err(of_member(HandlerError::new(
+                        ErrorCode::Busy,
+                        "the standby was upgraded",
+                    )));
+                }
                 self.keep_keys(&cut);
                 ended = Some(cut);
             } else {
@@ -246,9 +281,7 @@ impl StandbyRun {
         {
             return Err(MirrorError::Reversed(all_keys()));
         }
-        if self.note.is_catching_up {
-            tracing::info!(revision = cut.revision, "the standby has caught up");
-        }
+        let has_caught_up = self.note.is_catching_up;
         self.note = StandbyNote {
             indexes: cut.groups.iter().map(|group| group.index).collect(),
             member: reader.member.id.to_string(),
@@ -259,12 +292,20 @@ impl StandbyRun {
             is_whole: upstream.as_ref().is_none_or(|it| it.is_whole || it.is_legacy),
             is_legacy: false,
             is_catching_up: false,
+            full_after: None,
             lag_ms: reader.age_ms(cut) + cut.note_age + upstream.map_or(0, |it| it.lag_ms),
             revisions: cut.revision.saturating_sub(self.note.revision.unwrap_or(cut.revision)),
             records: std::mem::take(&mut self.records),
             ..std::mem::take(&mut self.note)
         };
-        self.commit().await
+        self.commit().await?;
+        if has_caught_up {
+            tracing::info!(revision = cut.revision, "the standby has caught up");
+        }
+        if has_caught_up && self.note.replaces {
+            duplicates::delete_if_nothing_else(self.groups.client(0).node()).await?;
+        }
+        Ok(())
     }
 
     /// Commits the changes received so far: in the store, with the note, and then in the log.
@@ -275,6 +316,7 @@ impl StandbyRun {
         self.commit_store(cut, Bytes::new()).await?;
         self.committed = cut;
         self.cut = cut + 1;
+        self.queues.iter_mut().for_each(|queue| queue.staged_bytes = 0);
         let staged = self.queues.iter_mut().map(|queue| std::mem::take(&mut queue.is_staged));
         let staged = Vec::from_iter(
             staged.enumerate().filter(|(group, is_staged)| *is_staged && *group > 0),
@@ -312,24 +354,47 @@ impl StandbyRun {
         accepted(self.groups.submit(0, &command).await?)
     }
 
-    /// Stages the queued parts: in order within each Raft group, and concurrently across Raft
-    /// groups.
+    /// Stages the queued parts. While the standby's disk refuses them, its note says so.
     async fn stage(&mut self) -> Result<(), MirrorError> {
+        let deadline = self.clock.now() + SPACE_WAIT_MAX;
+        loop {
+            match self.try_stage().await {
+                Err(MirrorError::Kv(error)) if error.code() == ErrorCode::NoSpace => {}
+                staged => return staged,
+            }
+            // The discarded parts of an earlier run take space until trims make a rewrite pay.
+            let staged_bytes = self.queues.iter().map(|it| it.staged_bytes).sum();
+            self.note.full_after = self.note.full_after.max(Some(staged_bytes));
+            self.report().await?;
+            if self.clock.now() >= deadline {
+                return Err(full_disk::error());
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Stages the queued parts: in order within each Raft group, and concurrently across Raft
+    /// groups. A part stays queued until it is accepted.
+    async fn try_stage(&mut self) -> Result<(), MirrorError> {
         let groups = &self.groups;
         let run = self.run;
         let cut = self.cut;
         let staging = self.queues.iter_mut().enumerate().map(|(group, queue)| async move {
             queue.bytes = 0;
-            for QueuedPart { keys, changes, .. } in std::mem::take(&mut queue.parts) {
+            while let Some(QueuedPart { keys, changes, .. }) = queue.parts.front() {
                 let part = queue.next_part;
-                let changes = changes.freeze();
+                let keys = keys.clone();
+                let bytes = changes.len() as u64;
+                let changes = Bytes::copy_from_slice(changes);
                 let verdict = groups
                     .submit(group, &CopyCommand::Stage { run, part, cut, keys, changes })
                     .await?;
                 if verdict != CopyVerdict::Done {
                     return Ok(verdict);
                 }
+                queue.parts.pop_front();
                 queue.next_part = part + 1;
+                queue.staged_bytes += bytes;
                 queue.is_staged = true;
             }
             Ok::<_, MirrorError>(CopyVerdict::Done)
@@ -353,10 +418,10 @@ impl GroupQueue {
                 && it.changes.len() + changes.len() <= ENTRY_BYTES
                 && !(it.has_new_topic && is_new_topic)
         };
-        if !self.parts.last().is_some_and(fits) {
-            self.parts.push(QueuedPart::default());
+        if !self.parts.back().is_some_and(fits) {
+            self.parts.push_back(QueuedPart::default());
         }
-        let part = self.parts.last_mut().expect("there is one");
+        let part = self.parts.back_mut().expect("there is one");
         prefix
             .filter(|_| part.changes.is_empty())
             .into_iter()
@@ -376,10 +441,10 @@ impl GroupQueue {
             it.changes.len() + keys.map_or(0, Wire::size) <= ENTRY_BYTES
                 && keys.is_none_or(|it| it.kept.is_none())
         };
-        if !self.parts.last().is_some_and(fits) {
-            self.parts.push(QueuedPart::default());
+        if !self.parts.back().is_some_and(fits) {
+            self.parts.push_back(QueuedPart::default());
         }
-        let keys = self.parts.last_mut().expect("there is one").keys.get_or_insert_default();
+        let keys = self.parts.back_mut().expect("there is one").keys.get_or_insert_default();
         keys.added.extend(changes.added);
         keys.replaces = keys.replaces || changes.replaces;
         keys.kept = changes.kept;

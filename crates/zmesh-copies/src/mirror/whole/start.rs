@@ -12,7 +12,7 @@ use zmesh_base::feature::Feature;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;
-use super::{of_member, other_source};
+use super::{full_disk, of_member, other_source};
 use crate::cuts::note::StandbyNote;
 use crate::cuts::reader::CopyMember;
 use crate::cuts::wire::{CopyRequest, CutInfo};
@@ -21,7 +21,7 @@ use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
 use crate::log::changes::TopicPosition;
 use crate::log::control::MirrorAction;
-use crate::log::{self, Refusal, group_of};
+use crate::log::{self, Refusal, TopicOptions, group_of};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{first_own, has_data, list};
 use crate::mirror::replaced::Replacement;
@@ -313,8 +313,10 @@ impl<'a> WholeMirror<'a> {
         let scheduled = self.store.scheduled_counts().await?.into_keys();
         for name in BTreeSet::from_iter(list(self.target).await?.into_iter().chain(scheduled)) {
             let topic = target::topic(self.target, &name);
-            if target::used(&topic).await?.is_none() {
-                let options = target::view(&topic).await?.map(|it| it.options).unwrap_or_default();
+            // A topic without records is set aside too, so that an undo brings back its options and
+            // its consumer groups.
+            if target::view(&topic).await?.is_none() {
+                let options = TopicOptions::default();
                 match target::change(&topic, 0, MirrorAction::Begin { aside: None, options }).await
                 {
                     // The topic has just received its first record, so it is set aside below.
@@ -322,7 +324,9 @@ impl<'a> WholeMirror<'a> {
                     fenced => drop(fenced?),
                 }
             }
-            let Some(view) = target::used(&topic).await? else { continue };
+            let is_fence = target::mark(&topic).load().await?.is_some()
+                && target::used(&topic).await?.is_none();
+            let Some(view) = target::view(&topic).await?.filter(|_| !is_fence) else { continue };
             let holds = aside::describe(self.source, &topic, &view).await?;
             let (aside, _) = aside::fence(&self.store, &topic, &view, false).await?;
             tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
@@ -377,6 +381,16 @@ impl<'a> WholeMirror<'a> {
         source: &CutInfo,
     ) -> Result<Infallible, MirrorError> {
         follower.check_source(source).await?;
+        if let Some(spare_bytes) = follower.note.full_after
+            && Feature::JobQueues.is_enabled_at(follower.level)
+        {
+            let positions = follower.groups.positions().await?;
+            let trims = full_disk::trims(self.source, self.target, &positions, spare_bytes).await?;
+            // The trims must come from this source, so it is checked after they were read.
+            let source = member.ask(&CopyRequest::Describe {}).await.map_err(of_member)?;
+            follower.check_source(&source).await?;
+            follower.trim(trims).await?;
+        }
         let mirrors = if follower.note.revision.is_none() {
             self.legacy_mirrors().await?
         } else {
@@ -390,9 +404,22 @@ impl<'a> WholeMirror<'a> {
         // The source raises its revisions above the standby's, because watchers of the standby must
         // see revisions rise.
         let above = self.store.state().await?.revision + 1;
-        let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
+        let revision = follower.note.revision;
+        let request = CopyRequest::FollowAt {
+            level: follower.level,
+            revision,
+            above,
+            topics: topics.clone(),
+        };
         let policy = StandbyPolicy::new(self.source, self.target, self.credentials).await?;
-        let mut reader = member.open(&request).await.map_err(of_member)?;
+        let opened = match member.open(&request).await {
+            // The member runs a release with feature level 6.
+            Err(error) if error.code == ErrorCode::InvalidPayload => {
+                member.open(&CopyRequest::Follow { revision, above, topics }).await
+            }
+            opened => opened,
+        };
+        let mut reader = opened.map_err(of_member)?;
         let ended = follower.run(&policy, &mut reader).await;
         reader.close().await;
         ended

@@ -140,7 +140,8 @@ fn inconsistent_snapshot_is_rejected() {
     };
     assert!(corrupted(|_| {}).is_ok());
     for (number, corrupt) in [
-        (|group| group.available.extend([(1, group.available[&2])])) as fn(&mut GroupState),
+        (|group| group.available.extend([(1, *group.available.get(&2).unwrap())]))
+            as fn(&mut GroupState),
         |group| group.next = 1,
         |group| group.members.clear(),
         |group| group.deliveries = 1,

@@ -21,7 +21,7 @@ enum Step {
     /// Waits this many milliseconds. The bit mask selects the consumers that send a heartbeat.
     Wait(u64, u8),
     NewLeader,
-    /// Starts the replicated clock, as feature level 4 does.
+    /// Starts the replicated clock, as feature level 4 does. A second upgrade is to level 7.
     Upgrade,
 }
 
@@ -154,7 +154,11 @@ impl World {
                 let alarms: Vec<_> = self.topic.groups.alarms().collect();
                 alarms.into_iter().for_each(|alarm| self.set(alarm));
             }
-            Step::NewLeader | Step::Upgrade => self.step_clock(),
+            Step::NewLeader => self.step_clock(),
+            Step::Upgrade => {
+                self.topic.has_queues = self.topic.now.is_some();
+                self.step_clock();
+            }
         }
     }
 
@@ -193,7 +197,12 @@ impl World {
         let response = self.apply(GroupCommand::Join { group: g(), name });
         let GroupResponse::Joined { member, .. } = response else { panic!("{response:?}") };
         let now = self.now;
-        earlier.into_iter().for_each(|earlier| self.gone(earlier, |_, _| now));
+        let backs_off = self.topic.has_queues;
+        let after_backoff = self.after_backoff();
+        let not_before = |tries, delivery| {
+            if backs_off && tries > 1 { after_backoff(tries, delivery) } else { now }
+        };
+        earlier.into_iter().for_each(|earlier| self.gone(earlier, not_before));
         self.members.insert(member, self.now);
     }
 
@@ -414,7 +423,9 @@ impl World {
             };
             assert!(!is_late, "record {offset} is still {state:?} at {}", self.now);
         }
-        assert!(group.pending() <= 6, "pending limit exceeded");
+        let window =
+            if group.parks_records() { group.in_flight.len() as u64 } else { group.pending() };
+        assert!(window <= 6, "pending limit exceeded");
         let done = self.records.iter().filter(|state| **state == GroupState::Done).count() as u64;
         assert_eq!(group.counts.acked + group.counts.dropped, done);
         let alarms: Vec<_> = self.topic.groups.alarms().map(|alarm| alarm.id).collect();

@@ -158,6 +158,7 @@ impl LogMachine {
                 return Ok(());
             }
             C::CreateTopic(it) if topic(&it.topic).is_some() => return Ok(()),
+            C::OpenQueue(it) if topic(&it.topic).is_some() => return Ok(()),
             C::ClearCursor(it)
                 if topic(&it.topic).is_none_or(|own| !own.copied.cursors.contains(&*it.cursor)) =>
             {
@@ -178,7 +179,11 @@ impl LogMachine {
             C::RestoreDetail(it) => &it.topic,
             // Their handlers accept a definition that changes nothing.
             C::ClaimSubjects(_) | C::DefineGroup(_) | C::DefineSubjects(_) => return Ok(()),
+            C::CancelJob(it) => &it.topic,
             C::CancelScheduled(it) => &it.topic,
+            C::OpenQueue(it) => &it.topic,
+            C::RestoreJobNotes(it) => &it.topic,
+            C::SetAncestors(it) => &it.topic,
             C::ClearCursor(it) => &it.topic,
             C::ConfigureQueue(it) => &it.topic,
             C::ConfigureTopic(it) => &it.topic,
@@ -309,6 +314,11 @@ impl LogMachine {
                 self.relayed.set_marks(name, marks, &self.topics);
                 Ok(())
             }
+            TopicChange::Trim { first } => {
+                // A sealed topic keeps its records until the cut deletes it.
+                self.trim(name, first, effects).ok();
+                Ok(())
+            }
             TopicChange::Records { .. } | TopicChange::Scheduled { .. } => Err(Refusal::Invalid),
         }
     }
@@ -319,9 +329,10 @@ impl LogMachine {
         head: TopicHead,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
-        let groups = head.groups.as_deref().map(Groups::decode).transpose();
+        let base = &self.existing(name)?.groups;
+        let groups = head.groups.as_ref().map(|it| Groups::decode_since(it, base)).transpose();
         let groups = groups.map_err(|_| Refusal::Invalid)?;
-        let before = self.existing(name)?.groups.len();
+        let before = base.len();
         let after = groups.as_ref().map_or(before, Groups::len);
         if !self.admits_groups(name, after.saturating_sub(before)) {
             return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });

@@ -74,14 +74,17 @@ impl LogMachine {
     }
 
     /// Applies a release.
-    pub(in crate::machine) fn release(&mut self, index: u64, parts: Bytes) {
+    pub(in crate::machine) fn release(&mut self, index: u64, parts: Bytes, level: u32) {
         for part in RelocationPart::all(parts) {
             let Some(ids) = self.due_ids(&part) else { continue };
             let place = self.place(index);
             let append = |topic: &mut TopicState| {
-                topic.copy(place, &release::batches(part.batches.clone(), topic.end()));
+                let batches = release::batches(part.batches.clone(), topic.end());
+                topic.copy(place, &batches);
+                batches
             };
-            self.with(&part.topic, append).ok();
+            let batches = self.with(&part.topic, append).unwrap_or_default();
+            self.note_delayed_jobs(&part.topic, &batches, level);
             self.with_schedule(&part.topic, |it| ids.iter().all(|id| it.remove(*id))).ok();
         }
     }

@@ -35,6 +35,14 @@ pub enum Error {
     /// The wait for the result has ended, but not the job.
     #[error("the job has no result after {0:?}, and may still run")]
     Timeout(Duration),
+    /// The job was cancelled, so it has no result.
+    #[error("the job was cancelled")]
+    Cancelled,
+    /// Neither the queue nor the store has the job.
+    #[error(
+        "there is no such job: it was finished and its result has expired, or it was discarded"
+    )]
+    Unknown,
 }
 
 impl Error {
@@ -44,7 +52,7 @@ impl Error {
             Self::Failed(_) => ErrorCode::HandlerError,
             Self::Invalid(_) | Self::Payload(_) => ErrorCode::InvalidPayload,
             Self::Log(error) => error.code(),
-            Self::NoResult => ErrorCode::NotFound,
+            Self::Cancelled | Self::NoResult | Self::Unknown => ErrorCode::NotFound,
             Self::Store(error) => error.code(),
             Self::Timeout(_) => ErrorCode::RequestTimeout,
         }
@@ -53,8 +61,10 @@ impl Error {
     /// Whether the operation, or the job that it has waited for, may have taken effect.
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Failed(_) | Self::NoResult | Self::Timeout(_) => Effect::Unknown,
-            Self::Invalid(_) | Self::Payload(_) => Effect::None,
+            Self::Cancelled | Self::Failed(_) | Self::NoResult | Self::Timeout(_) => {
+                Effect::Unknown
+            }
+            Self::Invalid(_) | Self::Payload(_) | Self::Unknown => Effect::None,
             Self::Log(error) => error.effect(),
             Self::Store(error) => error.effect(),
         }
@@ -63,7 +73,12 @@ impl Error {
     /// Whether the same call may succeed later.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Failed(_) | Self::Invalid(_) | Self::NoResult | Self::Payload(_) => false,
+            Self::Cancelled
+            | Self::Failed(_)
+            | Self::Invalid(_)
+            | Self::NoResult
+            | Self::Payload(_)
+            | Self::Unknown => false,
             Self::Log(error) => error.is_retryable(),
             Self::Store(error) => error.is_retryable(),
             Self::Timeout(_) => true,

@@ -25,7 +25,7 @@ impl Group {
     #[erased]
     pub async fn move_to(&self, start: Start) -> Result<(), GroupError> {
         self.move_in_log(start).await?;
-        let Jobs { kv, topic } = Jobs::beside(self.topic());
+        let Jobs { kv, topic, .. } = Jobs::beside(self.topic());
         if !Feature::JobControl.is_enabled_at(kv.client().agreed_level()) {
             return Ok(());
         }

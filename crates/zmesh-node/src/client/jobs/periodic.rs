@@ -150,13 +150,17 @@ impl Periodic {
 
     async fn run(self) -> Result<bool, Error> {
         let Self { jobs, name, timing, record, skips_overlap } = self;
-        let Jobs { kv, topic } = &jobs;
+        let Jobs { kv, topic, is_queue } = &jobs;
         let id = jobs.schedule_id(&name)?;
         let record = record?;
         kv.require(Feature::JobControl).await?;
         let mistake = kv.query(&CheckTiming { timing: timing.clone() }).await?;
         if let Some(mistake) = mistake.filter(|it| !it.is_empty()) {
             return Err(Error::Invalid(mistake));
+        }
+        doubts(&timing).for_each(|doubt| tracing::warn!(topic = id.topic, name, "{doubt}"));
+        if *is_queue {
+            jobs.open().await?;
         }
         let record = record::encode(&[record]).map_err(log::Error::from)?;
         let progress = ScheduleProgress::default();
@@ -175,6 +179,25 @@ impl IntoFuture for Periodic {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
     }
+}
+
+/// What is valid in a timing, but probably not meant.
+fn doubts(timing: &Timing) -> impl Iterator<Item = String> {
+    let (expression, zone) = match timing {
+        Timing::Cron { expression, zone } => (&expression[..], &zone[..]),
+        Timing::Every { .. } | _ => ("", ""),
+    };
+    let fields = expression.split_whitespace().rev().zip([7, 12, 31, 24, 60, 60]);
+    let steps = fields.filter_map(|(field, values)| {
+        let step = field.strip_prefix("*/")?.parse::<u32>().ok().filter(|step| *step > values)?;
+        Some(format!(
+            "a field has {values} values, so */{step} selects only its first: use an interval"
+        ))
+    });
+    let is_local = zone.eq_ignore_ascii_case("localtime");
+    steps.chain(
+        is_local.then(|| "`localtime` differs between machines: name the time zone".to_owned()),
+    )
 }
 
 fn invalid_run(error: InvalidRun) -> Error {

@@ -1,53 +1,48 @@
-//! Shell: Enqueues a job, and waits for its result or its last error.
+//! Shell: Waits for the result of a job, or for its last error.
 //!
 //! The result is a key, which the record names in a header. A worker that crashes stores nothing, so
 //! the error comes from the dead letter. Of several consumer groups, the first that returns a value
 //! decides, so an empty result or an error counts only when all are done.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
+use zmesh_base::feature::Feature;
 
-use super::{Error, Jobs, decode, encode};
+use super::id::JobId;
+use super::{Error, JobState, Jobs, decode};
+use crate::codec::Row;
 use crate::error::ErrorCode;
 use crate::kv::KeyRange;
-use crate::log::consumers::failure::JobState;
-use crate::log::{Bookmark, Record, WithHeaders};
+use crate::log::consumers::failure::RecordState;
+use crate::log::jobs::{JobReport, RESULT_PREFIX, wanted_result};
+use crate::log::table::AwaitJob;
+use crate::log::{self, request};
 use crate::protocol::headers::Headers;
-use crate::replica::session::IdempotencyKey;
 
-/// Holds a token in hexadecimal, a space, and the milliseconds for which the result is kept.
-const RESULT_HEADER: &str = "zmesh-result";
-const KEEP_RESULT: Duration = Duration::from_secs(3_600);
-/// The result must outlast the time between two checks, and its expiry must be valid.
-const KEEP_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
-/// When a waiting producer checks for a dead letter.
+/// The longest time for which a replica holds the question whether a job is over.
+const AWAIT_MAX: Duration = Duration::from_secs(30);
+/// The pause between two checks for a dead letter. Below feature level 7 nothing else separates them.
 const CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(100, 1_000);
 /// How long a result may lag behind an acknowledgement that the handler has sent itself.
 const RESULT_LAG: Duration = Duration::from_secs(2);
 
-/// A job that is appended when it is awaited. See [`Jobs::enqueue`].
-#[derive(Debug)]
-#[must_use = "nothing is enqueued until this is awaited"]
-pub struct Enqueue {
-    jobs: Jobs,
-    record: Result<WithHeaders, Error>,
-    keep: Duration,
-    once: Option<IdempotencyKey>,
-}
-
-/// A job whose result can be awaited, by any number of programs.
+/// A job, which any number of programs can await, inspect or cancel.
 #[derive(Clone, Debug)]
 pub struct JobHandle {
-    jobs: Jobs,
-    token: u128,
-    place: Option<Bookmark>,
+    pub(super) jobs: Jobs,
+    pub(super) id: JobId,
+}
+
+/// What a check has found.
+enum JobOutlook {
+    Result(Bytes),
+    /// With the query that waits until the job is over, if the log has that.
+    Unfinished(Option<AwaitJob>),
 }
 
 /// Where the result of a job belongs.
@@ -61,83 +56,20 @@ pub struct ResultKey {
 }
 
 impl Jobs {
-    /// Appends a job whose worker stores a result. Await it for the [`JobHandle`].
-    ///
-    /// A job that needs no result is any record, such as `Record::new(jobs::encode(&payload)?)`.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Payload`], or as [`Topic::append`](crate::log::Topic::append).
-    pub fn enqueue<T: Serialize + ?Sized>(&self, payload: &T) -> Enqueue {
-        let record = encode(payload).map(|it| Record::new(it).into()).map_err(Error::from);
-        Enqueue { jobs: self.clone(), record, keep: KEEP_RESULT, once: None }
-    }
-
-    /// Like [`enqueue`](Self::enqueue), for a record with its own encoding, key or headers.
-    pub fn enqueue_record(&self, record: impl Into<WithHeaders>) -> Enqueue {
-        Enqueue { jobs: self.clone(), record: Ok(record.into()), keep: KEEP_RESULT, once: None }
-    }
-
     /// Returns the handle that has this [id](JobHandle::id).
     ///
     /// # Errors
     ///
     /// [`Error::Invalid`] if the text is no such id.
     pub fn job(&self, id: &str) -> Result<JobHandle, Error> {
-        let invalid = || Error::Invalid(format!("{id:?} is not the id of a job"));
-        let mut parts = id.trim().splitn(2, '.');
-        let token = parts.next().and_then(parse_token).ok_or_else(invalid)?;
-        let place = parts.next().map(str::parse).transpose().map_err(|_| invalid())?;
-        Ok(JobHandle { jobs: self.clone(), token, place })
-    }
-}
-
-impl Enqueue {
-    /// Sets how long the store keeps the result [default: an hour; from a second to a year].
-    pub fn keep_result(self, keep: Duration) -> Self {
-        Self { keep, ..self }
-    }
-
-    /// Makes the call idempotent: a repetition gets the handle of the same job.
-    pub fn once(self, key: IdempotencyKey) -> Self {
-        Self { once: Some(key), ..self }
-    }
-
-    async fn run(self) -> Result<JobHandle, Error> {
-        let Self { jobs, record, keep, once } = self;
-        let mut record = record?;
-        let log = jobs.topic.log();
-        let keep = u64::try_from(keep.as_millis()).ok().filter(|it| KEEP_RANGE.contains(it));
-        let keep = keep.ok_or_else(|| Error::invalid("a result is kept for a second to a year"))?;
-        let random = || u128::from(log.node.unique_id()) << 64 | u128::from(log.node.unique_id());
-        let token = once.map_or_else(random, IdempotencyKey::digest);
-        let header = format!("{token:032x} {keep}");
-        record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
-        // An older handle may still be bound to a topic that has been recreated.
-        let topic = log.topic(jobs.topic.name());
-        let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
-        let appended = match once {
-            Some(key) => topic.append_once(key, None, &[record]).await?,
-            None => topic.append(record).await?,
-        };
-        Ok(JobHandle { place: topic.bookmark(appended.first), jobs, token })
-    }
-}
-
-impl IntoFuture for Enqueue {
-    type Output = Result<JobHandle, Error>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Ok(JobHandle { jobs: self.clone(), id: id.parse()? })
     }
 }
 
 impl JobHandle {
     /// The text with which another program gets this handle from [`Jobs::job`].
     pub fn id(&self) -> String {
-        let place = self.place.map(|place| format!(".{place}")).unwrap_or_default();
-        format!("{:032x}{place}", self.token)
+        self.id.to_string()
     }
 
     /// Waits for the result, also through retries and outages. With a `wait` of zero, it checks once.
@@ -145,6 +77,7 @@ impl JobHandle {
     /// # Errors
     ///
     /// - [`Error::Failed`]: the job is a dead letter.
+    /// - [`Error::Cancelled`]: it was cancelled.
     /// - [`Error::Timeout`]: it is unfinished.
     /// - [`Error::NoResult`]: it is finished, but the store has no result.
     /// - [`Error::Payload`]: the result is not a `T`.
@@ -172,17 +105,20 @@ impl JobHandle {
             if !is_empty_result(&result) {
                 return Ok(result);
             }
-            self.poll(Duration::ZERO).await
+            self.outcome(Duration::ZERO, wait).await
         };
         let polled = async {
             if wait > CHECKS.first {
-                return timeout(wait, self.poll(CHECKS.first))
+                return timeout(wait, self.outcome(CHECKS.first, wait))
                     .await
                     .map_err(|_| Error::Timeout(wait))?;
             }
             // A short wait would end before the cluster has answered.
             sleep(wait).await;
-            self.check().await?.ok_or(Error::Timeout(wait))
+            match self.check().await? {
+                JobOutlook::Result(result) => Ok(result),
+                JobOutlook::Unfinished(_) => Err(Error::Timeout(wait)),
+            }
         };
         tokio::select! {
             biased;
@@ -191,14 +127,21 @@ impl JobHandle {
         }
     }
 
-    fn key(&self) -> String {
-        key_of(self.jobs.topic.name(), self.token)
+    pub(super) fn key(&self) -> Option<String> {
+        self.id.token.map(|token| key_of(self.jobs.topic.name(), token))
+    }
+
+    /// The result, if the store has it.
+    pub(super) async fn stored_now(&self) -> Result<Option<Bytes>, Error> {
+        let Some(key) = self.key() else { return Ok(None) };
+        Ok(self.jobs.kv.get(key).await?.map(|it| it.value))
     }
 
     /// Waits until the store has the result.
     async fn stored(&self) -> Result<Bytes, Error> {
         let kv = &self.jobs.kv;
-        let range = KeyRange::key(self.key());
+        let Some(key) = self.key() else { return std::future::pending().await };
+        let range = KeyRange::key(key);
         loop {
             let found = async {
                 let mut page = kv.list(range.clone()).await?;
@@ -220,51 +163,109 @@ impl JobHandle {
         }
     }
 
-    /// Checks for the outcome until there is one.
-    async fn poll(&self, after: Duration) -> Result<Bytes, Error> {
+    /// Waits for the outcome in the log, beginning `after` a time in which most results arrive.
+    async fn outcome(&self, after: Duration, wait: Duration) -> Result<Bytes, Error> {
         if !after.is_zero() {
             sleep(after).await;
         }
         for check in 1..u32::MAX {
-            match self.check().await {
-                Ok(Some(result)) => return Ok(result),
+            let waited = match self.check().await {
+                Ok(JobOutlook::Result(result)) => return Ok(result),
+                Ok(JobOutlook::Unfinished(Some(query))) => self.until_over(query, wait).await,
+                Ok(JobOutlook::Unfinished(None)) => Ok(()),
+                Err(error) => Err(error),
+            };
+            match waited {
                 Err(error) if !error.is_retryable() => return Err(error),
-                Ok(None) | Err(_) => sleep(CHECKS.delay(check, 0.0)).await,
+                // The replica that has answered may lag behind a requeue.
+                Ok(()) if check == 1 => {}
+                Ok(()) | Err(_) => sleep(CHECKS.delay(check, 0.0)).await,
             }
         }
         Err(Error::NoResult)
     }
 
-    /// Returns `None` while the job is unfinished.
     #[erased]
-    async fn check(&self) -> Result<Option<Bytes>, Error> {
-        let get = async || Ok::<_, Error>(self.jobs.kv.get(self.key()).await?.map(|it| it.value));
-        // In this order, because a result is stored before the log learns of its acknowledgement.
-        let state = self.state().await;
-        let result = get().await?;
-        if result.as_ref().is_some_and(|it| !is_empty_result(it)) {
-            return Ok(result);
-        }
-        match state? {
-            JobState::Dead(failure) => Err(Error::Failed(failure)),
-            JobState::Finished if result.is_none() => {
-                sleep(RESULT_LAG).await;
-                get().await?.ok_or(Error::NoResult).map(Some)
+    async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<(), Error> {
+        let topic = &self.jobs.topic;
+        let client = topic.client().await?.into_owned();
+        let client = client.with_timeout(wait.min(AWAIT_MAX).max(topic.log().timeout));
+        let query = query.request().map_err(log::Error::from)?;
+        loop {
+            let answer = client.wait(query.clone()).await.map_err(log::Error::from)?;
+            if request::decode(answer, AwaitJob::response)? {
+                return Ok(());
             }
-            JobState::Finished | JobState::Unfinished => Ok(result),
-            JobState::PartlyUnfinished => Ok(None),
         }
     }
 
-    async fn state(&self) -> Result<JobState, Error> {
+    #[erased]
+    async fn check(&self) -> Result<JobOutlook, Error> {
+        // In this order, because a result is stored before the log learns of its acknowledgement.
+        let state = self.state().await;
+        let result = self.stored_now().await?;
+        if let Some(result) = result.clone().filter(|it| !is_empty_result(it)) {
+            return Ok(JobOutlook::Result(result));
+        }
+        match (state?, result) {
+            ((RecordState::Dead(failure), _), _) => Err(Error::Failed(failure)),
+            ((RecordState::Finished, _), None) => {
+                sleep(RESULT_LAG).await;
+                self.stored_now().await?.ok_or(Error::NoResult).map(JobOutlook::Result)
+            }
+            ((RecordState::Finished | RecordState::Unfinished, _), Some(result)) => {
+                Ok(JobOutlook::Result(result))
+            }
+            ((RecordState::PartlyUnfinished | RecordState::Unfinished, query), _) => {
+                Ok(JobOutlook::Unfinished(query))
+            }
+        }
+    }
+
+    /// The state, and the query that waits for its end.
+    async fn state(&self) -> Result<(RecordState, Option<AwaitJob>), Error> {
         let topic = &self.jobs.topic;
-        let is_job =
-            |it: &Headers| ResultKey::of(topic.name(), it).is_some_and(|it| it.key == self.key());
-        match self.place {
+        if self.id.place.is_none() || !topic.has(Feature::JobQueues).await? {
+            return Ok((self.state_below_level_7().await?, None));
+        }
+        let Some(report) = self.report(false).await? else {
+            let is_moved = self.is_of_other_cluster().await?;
+            return Ok((
+                if is_moved { RecordState::Unfinished } else { RecordState::Finished },
+                None,
+            ));
+        };
+        let JobReport { topic_id: id, place, key_hash, .. } = report;
+        let state = match report.state {
+            JobState::Cancelled => return Err(Error::Cancelled),
+            JobState::Dead => RecordState::Dead(report.attempt.unwrap_or_default().failure),
+            JobState::Done => RecordState::Finished,
+            JobState::Retrying | JobState::Running | JobState::Waiting | _ if report.is_shared => {
+                RecordState::PartlyUnfinished
+            }
+            JobState::Retrying | JobState::Running | JobState::Waiting | _ => {
+                RecordState::Unfinished
+            }
+        };
+        let topic = topic.valid_name().map_err(log::Error::from)?;
+        Ok((state, Some(AwaitJob { topic, id, place, key_hash })))
+    }
+
+    /// Whether the job was enqueued before a restore. The dump of an earlier release has renumbered
+    /// the records, so the job may wait at another offset.
+    pub(super) async fn is_of_other_cluster(&self) -> Result<bool, log::Error> {
+        let Some(bookmark) = self.id.bookmark else { return Ok(false) };
+        Ok(self.jobs.topic.client().await?.pinned().await?.cluster() != Some(bookmark.cluster()))
+    }
+
+    async fn state_below_level_7(&self) -> Result<RecordState, Error> {
+        let topic = &self.jobs.topic;
+        let is_job = |it: &Headers| wanted_result(it).map(|(token, _)| token) == self.id.token;
+        match self.id.bookmark {
             Some(place) if topic.has_job_control().await? => {
                 Ok(topic.job_state(place, is_job).await?)
             }
-            _ => Ok(JobState::Unfinished),
+            _ => Ok(RecordState::Unfinished),
         }
     }
 }
@@ -277,16 +278,16 @@ pub(super) fn is_empty_result(result: &[u8]) -> bool {
 impl ResultKey {
     /// Returns the key for a record with these headers, if its producer wants a result.
     pub fn of(topic: &str, headers: &Headers) -> Option<Self> {
-        let (token, keep) = headers.get(RESULT_HEADER)?.split_once(' ')?;
-        let keep = keep.parse().ok().filter(|it| KEEP_RANGE.contains(it))?;
-        Some(Self { key: key_of(topic, parse_token(token)?), ttl: Duration::from_millis(keep) })
+        let (token, keep) = wanted_result(headers)?;
+        Some(Self { key: key_of(topic, token), ttl: Duration::from_millis(keep) })
     }
 }
 
-fn key_of(topic: &str, token: u128) -> String {
-    format!("_result/{topic}/{token:032x}")
+pub(super) fn key_of(topic: &str, token: u128) -> String {
+    format!("{RESULT_PREFIX}{topic}/{token:032x}")
 }
 
-fn parse_token(text: &str) -> Option<u128> {
-    u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)
+/// The key that has the number of attempts beside a result, if there were several.
+pub(super) fn tries_key(result_key: &str) -> String {
+    format!("{result_key}.tries")
 }

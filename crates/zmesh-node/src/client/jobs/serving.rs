@@ -7,10 +7,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
 
-use super::results::is_empty_result;
+use super::results::{is_empty_result, tries_key};
 use super::{Error, Jobs, ResultKey, encode};
 use crate::error::Effect;
 use crate::kv::{Condition, Operation, OutboxTxn};
+use crate::log::JobHandler;
 use crate::log::groups::{Delivery, GroupError, Job, JobError, Worker, WorkerBuilder};
 
 impl WorkerBuilder {
@@ -31,37 +32,38 @@ impl WorkerBuilder {
         T: DeserializeOwned + Send,
         R: Serialize,
     {
-        let shared = Arc::new((Jobs::beside(self.group.topic()), handler));
-        let typed = move |mut job: Job| {
-            let shared = Arc::clone(&shared);
-            async move {
-                let (jobs, handler) = &*shared;
-                let payload = job.decode()?;
-                if result_key(&job).is_none() {
-                    return handler(job, payload).await.map(drop);
-                }
-                let intercepted = job.intercept();
-                let result = encode(&handler(job, payload).await?);
-                let Some(delivery) = intercepted.take().await else { return Ok(()) };
-                let result = match result {
-                    Ok(result) => result,
-                    Err(error) => return Ok(delivery.bury_with(unstored(&error)).await?),
-                };
-                // The next handler need not wait for the commit. A drain waits for the delivery.
-                let node = &jobs.topic.log().node;
-                let jobs = jobs.clone();
-                node.spawn_task(async move {
-                    let topic = jobs.topic.name();
-                    let offset = delivery.offset;
-                    if let Err(error) = jobs.complete(delivery, result).await {
-                        tracing::warn!(topic, offset, %error, "cannot store the result of a job");
-                    }
-                });
-                Ok(())
-            }
-        };
-        self.start(typed).await
+        let handler = typed(Jobs::beside(self.group.topic()), handler);
+        self.start_with(handler).await
     }
+}
+
+/// Has a handler take the payload as a type, and stores what it returns.
+pub(super) fn typed<H, F, T, R>(jobs: Jobs, handler: H) -> JobHandler
+where
+    H: Fn(Job, T) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<R, JobError>> + Send + 'static,
+    T: DeserializeOwned + Send,
+    R: Serialize,
+{
+    let shared = Arc::new((jobs, handler));
+    Arc::new(move |mut job: Job| {
+        let shared = Arc::clone(&shared);
+        Box::pin(async move {
+            let (jobs, handler) = &*shared;
+            let payload = job.decode()?;
+            if result_key(&job).is_none() {
+                return handler(job, payload).await.map(drop);
+            }
+            let intercepted = job.intercept();
+            let result = encode(&handler(job, payload).await?);
+            let Some(delivery) = intercepted.take().await else { return Ok(()) };
+            match result {
+                Ok(result) => jobs.complete_in_background(delivery, result),
+                Err(error) => delivery.bury_with(unstored(&error)).await?,
+            }
+            Ok(())
+        })
+    })
 }
 
 impl Jobs {
@@ -90,6 +92,17 @@ impl Jobs {
         Err(error)
     }
 
+    /// The next handler need not wait for the commit. A drain waits for the delivery.
+    fn complete_in_background(&self, delivery: Delivery, result: Bytes) {
+        let jobs = self.clone();
+        self.topic.log().node.spawn_task(async move {
+            let offset = delivery.offset;
+            if let Err(error) = jobs.complete(delivery, result).await {
+                tracing::warn!(topic = jobs.topic.name(), offset, %error, "cannot store the result of a job");
+            }
+        });
+    }
+
     /// Stores a result with its acknowledgement, unless another consumer group has stored a value.
     async fn store(
         &self,
@@ -102,7 +115,8 @@ impl Jobs {
         loop {
             let txn = OutboxTxn::from(self.kv.txn()).when(condition);
             let txn = if delivery.is_processed() { txn } else { txn.then_ack(delivery) };
-            if txn.then_store(wanted.clone(), result.clone()).await?.unmet.is_none() {
+            if txn.then_store(wanted.clone(), result.clone(), delivery.tries).await?.unmet.is_none()
+            {
                 return Ok(());
             }
             condition = match self.kv.get(wanted.key.clone()).await? {
@@ -119,13 +133,16 @@ impl OutboxTxn {
     /// producer wants that.
     pub fn then_result(self, delivery: &Delivery, result: Bytes) -> Self {
         match result_key(delivery) {
-            Some(wanted) => self.then_ack(delivery).then_store(wanted, result),
+            Some(wanted) => self.then_ack(delivery).then_store(wanted, result, delivery.tries),
             None => self.then_ack(delivery),
         }
     }
 
-    fn then_store(self, ResultKey { key, ttl }: ResultKey, result: Bytes) -> Self {
-        self.then(Operation::set(key.clone(), result)).then_expire(key, Some(ttl))
+    fn then_store(self, ResultKey { key, ttl }: ResultKey, result: Bytes, tries: u32) -> Self {
+        let tries = (tries > 1).then(|| (tries_key(&key), tries.to_string().into()));
+        [(key, result)].into_iter().chain(tries).fold(self, |txn, (key, value)| {
+            txn.then(Operation::set(key.clone(), value)).then_expire(key, Some(ttl))
+        })
     }
 }
 

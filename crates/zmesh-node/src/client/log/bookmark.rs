@@ -23,7 +23,8 @@ pub(super) struct TopicOrigin {
 
 /// An offset bound to its topic, for applications that store their own position.
 /// [`Topic::tail_at`](super::Topic::tail_at) and [`read_at`](super::Topic::read_at) resume from it,
-/// and fail if the topic was deleted and recreated or belongs to another cluster.
+/// and fail if the topic was deleted and recreated or belongs to another cluster. A restored topic
+/// accepts the bookmarks of its source, up to the end that it had in the dump.
 ///
 /// The text form is `OFFSET@TOPIC.CLUSTER`, using the topic id and cluster id. It contains no
 /// spaces.
@@ -54,6 +55,10 @@ impl Bookmark {
     #[doc(hidden)]
     pub fn at(self, offset: u64) -> Self {
         Self { offset, ..self }
+    }
+
+    pub(crate) fn cluster(self) -> Uuid {
+        self.origin.cluster
     }
 
     /// The offset of the next record to read.

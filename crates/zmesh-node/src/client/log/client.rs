@@ -24,6 +24,7 @@ mod appending;
 mod batch;
 pub(super) mod consumers;
 mod cursor;
+mod discards;
 mod known_topic;
 mod lag;
 mod legacy;
@@ -39,6 +40,7 @@ mod typed;
 pub use appended::{Accepted, Appended};
 pub use appending::Appending;
 pub use cursor::Cursor;
+pub use discards::{Discarding, discarded_by, discarding};
 pub use lag::{Lag, OnLag};
 pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
 pub use subjects::{define_subjects, define_subjects_as, log_clients};
@@ -261,7 +263,7 @@ impl Log {
     }
 
     /// Returns the client for a Raft group.
-    fn client(&self, group: u16) -> Client {
+    pub(crate) fn client(&self, group: u16) -> Client {
         let at = usize::from(group);
         let mut clients = self.clients.lock();
         if clients.len() <= at {

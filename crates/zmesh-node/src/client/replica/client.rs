@@ -533,14 +533,19 @@ impl Client {
     ///
     /// Dropping the future does not cancel the operation.
     pub async fn number_above(&self, number: u64) -> Result<(), ClientError> {
-        self.submit_repeatable(Submission::Above { number }.encode()).await.map(drop)
+        self.submit_repeatable(Submission::Above { number }.encode(), None).await.map(drop)
     }
 
-    /// Submits something other than a command, until it is answered.
+    /// Submits something other than a command, until it is answered or refused with `final_code`.
     #[erased]
-    pub(crate) async fn submit_repeatable(&self, bytes: Bytes) -> Result<Bytes, ClientError> {
+    pub(crate) async fn submit_repeatable(
+        &self,
+        bytes: Bytes,
+        final_code: Option<crate::error::ErrorCode>,
+    ) -> Result<Bytes, ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        let mut attempts = RetryState::numbered().of(self.cluster);
+        let attempts = RetryState::numbered().of(self.cluster);
+        let mut attempts = final_code.into_iter().fold(attempts, RetryState::answered_by);
         let answer = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
         let ReplicaAnswer { node, applied, .. } = answer?;
         match Outcome::decode(&applied.response) {

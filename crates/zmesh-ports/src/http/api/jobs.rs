@@ -109,7 +109,7 @@ pub(super) async fn periodic(
     Ok(response::json(StatusCode::OK, &json!({ "changed": has_changed })))
 }
 
-fn named(mesh: &Mesh, topic: &str) -> Result<Jobs, HttpProblem> {
+pub(super) fn named(mesh: &Mesh, topic: &str) -> Result<Jobs, HttpProblem> {
     Ok(Jobs::of(&mesh.kv, &mesh.log.topic(decode_text(topic)?)))
 }
 
@@ -118,7 +118,7 @@ fn one_record(request: &Request, headers: Headers) -> Result<WithHeaders, HttpPr
     records.map(|[record]| record).map_err(|_| HttpProblem::invalid("a job is exactly one record"))
 }
 
-fn problem(error: Error) -> HttpProblem {
+pub(super) fn problem(error: Error) -> HttpProblem {
     HttpProblem::new(error.code(), error.effect(), error.to_string()).shortened()
 }
 

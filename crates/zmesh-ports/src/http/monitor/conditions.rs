@@ -274,6 +274,15 @@ pub(super) fn no_consumer(facts: &Facts<'_>) -> Vec<Finding> {
     found.collect()
 }
 
+pub(super) fn queue_stopped(facts: &Facts<'_>) -> Vec<Finding> {
+    let stops = facts.lags.stops.iter();
+    stops
+        .map(|(topic, it)| {
+            Finding::new(&[("topic", topic), ("reason", it.reason.name())], it.to_string())
+        })
+        .collect()
+}
+
 pub(super) fn dead_letters(facts: &Facts<'_>) -> Vec<Finding> {
     groups_with_more(facts, "dead")
 }

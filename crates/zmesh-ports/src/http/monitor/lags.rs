@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use zmesh_node::jobs::QueueStop;
 
 use super::history::{NamedFigures, SeriesSubject};
 use crate::http::consumers::Consumers;
@@ -17,6 +18,8 @@ pub(in crate::http) struct Lags {
     topics: BTreeMap<String, TopicLags>,
     /// See [`Consumers::unattended`].
     pub(super) unattended: Vec<(String, String, u64)>,
+    /// See [`Consumers::stops`].
+    pub(super) stops: Vec<(String, QueueStop)>,
     /// Whether some topics or consumer groups are omitted.
     pub(in crate::http) is_cut: bool,
     /// When the last survey ended.
@@ -57,6 +60,7 @@ impl Lags {
         self.is_cut = found.is_cut;
         self.surveyed = now;
         self.unattended = found.unattended;
+        self.stops = found.stops;
         self.counts.clear();
         self.topics.clear();
         for (name, view) in found.topics {

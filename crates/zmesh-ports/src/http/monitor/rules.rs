@@ -268,6 +268,15 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::no_consumer,
     },
     AlertRule {
+        alert: "ZmeshQueueStopped",
+        expr: "zmesh_queue_stopped == 1",
+        for_seconds: 60,
+        severity: "critical",
+        summary: "The queue {{ $labels.topic }} has stopped: {{ $labels.reason }}",
+        next: "Find the cause and its remedy with zmesh job list.",
+        check: conditions::queue_stopped,
+    },
+    AlertRule {
         alert: "ZmeshDeadLetters",
         expr: "delta(zmesh_group_dead_records[15m]) > 0",
         for_seconds: 0,

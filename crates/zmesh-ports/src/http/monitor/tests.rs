@@ -4,7 +4,10 @@ use serde_json::{Value, json};
 
 use super::roster::{Answer, Sighting};
 use super::rules::RULES;
+use zmesh_node::jobs::StopReason;
+
 use super::*;
+use crate::codec::Wire;
 use crate::log::groups::{Counts, GroupOptions, GroupStatus};
 use crate::log::{TopicOptions, TopicView};
 
@@ -15,6 +18,7 @@ struct World {
     dead: u64,
     skipped: u64,
     unattended: u64,
+    stop: Option<StopReason>,
     has_mirror_stopped: bool,
     seconds_behind: u64,
 }
@@ -46,6 +50,7 @@ fn healthy(step: u64) -> World {
         dead: 3,
         skipped: 2,
         unattended: 0,
+        stop: None,
         has_mirror_stopped: false,
         seconds_behind: 60,
     }
@@ -59,7 +64,7 @@ fn sighting(status: &Value) -> Sighting {
 }
 
 fn consumers(
-    World { lag, dead, skipped, unattended, .. }: &World,
+    World { lag, dead, skipped, unattended, stop, .. }: &World,
 ) -> crate::http::consumers::Consumers {
     let options = TopicOptions::default();
     let view = TopicView { id: 1, options, first: 0, next: 0, bytes: 0, timestamp: 0, cursors: 0 };
@@ -79,7 +84,9 @@ fn consumers(
     let topics = vec![("t".to_owned(), view)];
     let groups = vec![("t".to_owned(), group)];
     let unattended = vec![("t".to_owned(), "g".to_owned(), *unattended)];
-    crate::http::consumers::Consumers { topics, groups, unattended, ..Default::default() }
+    let stop = stop.map(|it| Wire::from_bytes([&it.to_bytes()[..], &[0, 0]].concat().into()));
+    let stops = Vec::from_iter(stop.map(|it| ("t".to_owned(), it.unwrap())));
+    crate::http::consumers::Consumers { topics, groups, unattended, stops, ..Default::default() }
 }
 
 fn at(step: u64) -> Time {
@@ -140,6 +147,7 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("Losses", |it, step| it.status["drops"]["expired"] = json!(11 * step)),
         ("GroupBehind", |it, _| it.lag = 10_001),
         ("NoConsumer", |it, _| it.unattended = 1),
+        ("QueueStopped", |it, _| it.stop = Some(StopReason::Memory)),
         ("DeadLetters", |it, step| it.dead += step.min(1)),
         ("RecordsSkipped", |it, step| it.skipped += step.min(1)),
         ("LinkMissing", |it, _| it.status["unlinked_members"] = json!(["a"])),

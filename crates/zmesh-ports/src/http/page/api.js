@@ -31,8 +31,14 @@ export function find(to, parameters) {
   return get(to, parameters).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
 }
 
+/** Keeps the digits of integers that a number would round, for `JSON.stringify`. */
+export function exactly(_name, value, context) {
+  const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
+  return isRounded && context?.source && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
+}
+
 /** Sends a request. Throws an error with the `status` and `effect` of a failed one. */
-export async function send(method, to, { headers, body } = {}) {
+export async function send(method, to, { headers, body, reviver } = {}) {
   const authorization = token.get() && { authorization: `Bearer ${token.get()}` };
   const options = { method, body, headers: { ...headers, ...authorization } };
   const effect = method === "GET" ? "none" : "unknown";
@@ -44,7 +50,7 @@ export async function send(method, to, { headers, body } = {}) {
     throw Object.assign(new Error("the node does not respond"), { effect });
   }
   const isJson = response.headers.get("content-type")?.startsWith("application/json");
-  const json = isJson && text ? JSON.parse(text) : null;
+  const json = isJson && text ? JSON.parse(text, reviver) : null;
   // A proxy that compresses responses marks their tags as weak.
   if (response.ok) return { json, tag: response.headers.get("etag")?.replace(/^W\//, "") };
   const error = new Error(json?.message ?? `the response is HTTP ${response.status}`);

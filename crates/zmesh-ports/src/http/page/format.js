@@ -23,6 +23,7 @@ export const duration = orDash((seconds) => {
 
 /** Formats milliseconds since the Unix epoch in local time, as 2026-01-31 23:59:59. */
 export const moment = orDash((ms) => new Date(ms).toLocaleString("sv"));
+export const zonedMoment = orDash((ms) => new Date(ms).toLocaleString("sv", { timeZoneName: "short" }));
 export const clock = (ms) => moment(ms).slice(11);
 
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;

@@ -12,6 +12,7 @@ import { access } from "./views/access.js";
 import { alerts, toneOf } from "./views/alerts.js";
 import { group } from "./views/group.js";
 import { groups } from "./views/groups.js";
+import { jobs } from "./views/jobs.js";
 import { keys } from "./views/keys.js";
 import { locks } from "./views/locks.js";
 import { login } from "./views/login.js";
@@ -24,11 +25,11 @@ import { sites } from "./views/sites.js";
 import { topic } from "./views/topic.js";
 import { topics } from "./views/topics.js";
 
-const VIEWS = { access, alerts, group, groups, keys, locks, members, mirrors, node, overview, services, sites, topic, topics };
+const VIEWS = { access, alerts, group, groups, jobs, keys, locks, members, mirrors, node, overview, services, sites, topic, topics };
 const MENU = [
   ["Health", { overview: "Overview", alerts: "Alerts" }],
   ["Mesh", { members: "Members", services: "Services", sites: "Sites", mirrors: "Mirrors", access: "Access" }],
-  ["Log", { topics: "Topics", groups: "Consumer groups" }],
+  ["Log", { jobs: "Jobs", topics: "Topics", groups: "Consumer groups" }],
   ["Store", { keys: "Keys", locks: "Locks" }],
 ];
 const NOTICE_MS = 6_000;

@@ -79,12 +79,12 @@ export function form(props, submit, ...content) {
 }
 
 /** Asks before something that cannot be undone. Resolves to whether the user has agreed. */
-export function confirmed(question, action) {
+export function confirmed(question, action, refusal = "Cancel") {
   const dialog = document.getElementById("question");
   render(dialog, [
     h("p", { id: "question-text" }, question),
     h("div.tools", null,
-      button("Cancel", () => dialog.close()),
+      button(refusal, () => dialog.close()),
       button(action, () => dialog.close("yes"), { class: "danger" })),
   ]);
   dialog.returnValue = "";

@@ -14,7 +14,7 @@ const formatted = new WeakMap();
 /** Shows an entry or a record of the API in full. */
 export function valueOf(item) {
   if (!formatted.has(item)) {
-    formatted.set(item, h("pre.value", { tabindex: 0, role: "region", "aria-label": "Value" }, content(item)));
+    formatted.set(item, h("pre.value", { tabindex: 0, role: "region", "aria-label": item.label ?? "Value" }, content(item)));
   }
   return formatted.get(item);
 }

@@ -2,6 +2,7 @@
 //!
 //! Every port tries. Each append names its cause, so the log stores only the first.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -29,18 +30,28 @@ struct DueRound<'a> {
     records: Vec<PreparedRecord>,
     bytes: usize,
     has_stored: bool,
+    /// The time zones about which the port has warned.
+    unknown_zones: &'a mut BTreeSet<String>,
 }
 
 /// Works until the port stops.
 pub(super) async fn run(router: &Router, catalog: &StreamCatalog, log: &StreamLog) {
     let mut changes = catalog.changes();
+    let mut unknown_zones = BTreeSet::new();
     loop {
         let streams = catalog.select(|it| it.has_work && !it.config.sealed);
         let mut has_stored = false;
         for stream in &streams {
             let topic = log.topic(stream.topic.clone());
-            let mut round =
-                DueRound { router, stream, topic, records: Vec::new(), bytes: 0, has_stored };
+            let mut round = DueRound {
+                router,
+                stream,
+                topic,
+                records: Vec::new(),
+                bytes: 0,
+                has_stored,
+                unknown_zones: &mut unknown_zones,
+            };
             if is_available(&round.topic.client)
                 && let Err(error) = round.run().await
             {
@@ -68,7 +79,19 @@ impl DueRound<'_> {
             self.add(publication::caused(config, &marker, RecordCause::Expiry)?).await?;
         }
         for (due, offset) in work.due {
-            let record = if let Some(record) = self.produce(due, offset).await? {
+            let message = self.schedule_at(offset).await?;
+            // Another node has accepted it, so it stays due for that one.
+            if let Some(zone) = message.as_ref().and_then(schedule::unknown_zone) {
+                if self.unknown_zones.insert(zone.to_owned()) {
+                    tracing::warn!(
+                        stream = config.name,
+                        zone,
+                        "NATS: a schedule has an unknown time zone"
+                    );
+                }
+                continue;
+            }
+            let record = if let Some(record) = self.produce(message, due, offset).await? {
                 record
             } else {
                 // Otherwise it would stay due, ahead of the valid schedules.
@@ -83,14 +106,22 @@ impl DueRound<'_> {
         self.flush().await
     }
 
-    /// Returns what a record produces, unless it is gone or is no valid schedule.
-    async fn produce(&self, due: u64, offset: u64) -> ApiResult<Option<PreparedRecord>> {
+    async fn schedule_at(&self, offset: u64) -> ApiResult<Option<StreamMessage>> {
         let reader = self.stream.reader(self.router);
         let found =
             self.topic.find(reader, SubjectFilter::default(), RecordSearch::From(offset)).await?;
-        let Some(message) = found.filter(|it| it.offset == offset).map(|it| it.message) else {
-            return Ok(None);
-        };
+        Ok(found.filter(|it| it.offset == offset).map(|it| it.message))
+    }
+
+    /// Returns what a record produces, unless it is gone or is no valid schedule.
+    async fn produce(
+        &self,
+        message: Option<StreamMessage>,
+        due: u64,
+        offset: u64,
+    ) -> ApiResult<Option<PreparedRecord>> {
+        let reader = self.stream.reader(self.router);
+        let Some(message) = message else { return Ok(None) };
         let Ok(timing) = MessageSchedule::of(&message) else { return Ok(None) };
         let source = match message.header(schedule::SOURCE) {
             Some(source) => {

@@ -8,7 +8,7 @@ use super::error::{ApiError, ApiResult};
 use super::stored::StreamMessage;
 use super::times::{self, ApiTime};
 use crate::kv::command::schedules::Timing;
-use crate::kv::due_times::DueTimes;
+use crate::kv::due_times::{DueTimes, time_zone};
 
 pub(super) const PATTERN: &str = "Nats-Schedule";
 pub(super) const NEXT: &str = "Nats-Schedule-Next";
@@ -32,7 +32,7 @@ impl MessageSchedule {
         let pattern = message.header(PATTERN).ok_or(INVALID)?;
         let zone = message.header(ZONE);
         ApiError::fixed(400, 10223, "message schedules time zone is invalid")
-            .when(zone.is_some_and(|it| jiff::tz::TimeZone::get(it).is_err()))?;
+            .when(unknown_zone(message).is_some())?;
         let timing = match (pattern.split_once(' '), zone) {
             (Some(("@at", time)), None) => {
                 let time = ApiTime::try_from(time.to_owned()).map_err(|_| INVALID)?;
@@ -63,6 +63,11 @@ impl MessageSchedule {
         let Self::Repeating(times) = self else { return None };
         times.after(due).filter(|it| *it > now).or_else(|| times.after(now.max(due)))
     }
+}
+
+/// The time zone of a schedule, if this node does not know it.
+pub(super) fn unknown_zone(message: &StreamMessage) -> Option<&str> {
+    message.header(ZONE).filter(|it| time_zone(it).is_none())
 }
 
 /// Returns the message that a schedule produces from `content`.

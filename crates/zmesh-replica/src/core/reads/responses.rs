@@ -118,8 +118,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let past = LogReader { now, ..self.past() };
             let began = self.stopwatch.read();
             let built = (self.machine.query(query, &past), past.depends_on_now.get());
+            let has_failed = past.has_failed.get();
             self.reads.responses.time += self.stopwatch.read() - began;
-            self.reads.responses.keep(query, under, built)
+            self.refer_elsewhere(has_failed)
+                .unwrap_or_else(|| self.reads.responses.keep(query, under, built))
         })
     }
 
@@ -129,9 +131,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Circumstances { applied: self.applier.index(), now: self.log_now(), is_blocking: true };
         self.reads.responses.recall(query, under).or_else(|| {
             let began = self.stopwatch.read();
-            let response = self.machine.poll_query(query, &self.past());
+            let past = self.past();
+            let response = self.machine.poll_query(query, &past);
+            let has_failed = past.has_failed.get();
             self.reads.responses.time += self.stopwatch.read() - began;
-            Some(self.reads.responses.keep(query, under, (response?, false)))
+            self.refer_elsewhere(has_failed)
+                .or_else(|| Some(self.reads.responses.keep(query, under, (response?, false))))
         })
+    }
+
+    /// If a query could not read the log, makes its client try again, because other members have
+    /// the same entries. A lone member answers with the state machine's refusal.
+    fn refer_elsewhere(&self, has_failed: bool) -> Option<Evaluated> {
+        (has_failed && self.consensus.membership().members().count() > 1)
+            .then_some(Evaluated { response: Err(ReplicaError::Unreadable), depends_on_now: false })
     }
 }

@@ -16,7 +16,8 @@ use zmesh_node::__private::{Leader, TaskError};
 use crate::codec::{Encoding, Row, Wire};
 use crate::log::consumers::table::NextPosition;
 use crate::log::relayed::Lineage;
-use crate::log::table::{ListPresent, NextPinnedQueue, QueryGroups};
+use crate::log::table::{ListJobNotes, ListPresent, NextPinnedQueue, QueryGroups};
+use zmesh_node::log::jobs::JobPlace;
 
 /// What this leader has seen of each pinned queue, by topic id.
 #[derive(Debug, Default)]
@@ -86,11 +87,36 @@ pub(super) async fn positions(
         let Some(position) = response.as_ref().and_then(NextPosition::response) else {
             return Ok(Vec::new());
         };
-        let found: Option<(Lineage, _)> =
+        let found: Option<(Lineage, GroupPosition)> =
             AsPosition::decode(position).map_err(|_| "a position is malformed")?;
-        let Some((_, position)) = found else { return Ok(all) };
+        let Some((_, mut position)) = found else { return Ok(all) };
+        if position.is_cut_short() {
+            complete(leader, topic, &mut position).await?;
+        }
         all.push(position);
     }
+}
+
+/// Adds the unfinished records for which a position has no room. A record that is finished stays so,
+/// and thus the pages need not be from one moment.
+async fn complete(
+    leader: &Leader,
+    topic: &Bytes,
+    position: &mut GroupPosition,
+) -> Result<(), TaskError> {
+    let mut next = Some(JobPlace::Offset(position.next));
+    let mut unread = u64::MAX;
+    while let Some(from) = next {
+        let group = Bytes::from(position.name.clone()).try_into()?;
+        let query = ListJobNotes { topic: topic.clone().try_into()?, group, from }.request()?;
+        let page = ListJobNotes::response(&leader.query(query).await?);
+        let page = page.ok_or("a consumer group was deleted")?;
+        position.open.extend(page.notes.iter().map(|it| it.offset));
+        unread = unread.min(page.unread);
+        next = page.next;
+    }
+    position.next = unread;
+    Ok(())
 }
 
 /// The runs of offsets that have rows in a subject index, or `None` if the topic has none.

@@ -125,3 +125,27 @@ fn keys_that_heads_cannot_tell_apart_are_found() {
         exercise(seed, 1_500, |number| (number / 100, number));
     }
 }
+
+#[test]
+fn differences_are_those_of_the_models() {
+    let mut rng = Rng::with_seed(0);
+    let mut map = Map::<u64, u64>::default();
+    let mut model = BTreeMap::new();
+    for changes in [3_000, 0, 1, 2, 5, 40, 900, 1] {
+        let old_map = map.clone();
+        let old_model = model.clone();
+        for _ in 0..changes {
+            let key = rng.u64(..2_000);
+            let value = rng.u64(..3);
+            if value == 0 {
+                map.remove(&key);
+                model.remove(&key);
+            } else {
+                map.insert(key, value);
+                model.insert(key, value);
+            }
+        }
+        let expected = Vec::from_iter((0..2_000).filter(|it| model.get(it) != old_model.get(it)));
+        assert_eq!(Vec::from_iter(map.differences(&old_map).into_iter().copied()), expected);
+    }
+}

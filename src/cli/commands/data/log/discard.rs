@@ -8,6 +8,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::json;
+use zmesh::__private::{Discarding, discarding};
 use zmesh::ErrorCode;
 use zmesh::config::{Period, Size};
 use zmesh::jobs::Jobs;
@@ -77,14 +78,11 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
     let name = &args.options.topic;
     let options = topics::options(&args.options)?;
     let session = LogSession::open(&args.options.connect).await?;
-    let topic = session.log.topic(name.clone());
+    let topic = discarding(session.log.topic(name.clone()));
     let (session, view) = session.check(topic.view()).await?;
     let parts = by_options(&view, &options);
-    // Only a limit on the number of records says in advance where the topic is cut.
-    let is_by_count = by_options(&view, &TopicOptions { records: None, ..options }).is_empty();
-    let kept = if is_by_count { options.records.unwrap_or(END) } else { 0 };
     let (session, jobs) =
-        session.check(unprocessed::below(&topic, view.next.saturating_sub(kept))).await?;
+        session.check(unprocessed::of(&topic, Discarding::Configure(options))).await?;
     let loss = TopicLoss { topic: name, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
@@ -102,14 +100,11 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
 /// Deletes a topic.
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
+    let topic = discarding(session.log.topic(args.topic.clone()));
     let (session, found) = session.check(find(&topic)).await?;
     let mut parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
-    let (session, mut jobs) = session.check(unprocessed::below(&topic, END)).await?;
-    parts.extend_from_slice(&jobs);
-    jobs.extend(
-        found.filter(|it| it.1 > 0).map(|it| unprocessed::counted(it.1, "scheduled record")),
-    );
+    let (session, jobs) = session.check(unprocessed::of(&topic, Discarding::Delete)).await?;
+    parts.extend(jobs.iter().filter(|it| !it.contains(" scheduled record")).cloned());
     // The deletion needs neither the store nor the right to read it.
     let kv = Kv::new(&session.client.node).with_timeout(FEEDS_TIMEOUT);
     let of_topic = Jobs::of(&kv, &topic);
@@ -138,7 +133,7 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
 /// Removes old records.
 pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
+    let topic = discarding(session.log.topic(args.topic.clone()));
     let (session, view) = session.check(topic.view()).await?;
     let before = if args.before == END { view.next } else { args.before };
     // Such an offset is a typo or belongs to another topic, and would discard every record.
@@ -151,7 +146,7 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
             .adding("nothing was changed")
             .next("check the topic, the offset and the cluster: zmesh log topics"));
     }
-    let (session, jobs) = session.check(unprocessed::below(&topic, before)).await?;
+    let (session, jobs) = session.check(unprocessed::of(&topic, Discarding::Trim(before))).await?;
     let parts = records(&view, before).into_iter().chain(jobs.clone()).collect();
     let loss = TopicLoss { topic: &args.topic, parts };
     if args.dry_run {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
+use zmesh::__private::{Discarding, discarding};
 use zmesh::config::Period;
 use zmesh::log::Topic;
 use zmesh::log::groups::{Backoff, Bounds, Group, GroupPolicy, PolicyStatus, Start};
@@ -20,6 +21,10 @@ use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
 use crate::cli::{Connect, Context};
+
+/// The records of a consumer group outlast its deletion.
+const RUNS_AGAIN: &str =
+    "unless a worker creates it again: then all records that are left run, even finished ones";
 
 /// Subcommands of `zmesh log groups`.
 #[derive(Debug, clap::Subcommand)]
@@ -129,7 +134,8 @@ pub(crate) struct MoveArgs {
 impl GroupArgs {
     async fn open(&self) -> Result<(LogSession, Group), Failure> {
         let session = LogSession::open(&self.connect).await?;
-        let group = session.log.topic(self.topic.clone()).group(self.group.clone());
+        // The commands that discard jobs announce that themselves.
+        let group = discarding(session.log.topic(self.topic.clone())).group(self.group.clone());
         Ok((session, group))
     }
 }
@@ -145,7 +151,9 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         }
         Command::Delete(DeleteArgs { consent, group: args }) => {
             let (session, group) = args.open().await?;
-            let (session, jobs) = session.check(unprocessed::of_group(&group)).await?;
+            let deletion = Discarding::DeleteGroup(args.group.clone());
+            let (session, jobs) = session.check(unprocessed::of(group.topic(), deletion)).await?;
+            let jobs = Vec::from_iter(jobs.iter().map(|it| format!("{it}, {RUNS_AGAIN}")));
             let session = consent.confirm(session, "discards", &jobs).await?;
             session.change(group.delete()).await?;
             print_done(&args.group, context)

@@ -107,6 +107,11 @@ async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure> {
     let record = record.with_headers(args.headers.headers()?);
     let NameArgs { topic, name, .. } = &args.job;
     let (session, jobs) = args.job.open().await?;
+    if jobs.topic().view().await.is_err_and(|it| it.code() == ErrorCode::TopicUnknown)
+        && context.out.is_terminal()
+    {
+        tracing::warn!("there is no topic {topic} yet, so the first run creates it");
+    }
     let declaring = jobs.periodic_record(name, timing, record).skip_overlap(args.skip_overlap);
     let has_changed = session.change(declaring.into_future()).await?;
     if context.out.is_json() {

@@ -41,7 +41,7 @@ fn for_terminal(stored: &Stored) -> String {
 }
 
 /// Formats milliseconds since the Unix epoch.
-pub(super) fn time(unix_ms: u64) -> String {
+pub(crate) fn time(unix_ms: u64) -> String {
     // RFC 3339 ends with the year 9999.
     let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(time).to_string()

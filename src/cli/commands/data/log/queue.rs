@@ -1,8 +1,8 @@
 //! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
 
 use serde_json::json;
-use zmesh::log::groups::GroupError;
-use zmesh::log::{HolderKind, QueueOptions, QueueStatus, Topic};
+use zmesh::__private::{Discarding, discarding};
+use zmesh::log::{HolderKind, QueueOptions, QueueStatus};
 
 use super::LogSession;
 use super::unprocessed::{self, Consent};
@@ -67,12 +67,13 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     | Command::Release(ReleaseArgs { of: args, .. })
     | Command::Status(args)) = command;
     let mut session = LogSession::open(&args.connect).await?;
-    let topic = session.log.topic(args.topic.clone());
+    let topic = discarding(session.log.topic(args.topic.clone()));
     let plain = QueueOptions::default();
     if let Command::Disable(DisableArgs { consent, .. })
     | Command::Enable(EnableArgs { consent, drop_when_full: true, .. }) = command
     {
-        let (checked, jobs) = session.check(protected_jobs(&topic)).await?;
+        let (checked, jobs) =
+            session.check(unprocessed::of(&topic, Discarding::ConfigureQueue(plain))).await?;
         session = consent.confirm(checked, "lets retention discard", &jobs).await?;
     }
     let status = match command {
@@ -104,15 +105,6 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     let mut found = json!(status);
     found["topic"] = args.topic.as_str().into();
     context.out.json(&found)
-}
-
-/// Describes the jobs of a full queue, which only its options keep from retention.
-async fn protected_jobs(topic: &Topic) -> Result<Vec<String>, GroupError> {
-    match topic.queue_status().await {
-        Ok(status) if status.is_full => unprocessed::below(topic, u64::MAX).await,
-        Err(error) if error.is_retryable() => Err(error.into()),
-        Ok(_) | Err(_) => Ok(Vec::new()),
-    }
 }
 
 fn describe(QueueStatus { options, is_full, held_by, .. }: &QueueStatus) -> String {

@@ -11,9 +11,11 @@ use zmesh_base::feature::Feature;
 use super::legacy;
 use super::topic::{ReadLimits, Records, Stored, Topic};
 use crate::codec::Row;
+use crate::error::ErrorCode;
 use crate::id::NodeId;
+use crate::log::ancestry::TopicAncestor;
 use crate::log::batch::Batch;
-use crate::log::bookmark::TopicOrigin;
+use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::command::answer::{Page, TopicView};
 use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
@@ -21,7 +23,7 @@ use crate::log::command::{InvalidCommand, with_topic_id};
 use crate::log::error::Error;
 use crate::log::record::WithHeaders;
 use crate::log::request;
-use crate::log::table::{FindOffset, GetTopic, LogCommand, ReadRecords};
+use crate::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
 use crate::protocol::headers::Headers;
 use crate::replica::{Applied, Client};
 use crate::time::{Clock, Time};
@@ -82,6 +84,30 @@ impl Topic {
     async fn lookup_with(&self, client: &Client) -> Result<(TopicOrigin, TopicView), Error> {
         let view = request::query(client, GetTopic { topic: self.valid_name()? }).await?;
         Ok((origin(client, view.id), view))
+    }
+
+    /// Answers the `error` that the incarnation of a bookmark is gone with the current incarnation, if
+    /// that was restored from it, and has all records before the bookmark.
+    #[erased]
+    pub(super) async fn successor(
+        &self,
+        bookmark: Bookmark,
+        error: Error,
+    ) -> Result<TopicOrigin, Error> {
+        let is_gone = [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&error.code());
+        let topic = self.log.topic(self.name());
+        if !is_gone || !topic.has(Feature::JobQueues).await.unwrap_or(false) {
+            return Err(error);
+        }
+        let Ok((origin, view)) = topic.lookup(self.clock().now()).await else { return Err(error) };
+        let query = ListAncestors { topic: self.valid_name()?, id: origin.id };
+        let ancestors =
+            request::query(&topic.client_of(Some(origin), self.clock().now()).await?, query)
+                .await?;
+        let Bookmark { origin: TopicOrigin { cluster, id }, offset } = bookmark;
+        let is_shared =
+            |it: &TopicAncestor| (it.cluster, it.id) == (cluster, id) && offset <= it.end;
+        if ancestors.iter().any(is_shared) && offset <= view.next { Ok(origin) } else { Err(error) }
     }
 
     /// Fails if the topic was deleted or recreated.

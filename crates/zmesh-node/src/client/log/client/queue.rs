@@ -3,7 +3,7 @@
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
-use super::Topic;
+use super::{Discarding, Topic};
 use crate::log::table::{ConfigureQueue, GetQueue};
 use crate::log::{Error, QueueOptions, QueueStatus, Refusal, request};
 
@@ -31,6 +31,7 @@ impl Topic {
         if !options.rejects_when_full && self.exceeds_limit().await? {
             return Err(Refusal::TopicFull.into());
         }
+        self.warn_of(Discarding::ConfigureQueue(options)).await?;
         let topic = self.valid_name()?;
         let must_exist = self.must_exist;
         self.command(None, ConfigureQueue { topic, must_exist, options }).await

@@ -102,7 +102,7 @@ pub enum ScheduleCommand {
 }
 
 impl Scheduling {
-    pub(super) fn new(topic: &Topic, records: Vec<WithHeaders>, due: Due) -> Self {
+    pub(crate) fn new(topic: &Topic, records: Vec<WithHeaders>, due: Due) -> Self {
         Self { topic: topic.clone(), records, due, key: None, acks: None }
     }
 

@@ -397,7 +397,11 @@ impl PageSource {
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let Some(origin) = self.origin else { return Err(error) };
+                    let successor = self.topic.successor(Bookmark { origin, offset: from }, error);
+                    self.found(successor.await?);
+                }
             }
             last_response = self.clock.now();
         }

@@ -11,6 +11,7 @@ use zmesh_base::feature::Feature;
 use super::Log;
 use super::appended::{Accepted, Appended};
 use super::batch::{BatchAppender, Batcher};
+use super::discards::Discarding;
 use super::known_topic::KnownTopic;
 use crate::codec::Row;
 use crate::error::{Effect, ErrorCode};
@@ -44,6 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Unless [`existing`](Self::existing) is called, the first append creates the topic with default
 /// options, which retain all records. See [`Log`].
 ///
+/// A call that discards unprocessed jobs logs a warning with their number.
+///
 /// The handle is bound to the topic incarnation that it last saw in a [view](Self::view), a
 /// [read](Self::read) or another response with offsets, and interprets offsets relative to it. If
 /// the topic has since been deleted and recreated, reading, appending or trimming at an offset
@@ -55,6 +58,8 @@ pub struct Topic {
     pub(super) log: Log,
     name: String,
     pub(super) must_exist: bool,
+    /// Whether the caller knows about the unprocessed jobs that its commands discard.
+    pub(super) may_discard: bool,
     pub(super) client: Arc<OnceCell<Client>>,
     batcher: Arc<Batcher>,
     pub(super) known_topic: KnownTopic,
@@ -120,6 +125,7 @@ impl Topic {
             log,
             name,
             must_exist: false,
+            may_discard: false,
             client: Arc::default(),
             batcher,
             known_topic: KnownTopic::default(),
@@ -276,9 +282,14 @@ impl Topic {
         Ok(bytes)
     }
 
-    /// Whether the members agree on this feature. Those of a new cluster get a moment to.
+    /// Whether the members agree on this feature.
+    pub(crate) async fn has(&self, feature: Feature) -> Result<bool, Error> {
+        Ok(feature.is_enabled_at(self.client_of(None, self.clock().now()).await?.agreed_level()))
+    }
+
+    /// Like [`has`](Self::has), but the members of a new cluster get a moment to agree.
     #[erased]
-    pub(super) async fn gains(&self, feature: Feature) -> Result<bool, Error> {
+    pub(crate) async fn gains(&self, feature: Feature) -> Result<bool, Error> {
         let began = self.clock().now();
         while !feature.is_enabled_at(self.client_of(None, began).await?.agreed_level()) {
             if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
@@ -292,8 +303,7 @@ impl Topic {
     /// Whether all members support record headers.
     #[doc(hidden)]
     pub async fn takes_headers(&self) -> Result<bool, Error> {
-        let client = self.client_of(None, self.clock().now()).await?;
-        Ok(Feature::RecordHeaders.is_enabled_at(client.agreed_level()))
+        self.has(Feature::RecordHeaders).await
     }
 
     /// Decodes the result of an applied append of `count` records.
@@ -378,8 +388,11 @@ impl Topic {
         bookmark: &Bookmark,
         limits: ReadLimits,
     ) -> Result<(Records, Vec<Headers>), Error> {
-        let of = Some(bookmark.origin);
-        let (origin, records, headers) = self.read_of(of, bookmark.offset, limits).await?;
+        let read = |origin| self.read_of(Some(origin), bookmark.offset, limits);
+        let (origin, records, headers) = match read(bookmark.origin).await {
+            Err(error) => read(self.successor(*bookmark, error).await?).await?,
+            Ok(found) => found,
+        };
         self.known_topic.set(origin);
         Ok((records, headers))
     }
@@ -457,6 +470,7 @@ impl Topic {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn configure(&self, options: TopicOptions) -> Result<TopicView, Error> {
         let options = options.normalized();
+        self.warn_of(Discarding::Configure(options)).await?;
         self.command(None, ConfigureTopic { topic: self.valid_name()?, options }).await
     }
 
@@ -471,6 +485,7 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
+        self.warn_of(Discarding::Delete).await?;
         self.command(None, DeleteTopic { topic: self.valid_name()? }).await?;
         self.known_topic.set(None);
         Ok(())
@@ -487,6 +502,7 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
+        self.warn_of(Discarding::Trim(before)).await?;
         let trim = TrimTopic { topic: self.valid_name()?, before };
         self.command(self.known_topic.of(before), trim).await
     }
@@ -519,7 +535,7 @@ impl Topic {
         Bytes::from(self.name.clone())
     }
 
-    pub(super) fn valid_name(&self) -> Result<ValidName, InvalidCommand> {
+    pub(crate) fn valid_name(&self) -> Result<ValidName, InvalidCommand> {
         self.name_bytes().try_into()
     }
 

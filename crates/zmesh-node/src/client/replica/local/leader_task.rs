@@ -79,6 +79,25 @@ pub struct Leader {
     idle_max: Duration,
 }
 
+/// The failures in a row of some work. The status shows them for as long as this exists.
+#[derive(Default)]
+pub struct RepeatedFailure {
+    count: u32,
+    reported: Option<Arc<TaskFailure>>,
+}
+
+impl RepeatedFailure {
+    /// Counts a failure of `task`, and reports it if it persists.
+    pub fn add(&mut self, leader: &Leader, task: &'static str, error: String) {
+        self.count = self.count.saturating_add(1);
+        if self.count >= REPORTED_FAILURES_MIN || self.reported.is_some() {
+            self.reported = leader.report(TaskFailure { task, failures: self.count, error });
+        } else {
+            tracing::debug!(task, error, "a leader task failed");
+        }
+    }
+}
+
 /// Runs a task from `create` in each term in which `replica` leads, until the replica stops or the
 /// returned handle aborts it.
 pub fn spawn_leader_task<T: LeaderTask + 'static>(

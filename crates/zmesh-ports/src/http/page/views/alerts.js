@@ -36,7 +36,8 @@ function line({ summary, detail, labels, seconds, is_firing }) {
     h("span.since", null, `${is_firing ? "firing" : "pending"} · ${duration(seconds)}`));
 }
 
-function subjectOf({ topic, group, instance }) {
+function subjectOf({ topic, group, instance, reason }) {
+  if (topic && reason) return href("jobs", { queue: topic });
   if (group) return href("group", { topic, group });
   return instance ? href("node", { name: instance }) : href("members");
 }

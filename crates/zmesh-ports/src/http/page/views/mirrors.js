@@ -37,7 +37,7 @@ export function mirrors(app) {
       card("Copies in this cluster", isStandby && button("Promote all", promote, { class: "danger" }),
         table(all, (it) => `${it.kind} ${it.name}`, [
           ["Data", (it) => (it.kind === "topic" ? topicLink(it.name) : ["keys ", code(`${it.name}*`)])],
-          ["State", (it) => badge(...(STATES[it.state] ?? [it.state]))],
+          ["State", (it) => (it.lacks_space ? badge("disk full", "critical") : badge(...(STATES[it.state] ?? [it.state])))],
           ["Lag", (it) => (it.state === "no_contact" ? "unknown" : count(it.lag)), "number"],
           ["Behind", (it) => (it.lag_seconds == null ? "" : duration(it.lag_seconds)), "number"],
           ["Last contact", (it) => `${duration(it.silent_seconds)} ago`, "number"],

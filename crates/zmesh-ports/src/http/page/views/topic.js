@@ -5,7 +5,7 @@
 import { find, get, path, send } from "../api.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
-import { count, moment, rate, size } from "../format.js";
+import { count, moment, rate, size, zonedMoment } from "../format.js";
 import {
   badge, button, card, chips, code, confirmed, empty, facts, form, groupLink, heading, href, link, quiet, table, tiles,
 } from "../parts.js";
@@ -24,7 +24,7 @@ export function recordColumns(topic, from) {
 }
 
 const CONTENT = [
-  ["Key", (it) => (it.key == null ? "–" : it.key.slice(0, 40)), "mono"],
+  ["Key", (it) => (it.key == null ? "–" : it.key.slice(0, 40)), "mono key"],
   ["Value", (it) => (it.value == null ? quiet("(removed)") : excerpt(it)), "mono excerpt"],
 ];
 
@@ -111,7 +111,7 @@ export function topic(app, { topic = "", ...position }) {
     return card("Periodic jobs", null, table(periodic, (it) => it.name, [
       ["Name", (it) => it.name],
       ["Timing", (it) => [timing(it.timing), it.skip_overlap && quiet(", no overlap")]],
-      ["Next", (it) => moment(it.next)],
+      ["Next", (it) => zonedMoment(it.next)],
       ["Runs", (it) => count(it.runs), "number"],
       ["Missed", (it) => count(it.missed), "number"],
       ["Skipped", (it) => count(it.skipped), "number"],

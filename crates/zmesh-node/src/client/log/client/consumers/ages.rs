@@ -7,7 +7,7 @@ use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use crate::error::ErrorCode;
-use crate::log::consumers::failure::{JobState, OldestJobs};
+use crate::log::consumers::failure::{OldestJobs, RecordState};
 use crate::log::consumers::table::{GetJobState, ListOldest};
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic};
 use crate::protocol::headers::Headers;
@@ -63,12 +63,12 @@ impl Topic {
         &self,
         job: Bookmark,
         is_job: impl Fn(&Headers) -> bool,
-    ) -> Result<JobState, GroupError> {
+    ) -> Result<RecordState, GroupError> {
         let state = match self.query_groups(GetJobState { offset: job.offset }).await {
-            Err(error) if error.code() == ErrorCode::TopicUnknown => JobState::Finished,
+            Err(error) if error.code() == ErrorCode::TopicUnknown => RecordState::Finished,
             state => state?,
         };
-        if !matches!(state, JobState::Dead(_))
+        if !matches!(state, RecordState::Dead(_))
             || self.lookup(self.clock().now()).await?.0 == job.origin
         {
             return Ok(state);
@@ -76,11 +76,10 @@ impl Topic {
         let topic = self.log().topic(self.name());
         let one = ReadLimits { records: 1, ..ReadLimits::default() };
         let (_, headers) = topic.read_with_headers(job.offset, one).await?;
-        Ok(if headers.first().is_some_and(is_job) { state } else { JobState::Finished })
+        Ok(if headers.first().is_some_and(is_job) { state } else { RecordState::Finished })
     }
 
     pub(crate) async fn has_job_control(&self) -> Result<bool, Error> {
-        let client = self.client_of(None, self.clock().now()).await?;
-        Ok(Feature::JobControl.is_enabled_at(client.agreed_level()))
+        self.has(Feature::JobControl).await
     }
 }

@@ -5,10 +5,10 @@ use zmesh_base::feature::Feature;
 use super::error::GroupError;
 use super::group::Group;
 use crate::codec::{Malformed, Row};
-use crate::log::Error;
 use crate::log::consumers::table::{ConfigureGroup, ConsumerCommand, MoveGroup, PauseGroup};
 use crate::log::consumers::{GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::normalized::Normalized;
+use crate::log::{Discarding, Error};
 
 impl Group {
     /// Replaces the options and the backoff. The position, the dead letters and what was processed
@@ -84,6 +84,7 @@ impl Group {
 
     /// The part of [`move_to`](Self::move_to) that concerns the log.
     pub(crate) async fn move_in_log(&self, start: Start) -> Result<(), GroupError> {
+        self.topic().warn_of(Discarding::MoveGroup(self.name().to_owned(), start)).await?;
         self.change(MoveGroup { group: self.name().to_owned(), start }).await
     }
 

@@ -1,7 +1,7 @@
 //! Shell: The state of one consumer, which its handle, its tasks and a drain of its node share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
@@ -13,6 +13,7 @@ use super::group::Group;
 use crate::error::Effect;
 use crate::log::consumers::GroupOptions;
 use crate::log::consumers::table::JoinGroup;
+use crate::log::jobs::StopReason;
 use crate::node::lifecycle::{Draining, Item, Participant, Stage};
 use crate::node::{Counted, Node};
 use crate::time::Time;
@@ -29,6 +30,11 @@ pub(super) struct JoinedConsumer {
     pub(super) changed: Notify,
     /// Notified when the consumer group no longer knows this consumer.
     pub(super) lost: Notify,
+    /// Present if a worker takes records of lower priority only while this consumer has none.
+    pub(super) priority: Option<QueuePriority>,
+    /// What keeps it from taking records, and notified when that changes.
+    pub(super) stop: Mutex<Option<StopReason>>,
+    pub(super) stop_changed: Notify,
     /// Notified when the consumer has to leave.
     pub(super) closed: Notify,
     /// The consumer id, which changes on every rejoin.
@@ -43,7 +49,32 @@ pub(super) struct JoinedConsumer {
     pub(super) left: watch::Receiver<Option<Result<(), GroupError>>>,
 }
 
+/// Tells a worker whether the consumer group of a consumer has records.
+#[derive(Debug)]
+pub(super) struct QueuePriority {
+    pub(super) is_empty: AtomicBool,
+    /// Notified when that changes.
+    pub(super) worker: Arc<Notify>,
+}
+
 impl JoinedConsumer {
+    /// Has the consumer group show that this keeps the consumer from taking records, or no longer does.
+    pub(super) fn set_stopped(&self, reason: StopReason, is_stopped: bool) {
+        let mut stop = self.stop.lock();
+        if (*stop == Some(reason)) != is_stopped {
+            *stop = is_stopped.then_some(reason);
+            self.stop_changed.notify_one();
+        }
+    }
+
+    pub(super) fn set_empty(&self, is_empty: bool) {
+        if let Some(priority) = &self.priority
+            && priority.is_empty.swap(is_empty, Ordering::Relaxed) != is_empty
+        {
+            priority.worker.notify_one();
+        }
+    }
+
     pub(super) fn member(&self) -> u64 {
         self.member.load(Ordering::Relaxed)
     }

@@ -24,10 +24,14 @@ use crate::log::bookmark::TopicOrigin;
 use crate::log::consumers::failure::shortened;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
+use crate::log::jobs::shortened_traceback;
 use crate::log::{Record, Stored};
 use crate::node::Counted;
 use crate::protocol::headers::Headers;
 use crate::time::Time;
+
+/// With their tracebacks, these take about a megabyte.
+const FAILURES_PER_COMMAND: usize = 128;
 
 /// A record delivered to this consumer for processing.
 ///
@@ -72,7 +76,14 @@ pub(crate) struct DeliveryTicket {
     /// See [`JobCheck::revocations`](crate::log::consumers::table::JobCheck::revocations).
     revocations: Option<u64>,
     /// Why it has failed, once it has.
-    error: String,
+    error: FailureText,
+}
+
+/// Why an attempt has failed. Either part may be empty.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FailureText {
+    pub(super) error: String,
+    pub(super) traceback: String,
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -87,15 +98,22 @@ pub(crate) struct SettleRequest {
     report: DeliveryReport,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
     _counted: Option<Counted>,
-    error: String,
+    error: FailureText,
 }
 
 /// The future result of a verdict that has been queued.
 #[derive(Debug)]
-pub(super) enum Confirmation {
+pub(crate) enum Confirmation {
     /// The verdict needs no response, or could not be queued.
     Known(Option<GroupError>),
     Pending(oneshot::Receiver<Result<(), GroupError>>),
+}
+
+impl FailureText {
+    pub(super) fn new(error: &str, traceback: &str) -> Self {
+        let traceback = shortened_traceback(traceback).to_owned();
+        Self { error: shortened(error).to_owned(), traceback }
+    }
 }
 
 impl Future for Confirmation {
@@ -194,7 +212,7 @@ impl Delivery {
         self.ticket.settle(DeliveryReport::Verdict(Verdict::Bury)).await
     }
 
-    /// Like [`retry`](Self::retry). If this was the last attempt, the dead letter keeps `error`.
+    /// Like [`retry`](Self::retry). The job's status shows `error`, and so does a dead letter.
     ///
     /// # Errors
     ///
@@ -204,7 +222,7 @@ impl Delivery {
     ///
     /// As [`retry`](Self::retry).
     pub async fn fail(self, error: impl Display) -> Result<(), GroupError> {
-        self.start_failure(&error, false).await
+        self.start_failure(&error, "", false).await
     }
 
     /// Like [`bury`](Self::bury), and the dead letter keeps `error`.
@@ -217,11 +235,16 @@ impl Delivery {
     ///
     /// As [`bury`](Self::bury).
     pub async fn bury_with(self, error: impl Display) -> Result<(), GroupError> {
-        self.start_failure(&error, true).await
+        self.start_failure(&error, "", true).await
     }
 
-    pub(super) fn start_failure(mut self, error: &impl Display, buries: bool) -> Confirmation {
-        shortened(&error.to_string()).clone_into(&mut self.ticket.error);
+    pub(crate) fn start_failure(
+        mut self,
+        error: &impl Display,
+        traceback: &str,
+        buries: bool,
+    ) -> Confirmation {
+        self.ticket.error = FailureText::new(&error.to_string(), traceback);
         self.ticket.settle(DeliveryReport::Failed { buries })
     }
 
@@ -330,7 +353,7 @@ impl DeliveryTicket {
             counted: None,
             is_processed: OnceLock::new(),
             revocations: None,
-            error: String::new(),
+            error: FailureText::default(),
         }
     }
 
@@ -410,7 +433,7 @@ impl Drop for DeliveryTicket {
                 report,
                 reply: None,
                 _counted,
-                error: String::new(),
+                error: FailureText::default(),
             });
         }
     }
@@ -429,6 +452,8 @@ pub(crate) async fn send_settlements(
             let member = first.member;
             let same = |other: &SettleRequest| other.report == report && other.member == member;
             let end = waiting.iter().position(|other| !same(other)).unwrap_or(waiting.len());
+            let is_failure = matches!(report, DeliveryReport::Failed { .. });
+            let end = if is_failure { end.min(FAILURES_PER_COMMAND) } else { end };
             let batch: Vec<_> = waiting.drain(..end).collect();
             settle(&group, member, report, batch).await;
         }

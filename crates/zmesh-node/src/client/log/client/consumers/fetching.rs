@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
+use zmesh_base::feature::Feature;
 
 use super::consumer::{JoinedConsumer, join};
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
@@ -22,8 +23,11 @@ use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{FetchJobs, FetchRecords, KeepMember, LeaveGroup, RenewMember};
+use crate::log::consumers::table::{
+    FetchJobs, FetchRecords, KeepMember, LeaveGroup, NoteStop, RenewMember,
+};
 use crate::log::consumers::{Delivered, Refusal, Settlement};
+use crate::log::jobs::StopReason;
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
@@ -58,13 +62,20 @@ pub(super) fn start(
     FetchTask { group, name, prefetch, consumer, settler, settled, alive, out }.run()
 }
 
-/// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the
+/// Sends heartbeats and stops, and notifies the fetch task if the consumer group no longer knows the
 /// consumer. Continues after a failed heartbeat.
 async fn keep_alive(group: Group, consumer: Arc<JoinedConsumer>) {
+    let mut noted = None;
     loop {
-        tokio::time::sleep(consumer.options().session_timeout / HEARTBEATS_PER_TIMEOUT).await;
+        let interval = consumer.options().session_timeout / HEARTBEATS_PER_TIMEOUT;
+        let _elapsed = tokio::time::timeout(interval, consumer.stop_changed.notified()).await;
         let member = consumer.member();
-        if let Err(error) = heartbeat(&group, &consumer, member).await {
+        let stop = consumer.stop.lock().map(|reason| (member, reason));
+        let sent = async {
+            heartbeat(&group, &consumer, member).await?;
+            note_stop(&group, &mut noted, stop).await
+        };
+        if let Err(error) = sent.await {
             tracing::debug!(group = group.name(), member, %error, "heartbeat failed");
             if is_unknown(&error) {
                 consumer.lost.notify_one();
@@ -85,6 +96,32 @@ async fn heartbeat(
     }
     let options = group.command(RenewMember { group: name, member }).await?;
     *consumer.options.lock() = options;
+    Ok(())
+}
+
+/// Replaces the stop that the consumer group has `noted`. Each is of one consumer id.
+async fn note_stop(
+    group: &Group,
+    noted: &mut Option<(u64, StopReason)>,
+    stop: Option<(u64, StopReason)>,
+) -> Result<(), GroupError> {
+    if stop == *noted || !group.topic().has(Feature::JobQueues).await? {
+        return Ok(());
+    }
+    let note = |(member, reason), is_stopped| {
+        group.command(NoteStop { group: group.name().to_owned(), member, reason, is_stopped })
+    };
+    if let Some(ended) = *noted
+        && let Err(error) = note(ended, false).await
+        && !is_unknown(&error)
+    {
+        return Err(error);
+    }
+    *noted = None;
+    if let Some(stop) = stop {
+        note(stop, true).await?;
+    }
+    *noted = stop;
     Ok(())
 }
 
@@ -122,11 +159,12 @@ struct FetchTask {
 impl FetchTask {
     async fn run(self) -> Result<(), GroupError> {
         let mut retries = 0_u32;
-        let mut is_likely = false;
+        let mut is_likely = self.consumer.priority.is_some();
         // The log index of the last fetch.
         let mut index = 0;
         let mut recent = RecentPages::default();
         let ended = loop {
+            self.consumer.set_empty(!is_likely);
             // A stop request interrupts only the wait, never a fetch, so fetched records are not
             // lost.
             let waited = tokio::select! {
@@ -139,7 +177,10 @@ impl FetchTask {
             let fetched = match (waited, self.unmet_demand()) {
                 (Ok(Some(_)), max @ 1..) => self.fetch(max, &mut index, &mut recent).await,
                 // The long poll timed out, or the application no longer wants records.
-                (Ok(_), _) => continue,
+                (Ok(seen), _) => {
+                    is_likely |= seen.is_some() && self.consumer.priority.is_some();
+                    continue;
+                }
                 (Err(error), _) => Err(error),
             };
             if is_current && fetched.is_ok() {
@@ -155,6 +196,7 @@ impl FetchTask {
                 retries = 0;
                 continue;
             }
+            self.consumer.set_empty(true);
             tokio::select! {
                 biased;
                 () = self.consumer.closed.notified() => break Ok(()),
@@ -171,7 +213,8 @@ impl FetchTask {
     async fn wait(&self, is_likely: bool) -> Result<Option<u64>, GroupError> {
         loop {
             let changed = self.consumer.changed.notified();
-            if self.unmet_demand() > 0 {
+            // A worker must know of records with priority before it has a free handler.
+            if self.unmet_demand() > 0 || !is_likely && self.consumer.priority.is_some() {
                 break;
             }
             changed.await;
@@ -363,7 +406,10 @@ impl FetchTask {
         fetched: Result<FetchResult, GroupError>,
     ) -> Result<FetchResult, GroupError> {
         let error = match fetched {
-            Ok(found) => return Ok(found),
+            Ok(found) => {
+                self.consumer.set_stopped(StopReason::Memory, false);
+                return Ok(found);
+            }
             Err(error) if is_unknown(&error) => match self.rejoin().await {
                 Ok(()) => return Ok(FetchResult::Nothing),
                 Err(error) => error,
@@ -373,6 +419,7 @@ impl FetchTask {
         // Memory returns as the unfinished records are settled.
         if error.code() == ErrorCode::QuotaExceeded {
             tracing::warn!(group = self.group.name(), %error, "waiting for memory to fetch records");
+            self.consumer.set_stopped(StopReason::Memory, true);
             return Ok(FetchResult::Nothing);
         }
         if !error.is_retryable() {

@@ -7,18 +7,20 @@ use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
+use super::delivery::FailureText;
 use super::error::GroupError;
 use crate::codec::{Encoding, Malformed, Row};
 use crate::id::NodeId;
 use crate::log::consumers::failure::FailedDelivery;
 use crate::log::consumers::table::{
-    AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, FailRecords, GetGroup, HasRecords,
-    ListConsumers, ListGroups, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
+    AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, FailJobs, FailRecords, GetGroup,
+    HasRecords, ListConsumers, ListGroups, PostponeRecords, RetryRecords, SettleRecords,
+    SkipRecords,
 };
 use crate::log::consumers::{BATCH_MAX, GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::consumers::{GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
 use crate::log::table::{ChangeGroups, QueryGroups};
-use crate::log::{Error, Topic, request};
+use crate::log::{Discarding, Error, Topic, request};
 use crate::replica::Applied;
 
 /// Maximum rows per response.
@@ -121,7 +123,7 @@ impl Group {
     }
 
     /// Deletes the consumer group and its state, but not the records. Succeeds if it does not
-    /// exist.
+    /// exist. Logs a warning if it has unprocessed jobs.
     ///
     /// # Errors
     ///
@@ -131,6 +133,7 @@ impl Group {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), GroupError> {
+        self.topic.warn_of(Discarding::DeleteGroup(self.name.clone())).await?;
         self.command(DeleteGroup { group: self.name.clone() }).await
     }
 
@@ -200,14 +203,20 @@ impl Group {
         member: u64,
         report: DeliveryReport,
         deliveries: Vec<Settlement>,
-        errors: Vec<String>,
+        errors: Vec<FailureText>,
     ) -> Result<Vec<Outcome>, GroupError> {
         let group = self.name.clone();
         let verdict = match report {
             DeliveryReport::Failed { buries } if self.topic.has_job_control().await? => {
+                let (errors, tracebacks): (Vec<_>, Vec<_>) =
+                    errors.into_iter().map(|it| (it.error, it.traceback)).unzip();
                 let failed = |(settlement, error)| FailedDelivery { settlement, error };
                 let deliveries = deliveries.into_iter().zip(errors).map(failed).collect();
-                return self.command(FailRecords { group, member, buries, deliveries }).await;
+                let fail = FailRecords { group, member, buries, deliveries };
+                if self.topic.has(Feature::JobQueues).await? {
+                    return self.command(FailJobs { fail, tracebacks }).await;
+                }
+                return self.command(fail).await;
             }
             DeliveryReport::Postponed(after) if self.topic.has_job_control().await? => {
                 return self.command(PostponeRecords { group, member, after, deliveries }).await;
@@ -264,6 +273,6 @@ pub(super) fn decode<R: Row>(answer: (NodeId, Applied)) -> Result<R::Response, G
     Ok(response?)
 }
 
-fn encode(row: &impl Row<Error = Malformed>) -> Bytes {
+pub(in crate::client::log) fn encode(row: &impl Row<Error = Malformed>) -> Bytes {
     row.request().expect("only the state machine checks the rows of consumer groups")
 }

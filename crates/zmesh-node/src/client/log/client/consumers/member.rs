@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc};
 use zmesh_base::erased;
 use zmesh_base::watch;
 
-use super::consumer::{DemandGuard, JoinedConsumer, join};
+use super::consumer::{DemandGuard, JoinedConsumer, QueuePriority, join};
 use super::delivery::Delivery;
 use super::error::{GroupError, node_stopped};
 use super::fetching;
@@ -34,6 +34,8 @@ pub struct MemberBuilder {
     group: Group,
     name: String,
     prefetch: u32,
+    /// See [`QueuePriority`].
+    pub(super) worker: Option<Arc<Notify>>,
 }
 
 /// A consumer in a consumer group. It sends heartbeats until it is dropped.
@@ -56,8 +58,8 @@ pub struct MemberBuilder {
 /// ```
 #[derive(Debug)]
 pub struct Member {
-    consumer: Arc<JoinedConsumer>,
-    /// Set while the stream waits for a record.
+    pub(super) consumer: Arc<JoinedConsumer>,
+    /// Set while the stream or a worker waits for a record.
     waits: Option<DemandGuard>,
     /// An error that [`fetch`](Self::fetch) found behind its records, for the next call.
     error: Option<GroupError>,
@@ -88,7 +90,7 @@ impl Group {
 
 impl MemberBuilder {
     pub(crate) fn new(group: Group, name: String) -> Self {
-        Self { group, name, prefetch: 0 }
+        Self { group, name, prefetch: 0, worker: None }
     }
 
     /// Sets the number of records to prefetch [default: 0; at most 1,024]. Prefetching improves
@@ -113,7 +115,7 @@ impl MemberBuilder {
     /// consumer group until its session times out.
     #[erased]
     pub async fn join(self) -> Result<Member, GroupError> {
-        let Self { group, name, prefetch } = self;
+        let Self { group, name, prefetch, worker } = self;
         let node = group.topic().log().node.clone();
         if node.has_reached(Phase::Leaving) {
             return Err(node_stopped(Effect::None));
@@ -129,6 +131,9 @@ impl MemberBuilder {
             wanted: AtomicU32::new(0),
             changed: Notify::new(),
             lost: Notify::new(),
+            priority: worker.map(|worker| QueuePriority { is_empty: false.into(), worker }),
+            stop: Mutex::default(),
+            stop_changed: Notify::new(),
             closed: Notify::new(),
             member: AtomicU64::new(member),
             options: Mutex::new(options),
@@ -186,7 +191,9 @@ impl Member {
     /// As [`next`](Self::next).
     pub async fn fetch(&mut self, max: usize) -> Result<Vec<Delivery>, GroupError> {
         let max = max.clamp(1, BATCH_MAX);
-        self.receive(max, max).await
+        self.waits = None;
+        let _waits = self.consumer.want(u32::try_from(max).unwrap_or(1));
+        poll_fn(|cx| self.poll_fetch(cx, max)).await
     }
 
     /// The options of the consumer group, as of the last heartbeat.
@@ -194,15 +201,19 @@ impl Member {
         self.consumer.options()
     }
 
-    /// Like [`fetch`](Self::fetch), but asks the consumer group for `wanted` records, possibly none.
-    pub(super) async fn receive(
-        &mut self,
-        wanted: usize,
-        max: usize,
-    ) -> Result<Vec<Delivery>, GroupError> {
+    /// Asks the consumer group for this many records, possibly none, until some are received.
+    pub(super) fn want(&mut self, records: usize) {
         self.waits = None;
-        let _waits = self.consumer.want(u32::try_from(wanted.min(BATCH_MAX)).unwrap_or(1));
-        let mut fetched = vec![poll_fn(|cx| self.poll_receive(cx)).await?];
+        self.waits = Some(self.consumer.want(u32::try_from(records.min(BATCH_MAX)).unwrap_or(1)));
+    }
+
+    /// Polls for the records that have arrived, up to `max`.
+    pub(super) fn poll_fetch(
+        &mut self,
+        cx: &mut Context<'_>,
+        max: usize,
+    ) -> Poll<Result<Vec<Delivery>, GroupError>> {
+        let mut fetched = vec![ready!(self.poll_receive(cx))?];
         let mut buffer = self.consumer.buffer.lock();
         let now = self.consumer.node.clock().now();
         fetched.reserve(buffer.len().min(max));
@@ -213,7 +224,7 @@ impl Member {
                 Err(_empty) => break,
             }
         }
-        Ok(fetched)
+        Poll::Ready(Ok(fetched))
     }
 
     /// Leaves the consumer group gracefully. Stops fetching and releases the records that the

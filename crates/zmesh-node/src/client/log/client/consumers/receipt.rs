@@ -12,10 +12,9 @@ use zmesh_base::erased;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
-use super::delivery::Delivery;
+use super::delivery::{Delivery, FailureText};
 use super::error::GroupError;
 use super::group::{DeliveryReport, Group, decode};
-use crate::log::consumers::failure::shortened;
 use crate::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
@@ -112,7 +111,7 @@ impl Group {
     ) -> Result<(), GroupError> {
         let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
         let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
-        let errors = vec![shortened(error).to_owned()];
+        let errors = vec![FailureText::new(error, "")];
         match group.report(member, report, vec![Settlement { offset, delivery }], errors).await?[..]
         {
             [Outcome::Done] => Ok(()),

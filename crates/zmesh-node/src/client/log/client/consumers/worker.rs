@@ -11,16 +11,22 @@ mod queue;
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::watch;
+use tokio::sync::Notify;
+use zmesh_base::{erased, watch};
 
 use super::error::{GroupError, node_stopped};
 use super::group::Group;
 use crate::error::{Effect, ErrorCode};
 use crate::log::consumers::BATCH_MAX;
+use crate::node::Node;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use job::{Job, JobError};
 use pool::{PoolMode, WorkerPool};
 use queue::JobLimits;
+pub use queue::{JobHandler, WorkerLane};
+
+/// How long a node that stops waits for the consumer groups to take back the running jobs.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A consumer that runs a handler for each record, created by [`Group::worker`].
 ///
@@ -31,7 +37,7 @@ use queue::JobLimits;
 ///
 /// Dropping the worker [drains](Self::drain) it in the background, and so does a
 /// [drain](crate::node::Node::drain) of its node. A [stop](crate::node::Node::stop) of the node
-/// cancels the handlers.
+/// [interrupts](Self::shutdown) the handlers.
 ///
 /// # Examples
 ///
@@ -56,6 +62,7 @@ pub struct WorkerBuilder {
     pub(crate) group: Group,
     name: String,
     limits: JobLimits,
+    time_limit: Option<Duration>,
 }
 
 /// What the handle and a drain of the node share.
@@ -70,8 +77,8 @@ impl Group {
     /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
     /// instance needs its own name, such as [`Node::id`](crate::node::Node::id).
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
-        let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX, time: None };
-        WorkerBuilder { group: self.clone(), name: name.into(), limits }
+        let limits = JobLimits::new(1);
+        WorkerBuilder { group: self.clone(), name: name.into(), limits, time_limit: None }
     }
 }
 
@@ -95,8 +102,12 @@ impl WorkerBuilder {
     }
 
     /// Cancels a handler that has run for this long, which fails its attempt [default: no limit].
+    ///
+    /// A handler that blocks its thread cannot be cancelled. The worker then takes no more jobs until
+    /// it returns, and the status of the queue names the worker. After 20 s the job becomes a dead
+    /// letter, because a retry would stop the next worker too.
     pub fn time_limit(mut self, limit: Duration) -> Self {
-        self.limits.time = Some(limit);
+        self.time_limit = Some(limit);
         self
     }
 
@@ -120,46 +131,76 @@ impl WorkerBuilder {
         H: Fn(Job) -> F + Send + Sync + 'static,
         F: Future<Output = Result<(), JobError>> + Send + 'static,
     {
-        let node = self.group.topic().log().node.clone();
-        let group = self.group.pinned().await?;
-        let name = self.name;
-        let mut member = group.consumer(name.clone()).join().await?;
-        let options = group.status().await?.options;
-        let concurrency = self.limits.concurrency;
-        let limit = options.member_pending_max;
+        self.start_with(Arc::new(move |job| Box::pin(handler(job)))).await
+    }
+
+    pub(crate) async fn start_with(self, handler: JobHandler) -> Result<Worker, GroupError> {
+        let Self { group, name, limits, time_limit } = self;
+        start(name, limits, vec![WorkerLane { group, handler, time_limit, is_cancelled: true }])
+            .await
+    }
+}
+
+/// Starts a worker for one or more consumer groups, of which an earlier one has priority.
+///
+/// # Errors
+///
+/// As [`WorkerBuilder::start`].
+pub async fn start_worker(
+    name: String,
+    concurrency: usize,
+    lanes: Vec<WorkerLane>,
+) -> Result<Worker, GroupError> {
+    start(name, JobLimits::new(concurrency), lanes).await
+}
+
+#[erased]
+async fn start(
+    name: String,
+    limits: JobLimits,
+    mut lanes: Vec<WorkerLane>,
+) -> Result<Worker, GroupError> {
+    let node = lanes.first().ok_or(GroupError::Left)?.group.topic().log().node.clone();
+    let priorities = Arc::new(Notify::new());
+    let mut members = Vec::new();
+    let last = lanes.len() - 1;
+    for (rank, lane) in lanes.iter_mut().enumerate() {
+        lane.group = lane.group.pinned().await?;
+        let mut consumer = lane.group.consumer(name.clone());
+        consumer.worker = (rank < last).then(|| Arc::clone(&priorities));
+        let member = consumer.join().await?;
+        let concurrency = limits.concurrency;
+        let limit = member.options().member_pending_max;
         if concurrency > limit as usize {
             tracing::warn!(concurrency, limit, "the consumer group limits the concurrency");
         }
-        let (mode, modes) = watch::channel(PoolMode::Run);
-        let (ends, ended) = watch::channel(None);
-        let control = Arc::new(WorkerControl { mode, ended });
-        node.take_part(&control);
-        let pool = WorkerPool::new(
-            group,
-            options,
-            self.limits,
-            Arc::new(move |job| Box::pin(handler(job))),
-        );
-        let own_node = node.clone();
-        let participant = Arc::clone(&control);
-        node.spawn(async move {
-            // A drain of the node also waits for a worker whose handle was dropped.
-            let _participant = participant;
-            let ended = own_node.internal(pool.run(&mut member, modes)).await;
-            let ended = ended.unwrap_or(Err(node_stopped(Effect::Unknown)));
+        members.push(member);
+    }
+    let (mode, modes) = watch::channel(PoolMode::Run);
+    let (ends, ended) = watch::channel(None);
+    let control = Arc::new(WorkerControl { mode, ended });
+    node.take_part(&control);
+    let pool = WorkerPool::new(node.clone(), lanes, limits, priorities);
+    let own_node = node.clone();
+    let participant = Arc::clone(&control);
+    node.spawn(async move {
+        // A drain of the node also waits for a worker whose handle was dropped.
+        let _participant = participant;
+        let ended = own_node.internal(pool.run(&mut members, modes)).await;
+        let ended = ended.unwrap_or(Err(node_stopped(Effect::Unknown)));
+        for member in members {
             if let (Err(error), Ok(())) = (member.leave().await, &ended) {
                 tracing::warn!(%error, "failed to leave the consumer group; the session times out");
             }
-            // A program that never calls `wait` would not notice that its jobs have stopped.
-            if let Some(error) =
-                ended.as_ref().err().filter(|it| it.code() != ErrorCode::ShuttingDown)
-            {
-                tracing::warn!(%error, consumer = name, "the worker has ended");
-            }
-            ends.send_replace(Some(ended));
-        });
-        Ok(Worker(control))
-    }
+        }
+        // A program that never calls `wait` would not notice that its jobs have stopped.
+        if let Some(error) = ended.as_ref().err().filter(|it| it.code() != ErrorCode::ShuttingDown)
+        {
+            tracing::warn!(%error, consumer = name, "the worker has ended");
+        }
+        ends.send_replace(Some(ended));
+    });
+    Ok(Worker(control))
 }
 
 impl Worker {
@@ -180,7 +221,7 @@ impl Worker {
     /// Stops fetching, releases the records that no handler has started without counting an
     /// attempt, waits for the running handlers and their acknowledgements, and leaves.
     ///
-    /// There is no time limit. For one, use a timeout, and then [`abort`](Self::abort).
+    /// There is no time limit. For one, use [`shutdown`](Self::shutdown).
     ///
     /// # Errors
     ///
@@ -191,6 +232,24 @@ impl Worker {
     /// Once the future has been polled, dropping it does not cancel the drain.
     pub async fn drain(&self) -> Result<(), GroupError> {
         self.0.enter(PoolMode::Drain);
+        self.wait().await
+    }
+
+    /// Like [`drain`](Self::drain), but interrupts the handlers that still run after `grace`. Their
+    /// jobs keep their attempts, and are redelivered immediately.
+    ///
+    /// # Errors
+    ///
+    /// As [`wait`](Self::wait).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped within `grace`, the drain continues without a time limit.
+    pub async fn shutdown(&self, grace: Duration) -> Result<(), GroupError> {
+        if !grace.is_zero() {
+            let _reported_below = tokio::time::timeout(grace, self.drain()).await;
+        }
+        self.0.enter(PoolMode::Interrupt);
         self.wait().await
     }
 
@@ -236,5 +295,14 @@ impl Participant for WorkerControl {
                 let _reported_by_the_handle = self.wait().await;
             }
         })
+    }
+
+    fn settle(self: Arc<Self>, _node: Node, _limit: Duration) -> Option<Draining> {
+        self.ended.borrow().is_none().then_some(())?;
+        self.enter(PoolMode::Interrupt);
+        // A drain has no time left if it has waited for these jobs.
+        Some(Box::pin(
+            async move { drop(tokio::time::timeout(INTERRUPT_TIMEOUT, self.wait()).await) },
+        ))
     }
 }

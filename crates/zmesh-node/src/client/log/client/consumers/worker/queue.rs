@@ -15,7 +15,8 @@ use super::job::{Job, JobError};
 use super::lease::JobLease;
 use super::prefetch::{Prefetch, WAIT_MAX};
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
-use crate::log::consumers::Settlement;
+use crate::log::client::consumers::group::Group;
+use crate::log::consumers::{BATCH_MAX, GroupOptions, Settlement};
 use crate::node::context::Context;
 use crate::node::lifecycle::catch_panic;
 use crate::node::trace::Span;
@@ -24,8 +25,22 @@ use crate::time::{Clock, Time};
 /// A task starts no job after this time. Its end makes the worker fetch more records.
 const TURN: Duration = Duration::from_millis(1);
 
-pub(super) type JobHandler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
+/// The handler of a worker.
+pub type JobHandler = Arc<dyn Fn(Job) -> Handling + Send + Sync>;
 type Handling = Pin<Box<dyn Future<Output = Result<(), JobError>> + Send>>;
+
+/// One of the consumer groups that a worker serves.
+#[derive(Clone)]
+pub struct WorkerLane {
+    /// The consumer group.
+    pub group: Group,
+    /// The handler of its jobs.
+    pub handler: JobHandler,
+    /// How long a handler may run.
+    pub time_limit: Option<Duration>,
+    /// Whether a handler is cancelled then. That of another language must end by itself.
+    pub is_cancelled: bool,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct JobLimits {
@@ -33,49 +48,73 @@ pub(super) struct JobLimits {
     pub(super) prefetch: usize,
     /// The number of jobs that may still be started.
     pub(super) jobs: u64,
-    /// How long a handler may run.
-    pub(super) time: Option<Duration>,
 }
 
 /// The state that a worker shares with its tasks.
 pub(super) struct JobQueue {
     clock: Clock,
     limits: JobLimits,
-    /// How long a record stays assigned to this consumer without an extension, at most.
-    pub(super) lease: Duration,
+    /// In order of priority.
+    pub(super) lanes: Vec<LaneQueue>,
+    pub(super) running: BTreeMap<task::Id, RunningJob>,
+    /// Whether a handler has outlasted its time limit. No job starts meanwhile.
+    pub(super) is_stuck: bool,
+    /// The acknowledgements that were sent, with their offsets.
+    pub(super) acks: Vec<(u64, Confirmation)>,
+}
+
+#[derive(Default)]
+pub(super) struct LaneQueue {
+    pub(super) options: GroupOptions,
     prefetch: Prefetch,
     /// The deliveries that wait for a handler, with the time at which each is released.
     waiting: VecDeque<(Time, Delivery)>,
-    running: BTreeMap<task::Id, RunningJob>,
-    /// The acknowledgements that were sent, with their offsets.
-    pub(super) acks: Vec<(u64, Confirmation)>,
 }
 
 /// The delivery of a running handler.
 #[derive(Clone)]
 pub(super) struct RunningJob {
+    pub(super) lane: usize,
     pub(super) member: u64,
     pub(super) settlement: Settlement,
     pub(super) lease: Arc<JobLease>,
-    started: Time,
+    pub(super) started: Time,
+    /// Whether the worker has settled it, although its handler has not ended.
+    pub(super) is_abandoned: bool,
+}
+
+impl JobLimits {
+    pub(super) fn new(concurrency: usize) -> Self {
+        Self { concurrency: concurrency.max(1), prefetch: BATCH_MAX, jobs: u64::MAX }
+    }
+}
+
+impl LaneQueue {
+    /// How long a fetch or an extension keeps a record assigned to this consumer, at least.
+    pub(super) fn lease(&self) -> Duration {
+        self.options.ack_timeout.min(self.options.session_timeout)
+    }
 }
 
 impl JobQueue {
-    pub(super) fn new(clock: Clock, limits: JobLimits, lease: Duration) -> Self {
+    pub(super) fn new(clock: Clock, limits: JobLimits, lanes: usize) -> Self {
         Self {
             clock,
             limits,
-            lease,
-            prefetch: Prefetch::default(),
-            waiting: VecDeque::new(),
+            lanes: (0..lanes).map(|_| LaneQueue::default()).collect(),
             running: BTreeMap::new(),
+            is_stuck: false,
             acks: Vec::new(),
         }
     }
 
-    pub(super) fn extend(&mut self, deliveries: Vec<Delivery>) {
-        let until = self.clock.now() + WAIT_MAX;
-        self.waiting.extend(deliveries.into_iter().map(|it| (until.min(it.expires()), it)));
+    pub(super) fn extend(&mut self, lane: usize, deliveries: Vec<Delivery>) {
+        let now = self.clock.now();
+        let lane = &mut self.lanes[lane];
+        // If the process was paused for the session timeout, the job may have been cancelled since.
+        let margin = lane.options.ack_timeout - lane.lease();
+        let wait = |it: &Delivery| it.expires().saturating_since(now).saturating_sub(margin);
+        lane.waiting.extend(deliveries.into_iter().map(|it| (now + wait(&it).min(WAIT_MAX), it)));
     }
 
     /// Lets no further job start.
@@ -87,71 +126,76 @@ impl JobQueue {
         self.limits.jobs == 0
     }
 
-    pub(super) fn running(&self) -> impl Iterator<Item = &RunningJob> {
-        self.running.values()
-    }
-
-    /// The jobs within their time limit. A handler that blocks its thread cannot be cancelled, and
-    /// loses its job at the ack timeout.
-    pub(super) fn extendable(&self) -> impl Iterator<Item = &RunningJob> {
-        let now = self.clock.now();
-        self.running().filter(move |it| self.limits.time.is_none_or(|time| now < it.started + time))
-    }
-
-    /// The number of records to fetch.
-    pub(super) fn demand(&self) -> usize {
-        let JobLimits { concurrency, prefetch, jobs, .. } = self.limits;
-        let ahead = self.prefetch.records(concurrency).min(prefetch);
+    /// The number of records to fetch for a lane. Those of later lanes wait behind them.
+    pub(super) fn demand(&self, lane: usize) -> usize {
+        let JobLimits { concurrency, prefetch, jobs } = self.limits;
+        let own = &self.lanes[lane];
+        // The other half is being acknowledged while a batch is fetched.
+        let prefetch = prefetch.min(own.options.member_pending_max as usize / 2);
+        let ahead = own.prefetch.records(concurrency).min(prefetch);
         let wanted = (concurrency - self.running.len()).saturating_add(ahead);
-        wanted.min(usize::try_from(jobs).unwrap_or(usize::MAX)).saturating_sub(self.waiting.len())
+        let most = if self.is_stuck { 0 } else { usize::try_from(jobs).unwrap_or(usize::MAX) };
+        wanted.min(most).saturating_sub(waiting(&self.lanes[..=lane]))
     }
 
     /// The number of tasks to add to the `tasks` that exist.
     pub(super) fn tasks_needed(&self, tasks: usize) -> usize {
         let starting = tasks - self.running.len();
-        (self.limits.concurrency - tasks).min(self.waiting.len().saturating_sub(starting))
+        (self.limits.concurrency - tasks).min(waiting(&self.lanes).saturating_sub(starting))
     }
 
     /// Releases the deliveries that cannot start in time. Returns when the next one will be due.
     pub(super) fn release_overdue(&mut self, now: Time) -> Option<Time> {
-        loop {
-            let (until, _) = self.waiting.front()?;
-            if now < *until && !self.is_closed() {
+        let is_stopped = self.is_closed() || self.is_stuck;
+        let release = |lane: &mut LaneQueue| loop {
+            let (until, _) = lane.waiting.front()?;
+            if now < *until && !is_stopped {
                 return Some(*until);
             }
             // The estimate was wrong, and would fetch the same records again.
-            self.prefetch = Prefetch::default();
-            self.waiting.pop_front()?.1.release();
-        }
+            lane.prefetch = Prefetch::default();
+            lane.waiting.pop_front()?.1.release();
+        };
+        self.lanes.iter_mut().filter_map(release).min()
     }
 
     /// Records that the job of this task, if it has one, has ended.
     pub(super) fn finish(&mut self, task: task::Id, now: Time) {
         if let Some(running) = self.running.remove(&task) {
-            self.prefetch.observe(now.saturating_since(running.started));
+            self.lanes[running.lane].prefetch.observe(now.saturating_since(running.started));
         }
     }
 
-    /// Assigns the next delivery to this task.
-    fn start(&mut self, task: task::Id, now: Time) -> Option<(Delivery, Arc<JobLease>)> {
+    /// Assigns the next delivery to this task, and returns it with its lane.
+    fn start(&mut self, task: task::Id, now: Time) -> Option<(usize, Delivery, Arc<JobLease>)> {
         self.release_overdue(now)?;
-        let (_, delivery) = self.waiting.pop_front()?;
+        let lane = self.lanes.iter().position(|it| !it.waiting.is_empty())?;
+        let (_, delivery) = self.lanes[lane].waiting.pop_front()?;
         self.limits.jobs -= 1;
-        let lease = Arc::new(JobLease::new(delivery.expires().min(now + self.lease), self.clock));
-        let member = delivery.member();
-        let settlement = delivery.settlement();
-        let running = RunningJob { member, settlement, lease: Arc::clone(&lease), started: now };
+        let expires = delivery.expires().min(now + self.lanes[lane].lease());
+        let lease = Arc::new(JobLease::new(expires, self.clock));
+        let running = RunningJob {
+            lane,
+            member: delivery.member(),
+            settlement: delivery.settlement(),
+            lease: Arc::clone(&lease),
+            started: now,
+            is_abandoned: false,
+        };
         self.running.insert(task, running);
-        Some((delivery, lease))
+        Some((lane, delivery, lease))
     }
 }
 
+fn waiting(lanes: &[LaneQueue]) -> usize {
+    lanes.iter().map(|lane| lane.waiting.len()).sum()
+}
+
 /// The task that runs jobs until its turn is over or none is waiting.
-pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock: Clock) {
+pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, lanes: Arc<[WorkerLane]>, clock: Clock) {
     let task = task::id();
     let began = clock.now();
     let mut ack = None;
-    let time_limit = queue.lock().limits.time;
     loop {
         let next = {
             let now = clock.now();
@@ -160,18 +204,18 @@ pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock
             queue.acks.extend(ack.take());
             if now < began + TURN { queue.start(task, now) } else { None }
         };
-        let Some((delivery, lease)) = next else { return };
+        let Some((lane, delivery, lease)) = next else { return };
+        let lane = &lanes[lane];
         let offset = delivery.offset;
         let tries = delivery.tries;
-        let group = Arc::clone(&delivery.group);
         let (job, mut returned) = Job::new(delivery, lease);
-        let confirmation = match handle(&handler, job, time_limit).await {
+        let confirmation = match handle(lane, job).await {
             Ok(()) => returned.await.ok().map(Delivery::start_ack),
             Err(error) => {
-                let topic = group.topic().name();
-                let group = group.name();
+                let topic = lane.group.topic().name();
+                let group = lane.group.name();
                 tracing::warn!(topic, group, offset, tries, error, "the job failed");
-                returned.try_recv().ok().map(|delivery| delivery.start_failure(&error, false))
+                returned.try_recv().ok().map(|delivery| delivery.start_failure(&error, "", false))
             }
         };
         ack = confirmation.map(|it| (offset, it));
@@ -179,16 +223,12 @@ pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock
 }
 
 /// Runs a handler in the trace of its job.
-async fn handle(
-    handler: &JobHandler,
-    job: Job,
-    time_limit: Option<Duration>,
-) -> Result<(), String> {
+async fn handle(lane: &WorkerLane, job: Job) -> Result<(), String> {
     let span = Span::job(job.group.topic().name(), job.headers());
     let clock = job.group.topic().clock();
     let context = Context::of(clock, None, job.headers().clone());
-    let handling = catch_panic(span.run(context.scope(async { handler(job).await })));
-    let ended = match time_limit {
+    let handling = catch_panic(span.run(context.scope(async { (lane.handler)(job).await })));
+    let ended = match lane.time_limit.filter(|_| lane.is_cancelled) {
         Some(limit) => tokio::time::timeout(limit, handling)
             .await
             .map_err(|_| format!("the time limit of {limit:?} was exceeded"))?,

@@ -1,0 +1,185 @@
+//! Shell: The worker of one or more queues.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use zmesh_base::erased;
+
+use super::serving::typed;
+use super::{Error, Jobs};
+use crate::log::groups::{
+    Backoff, Group, GroupError, GroupOptions, GroupPolicy, Job, JobError, Refusal, Start, Worker,
+};
+use crate::log::{JobHandler, WorkerLane, start_worker};
+
+/// The consumer group of a queue's workers.
+const GROUP: &str = "workers";
+/// The attempts span nearly five hours, and all jobs run within three minutes after an outage.
+const TRIES_MAX: u32 = 100;
+const BACKOFF_MAX: Duration = Duration::from_secs(180);
+/// Jobs that have failed together, as in a crash of their process, soon run at different times.
+const JITTER: f64 = 1.0;
+
+/// Options for the [`Worker`] of one or more queues, created by [`Jobs::work`].
+///
+/// A job is done when its handler returns `Ok`, and that value is its result. After an error or a
+/// panic it is retried, for 100 attempts within five hours, and then it is dead. `zmesh log groups configure`
+/// changes that for the queue's consumer group, `workers`.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+/// use zmesh::jobs::Jobs;
+///
+/// let worker = Jobs::queue(&node, "mails")
+///     .work(async |_job, address: String| Ok(println!("writing to {address}")))
+///     .then(&Jobs::queue(&node, "reports"), async |_job, month: u8| Ok(month))
+///     .time_limit(Duration::from_secs(60))
+///     .concurrency(8)
+///     .start()
+///     .await?;
+/// tokio::signal::ctrl_c().await?;
+/// worker.shutdown(Duration::from_secs(30)).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use = "the worker does not run until `start` is called"]
+pub struct QueueWorker {
+    /// In order of priority, and at least one.
+    queues: Vec<ServedQueue>,
+    name: String,
+    concurrency: usize,
+}
+
+#[derive(Clone)]
+struct ServedQueue {
+    jobs: Jobs,
+    handler: JobHandler,
+    group: Option<String>,
+    time_limit: Option<Duration>,
+}
+
+impl Jobs {
+    /// Prepares a worker that calls `handler` with each job and its payload.
+    pub fn work<H, F, T, R>(&self, handler: H) -> QueueWorker
+    where
+        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+        T: DeserializeOwned + Send,
+        R: Serialize,
+    {
+        let name = self.topic.log().node.id().to_string();
+        QueueWorker { queues: Vec::new(), name, concurrency: 1 }.then(self, handler)
+    }
+}
+
+impl QueueWorker {
+    /// Adds a queue, whose jobs start only while the earlier queues have none waiting.
+    pub fn then<H, F, T, R>(mut self, queue: &Jobs, handler: H) -> Self
+    where
+        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+        T: DeserializeOwned + Send,
+        R: Serialize,
+    {
+        let handler = typed(queue.clone(), handler);
+        self.queues.push(ServedQueue {
+            jobs: queue.clone(),
+            handler,
+            group: None,
+            time_limit: None,
+        });
+        self
+    }
+
+    /// Sets the [time limit](crate::log::groups::WorkerBuilder::time_limit) of the queues so far
+    /// that have none [default: no limit].
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.queues.iter_mut().for_each(|it| it.time_limit = it.time_limit.or(Some(limit)));
+        self
+    }
+
+    /// Names the consumer group of the last queue [default: `workers`]. Each consumer group of a
+    /// queue runs all its jobs.
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.queues
+            .last_mut()
+            .into_iter()
+            .zip([name])
+            .for_each(|(it, name)| it.group = Some(name.into()));
+        self
+    }
+
+    /// Sets how many handlers run concurrently, for all queues together [default: 1; at least 1].
+    pub fn concurrency(self, concurrency: usize) -> Self {
+        Self { concurrency, ..self }
+    }
+
+    /// Sets the name in the status of jobs and queues [default: the node's id]. A worker replaces
+    /// any other of the same name.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..self }
+    }
+
+    /// Creates the missing queues, and starts the worker. Handlers run on the node's runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if a queue is served twice, or has consumer groups of other names, whose
+    /// jobs would run again. No handler has run.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`WorkerBuilder::start`](crate::log::groups::WorkerBuilder::start).
+    #[erased]
+    pub async fn start(self) -> Result<Worker, Error> {
+        let mut lanes = Vec::<WorkerLane>::new();
+        for ServedQueue { jobs, handler, group, time_limit } in self.queues {
+            if lanes.iter().any(|it| it.group.topic().name() == jobs.topic.name()) {
+                return Err(Error::Invalid(format!(
+                    "the queue {} has two handlers",
+                    jobs.topic.name()
+                )));
+            }
+            let group = workers_of(&jobs, group.as_deref()).await?;
+            lanes.push(WorkerLane { group, handler, time_limit, is_cancelled: true });
+        }
+        Ok(start_worker(self.name, self.concurrency, lanes).await?)
+    }
+}
+
+impl fmt::Debug for QueueWorker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueWorker").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Creates a queue and the consumer group of its workers, as far as they are missing.
+#[erased]
+pub(crate) async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group, Error> {
+    let queue = jobs.topic.name();
+    jobs.warn_if_plain(&jobs.open().await?);
+    let group = jobs.topic.group(name.unwrap_or(GROUP));
+    let others = Vec::from_iter(jobs.topic.groups().await?.into_iter().map(|it| it.name));
+    if others.iter().any(|it| it == group.name()) {
+        return Ok(group);
+    }
+    if name.is_none() && !others.is_empty() {
+        return Err(Error::Invalid(format!(
+            "the jobs of {queue} would run again, because it has the consumer groups {}: name the \
+             consumer group of this worker",
+            others.join(", ")
+        )));
+    }
+    let options = GroupOptions { tries_max: TRIES_MAX, ..GroupOptions::default() };
+    let policy =
+        GroupPolicy::default().backoff(Backoff::default().maximum(BACKOFF_MAX).jitter(JITTER));
+    match group.create_with(Start::First, options, policy).await {
+        Ok(()) | Err(GroupError::Refused(Refusal::Differs)) => Ok(group),
+        Err(error) => Err(error.into()),
+    }
+}

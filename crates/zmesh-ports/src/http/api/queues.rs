@@ -1,0 +1,114 @@
+//! Handlers for queues: their numbers, and enqueueing, listing, showing, cancelling and requeuing jobs.
+
+use hyper::{Method, Response, StatusCode};
+use serde::de::IgnoredAny;
+use serde_json::json;
+use zmesh_base::erased;
+use zmesh_node::jobs::{Error, JobState, Jobs, QueueSummary};
+
+use super::idempotency;
+use super::jobs::{named, problem};
+use super::scheduled::When;
+use crate::error::{Effect, ErrorCode};
+use crate::http::input;
+use crate::http::mesh::Mesh;
+use crate::http::problem::HttpProblem;
+use crate::http::request::{Request, decode_text};
+use crate::http::response::{self, Body};
+use crate::log::Record;
+
+const PAGE_JOBS: u16 = 100;
+
+/// Lists the queues with the numbers of their jobs.
+#[erased]
+pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
+    let queues = mesh.log.queues().await?;
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({}), "queues", |writer| {
+            writer.list(&queues, |writer, queue: &QueueSummary| writer.json(&queue.to_json()));
+        });
+    })?)
+}
+
+/// Lists the jobs in a state, or enqueues one.
+#[erased]
+pub(super) async fn jobs(
+    mesh: &Mesh,
+    request: &Request,
+    queue: &str,
+) -> Result<Response<Body>, HttpProblem> {
+    let jobs = named(mesh, queue)?.into_queue();
+    if !request.is_read() {
+        return enqueue(request, &jobs).await;
+    }
+    let parameters = request.query()?;
+    let state =
+        parameters.get("state")?.map(str::parse).transpose().map_err(HttpProblem::invalid)?;
+    let state: JobState = state.unwrap_or_default();
+    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_JOBS);
+    let page = jobs.list(state, parameters.get("from")?, limit).await.map_err(problem)?;
+    let next = page.next.map(|from| {
+        let queue = jobs.topic().name();
+        request.link(&format!("/v1/queues/{queue}/jobs?state={state}&limit={limit}&from={from}"))
+    });
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&json!({ "next": next }), "jobs", |writer| {
+            writer.list(&page.jobs, |writer, job| writer.text(job.to_json()));
+        });
+    })?)
+}
+
+/// The body is the payload itself.
+async fn enqueue(request: &Request, jobs: &Jobs) -> Result<Response<Body>, HttpProblem> {
+    let mut value = input::raw(request)?;
+    if request.is_json() {
+        value = value.slice(value.len() - input::text(request).len()..);
+        serde_json::from_slice::<IgnoredAny>(&value).map_err(input::invalid)?;
+    }
+    let parameters = request.query()?;
+    let record = Record { key: parameters.bytes("key"), value };
+    let mut job = jobs.enqueue_record(record.with_headers(request.forwarded_headers()?));
+    job = match When::of(request)? {
+        Some(When::After(delay)) => job.after(delay),
+        Some(When::At(time)) => job.at(time),
+        None => job,
+    };
+    if let Some(keep) = parameters.duration("keep_result")? {
+        job = job.keep_result(keep);
+    }
+    if let Some(key) = idempotency::key(request)? {
+        job = job.once(key);
+    }
+    let id = job.await.map_err(problem)?.id();
+    let status = request.link(&format!("/v1/queues/{}/jobs/{id}", jobs.topic().name()));
+    Ok(response::json(StatusCode::CREATED, &json!({ "id": id, "status": status })))
+}
+
+/// Returns the status of a job, or cancels or requeues it.
+#[erased]
+pub(super) async fn job(
+    mesh: &Mesh,
+    request: &Request,
+    queue: &str,
+    id: &str,
+) -> Result<Response<Body>, HttpProblem> {
+    let job = named(mesh, queue)?.job(&decode_text(id)?).map_err(problem)?;
+    if let Some(wait) = request.query()?.wait("wait")?
+        && let Err(error @ (Error::Log(_) | Error::Store(_))) = job.result_bytes(wait).await
+    {
+        return Err(problem(error));
+    }
+    let refusal = match request.method {
+        Method::DELETE if !job.cancel().await.map_err(problem)? => "cannot be cancelled",
+        Method::POST if !job.requeue().await.map_err(problem)? => "cannot be requeued",
+        Method::DELETE | Method::POST => return Ok(response::empty(StatusCode::NO_CONTENT)),
+        _ => {
+            let status = job.status().await.map_err(problem)?;
+            return Ok(response::written(&mesh.replies, |writer| writer.text(status.to_json()))?);
+        }
+    };
+    let state = job.status().await.map_err(problem)?.state;
+    let message = format!("the job is {state}, and {refusal}");
+    let conflict = HttpProblem::new(ErrorCode::CasFailed, Effect::None, message);
+    Err(conflict.status(StatusCode::CONFLICT).next("read its status, then decide whether to retry"))
+}

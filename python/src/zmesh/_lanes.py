@@ -1,0 +1,154 @@
+"""The handlers of a worker: which queue each serves, and what it is called with."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from dataclasses import dataclass, field
+from typing import Any, Callable, TypeVar
+
+from ._annotations import payload_annotation
+from ._hints import bare
+from ._jobs import job_reader
+from ._records import Record
+from ._time import Duration, seconds
+from .errors import Error
+
+H = TypeVar("H", bound=Callable[..., object])
+
+_ATTRIBUTE = "__zmesh_handles__"
+_JOB_HEADERS = {"zmesh-result", "zmesh-periodic"}
+"""The record of a job from `enqueue` or `periodic` has one of these."""
+
+
+@dataclass
+class Lane:
+    """A handler with its topic."""
+
+    handler: Callable[..., object]
+    topic: str
+    group: str | None
+    time_limit: Duration | None
+    is_queue: bool = True
+    _payload: _Payload | None = field(init=False)
+
+    def __post_init__(self) -> None:
+        if self.time_limit is not None and not seconds(self.time_limit) > 0:
+            raise ValueError(f"a time limit must be above 0, not {self.time_limit}")
+        self._payload = _Payload.of(self.handler, self.is_queue)
+
+    def arguments(self, record: Record) -> list[object]:
+        """Returns what follows the job in the call of the handler."""
+        return self._payload.arguments(record) if self._payload else []
+
+
+def handler(*queues: str, time_limit: Duration | None = None, group: str | None = None) -> Callable[[H], H]:
+    """Marks a function as the handler of queues, for `zmesh-worker` or :meth:`Node.worker`.
+
+    It is called with the :class:`Delivery` and, if it has a second parameter, with the payload as the
+    annotated type. What it returns is the job's result. It stays a plain function, which a test can call.
+
+    :param queues: the names of the queues, in order of priority
+    :param time_limit: end the handler after this many seconds, which fails its attempt
+    :param group: the consumer group, if it is not ``workers``. Each consumer group runs all jobs
+
+    >>> @zmesh.handler("mails", time_limit=60)
+    ... def send(job: zmesh.Delivery, address: str) -> None:
+    ...     print("writing to", address)
+    """
+    if not queues or not all(isinstance(it, str) for it in queues):
+        raise TypeError('name the queue: `@zmesh.handler("mails")`')
+
+    def mark(function: H) -> H:
+        marks = [(queue, group, time_limit) for queue in queues]
+        setattr(function, _ATTRIBUTE, [*marks, *getattr(function, _ATTRIBUTE, [])])
+        return function
+
+    return mark
+
+
+def is_handler(value: object) -> bool:
+    """Whether it is marked by `handler`. The globals of a module may be proxies, which must not be asked."""
+    return isinstance(inspect.getattr_static(value, _ATTRIBUTE, None), list)
+
+
+def lanes_of(function: Callable[..., object]) -> list[Lane]:
+    """Returns a lane for each queue of a function that is marked by `handler`."""
+    if not hasattr(function, _ATTRIBUTE):
+        raise TypeError(f'{function!r} has no queue: decorate it with `@zmesh.handler("QUEUE")`')
+    return [Lane(function, *mark) for mark in getattr(function, _ATTRIBUTE)]
+
+
+class _Payload:
+    """The second parameter of a handler."""
+
+    def __init__(self, function: Callable[..., object], is_optional: bool, is_queue: bool) -> None:
+        self._name = getattr(function, "__qualname__", function)
+        self._annotation = payload_annotation(function)
+        self._read = job_reader(self._annotation)
+        self._is_optional, self._is_queue, self._has_warned = is_optional, is_queue, False
+
+    @classmethod
+    def of(cls, function: Callable[..., object], is_queue: bool) -> _Payload | None:
+        """Returns None for a handler that takes only the job."""
+        try:
+            signature = inspect.signature(function)
+        except ValueError:  # A built-in function may have none.
+            return None
+        if not (_binds(signature, None) or _binds(signature, None, None)):
+            raise TypeError(f"{function!r} must accept the job, and may accept its payload after that")
+        if not _binds(signature, None):
+            return cls(function, False, is_queue)
+        if not _binds(signature, None, None):
+            return None
+        if is_queue:
+            return cls(function, True, is_queue)
+        # `Log.worker` also takes `wrapper(*args)` and `handle(job, db: Database = db)` for a job alone.
+        if any(it.kind is it.VAR_POSITIONAL for it in [*signature.parameters.values()][:2]):
+            return None
+        try:
+            return cls(function, True, is_queue)
+        except TypeError:
+            return None
+
+    def arguments(self, record: Record) -> list[object]:
+        """A job without a payload leaves a default in place."""
+        is_job = not _JOB_HEADERS.isdisjoint(record.headers)
+        if self._is_optional and record.value in (b"", b"null"):
+            return []
+        if self._is_optional and not (is_job or self._is_queue):
+            return self._of_appended(record)
+        return [self._read(record.value) if is_job else self._read_appended(record.value)]
+
+    def _of_appended(self, record: Record) -> list[object]:
+        """The default may be a dependency, as in `lambda job, db=db`. Only an annotation says otherwise."""
+        try:
+            if self._annotation is not Any:
+                return [self._read_appended(record.value)]
+        except Error:
+            pass
+        if not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("zmesh").warning(
+                "%s keeps the default of its second parameter for appended records: annotate it with the "
+                "type of their payload, or make it keyword-only",
+                self._name,
+            )
+        return []
+
+    def _read_appended(self, value: bytes) -> object:
+        """Text that was appended as it is has no quotes."""
+        try:
+            return self._read(value)
+        except Error:
+            if bare(self._annotation) is not str or value.decode(errors="ignore").encode() != value:
+                raise
+            return value.decode()
+
+
+def _binds(signature: inspect.Signature, *arguments: object) -> bool:
+    try:
+        signature.bind(*arguments)
+    except TypeError:
+        return False
+    return True

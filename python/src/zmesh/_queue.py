@@ -1,0 +1,95 @@
+"""`zmesh.aio.Queue`: background jobs that need only a name."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+
+from ._entries import Text
+from ._idempotency import IdempotencyKey
+from ._jobs import Job, JobState, JobStatus, status_of
+from ._log import Log
+from ._time import Duration, Moment, seconds, timestamp
+
+_PAGE = 500
+
+
+class Queue:
+    """A queue of jobs, which the first job or worker creates; see :meth:`Node.queue`.
+
+    A job that fails gets 100 attempts within five hours, and is then dead until it is requeued.
+    """
+
+    def __init__(self, log: Log, name: str) -> None:
+        self._log = log
+        self.name = name
+        """The name of the queue, which is that of its topic."""
+
+    async def enqueue(
+        self,
+        payload: object = None,
+        *,
+        after: Duration | None = None,
+        at: Moment | None = None,
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        keep_result: Duration = 3_600,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: Duration | None = None,
+    ) -> Job:
+        """Adds a job, and returns once that is durable. The payload is anything that a call takes.
+
+        :param after: delay the job by this many seconds
+        :param at: delay it until this time
+        :param keep_result: how long its result and its status are kept, from a second to a year
+
+        >>> job = await node.queue("thumbnails").enqueue({"file": "cat.png", "width": 640}, after=60)
+        """
+        if after is not None and at is not None:
+            raise TypeError("give either `after` or `at`")
+        due = None if after is None else seconds(after), None if at is None else timestamp(at)
+        jobs = self._log._jobs(self.name, timeout, is_queue=True)
+        return await self._log._enqueue(
+            jobs, self.name, (key, payload, headers), keep_result, idempotency_key, due
+        )
+
+    def job(self, id: str) -> Job:
+        """Returns the job that has this id.
+
+        >>> queue = node.queue("thumbnails")
+        >>> job = queue.job((await queue.enqueue("cat.png")).id)
+        """
+        return Job(self._log, self.name, id)
+
+    async def jobs(self, state: JobState, *, timeout: Duration | None = None) -> AsyncIterator[JobStatus]:
+        """Iterates over the jobs in a state. Of those that are done, the newest come first.
+
+        >>> async for job in node.queue("thumbnails").jobs("done"):
+        ...     print(job.id, job.result)
+        """
+        start = None
+        while True:
+            listing = self._log._jobs(self.name, timeout).list(state, start, _PAGE)
+            rows, start = await self._log._runtime.wait(listing)
+            for row in rows:
+                yield status_of(row)
+            if start is None:
+                return
+
+    async def periodic(
+        self,
+        name: str,
+        payload: object = None,
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        zone: str = "UTC",
+        skip_overlap: bool = False,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Declares a job that the cluster enqueues once for each due time; see :meth:`Log.periodic`.
+
+        >>> await node.queue("reports").periodic("nightly", cron="0 3 * * *", zone="Europe/Berlin")
+        True
+        """
+        jobs = self._log._jobs(self.name, timeout, is_queue=True)
+        return await self._log._declare(jobs, name, (None, payload, None), every, cron, zone, skip_overlap)

@@ -1,0 +1,122 @@
+"""Queues, the status of their jobs, and the workers inside a program and of `zmesh-worker`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from conftest import Cluster, wait_until
+
+import zmesh
+
+APPS = Path(__file__).parent / "apps"
+
+
+@contextlib.contextmanager
+def command(cluster: Cluster, *flags: str) -> Iterator[subprocess.Popen[str]]:
+    words = [sys.executable, "-m", "zmesh.worker", *flags, "--connect", ",".join(cluster.addresses)]
+    environment = {**os.environ, "ZMESH_CLUSTER": cluster.name}
+    with subprocess.Popen(words, cwd=APPS, env=environment, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_status_follows_a_job(node: zmesh.Node) -> None:
+    @zmesh.handler("parse")
+    def parse(job: zmesh.Delivery, text: str) -> object:
+        return json.loads(text)
+
+    queue = node.queue("parse")
+    good, bad, unwanted = (queue.enqueue(it) for it in ("[1]", "[", "[2]"))
+    assert unwanted.cancel() and good.status().state == "waiting"
+    with node.worker(parse):
+        assert good.result(30) == [1]
+        wait_until(lambda: bad.status().state == "retrying")
+    status = bad.status()
+    assert status.payload == "[" and "JSONDecodeError" in str(status.error)
+    assert "in parse" in str(status.traceback)
+    assert (good.status().result, good.status().tries, good.cancel()) == ([1], 1, False)
+    assert [it.id for it in queue.jobs("cancelled")] == [unwanted.id]
+
+
+def test_default_stays_only_without_a_payload(node: zmesh.Node) -> None:
+    def build(job: zmesh.Delivery, month: str = "this month") -> str:
+        return month
+
+    with node.log.worker("defaults", "g", build):
+        results = [node.log.enqueue("defaults", it).result(30) for it in ("May", None)]
+    assert results == ["May", "this month"]
+    seen: list[str] = []
+    node.log.append("appended", '"May"')
+    with node.log.worker("appended", "g", lambda job, db="database": seen.append(db)):
+        wait_until(lambda: seen)
+    assert seen == ["database"]
+
+
+def test_stuck_handler_stops_its_worker_until_it_ends(node: zmesh.Node, cluster: Cluster) -> None:
+    release = threading.Lock()
+    release.acquire()
+
+    @zmesh.handler("stuck", time_limit=0.1)
+    def block(job: zmesh.Delivery, blocks: bool) -> None:
+        if blocks and job.tries == 1:
+            release.acquire()
+
+    def stops() -> list[str]:
+        queues = cluster.command("job", "list")
+        return [stop["reason"] for it in queues if it["queue"] == "stuck" for stop in it["stops"]]
+
+    queue = node.queue("stuck")
+    with node.worker(block):
+        first = queue.enqueue(True)
+        wait_until(lambda: stops() == ["stuck"])
+        second = queue.enqueue(False)
+        assert (first.status().tries, second.status().state) == (1, "waiting")
+        release.release()
+        assert [first.result(30), second.result(30), stops()] == [None, None, []]
+
+
+def test_command_replaces_a_process_that_hangs_or_dies(node: zmesh.Node, cluster: Cluster) -> None:
+    hung, crashed = node.queue("backtracks").enqueue(), node.queue("crashes").enqueue()
+    with command(cluster, "tasks", "--queues", "backtracks,crashes"):
+        assert hung.result(60) and hung.status().tries == 2
+        assert crashed.result(60) == 2
+
+
+def test_command_finishes_running_jobs(node: zmesh.Node, cluster: Cluster, tmp_path: Path) -> None:
+    running, waiting = (node.queue("finishes").enqueue(str(tmp_path / "go")) for _ in "12")
+    with command(cluster, "tasks", "--queues", "finishes") as worker:
+        wait_until(lambda: running.status().state == "running")
+        worker.send_signal(signal.SIGTERM)
+        assert any("finishing the running jobs" in line for line in worker.stderr or ())
+        wait_until(lambda: waiting.status().state == "waiting")
+        (tmp_path / "go").touch()
+        assert worker.wait(30) == 0
+    assert running.result(0) == 1
+
+
+def test_interrupted_job_keeps_its_attempt(node: zmesh.Node, cluster: Cluster, tmp_path: Path) -> None:
+    job = node.queue("interrupted").enqueue(str(tmp_path / "never"))
+    with command(cluster, "tasks", "--queues", "interrupted", "--grace", "0.1") as worker:
+        wait_until(lambda: job.status().state == "running")
+        worker.send_signal(signal.SIGTERM)
+        assert worker.wait(30) == 0
+    assert (job.status().state, job.status().tries) == ("waiting", 0)
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"), [(["absent"], "no module absent"), (["tasks", "--queues", "x"], "no handler for x")]
+)
+def test_command_names_a_mistake(cluster: Cluster, flags: list[str], text: str) -> None:
+    with command(cluster, *flags) as worker:
+        assert text in worker.communicate(timeout=60)[1] and worker.returncode == 2

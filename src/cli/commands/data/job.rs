@@ -1,0 +1,351 @@
+//! `zmesh job`: enqueues, lists, shows, cancels and requeues background jobs.
+
+mod print;
+
+pub(super) use print::stop_remarks;
+
+use std::io::{self, Read};
+use std::time::SystemTime;
+
+use serde::de::IgnoredAny;
+use serde_json::json;
+use zmesh::config::Period;
+use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs};
+use zmesh::log::groups::Outcome;
+use zmesh::log::{PAGE_ROWS_MAX, RECORD_BYTES_MAX, Record};
+use zmesh::{Effect, ErrorCode};
+use zmesh_base::timestamp::parse_due;
+
+use super::log::{LogFailure, LogSession};
+use crate::cli::arguments::headers::HeaderArgs;
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::{Connect, Context};
+
+/// Subcommands of `zmesh job`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Add a job to a queue, and print its id. A missing queue is created.
+    Enqueue(EnqueueArgs),
+    /// List the queues with the numbers of their jobs, or the jobs of one queue.
+    List(ListArgs),
+    /// Show the state of a job, with its payload, attempts, and result or error.
+    Show(ShowArgs),
+    /// Cancel jobs that are not running or done; exits with 1 if one is.
+    Cancel(CancelArgs),
+    /// Have dead jobs run again, with all their attempts; exits with 1 if one is not dead.
+    Requeue(RequeueArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EnqueueArgs {
+    /// Queue name.
+    queue: String,
+    /// The payload as JSON; other text becomes a string, and `-` reads standard input.
+    #[arg(default_value = "null", allow_negative_numbers = true)]
+    payload: String,
+    /// Delay the job by this duration.
+    #[arg(long, value_name = "DURATION")]
+    after: Option<Period>,
+    /// Delay the job until this time, such as 2030-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "after")]
+    at: Option<SystemTime>,
+    /// How long the result and the status are kept.
+    #[arg(long, value_name = "DURATION", default_value = "1h")]
+    keep_result: Period,
+    /// Key of the job's record.
+    #[arg(long)]
+    key: Option<String>,
+    #[command(flatten)]
+    headers: HeaderArgs,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// Queue name [default: list the queues].
+    queue: Option<String>,
+    /// Only the jobs that are waiting, running, retrying, done, dead or cancelled.
+    #[arg(long, requires = "queue")]
+    state: Option<JobState>,
+    /// List at most this many jobs of each state [default: 20; with --state, all].
+    #[arg(long, value_name = "N", requires = "queue")]
+    limit: Option<usize>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ShowArgs {
+    /// Queue name.
+    queue: String,
+    /// The id of the job.
+    id: String,
+    /// First wait this long for the job; then exits with 3 if it is unfinished, and with 1 unless it is done.
+    #[arg(long, value_name = "DURATION")]
+    wait: Option<Period>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CancelArgs {
+    /// Queue name.
+    queue: String,
+    /// The ids of the jobs.
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<String>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RequeueArgs {
+    /// Queue name.
+    queue: String,
+    /// The ids of the jobs.
+    #[arg(required_unless_present = "all", value_name = "ID")]
+    ids: Vec<String>,
+    /// Requeue all dead jobs.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// What is done to each of several jobs.
+#[derive(Clone, Copy)]
+enum JobAction {
+    Cancel,
+    Requeue,
+}
+
+/// The jobs of each state that a list shows by default.
+const OVERVIEW_JOBS: usize = 20;
+
+/// Runs `zmesh job`.
+pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    match command {
+        Command::Cancel(CancelArgs { queue, ids, connect }) => {
+            change(JobAction::Cancel, queue, ids, connect, context).await
+        }
+        Command::Enqueue(args) => enqueue(args, context).await,
+        Command::List(args) => list(args, context).await.map_err(Failure::unread),
+        Command::Requeue(args) if args.all => requeue_all(args, context).await,
+        Command::Requeue(RequeueArgs { queue, ids, connect, .. }) => {
+            change(JobAction::Requeue, queue, ids, connect, context).await
+        }
+        Command::Show(args) => show(args, context).await.map_err(Failure::unread),
+    }
+}
+
+async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
+    let record =
+        Record { key: args.key.clone().map(Into::into), value: payload(&args.payload)?.into() };
+    let record = record.with_headers(args.headers.headers()?);
+    let session = LogSession::open(&args.connect).await?;
+    let job = session.jobs(&args.queue).into_queue().enqueue_record(record);
+    let job = match (args.after, args.at) {
+        (Some(Period(delay)), _) => job.after(delay),
+        (None, Some(time)) => job.at(time),
+        (None, None) => job,
+    };
+    let id = session.change(job.keep_result(args.keep_result.0).into_future()).await?.id();
+    if context.out.is_json() {
+        context.out.json(&json!({ "queue": args.queue, "id": id }))
+    } else {
+        context.out.text(&id)
+    }
+}
+
+/// Text that begins like JSON and is not, such as an object whose quotes the shell has taken, is a mistake.
+fn payload(argument: &str) -> Result<String, Failure> {
+    let mut text = argument.to_owned();
+    if argument == "-" {
+        text.clear();
+        let read = io::stdin().take(RECORD_BYTES_MAX as u64 + 1).read_to_string(&mut text);
+        read.map_err(|error| {
+            Failure::new(Exit::Usage, format!("cannot read the payload: {error}"))
+        })?;
+        text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned();
+    }
+    match serde_json::from_str::<IgnoredAny>(&text) {
+        Ok(IgnoredAny) => Ok(text),
+        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => {
+            Err(Failure::new(Exit::Usage, format!("the payload is invalid JSON: {error}"))
+                .next(r#"quote it for the shell, as in '{"to": "ada@example.com"}'"#))
+        }
+        Err(_) => Ok(json!(text).to_string()),
+    }
+}
+
+async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
+    let session = LogSession::open(&args.connect).await?;
+    let log = session.long_running();
+    let Some(queue) = &args.queue else {
+        return print::queues(session.read(log.queues()).await?, context.out);
+    };
+    let jobs = session.long_running_jobs(queue);
+    let states = args.state.as_ref().map_or(&JobState::ALL[..], std::slice::from_ref);
+    let usual_limit = if args.state.is_some() { usize::MAX } else { OVERVIEW_JOBS };
+    let limit = args.limit.unwrap_or(usual_limit);
+    let mut table = print::JobTable::new(context.out);
+    let listing = async {
+        jobs.topic().view().await?;
+        for state in states {
+            if let Err(failure) = list_state(&jobs, *state, limit, &mut table).await? {
+                return Ok(Err(failure));
+            }
+        }
+        Ok::<_, Error>(Ok(()))
+    };
+    session.read(listing).await??;
+    table.finish()
+}
+
+/// The inner error is that of the output.
+async fn list_state(
+    jobs: &Jobs,
+    state: JobState,
+    mut limit: usize,
+    table: &mut print::JobTable,
+) -> Result<Result<(), Failure>, Error> {
+    let mut from = None;
+    while limit > 0 {
+        let page =
+            jobs.list(state, from.as_deref(), limit.try_into().unwrap_or(PAGE_ROWS_MAX)).await?;
+        limit = limit.saturating_sub(page.jobs.len());
+        let printed = page.jobs.iter().try_for_each(|job| table.add(job));
+        from = page.next;
+        if from.is_none() || printed.is_err() {
+            return Ok(printed);
+        }
+    }
+    table.omit(state);
+    Ok(Ok(()))
+}
+
+async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {
+    let session = LogSession::open(&args.connect).await?;
+    let jobs = session.long_running_jobs(&args.queue);
+    let status = session.read(async {
+        let job = jobs.job(&args.id)?;
+        jobs.topic().view().await?;
+        if let Some(Period(wait)) = args.wait
+            && let Err(error @ (Error::Log(_) | Error::Store(_))) = job.result_bytes(wait).await
+        {
+            return Err(error);
+        }
+        job.status().await
+    });
+    let status = status.await?;
+    print::job(&status, context.out)?;
+    let message = format!("the job is {}", status.state);
+    match args.wait {
+        Some(_) if !status.state.is_over() => {
+            Err(Failure::coded(Exit::Unreachable, ErrorCode::RequestTimeout, message)
+                .next("wait again, or check that the queue has a worker: zmesh job list"))
+        }
+        Some(_) if status.state != JobState::Done => Err(Failure::new(Exit::Refused, message)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks all ids first, and then changes each job that can be.
+async fn change(
+    change: JobAction,
+    queue: &str,
+    ids: &[String],
+    connect: &Connect,
+    context: &Context,
+) -> Result<(), Failure> {
+    let session = LogSession::open(connect).await?;
+    let jobs = session.long_running_jobs(queue);
+    let handles = async {
+        jobs.topic().view().await?;
+        ids.iter().map(|id| jobs.job(id)).collect::<Result<Vec<_>, _>>()
+    };
+    let (session, handles) = session.check(handles).await?;
+    let outcomes = session.change(async {
+        let mut refusals = Vec::new();
+        for job in &handles {
+            refusals.push(change.apply(job).await.map_err(|error| {
+                let effect = if refusals.is_empty() { error.effect() } else { Effect::Unknown };
+                LogFailure { effect, ..error.into() }
+            })?);
+        }
+        Ok::<_, LogFailure>(refusals)
+    });
+    let refusals = outcomes.await?;
+    let done = change.participle();
+    if context.out.is_json() {
+        let mut rows = handles.iter().zip(&refusals);
+        rows.try_for_each(|(job, refusal)| {
+            context.out.json(&json!({ "id": job.id(), done: refusal.is_none() }))
+        })?;
+    } else {
+        let count = refusals.iter().filter(|it| it.is_none()).count();
+        context.out.text(&format!("{done} {count} of {}", refusals.len()))?;
+    }
+    let first = handles.iter().zip(refusals).find_map(|(job, refusal)| Some((job.id(), refusal?)));
+    first.map_or(Ok(()), |(id, state)| {
+        Err(Failure::new(Exit::Refused, format!("job {id} is {state}, and cannot be {done}"))
+            .next(format!("see `zmesh job list {queue}`")))
+    })
+}
+
+async fn requeue_all(args: &RequeueArgs, context: &Context) -> Result<(), Failure> {
+    let session = LogSession::open(&args.connect).await?;
+    let topic = session.long_running().topic(&args.queue);
+    let outcomes = session.change(async {
+        let mut outcomes = Vec::new();
+        for group in topic.groups().await?.into_iter().filter(|it| it.dead > 0) {
+            outcomes.extend(topic.group(group.name).requeue_all().await?);
+        }
+        Ok::<_, Error>(outcomes)
+    });
+    let outcomes = outcomes.await?;
+    let count = |outcome| outcomes.iter().filter(|it| it.1 == outcome).count();
+    let done = count(Outcome::Done);
+    if context.out.is_json() {
+        context.out.json(&json!({ "queue": args.queue, "requeued": done }))?;
+    } else {
+        context.out.text(&format!("requeued {done} of {}", outcomes.len()))?;
+    }
+    match count(Outcome::Full) {
+        0 => Ok(()),
+        rest => Err(Failure::coded(
+            Exit::Refused,
+            ErrorCode::GroupFull,
+            format!("{rest} jobs exceed the pending limit"),
+        )
+        .next("retry when the workers have caught up")),
+    }
+}
+
+impl JobAction {
+    /// Returns the state of a job that cannot be changed.
+    async fn apply(self, job: &JobHandle) -> Result<Option<&'static str>, Error> {
+        let changed = match self {
+            Self::Cancel => job.cancel().await,
+            Self::Requeue => job.requeue().await,
+        };
+        let status = match changed {
+            Ok(true) => return Ok(None),
+            Ok(false) => job.status().await,
+            Err(error) => Err(error),
+        };
+        match status {
+            Ok(JobStatus { state, .. }) => Ok(Some(state.name())),
+            Err(Error::Unknown) => Ok(Some("unknown")),
+            Err(error) => Err(error),
+        }
+    }
+
+    const fn participle(self) -> &'static str {
+        match self {
+            Self::Cancel => "cancelled",
+            Self::Requeue => "requeued",
+        }
+    }
+}

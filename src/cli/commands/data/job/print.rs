@@ -1,0 +1,131 @@
+//! Prints queues and jobs.
+
+use serde::Serialize;
+use zmesh::jobs::{JobState, JobStatus, QueueSummary, payload_to_json};
+
+use crate::cli::commands::data::log::print::time;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::terminal::{escaped, one_line};
+use crate::cli::output::{Output, TableRow};
+
+/// The characters of a payload, a result or an error that a table shows.
+const EXCERPT_CHARS: usize = 48;
+
+/// Prints the queues, and then why some have stopped.
+pub(super) fn queues(queues: Vec<QueueSummary>, out: Output) -> Result<(), Failure> {
+    let rows = Vec::from_iter(queues.into_iter().map(QueueRow));
+    out.table_or_json(&rows)?;
+    let mut remarks = rows.iter().filter(|_| !out.is_json()).flat_map(|it| stop_remarks(&it.0));
+    remarks.try_for_each(|remark| out.text(&remark))
+}
+
+/// A warning for each cause that keeps a queue from working.
+pub(in crate::cli::commands::data) fn stop_remarks(
+    queue: &QueueSummary,
+) -> impl Iterator<Item = String> {
+    queue.stops.iter().map(|stop| format!("warning: queue {} has stopped: {stop}", queue.queue))
+}
+
+pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.raw((job.to_json() + "\n").as_bytes());
+    }
+    let is_due = matches!(job.state, JobState::Retrying | JobState::Waiting);
+    let record = job.record.as_ref().map(|it| &it.record);
+    let failure = job.failure.as_ref();
+    let fields = [
+        ("id", Some(job.id.clone())),
+        ("state", Some(job.state.to_string())),
+        ("tries", Some(job.tries.to_string())),
+        (if is_due { "due" } else { "since" }, job.time.map(time)),
+        ("worker", job.worker.clone()),
+        ("key", record.and_then(|it| it.key.as_ref()).map(|it| one_line(it).to_string())),
+        ("payload", record.map(|it| payload_to_json(&it.value))),
+        ("result", job.result.as_deref().map(payload_to_json)),
+        ("failed", failure.map(|it| format!("{} in {}", time(it.time), it.consumer))),
+        ("error", failure.map(|it| it.error.clone())),
+    ];
+    let lines =
+        fields.into_iter().filter_map(|(name, it)| Some(format!("{name:9}{}", one_line(&it?))));
+    let traceback = job.traceback.iter().map(|it| format!("\n{}", escaped(it)));
+    out.text(&Vec::from_iter(lines.chain(traceback)).join("\n"))
+}
+
+/// Prints jobs as lines of JSON while they arrive, or at the end as a table.
+pub(super) struct JobTable {
+    out: Output,
+    rows: Vec<JobRow>,
+    /// The states that may have further jobs.
+    omitted: Vec<&'static str>,
+}
+
+impl JobTable {
+    pub(super) fn new(out: Output) -> Self {
+        Self { out, rows: Vec::new(), omitted: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, status: &JobStatus) -> Result<(), Failure> {
+        if self.out.is_json() {
+            return job(status, self.out);
+        }
+        let payload = status.record.as_ref().map(|it| payload_to_json(&it.record.value));
+        let outcome = status.result.as_deref().map(payload_to_json);
+        let outcome = outcome.or_else(|| status.failure.as_ref().map(|it| it.error.clone()));
+        let cells = [status.time.map(time), payload.map(excerpt), outcome.map(excerpt)];
+        let cells = cells.map(|it| it.unwrap_or_else(|| "-".to_owned()));
+        let known = [status.id.clone(), status.state.to_string(), status.tries.to_string()];
+        self.rows.push(JobRow([known, cells].concat()));
+        Ok(())
+    }
+
+    pub(super) fn omit(&mut self, state: JobState) {
+        self.omitted.push(state.name());
+    }
+
+    pub(super) fn finish(self) -> Result<(), Failure> {
+        self.out.table_or_json(&self.rows)?;
+        let mut omitted = self.omitted.iter().filter(|_| !self.out.is_json());
+        omitted.try_for_each(|state| {
+            self.out.text(&format!("more jobs may be {state}: see --state {state}"))
+        })
+    }
+}
+
+fn excerpt(mut text: String) -> String {
+    if let Some((end, _)) = text.char_indices().nth(EXCERPT_CHARS) {
+        text.replace_range(end.., "…");
+    }
+    one_line(&text).to_string()
+}
+
+#[derive(Serialize)]
+struct JobRow(Vec<String>);
+
+impl TableRow for JobRow {
+    const COLUMNS: &'static [&'static str] =
+        &["id", "state", "tries", "time", "payload", "result or error"];
+
+    fn cells(&self) -> Vec<String> {
+        self.0.clone()
+    }
+}
+
+struct QueueRow(QueueSummary);
+
+impl Serialize for QueueRow {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.to_json().serialize(serializer)
+    }
+}
+
+impl TableRow for QueueRow {
+    const COLUMNS: &'static [&'static str] =
+        &["queue", "waiting", "delayed", "running", "retrying", "dead", "workers"];
+
+    fn cells(&self) -> Vec<String> {
+        let it = &self.0;
+        let name = format!("{}{}", it.queue, if it.is_paused { " (paused)" } else { "" });
+        let numbers = [it.waiting, it.delayed, it.running, it.retrying, it.dead, it.workers];
+        [name].into_iter().chain(numbers.map(|it| it.to_string())).collect()
+    }
+}

@@ -1,0 +1,363 @@
+//! Queues on three members in virtual time: the status and cancellation of jobs through failovers,
+//! priorities, deploys, and what the copies of a queue keep.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use zmesh::dump::{Export, Import, Reader};
+use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs, StopReason, decode, encode};
+use zmesh::kv::Kv;
+use zmesh::log::groups::{GroupOptions, Job, JobError, Start, Worker};
+use zmesh::log::{Log, Record};
+use zmesh::mirror::{self, ClusterMirror};
+use zmesh::{Node, Wall};
+use zmesh_testkit::plan::ms;
+use zmesh_testkit::scale;
+
+use super::site::{MEMBERS, Site};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+struct QueueWorld {
+    rng: fastrand::Rng,
+    site: Site,
+    node: Node,
+}
+
+/// What the handlers and the producer have seen of one job.
+#[derive(Debug, Default)]
+struct ObservedJob {
+    starts: Vec<Instant>,
+    has_succeeded: bool,
+    is_buried: bool,
+    /// Whether a cancellation was requested, and when one was confirmed.
+    may_be_cancelled: bool,
+    cancelled: Option<Instant>,
+    /// The first state that can no longer change.
+    end: Option<JobState>,
+}
+
+type Observations = Arc<Mutex<BTreeMap<usize, ObservedJob>>>;
+
+impl QueueWorld {
+    async fn start(seed: u64) -> Self {
+        Self::at(&Wall::set_by_hand(Duration::from_secs(1_600_000_000)), seed).await
+    }
+
+    async fn at(wall: &Wall, seed: u64) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let site = Site::start(wall, &mut rng);
+        let node = site.client(&mut rng);
+        sleep(SECOND * 3).await;
+        Self { rng, site, node }
+    }
+
+    fn queue(&self, name: &str) -> Jobs {
+        queue_at(&self.node, name)
+    }
+
+    /// A worker on a node of its own. A job's number decides how often it fails, and whether for good.
+    async fn worker(&mut self, seen: &Observations) -> (Node, Worker) {
+        let node = self.site.client(&mut self.rng);
+        let seen = Arc::clone(seen);
+        let handler = move |job: Job, number: usize| {
+            let seen = Arc::clone(&seen);
+            async move {
+                seen.lock().entry(number).or_default().starts.push(Instant::now());
+                sleep(ms(number as u64 % 7 * 150)).await;
+                if number.is_multiple_of(11) {
+                    seen.lock().entry(number).or_default().is_buried = true;
+                    job.bury().await?;
+                } else if job.tries as usize <= number % 3 {
+                    return Err(JobError::from("not yet"));
+                } else {
+                    seen.lock().entry(number).or_default().has_succeeded = true;
+                }
+                Ok(number)
+            }
+        };
+        let worker = queue_at(&node, "jobs").work(handler).concurrency(2).start().await.unwrap();
+        (node, worker)
+    }
+
+    /// Kills the leader of a Raft group, and starts it again.
+    async fn fail_over(&mut self) {
+        let host = &self.site.members[0].1;
+        let replicas = Vec::from_iter(host.replicas().map(|(_, replica)| replica.clone()));
+        let leader = replicas[self.rng.usize(..replicas.len())].ready(MINUTE).await.unwrap();
+        let member = (0..MEMBERS).find(|it| *self.site.members[*it].0.id() == leader).unwrap();
+        self.site.kill(member).await;
+        sleep(ms(self.rng.u64(..2_000))).await;
+        self.site.members[member] = self.site.member(member, &mut self.rng);
+    }
+}
+
+fn queue_at(node: &Node, name: &str) -> Jobs {
+    let topic = Log::new(node).with_timeout(MINUTE).topic(name);
+    Jobs::of(&Kv::new(node).with_timeout(MINUTE), &topic).into_queue()
+}
+
+impl ObservedJob {
+    fn check(&mut self, number: usize, status: &JobStatus) {
+        let is_possible = match status.state {
+            JobState::Cancelled => self.may_be_cancelled,
+            JobState::Dead => self.is_buried,
+            JobState::Done => {
+                self.has_succeeded && status.result.as_deref().map(decode) == Some(Ok(number))
+            }
+            JobState::Retrying => status.tries > 0 && status.failure.is_some(),
+            JobState::Running | JobState::Waiting | _ => true,
+        };
+        let is_stable = self.end.is_none_or(|end| end == status.state);
+        let is_obeyed =
+            self.cancelled.is_none_or(|at| self.starts.iter().all(|start| *start <= at));
+        assert!(is_possible && is_stable && is_obeyed, "job {number}: {status:?} after {self:?}");
+        self.end =
+            Some(status.state).filter(|it| matches!(it, JobState::Cancelled | JobState::Done));
+    }
+}
+
+/// Enqueues, inspects and cancels jobs until `end`.
+async fn produce(
+    queue: Jobs,
+    seen: Observations,
+    mut rng: fastrand::Rng,
+    end: Instant,
+) -> Vec<JobHandle> {
+    let mut jobs = Vec::new();
+    while Instant::now() < end {
+        let job = queue.enqueue(&jobs.len());
+        jobs.push(if rng.bool() { job.after(ms(rng.u64(..2_000))) } else { job }.await.unwrap());
+        sleep(ms(rng.u64(..300))).await;
+        let number = jobs.len().saturating_sub(rng.usize(1..12));
+        if rng.bool() {
+            seen.lock().entry(number).or_default().may_be_cancelled = true;
+            if jobs[number].cancel().await.unwrap() {
+                let mut seen = seen.lock();
+                let job = seen.entry(number).or_default();
+                assert_ne!(
+                    job.end.replace(JobState::Cancelled),
+                    Some(JobState::Done),
+                    "job {number}"
+                );
+                job.cancelled.get_or_insert_with(Instant::now);
+            }
+        }
+        let status = jobs[number].status().await.unwrap();
+        seen.lock().entry(number).or_default().check(number, &status);
+    }
+    jobs
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_is_true_and_no_cancelled_job_starts_through_failovers_and_deploys() {
+    let mut ends = BTreeMap::<JobState, usize>::new();
+    for seed in 0..scale(2, 40) {
+        let mut world = QueueWorld::start(seed).await;
+        let seen = Observations::default();
+        let mut workers = vec![world.worker(&seen).await, world.worker(&seen).await];
+        let end = Instant::now() + SECOND * 20;
+        let producer =
+            tokio::spawn(produce(world.queue("jobs"), Arc::clone(&seen), world.rng.fork(), end));
+        while Instant::now() < end {
+            sleep(ms(world.rng.u64(500..3_000))).await;
+            if world.rng.bool() {
+                world.fail_over().await;
+                continue;
+            }
+            let (node, worker) = workers.remove(0);
+            drop(worker.shutdown(ms(world.rng.u64(..500))).await);
+            node.stop().await;
+            workers.push(world.worker(&seen).await);
+        }
+        for (number, job) in producer.await.unwrap().into_iter().enumerate() {
+            let result = job.result::<usize>(MINUTE * 3).await;
+            let status = job.status().await.unwrap();
+            let expected = match result {
+                Ok(_) => JobState::Done,
+                Err(Error::Cancelled) => JobState::Cancelled,
+                Err(Error::Failed(_)) => JobState::Dead,
+                Err(error) => panic!("seed {seed}, job {number}: {error}"),
+            };
+            assert_eq!(status.state, expected, "seed {seed}, job {number}");
+            seen.lock().entry(number).or_default().check(number, &status);
+            *ends.entry(status.state).or_default() += 1;
+        }
+    }
+    assert!(ends.len() == 3 && ends.values().all(|count| *count > 3), "{ends:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_is_served_only_while_those_before_it_are_empty() {
+    let world = QueueWorld::start(0).await;
+    let [urgent, bulk] = ["urgent", "bulk"].map(|name| world.queue(name));
+    let order = Arc::new(Mutex::new(String::new()));
+    let noted = Arc::clone(&order);
+    let note = move |_, letter: char| {
+        noted.lock().push(letter);
+        work_for(SECOND)
+    };
+    for (queue, letter) in [(&bulk, 'b'), (&urgent, 'U')].repeat(3) {
+        queue.enqueue(&letter).await.unwrap();
+    }
+    let _worker = urgent.work(note.clone()).then(&bulk, note).start().await.unwrap();
+    sleep(ms(3_500)).await;
+    urgent.enqueue(&'V').await.unwrap();
+    sleep(SECOND * 9).await;
+    urgent.enqueue(&'W').await.unwrap().result::<()>(SECOND * 2).await.unwrap();
+    bulk.enqueue(&'c').await.unwrap().result::<()>(SECOND * 2).await.unwrap();
+    assert_eq!(*order.lock(), "UUUbVbbWc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_job_keeps_its_attempt_and_is_redelivered_immediately() {
+    let mut world = QueueWorld::start(0).await;
+    let job = world.queue("jobs").enqueue(&()).await.unwrap();
+    for is_node_drained in [false, true] {
+        let node = world.site.client(&mut world.rng);
+        let worker = queue_at(&node, "jobs").work(|_, (): ()| work_for(HOUR));
+        let worker = worker.start().await.unwrap();
+        sleep(SECOND).await;
+        let status = job.status().await.unwrap();
+        assert_eq!(
+            (status.state, status.tries, status.worker),
+            (JobState::Running, 1, Some(node.id().to_string()))
+        );
+        assert_eq!(job.cancel().await, Ok(false));
+        if is_node_drained {
+            node.drain(SECOND).await;
+        } else {
+            worker.shutdown(SECOND).await.unwrap();
+        }
+        let status = job.status().await.unwrap();
+        assert_eq!((status.state, status.tries), (JobState::Waiting, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "full tier: simulates a quarter of an hour"]
+async fn job_outlasts_a_dependency_that_is_down_for_ten_minutes() {
+    let world = QueueWorld::start(0).await;
+    let queue = world.queue("jobs");
+    let back = Instant::now() + MINUTE * 10;
+    let call = move |_, (): ()| async move {
+        (Instant::now() > back).then_some(()).ok_or_else(|| "down".into())
+    };
+    let _worker = queue.work(call).start().await.unwrap();
+    let job = queue.enqueue(&()).await.unwrap();
+    job.result::<()>(HOUR).await.unwrap();
+    assert!(back.elapsed() <= MINUTE * 3 + SECOND && job.status().await.unwrap().tries < 13);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_queue_says_why() {
+    let world = QueueWorld::start(0).await;
+    let [serial, skipped] = ["serial", "skipped"].map(|name| world.queue(name));
+    for queue in [&serial, &serial, &skipped] {
+        queue.enqueue(&()).await.unwrap();
+    }
+    let one = GroupOptions { pending_max: 1, ..GroupOptions::default() };
+    serial.topic().group("workers").create(Start::First, one).await.unwrap();
+    let _worker =
+        serial.work(async |job: Job, (): ()| Ok(job.postpone(HOUR).await?)).start().await.unwrap();
+    skipped.topic().group("late").create(Start::End, GroupOptions::default()).await.unwrap();
+    sleep(SECOND).await;
+    let queues = Log::new(&world.node).queues().await.unwrap();
+    let reasons = Vec::from_iter(queues.iter().flat_map(|it| &it.stops).map(|it| it.reason));
+    assert_eq!(reasons, [StopReason::Window, StopReason::Unclaimed]);
+    let refused = skipped.work(async |_, (): ()| Ok(())).start().await.unwrap_err();
+    assert!(refused.to_string().contains("consumer groups late"), "{refused}");
+}
+
+/// In the full tier there are more postponed jobs than the position of a consumer group has room for.
+#[tokio::test(start_paused = true)]
+async fn postponed_jobs_delay_no_other_and_every_state_reaches_the_copies() {
+    let source = QueueWorld::start(0).await;
+    let standby = QueueWorld::at(&source.site.wall, 1).await;
+    let restored = QueueWorld::at(&source.site.wall, 2).await;
+    let mirror = ClusterMirror::new(&source.node, &standby.node);
+    let mirror = tokio::spawn(async move { mirror.run().await });
+    let queue = source.queue("jobs");
+    let act = async |job: Job, action: String| match &action[..] {
+        "postpone" => Ok(job.postpone(HOUR).await?),
+        "bury" => Ok(job.into_delivery().bury_with("no ink").await?),
+        _ => Ok(()),
+    };
+    let worker = queue.work(act).concurrency(200).start().await.unwrap();
+    let mut ids = vec![queue.enqueue("finish").await.unwrap().id()];
+    let postponed = scale(5_000, 140_000);
+    for _ in 0..postponed / 1_000 {
+        queue
+            .topic()
+            .append_batch(vec![Record::new(encode("postpone").unwrap()); 1_000])
+            .await
+            .unwrap();
+    }
+    for job in
+        [queue.enqueue("bury"), queue.enqueue("postpone").after(SECOND), queue.enqueue("finish")]
+    {
+        ids.push(job.await.unwrap().id());
+    }
+    queue.job(&ids[3]).unwrap().result::<()>(MINUTE * 5).await.unwrap();
+    sleep(SECOND * 2).await;
+    worker.drain().await.unwrap();
+    for (delay, is_cancelled) in
+        [(None, false), (None, true), (Some(HOUR), false), (Some(HOUR), true)]
+    {
+        let job = delay
+            .into_iter()
+            .fold(queue.enqueue("finish"), |it, delay| it.after(delay))
+            .await
+            .unwrap();
+        assert!(!is_cancelled || job.cancel().await.unwrap());
+        ids.push(job.id());
+    }
+    sleep(SECOND * 5).await;
+    assert_eq!(mirror::compare(&source.node, &standby.node).await.unwrap().differing, [""; 0]);
+    mirror.abort();
+    sleep(SECOND * 10).await;
+    mirror::promote_all(&standby.node).await.unwrap();
+    let mut dump = Vec::new();
+    let counts =
+        Export::new(&source.node, "zmesh").write(&mut dump, &mut |_, _, _| {}).await.unwrap();
+    let mut import = Import::new(&restored.node);
+    import.check(|| Reader::new(&dump[..])).await.unwrap();
+    import.run(Reader::new(&dump[..]).unwrap(), counts, &mut |_, _, _| {}).await.unwrap();
+
+    let expected = describe(&source, &ids).await;
+    let states = Vec::from_iter(expected.iter().map(|it| it.0.name()));
+    assert_eq!(
+        states,
+        ["done", "dead", "retrying", "done", "waiting", "cancelled", "waiting", "cancelled"]
+    );
+    for copy in [&source, &standby, &restored] {
+        assert_eq!(describe(copy, &ids).await, expected);
+        let summary = Log::new(&copy.node).queues().await.unwrap().remove(0);
+        assert_eq!(
+            [summary.waiting, summary.delayed, summary.retrying, summary.dead],
+            [1, 1, postponed + 1, 1]
+        );
+        let listed = copy.queue("jobs").list(JobState::Dead, None, 9).await.unwrap().jobs;
+        assert_eq!(Vec::from_iter(listed.iter().map(|it| &it.id)), [&ids[1]]);
+    }
+}
+
+async fn describe(world: &QueueWorld, ids: &[String]) -> Vec<(JobState, u32, Option<String>)> {
+    let mut all = Vec::new();
+    for id in ids {
+        let status = world.queue("jobs").job(id).unwrap().status().await;
+        let status = status.unwrap_or_else(|error| panic!("{id}, after {all:?}: {error}"));
+        all.push((status.state, status.tries, status.failure.map(|it| it.error)));
+    }
+    all
+}
+
+async fn work_for(time: Duration) -> Result<(), JobError> {
+    sleep(time).await;
+    Ok(())
+}
