@@ -9,10 +9,10 @@ use zmesh::jobs::{self, JobStatus, PeriodicStatus, Timing};
 use zmesh::log::groups::Group;
 
 use crate::convert::{Once, Seconds, seconds};
-use crate::data::Data;
+use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
-use crate::log::{Delivery, Log, NewRecord, within};
+use crate::log::{Delivery, Log, NewRecord, Supervisor, within};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
@@ -25,7 +25,7 @@ pub(crate) struct TopicJobs {
 }
 
 /// One of the queues of a worker, with its consumer group and its time limit.
-pub(crate) type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>);
+type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>);
 
 /// The fields of a `zmesh.JobStatus`, with the payload and the result encoded.
 type JobRow = (
@@ -54,7 +54,7 @@ impl TopicJobs {
     }
 
     /// The consumer group of its workers. That of a queue needs no name.
-    pub(crate) async fn workers(&self, name: Option<String>) -> Result<Group, Failure> {
+    async fn workers(&self, name: Option<String>) -> Result<Group, Failure> {
         let stopped = |_| Failure::new(ErrorCode::ShuttingDown, "the node is closed");
         let jobs = self.jobs.get().map_err(stopped)?.clone();
         match name {
@@ -66,6 +66,25 @@ impl TopicJobs {
 
 #[pymethods]
 impl TopicJobs {
+    /// Starts a worker for several queues, the first of which has the highest priority.
+    #[staticmethod]
+    fn worker(
+        log: &Log,
+        lanes: Vec<LaneRow>,
+        name: String,
+        concurrency: Unsigned<usize>,
+        supervisor: Option<&Supervisor>,
+    ) -> PyResult<Operation> {
+        let groups = async move {
+            let mut groups = Vec::new();
+            for (jobs, group, time_limit) in lanes {
+                groups.push((jobs.get().workers(group).await?, time_limit.map(|it| it.0)));
+            }
+            Ok(groups)
+        };
+        log.start_worker(groups, name, concurrency.0, supervisor)
+    }
+
     #[new]
     fn new(
         store: &Store,

@@ -3,10 +3,11 @@
 //! Every call gets a topic handle of its own, so a name always means the current topic.
 
 use std::future::Future;
-use std::time::UNIX_EPOCH;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::prelude::*;
-use zmesh::log::groups::{GroupError, GroupPolicy, Outcome};
+use zmesh::log::groups::{Group, GroupError, GroupPolicy, Outcome};
 use zmesh::log::subjects::SubjectFilter;
 use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
@@ -17,7 +18,6 @@ use crate::data::Unsigned;
 use crate::engine::Owned;
 use crate::error::Failure;
 use crate::feed::Feed;
-use crate::jobs::LaneRow;
 use crate::node::Node;
 use crate::operation::Operation;
 
@@ -33,7 +33,7 @@ use consumer::Consumer;
 pub(crate) use job::{Delivery, Job};
 use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
 pub(crate) use rows::{NewRecord, content};
-use supervisor::Supervisor;
+pub(crate) use supervisor::Supervisor;
 use worker::Worker;
 
 /// A node's client of the log.
@@ -45,6 +45,24 @@ pub(crate) struct Log {
 }
 
 impl Log {
+    /// Starts a worker for these consumer groups, each with its time limit.
+    pub(crate) fn start_worker(
+        &self,
+        groups: impl Future<Output = Result<Vec<(Group, Option<Duration>)>, Failure>> + Send + 'static,
+        name: String,
+        concurrency: usize,
+        supervisor: Option<&Supervisor>,
+    ) -> PyResult<Operation> {
+        let engine = self.node.engine();
+        let supervision = supervisor.map(|it| Arc::clone(&it.0));
+        self.node.start(|node| {
+            let node = node.clone();
+            async move {
+                Worker::start(engine, node, groups.await?, name, concurrency, supervision).await
+            }
+        })
+    }
+
     fn on_topic<F, T>(
         &self,
         topic: &str,
@@ -382,27 +400,6 @@ impl Log {
         let node = self.node.get()?.clone();
         self.on_topic(topic, None, |topic| {
             Consumer::join(engine, node, topic.group(group), name, prefetch.0)
-        })
-    }
-
-    fn worker(
-        &self,
-        lanes: Vec<LaneRow>,
-        name: String,
-        concurrency: Unsigned<usize>,
-        supervisor: Option<&Supervisor>,
-    ) -> PyResult<Operation> {
-        let engine = self.node.engine();
-        let supervision = supervisor.map(|it| std::sync::Arc::clone(&it.0));
-        self.node.start(|node| {
-            let node = node.clone();
-            async move {
-                let mut groups = Vec::new();
-                for (jobs, group, time_limit) in lanes {
-                    groups.push((jobs.get().workers(group).await?, time_limit.map(|it| it.0)));
-                }
-                Worker::start(engine, node, groups, name, concurrency.0, supervision).await
-            }
         })
     }
 

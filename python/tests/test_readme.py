@@ -33,11 +33,9 @@ def run(program: str, cluster: Cluster, **names: Any) -> str:
     return printed.getvalue()
 
 
-def test_quick_start_runs(cluster: Cluster, node: zmesh.Node) -> None:
+def test_quick_start_runs(cluster: Cluster) -> None:
     """The quick start runs unmodified, and has at most twenty lines."""
-    node.log.append("jobs", "of another test")
-    node.log.delete("jobs")
-    assert run(PROGRAMS[0], cluster) == "6\nb'green'\none\ntwo\n"
+    assert run(PROGRAMS[0], cluster) == "6\nb'green'\nhello, Ada\n"
     assert len([line for line in PROGRAMS[0].splitlines() if line.strip()]) <= 20
 
 

@@ -64,7 +64,13 @@ pub(crate) async fn restore(cluster: &Processes, dump: &Path) {
     let again = write_dump(cluster, dump.with_extension("again")).await;
     let content = |file: &Path| {
         let text = std::fs::read_to_string(file).unwrap();
-        let lines: Vec<String> = text.lines().map(str::to_owned).collect();
+        // A restored topic has one more ancestor than its source.
+        let comparable = |line| {
+            let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
+            without_ancestry(&mut line);
+            line
+        };
+        let lines = Vec::from_iter(text.lines().map(comparable));
         // The first and last lines are metadata.
         lines[1..lines.len() - 1].to_vec()
     };
@@ -77,4 +83,11 @@ async fn run(cluster: &Processes, command: &str, file: &Path) {
     let output = zmesh.output().await.unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command}: {:?}: {stderr}", output.status);
+}
+
+fn without_ancestry(value: &mut serde_json::Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.remove("ancestry");
+        fields.values_mut().for_each(without_ancestry);
+    }
 }

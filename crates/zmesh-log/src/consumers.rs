@@ -13,6 +13,7 @@
 
 mod attempts;
 mod cancellations;
+mod cancelling;
 mod changes;
 mod clock;
 mod compacted;

@@ -21,7 +21,7 @@ const STUCK_STATUS: i32 = 75;
 
 /// The connection to the supervisor.
 #[pyclass(frozen, module = "zmesh._native")]
-pub(super) struct Supervisor(pub(super) Arc<Supervision>);
+pub(crate) struct Supervisor(pub(super) Arc<Supervision>);
 
 pub(super) struct Supervision {
     orders: watch::Sender<SupervisorOrder>,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import weakref
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 from . import _deprecated, _native
 from ._failures import described, traceback_of
@@ -14,9 +14,6 @@ from ._records import Record
 from ._stream import Stream
 from ._time import Duration
 from .errors import Error
-
-if TYPE_CHECKING:
-    from ._node import Node
 
 
 @dataclass(frozen=True, init=False)
@@ -173,9 +170,9 @@ class Delivery:
         return self._native.id()
 
     @property
-    def node(self) -> Node:
-        """The node that has received it, with which a handler can enqueue further jobs or use the store."""
-        return cast("Node", self._log._node)
+    def node(self) -> Any:
+        """The :class:`Node` that has received it, with which a handler can enqueue jobs or use the store."""
+        return self._log._node
 
     @property
     def processed(self) -> bool:

@@ -344,13 +344,6 @@ class Log:
     ) -> Operation[None]: ...
     def delete_group(self, topic: str, group: str, timeout: Duration | None) -> Operation[None]: ...
     def join(self, topic: str, group: str, name: str, prefetch: int) -> Operation[Consumer]: ...
-    def worker(
-        self,
-        lanes: list[tuple[TopicJobs, str | None, Duration | None]],
-        name: str,
-        concurrency: int,
-        supervisor: Supervisor | None,
-    ) -> Operation[Worker]: ...
     def dead_records(
         self, topic: str, group: str, offset: int, limit: int, timeout: Duration | None
     ) -> Operation[list[tuple[int, int, _RecordRow | None, tuple[str, str, float] | None]]]: ...
@@ -371,6 +364,14 @@ class TopicJobs:
     def __new__(
         cls, store: Store, log: Log, topic: str, timeout: Duration | None, is_queue: bool
     ) -> TopicJobs: ...
+    @staticmethod
+    def worker(
+        log: Log,
+        lanes: list[tuple[TopicJobs, str | None, Duration | None]],
+        name: str,
+        concurrency: int,
+        supervisor: Supervisor | None,
+    ) -> Operation[Worker]: ...
     def enqueue(
         self, record: object, keep: Duration, once: _Once | None, after: Duration | None, at: float | None
     ) -> Operation[str]: ...

@@ -9,9 +9,9 @@ import os
 import re
 import secrets
 import socket
-from typing import TYPE_CHECKING, Callable
+from typing import Callable
 
-from . import txn
+from . import _native, txn
 from ._failures import stack_text
 from ._group import Delivery
 from ._interrupts import Interruptible
@@ -20,9 +20,6 @@ from ._lanes import Lane
 from ._log_base import LogBase
 from ._tracing import continued
 from .errors import Error, error_of
-
-if TYPE_CHECKING:
-    from . import _native
 
 _LOG = logging.getLogger("zmesh")
 _REPLACED_AFTER = 10.0
@@ -75,9 +72,9 @@ class Worker:
         try:
             self._jobs = [self._log._jobs(it.topic, is_queue=it.is_queue) for it in self._lanes]
             lanes = [(jobs, it.group, it.time_limit) for jobs, it in zip(self._jobs, self._lanes)]
-            native = await self._runtime.wait(
-                self._log._native.worker(lanes, self._place[2], self._concurrency, self._supervisor)
-            )
+            log, name = self._log._native, self._place[2]
+            started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor)
+            native = await self._runtime.wait(started)
         except BaseException:
             self._log._free_name(self._place)
             raise

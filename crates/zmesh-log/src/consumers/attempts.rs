@@ -9,10 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::Refusal;
-use super::group::{DeliveryHistory, GroupState};
 use super::offset_map::OffsetMap;
-use super::table::NoteStop;
 use crate::log::jobs::{FailedAttempt, StopReason};
 
 /// The memory for the failed attempts of one consumer group: some thousand tracebacks.
@@ -52,7 +49,7 @@ impl QueueNotes {
     }
 
     /// The notes after a move, which keeps only dead letters, and skips records on purpose.
-    pub(super) fn moved(&self, dead: &OffsetMap<DeliveryHistory>) -> Self {
+    pub(super) fn moved(&self, dead: &OffsetMap<impl Clone>) -> Self {
         let kept = self.attempts.iter().filter(|(offset, _)| dead.contains_key(offset));
         let attempts = kept.map(|(offset, it)| (*offset, Arc::clone(it))).collect();
         let mut moved = Self { attempts, ..Self::default() };
@@ -60,35 +57,8 @@ impl QueueNotes {
         moved
     }
 
-    fn remove(&mut self, offset: u64) {
+    pub(super) fn remove(&mut self, offset: u64) {
         self.bytes -= self.attempts.remove(&offset).map_or(0, |it| memory_of(&it));
-    }
-}
-
-impl GroupState {
-    pub(super) fn forget_attempt(&mut self, offset: u64) {
-        self.notes.iter_mut().for_each(|notes| notes.remove(offset));
-    }
-
-    /// The last failure of a record, as far as it is remembered.
-    pub(super) fn attempt(&self, offset: u64) -> Option<FailedAttempt> {
-        let noted = self.notes.as_ref().and_then(|notes| notes.attempts.get(&offset));
-        noted.map(|it| (**it).clone()).or_else(|| {
-            let failure = (**self.failures.get(&offset)?).clone();
-            Some(FailedAttempt { failure, traceback: String::new() })
-        })
-    }
-
-    pub(super) fn note_stop(&mut self, note: &NoteStop) -> Result<(), Refusal> {
-        self.keep_alive(note.member)?;
-        let stops = &mut self.notes.get_or_insert_default().stops;
-        let stop = (note.member, note.reason);
-        if note.is_stopped {
-            stops.insert(stop)
-        } else {
-            stops.remove(&stop)
-        };
-        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::failure::{JobFailure, OldestJobs, RecordState};
 use super::group::GroupState;
 use super::order::KeyOrder;
+use super::table::NoteStop;
 use super::{BATCH_MAX, Bounds, Groups, Refusal};
 use crate::log::jobs::FailedAttempt;
 
@@ -14,6 +15,31 @@ impl GroupState {
     /// The time in milliseconds since the Unix epoch, if the consumer group takes notes.
     pub(super) fn wall(&self) -> Option<u64> {
         Some(self.clock.as_ref()?.now.saturating_sub(self.ahead?))
+    }
+
+    pub(super) fn forget_attempt(&mut self, offset: u64) {
+        self.notes.iter_mut().for_each(|notes| notes.remove(offset));
+    }
+
+    /// The last failure of a record, as far as it is remembered.
+    pub(super) fn attempt(&self, offset: u64) -> Option<FailedAttempt> {
+        let noted = self.notes.as_ref().and_then(|notes| notes.attempts.get(&offset));
+        noted.map(|it| (**it).clone()).or_else(|| {
+            let failure = (**self.failures.get(&offset)?).clone();
+            Some(FailedAttempt { failure, traceback: String::new() })
+        })
+    }
+
+    pub(super) fn note_stop(&mut self, note: &NoteStop) -> Result<(), Refusal> {
+        self.keep_alive(note.member)?;
+        let stops = &mut self.notes.get_or_insert_default().stops;
+        let stop = (note.member, note.reason);
+        if note.is_stopped {
+            stops.insert(stop)
+        } else {
+            stops.remove(&stop)
+        };
+        Ok(())
     }
 
     /// Notes the failure of a consumer's attempt.

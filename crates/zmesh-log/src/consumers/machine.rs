@@ -22,12 +22,11 @@ use super::table::{
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
     GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
-    Verdict, snapshot,
+    Verdict,
 };
 use crate::codec::{Encoding, Row};
 use crate::log::ancestry::TopicAncestor;
 use crate::log::batch::Batch;
-use crate::replica::InvalidSnapshot;
 use crate::subjects::IndexRows;
 
 /// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
@@ -382,23 +381,6 @@ impl Groups {
 
     fn alarms_of(&self, name: &str) -> Vec<GroupAlarm> {
         self.groups.get(name).map_or_else(Vec::new, |group| alarms_of(name, group))
-    }
-
-    /// Encodes all consumer groups. Equal states produce equal bytes.
-    pub fn encode(&self) -> Bytes {
-        let groups = &self.groups;
-        let marked = snapshot::encode_all(groups, &[self.paused(), self.deleted.clone()]);
-        let selected = snapshot::with_selections(groups, snapshot::with_notes(groups, marked));
-        snapshot::with_queues(self, selected)
-    }
-
-    /// Decodes the output of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        snapshot::decode_queued(bytes)
     }
 
     #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]

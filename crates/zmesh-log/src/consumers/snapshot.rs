@@ -66,6 +66,25 @@ const QUEUED_VERSION: u8 = 6;
 /// The names of the paused consumer groups, and of the deleted ones.
 type MarkedNames = [Vec<String>; 2];
 
+impl Groups {
+    /// Encodes all consumer groups. Equal states produce equal bytes.
+    pub fn encode(&self) -> Bytes {
+        let groups = &self.groups;
+        let marked = encode_all(groups, &[self.paused(), self.deleted.clone()]);
+        let selected = with_selections(groups, with_notes(groups, marked));
+        with_queues(self, selected)
+    }
+
+    /// Decodes the output of [`encode`](Self::encode).
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
+        decode_queued(bytes)
+    }
+}
+
 /// Puts the state of feature level 7 before the rest of a snapshot.
 pub(super) fn with_queues(all: &Groups, rest: Bytes) -> Bytes {
     let Groups { groups, cancellations, ancestors, .. } = all;

@@ -2,8 +2,6 @@
 
 mod print;
 
-pub(super) use print::stop_remarks;
-
 use std::io::{self, Read};
 use std::time::SystemTime;
 

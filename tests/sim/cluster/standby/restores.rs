@@ -76,6 +76,7 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
     let view = topic.view().await?;
     let mut parts = Parts::new();
     let mut from = view.first;
+    let mut offsets = Vec::new();
     let mut add =
         |part: &str, it: &dyn std::fmt::Debug| parts.insert(part.to_owned(), format!("{it:?}"));
     loop {
@@ -85,6 +86,7 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
         }
         for (stored, headers) in page.records.iter().zip(headers) {
             add(&format!("record {}", stored.offset), &(&stored.record, stored.timestamp, headers));
+            offsets.push(stored.offset);
             from = stored.offset + 1;
         }
     }
@@ -99,7 +101,9 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
         let name = format!("group {}", status.name);
         let dead = group.dead_records(0, 1_000).await?.into_iter().filter(|it| it.stored.is_some());
         let dead = Vec::from_iter(dead.map(|it| (it.offset, it.tries, it.failure)));
-        add(&name, &(status.options, group.policy_status().await?.policy, status.floor, dead));
+        // A floor within a gap of compaction means the same as one at the gap's end.
+        let floor = offsets.iter().find(|offset| **offset >= status.floor);
+        add(&name, &(status.options, group.policy_status().await?.policy, floor, dead));
     }
     Ok(parts)
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use zmesh::jobs::{JobState, JobStatus, QueueSummary, payload_to_json};
 
-use crate::cli::commands::data::log::print::time;
+use crate::cli::commands::data::log::print::{stop_remarks, time};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal::{escaped, one_line};
 use crate::cli::output::{Output, TableRow};
@@ -17,13 +17,6 @@ pub(super) fn queues(queues: Vec<QueueSummary>, out: Output) -> Result<(), Failu
     out.table_or_json(&rows)?;
     let mut remarks = rows.iter().filter(|_| !out.is_json()).flat_map(|it| stop_remarks(&it.0));
     remarks.try_for_each(|remark| out.text(&remark))
-}
-
-/// A warning for each cause that keeps a queue from working.
-pub(in crate::cli::commands::data) fn stop_remarks(
-    queue: &QueueSummary,
-) -> impl Iterator<Item = String> {
-    queue.stops.iter().map(|stop| format!("warning: queue {} has stopped: {stop}", queue.queue))
 }
 
 pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use zmesh::Headers;
+use zmesh::jobs::QueueSummary;
 use zmesh::log::{Bookmark, Record, Stored};
 
 use crate::cli::output::Output;
@@ -52,4 +53,11 @@ pub(super) fn fields(record: &Record, headers: &Headers) -> Vec<String> {
     let key = record.key.iter().map(|key| format!("key     {}", one_line(key)));
     let headers = headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
     key.chain(headers).chain([format!("value   {}", one_line(&record.value))]).collect()
+}
+
+/// A warning for each cause that keeps a queue from working.
+pub(in crate::cli::commands::data) fn stop_remarks(
+    queue: &QueueSummary,
+) -> impl Iterator<Item = String> {
+    queue.stops.iter().map(|stop| format!("warning: queue {} has stopped: {stop}", queue.queue))
 }

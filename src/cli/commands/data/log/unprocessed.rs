@@ -11,7 +11,7 @@ use zmesh::log::{Error, Log, PAGE_ROWS_MAX, QueueOptions, Topic, TopicView};
 use zmesh::mirror::{Report, State, What};
 
 use super::LogSession;
-use crate::cli::commands::data::job::stop_remarks;
+use super::print::stop_remarks;
 use crate::cli::commands::data::kv::review;
 use crate::cli::output::failure::Failure;
 

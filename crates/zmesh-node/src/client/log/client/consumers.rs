@@ -7,6 +7,7 @@ mod consumer;
 pub(in crate::client::log) mod dead_letters;
 pub(in crate::client::log) mod delivery;
 pub(in crate::client::log) mod error;
+mod failure_text;
 mod fetching;
 pub(in crate::client::log) mod group;
 pub(in crate::client::log) mod member;

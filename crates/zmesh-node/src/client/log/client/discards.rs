@@ -8,6 +8,7 @@ use zmesh_base::feature::Feature;
 
 use super::Topic;
 use super::consumers::group::encode;
+use super::discarding::Discarding;
 use crate::codec::Row;
 use crate::log::consumers::table::{DeleteGroup, MoveGroup};
 use crate::log::groups::GroupError;
@@ -16,24 +17,7 @@ use crate::log::normalized::Normalized;
 use crate::log::table::{
     ChangeGroups, ConfigureQueue, ConfigureTopic, CountDiscards, DeleteTopic, TrimTopic,
 };
-use crate::log::{Error, QueueOptions, Start, TopicOptions, request};
-
-/// A command that can discard unprocessed jobs.
-#[derive(Clone, Debug)]
-pub enum Discarding {
-    /// [`Topic::configure`].
-    Configure(TopicOptions),
-    /// [`Topic::configure_queue`].
-    ConfigureQueue(QueueOptions),
-    /// [`Topic::delete`].
-    Delete,
-    /// The deletion of this consumer group.
-    DeleteGroup(String),
-    /// A move of this consumer group.
-    MoveGroup(String, Start),
-    /// [`Topic::trim`].
-    Trim(u64),
-}
+use crate::log::{Error, TopicOptions, request};
 
 /// Returns a handle that does not warn, for a caller that reports discarded jobs itself.
 pub fn discarding(mut topic: Topic) -> Topic {

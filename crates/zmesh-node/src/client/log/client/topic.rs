@@ -11,7 +11,7 @@ use zmesh_base::feature::Feature;
 use super::Log;
 use super::appended::{Accepted, Appended};
 use super::batch::{BatchAppender, Batcher};
-use super::discards::Discarding;
+use super::discarding::Discarding;
 use super::known_topic::KnownTopic;
 use crate::codec::Row;
 use crate::error::{Effect, ErrorCode};

@@ -18,13 +18,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::claim::{Claim, Claimed};
 use super::error::{GroupError, node_stopped};
+use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group};
 use crate::error::Effect;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::failure::shortened;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
-use crate::log::jobs::shortened_traceback;
 use crate::log::{Record, Stored};
 use crate::node::Counted;
 use crate::protocol::headers::Headers;
@@ -79,13 +78,6 @@ pub(crate) struct DeliveryTicket {
     error: FailureText,
 }
 
-/// Why an attempt has failed. Either part may be empty.
-#[derive(Clone, Debug, Default)]
-pub(super) struct FailureText {
-    pub(super) error: String,
-    pub(super) traceback: String,
-}
-
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
 /// deliveries is bounded and each has at most one settlement queued.
 pub(crate) type Settler = mpsc::UnboundedSender<SettleRequest>;
@@ -107,13 +99,6 @@ pub(crate) enum Confirmation {
     /// The verdict needs no response, or could not be queued.
     Known(Option<GroupError>),
     Pending(oneshot::Receiver<Result<(), GroupError>>),
-}
-
-impl FailureText {
-    pub(super) fn new(error: &str, traceback: &str) -> Self {
-        let traceback = shortened_traceback(traceback).to_owned();
-        Self { error: shortened(error).to_owned(), traceback }
-    }
 }
 
 impl Future for Confirmation {

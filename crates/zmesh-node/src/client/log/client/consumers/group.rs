@@ -7,8 +7,8 @@ use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
-use super::delivery::FailureText;
 use super::error::GroupError;
+use super::failure_text::FailureText;
 use crate::codec::{Encoding, Malformed, Row};
 use crate::id::NodeId;
 use crate::log::consumers::failure::FailedDelivery;

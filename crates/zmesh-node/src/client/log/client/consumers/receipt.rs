@@ -12,8 +12,9 @@ use zmesh_base::erased;
 
 use super::claim::{Claim, Claimed};
 use super::consumer::join;
-use super::delivery::{Delivery, FailureText};
+use super::delivery::Delivery;
 use super::error::GroupError;
+use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group, decode};
 use crate::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};

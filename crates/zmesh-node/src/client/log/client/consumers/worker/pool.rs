@@ -22,8 +22,9 @@ use tokio::time::{Interval, MissedTickBehavior};
 use zmesh_base::watch;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};
-use crate::log::client::consumers::delivery::{Confirmation, Delivery, FailureText};
+use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
+use crate::log::client::consumers::failure_text::FailureText;
 use crate::log::client::consumers::group::{DeliveryReport, Group};
 use crate::log::client::consumers::member::Member;
 use crate::log::consumers::{BATCH_MAX, Outcome, Verdict};
