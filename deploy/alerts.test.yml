@@ -78,7 +78,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh, instance: a, service: kv}
             exp_annotations:
               summary: "The disk of a is full: writes are refused"
-              next: "Free disk space on that node, or delete unused topics and keys."
+              next: "Enlarge the disk, or free the space of other programs. zmesh status lists the topics that grow."
       - {eval_time: 5m, alertname: ZmeshDamaged, exp_alerts: []}
   - interval: 1m
     input_series:
@@ -146,7 +146,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh}
             exp_annotations:
               summary: "The store is full: writes that need space are refused"
-              next: "Delete keys, or raise the limit: zmesh kv limits."
+              next: "Raise the limit: zmesh kv limits."
       - {eval_time: 4m, alertname: ZmeshStoreFillsUp, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshStoreFillsUp
@@ -154,7 +154,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
               summary: "The store has used more than 90% of its limit"
-              next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits."
+              next: "Raise the limit: zmesh kv limits."
       - {eval_time: 4m, alertname: ZmeshEvictions, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshEvictions
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
               summary: "The store evicts keys before they expire"
-              next: "Delete keys, or raise the limit: zmesh kv limits."
+              next: "Raise the limit: zmesh kv limits."
       - {eval_time: 4m, alertname: ZmeshManyLeases, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshManyLeases
@@ -206,7 +206,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, instance: a}
             exp_annotations:
               summary: "Topics have used more than 80% of their space on a"
-              next: "Find the topics that grow with zmesh status, then give them a retention limit."
+              next: "Enlarge the disk, or find the topics that grow with zmesh status. A queue keeps only unprocessed records."
       - {eval_time: 4m, alertname: ZmeshStateFillsUp, exp_alerts: []}
       - eval_time: 8m
         alertname: ZmeshStateFillsUp
@@ -214,7 +214,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, instance: a}
             exp_annotations:
               summary: "The state outside the store has used more than 80% of its memory on a"
-              next: "Find the largest part with zmesh status, then shrink it or raise --memory-max."
+              next: "Raise --memory-max, and find the largest part with zmesh status."
   - interval: 1m
     input_series:
       - {series: 'zmesh_group_skipped_records_total{job="zmesh", topic="jobs", group="g"}', values: '3x4 9x5'}
@@ -226,7 +226,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh, topic: jobs, group: g}
             exp_annotations:
               summary: "Consumer group g has lost unprocessed records of jobs"
-              next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."
+              next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full."
   - interval: 1m
     input_series:
       - {series: 'zmesh_node_info{job="zmesh", instance="b:7780", node="b"}', values: '1x10'}
@@ -317,7 +317,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, topic: mails, group: g}
             exp_annotations:
               summary: "Jobs of mails wait without a consumer"
-              next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."
+              next: "Start a worker. A consumer group that should wait can be paused: zmesh log groups."
   - interval: 1m
     input_series:
       - {series: 'zmesh_queue_stopped{job="zmesh", topic="mails", reason="stuck"}', values: '_x2 1x4'}

@@ -55,48 +55,48 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full: writes are refused"
-          next: "Free disk space on that node, or delete unused topics and keys."
+          next: "Enlarge the disk, or free the space of other programs. zmesh status lists the topics that grow."
       - alert: ZmeshDiskFillsUp
         expr: predict_linear(zmesh_disk_free_bytes[6h], 24 * 3600) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          next: "Set retention limits on topics (zmesh log topics), or enlarge the disk."
+          next: "Enlarge the disk, or find the topics that grow: zmesh log topics."
       - alert: ZmeshTopicsFillDisk
         expr: zmesh_disk_topic_bytes > 4 * zmesh_disk_spare_bytes
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Topics have used more than 80% of their space on {{ $labels.instance }}"
-          next: "Find the topics that grow with zmesh status, then give them a retention limit."
+          next: "Enlarge the disk, or find the topics that grow with zmesh status. A queue keeps only unprocessed records."
       - alert: ZmeshStateFillsUp
         expr: zmesh_state_other_bytes > 0.8 * zmesh_state_other_limit_bytes
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The state outside the store has used more than 80% of its memory on {{ $labels.instance }}"
-          next: "Find the largest part with zmesh status, then shrink it or raise --memory-max."
+          next: "Raise --memory-max, and find the largest part with zmesh status."
       - alert: ZmeshStoreFull
         expr: max by (job) (zmesh_store_full) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The store is full: writes that need space are refused"
-          next: "Delete keys, or raise the limit: zmesh kv limits."
+          next: "Raise the limit: zmesh kv limits."
       - alert: ZmeshStoreFillsUp
         expr: max by (job) (zmesh_store_bytes / zmesh_store_limit_bytes) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The store has used more than 90% of its limit"
-          next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits."
+          next: "Raise the limit: zmesh kv limits."
       - alert: ZmeshEvictions
         expr: max by (job) (increase(zmesh_store_evicted_keys_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "The store evicts keys before they expire"
-          next: "Delete keys, or raise the limit: zmesh kv limits."
+          next: "Raise the limit: zmesh kv limits."
       - alert: ZmeshRedisLimit
         expr: max by (job) (increase(zmesh_redis_limited_total[15m])) > 2.5
         labels: {severity: critical}
@@ -170,7 +170,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Jobs of {{ $labels.topic }} wait without a consumer"
-          next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."
+          next: "Start a worker. A consumer group that should wait can be paused: zmesh log groups."
       - alert: ZmeshQueueStopped
         expr: zmesh_queue_stopped == 1
         for: 1m
@@ -189,7 +189,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}"
-          next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."
+          next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full."
       - alert: ZmeshLinkMissing
         expr: zmesh_member_linked == 0 and on (job, member) label_replace(zmesh_node_info, "member", "$1", "node", "(.+)")
         for: 1m

@@ -127,8 +127,8 @@ impl Server {
         &self.config
     }
 
-    /// Returns the address of each configured port, by its name: `http`, `nats`, `redis`, `tcp_kv`,
-    /// `tcp_log` or `zmq`.
+    /// Returns the address of each configured port, by its name: `http`, `nats`, `nats_websocket`,
+    /// `redis`, `tcp_kv`, `tcp_log` or `zmq`.
     pub fn ports(&self) -> BTreeMap<&'static str, SocketAddr> {
         self.ports.addresses()
     }

@@ -67,7 +67,9 @@ impl Ports {
 
     /// Returns the listen address of each port.
     pub(super) fn addresses(&self) -> BTreeMap<&'static str, SocketAddr> {
-        self.0.iter().map(|(name, port)| (*name, port.address())).collect()
+        let websocket = self.0.get("nats").and_then(Listening::second_address);
+        let first = self.0.iter().map(|(name, port)| (*name, port.address()));
+        first.chain(websocket.map(|address| ("nats_websocket", address))).collect()
     }
 
     /// Finishes in-flight requests and stops.
@@ -133,6 +135,7 @@ fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> St
     exposure.requires_token = settings.require_tokens();
     exposure.public_url.clone_from(&settings.http_public_url);
     exposure.origins = settings.http_origins.clone().unwrap_or_default();
+    exposure.has_open_nats_monitoring = settings.nats_open_monitoring.unwrap_or(false);
     let gateway = Gateway::start_with(node, host, options, exposure).map_err(|error| {
         let is_bind = matches!(error, GatewayError::Bind { .. });
         not_started(error, is_bind.then_some("--http"))
@@ -192,7 +195,12 @@ mod tcp {
         }
         options.ping_interval =
             settings.nats_ping_interval.map_or(options.ping_interval, |it| it.0);
-        start("--nats", settings.nats.as_deref(), |at| Server::nats_with(node, host, at, options))
+        options.websocket = settings.nats_websocket.as_deref().map(parse).transpose()?;
+        options.websocket_advertise = settings.nats_websocket_advertise;
+        options.origins = settings.nats_origins.unwrap_or_default();
+        let flags =
+            if options.websocket.is_some() { "--nats or --nats-websocket" } else { "--nats" };
+        start(flags, settings.nats.as_deref(), |at| Server::nats_with(node, host, at, options))
     }
 
     pub(super) fn redis(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
@@ -224,13 +232,15 @@ mod tcp {
         serve: impl FnOnce(&Address) -> Result<Server, ServerError>,
     ) -> Started {
         let Some(address) = address else { return Ok(None) };
-        let address = format!("tcp://{address}").parse::<Address>();
-        let address = address.map_err(|error| Error::new(ErrorKind::Settings, error))?;
-        let server = serve(&address).map_err(|error| {
+        let server = serve(&parse(address)?).map_err(|error| {
             let is_bind = matches!(error, ServerError::Bind { .. });
             not_started(error, is_bind.then_some(flag))
         })?;
         Ok(Some(server.into_listening()))
+    }
+
+    fn parse(address: &str) -> Result<Address, Error> {
+        format!("tcp://{address}").parse().map_err(|error| Error::new(ErrorKind::Settings, error))
     }
 }
 
@@ -242,6 +252,10 @@ enum Listening {}
 #[cfg(not(any(feature = "http", feature = "tcp")))]
 impl Listening {
     fn address(&self) -> SocketAddr {
+        match *self {}
+    }
+
+    fn second_address(&self) -> Option<SocketAddr> {
         match *self {}
     }
 

@@ -30,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
     &["client", "replica"],
     &["kv", "log", "publish", "restriction"],
     &["access"],
-    &["cuts", "join", "redis_clients", "status", "relay"],
+    &["cuts", "join", "nats_streams", "redis_clients", "status", "relay"],
     &["scheduler"],
     &["host", "start"],
     &["feed_repair", "policy_copy", "subjects"],

@@ -23,6 +23,7 @@ mod difference;
 mod exchange;
 mod filtered;
 mod group;
+mod health;
 mod history;
 mod job_notes;
 mod job_states;

@@ -13,9 +13,11 @@ pub use crate::cut_clients::{CutSource, cut_clients};
 pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::{Delivery, Group, GroupError, Job};
+use crate::log::health::TopicHealth;
 pub use crate::log::typed::split as split_job_payload;
 pub use crate::log::{Discarding, JobHandler, WorkerLane, discarded_by, discarding, start_worker};
 pub use crate::mirror::MirrorRequest;
+pub use crate::nats_streams::NatsStreamsRequest;
 use crate::node::Builder;
 pub use crate::node::credentials::read_token_file;
 pub use crate::publish::turns::Turns;
@@ -33,6 +35,21 @@ pub use crate::status::replicas::redis_limited;
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
+}
+
+/// The replica that claims leadership of the client's Raft group, if exactly one does.
+pub fn claimed_leader(client: &crate::replica::Client) -> Option<zmesh_base::id::NodeId> {
+    client.claimed_leader()
+}
+
+/// The log's verdicts on the consumer groups of a topic.
+///
+/// # Errors
+///
+/// The log is unreachable, or below feature level 7.
+#[erased]
+pub async fn health_of(topic: &crate::log::Topic) -> Result<TopicHealth, crate::log::Error> {
+    topic.health().await
 }
 
 /// Whether no rule of the policy applies to the node itself.

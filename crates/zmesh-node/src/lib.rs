@@ -11,6 +11,7 @@ pub mod access;
 mod client;
 pub mod join;
 mod mesh;
+mod nats_streams;
 mod pending;
 pub mod publish;
 mod redis_clients;

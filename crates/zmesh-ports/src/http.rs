@@ -81,6 +81,8 @@ pub struct Exposure {
     /// The origins whose pages may call the gateway (CORS), such as `https://app.example`. If
     /// clients need a token, `*` allows any.
     pub origins: Vec<String>,
+    /// Whether `/varz` and `/jsz` serve clients without a token, as the identity `anonymous-http`.
+    pub has_open_nats_monitoring: bool,
 }
 
 /// A running HTTP gateway. Dropping it stops the gateway.
@@ -143,10 +145,11 @@ impl Gateway {
         exposure: Exposure,
     ) -> Result<Self, GatewayError> {
         let Options { address, token_file, tls, data_dir, build } = options;
-        let Exposure { requires_token, public_url, origins } = exposure;
+        let Exposure { requires_token, public_url, origins, has_open_nats_monitoring } = exposure;
         let security = Security { token_file, requires_token, tls, client_ca: None };
         let site = PublicSite::new(public_url.as_deref(), &origins, security.needs_token());
-        let site = site.map_err(GatewayError::Exposure)?;
+        let mut site = site.map_err(GatewayError::Exposure)?;
+        site.has_open_monitoring = has_open_nats_monitoring;
         let mesh = Mesh::new(node, host, build, data_dir);
         let tcp = Arc::clone(&mesh.tcp);
         let connections = Arc::clone(&mesh.connections);

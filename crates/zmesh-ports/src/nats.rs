@@ -5,6 +5,7 @@
 //! port's clients directly, by its [`subscriptions`] and into their [`outboxes`]. The
 //! [`router`] exchanges messages with the rest of the mesh, and [`calls`] connects NATS requests
 //! with calls in both directions. [`jetstream`] maps streams and consumers to the log.
+//! Browsers reach the same sessions through a [`websocket`].
 
 mod calls;
 mod decoder;
@@ -15,6 +16,7 @@ mod hub;
 mod inboxes;
 mod info;
 mod jetstream;
+mod monitoring;
 mod options;
 mod outboxes;
 mod permit;
@@ -26,7 +28,8 @@ mod shared;
 mod subscriptions;
 mod trie;
 mod unanswered;
+mod websocket;
 
 pub use fuzz::fuzz;
 pub use options::{Options, TlsMode};
-pub(crate) use port::Nats;
+pub(crate) use port::{Nats, NatsSetup};

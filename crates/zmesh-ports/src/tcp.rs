@@ -19,10 +19,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::host::Host;
-use crate::nats::Nats;
+use crate::nats::{Nats, NatsSetup};
 use crate::node::Node;
 use crate::port::Port;
-use crate::port::listen::{ListenError, Listening, host_and_port};
+use crate::port::listen::{ListenError, Listening, bind, host_and_port};
+use crate::port::origins::AllowedOrigins;
 use crate::publish::Bridge;
 use crate::redis::Redis;
 use crate::simple::connection::Simple;
@@ -228,11 +229,19 @@ impl Server {
         options: NatsOptions,
     ) -> Result<Self, ServerError> {
         let security = options.security();
-        let (_, log) = Host::clients(host, node);
+        let origins = AllowedOrigins::new(&options.origins, security.needs_token());
+        let origins = origins.map_err(|reason| ServerError::Start(io::Error::other(reason)))?;
+        let websocket = options.websocket.as_ref().map(|address| {
+            bind(address)
+                .map_err(|source| ServerError::Bind { address: host_and_port(address), source })
+        });
+        let websocket = websocket.transpose()?;
+        let websocket_address = websocket.as_ref().and_then(|it| it.local_addr().ok());
         let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
         let bridge = bridge.map_err(ServerError::Start)?;
-        let port = |bound, caller| Nats::new(node, bridge, log, options, bound, caller);
-        Self::new(Listening::start_with(port, node, address, &security), address)
+        let setup = NatsSetup { node, host, bridge, options, origins, websocket_address };
+        let port = |bound, caller| Nats::new(setup, bound, caller);
+        Self::new(Listening::start_with(port, node, address, websocket, &security), address)
     }
 
     fn start(
@@ -267,6 +276,11 @@ impl Server {
     /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.0.address()
+    }
+
+    /// Returns the address on which a NATS server accepts WebSocket connections, if it does.
+    pub fn websocket_address(&self) -> Option<SocketAddr> {
+        self.0.second_address()
     }
 
     /// Returns the server's counters.

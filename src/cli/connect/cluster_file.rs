@@ -24,6 +24,9 @@ pub(crate) struct ClusterFile {
     /// Name of the mesh.
     pub(crate) cluster: String,
     pub(crate) nodes: Vec<LocalNode>,
+    /// The origins whose web pages may connect to the NATS ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) origins: Vec<String>,
 }
 
 impl ClusterFile {

@@ -24,6 +24,7 @@ impl Resolver {
                 ("gateway.without_tls", given.without_tls()),
                 ("ports.http_public_url", ports.http_public_url.is_some()),
                 ("ports.http_origins", ports.http_origins.is_some()),
+                ("ports.nats_open_monitoring", ports.nats_open_monitoring == Some(true)),
             ] {
                 if is_set {
                     let reason = "requires an HTTP address: set gateway.http (--http)";

@@ -8,6 +8,7 @@ use crate::Address;
 use crate::config::{NodeConfig, PortsSettings, Size};
 
 const PORT: u16 = 4222;
+const WEBSOCKET_PORT: u16 = 4280;
 /// The default of `nats-server`.
 const PAYLOAD_MAX: Size = Size(1 << 20);
 
@@ -20,27 +21,39 @@ impl Resolver {
         limit: Size,
     ) -> Result<()> {
         self.nats_requirements(given)?;
-        let needs_token = given.nats_token_file.is_some() || given.require_tokens();
-        let Some(text) = &mut given.nats else { return Ok(()) };
-        let address = self.nats_address("ports.nats", text)?;
-        if let Some(risk) = exposure(&address, node).filter(|_| !needs_token) {
-            let reason = format!(
-                "{risk}: set ports.nats_token_file (--nats-token-file) or {REQUIRE_TOKENS}"
-            );
-            return Err(self.origins.refuse("ports.nats", reason));
+        if given.nats.is_none() {
+            return Ok(());
         }
+        let needs_token = given.nats_token_file.is_some() || given.require_tokens();
         let is_optional =
             given.nats_tls.as_ref().is_some_and(|it| it.eq_ignore_ascii_case("optional"));
+        for (key, text, port) in [
+            ("ports.nats", &mut given.nats, PORT),
+            ("ports.nats_websocket", &mut given.nats_websocket, WEBSOCKET_PORT),
+        ] {
+            let Some(text) = text else { continue };
+            let address = self.nats_address(key, text, port)?;
+            if let Some(risk) = exposure(&address, node).filter(|_| !needs_token) {
+                return Err(self.origins.refuse(key, with_remedy(&risk)));
+            }
+            if !address.is_local() && (given.nats_cert.is_none() || is_optional) {
+                self.warnings
+                    .push(format!("tokens and data may be sent to {text} unencrypted ({key})"));
+            }
+        }
         if is_optional && given.nats_client_ca.is_some() {
             let reason = "a client without TLS would need no certificate (ports.nats_client_ca)";
             return Err(self.origins.refuse("ports.nats_tls", reason.to_owned()));
         }
-        if !address.is_local() && (given.nats_cert.is_none() || is_optional) {
-            self.warnings
-                .push(format!("tokens and data may be sent to {text} unencrypted (ports.nats)"));
+        if !needs_token && given.nats_origins.iter().flatten().any(|origin| origin == "*") {
+            let risk = "* admits every web page, so clients must present a token";
+            return Err(self.origins.refuse("ports.nats_origins", with_remedy(risk)));
         }
         if let Some(text) = &mut given.nats_advertise {
-            self.nats_address("ports.nats_advertise", text)?;
+            self.nats_address("ports.nats_advertise", text, PORT)?;
+        }
+        if let Some(text) = &mut given.nats_websocket_advertise {
+            self.nats_address("ports.nats_websocket_advertise", text, WEBSOCKET_PORT)?;
         }
         let size = *given.nats_payload_max.get_or_insert_with(|| PAYLOAD_MAX.min(limit));
         if size > limit {
@@ -55,7 +68,13 @@ impl Resolver {
         let nats = ("ports.nats", "--nats", given.nats.is_some());
         let cert = ("ports.nats_cert", "--nats-cert", given.nats_cert.is_some());
         let key = ("ports.nats_key", "--nats-key", given.nats_key.is_some());
+        let websocket =
+            ("ports.nats_websocket", "--nats-websocket", given.nats_websocket.is_some());
         self.require(&[
+            (websocket.0, websocket.2, nats),
+            ("ports.nats_websocket_advertise", given.nats_websocket_advertise.is_some(), websocket),
+            ("ports.nats_origins", given.nats_origins.is_some(), websocket),
+            ("ports.nats_open_monitoring", given.nats_open_monitoring == Some(true), nats),
             ("ports.nats_token_file", given.nats_token_file.is_some(), nats),
             ("ports.nats_advertise", given.nats_advertise.is_some(), nats),
             ("ports.nats_payload_max", given.nats_payload_max.is_some(), nats),
@@ -69,12 +88,19 @@ impl Resolver {
     }
 
     /// Parses an address, and rewrites `text` as `host:port`.
-    fn nats_address(&self, key: &'static str, text: &mut String) -> Result<Address> {
-        let Some(address) = address(text.trim().trim_start_matches("nats://"), PORT) else {
-            let reason = format!("{text:?} is not a valid address (example: 127.0.0.1:{PORT})");
+    fn nats_address(&self, key: &'static str, text: &mut String, port: u16) -> Result<Address> {
+        let bare = ["nats://", "ws://", "wss://"]
+            .iter()
+            .fold(text.trim(), |it, scheme| it.trim_start_matches(scheme));
+        let Some(address) = address(bare, port) else {
+            let reason = format!("{text:?} is not a valid address (example: 127.0.0.1:{port})");
             return Err(self.origins.refuse(key, reason));
         };
         *text = address.to_string().trim_start_matches("tcp://").to_owned();
         Ok(address)
     }
+}
+
+fn with_remedy(risk: &str) -> String {
+    format!("{risk}: set ports.nats_token_file (--nats-token-file) or {REQUIRE_TOKENS}")
 }

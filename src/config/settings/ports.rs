@@ -80,6 +80,35 @@ settings! {
         #[arg(long, env = "ZMESH_NATS_PING_INTERVAL", value_name = "DURATION")]
         nats_ping_interval: Period, where interval;
 
+        /// Address on which the NATS port also accepts WebSocket connections, such as
+        /// 127.0.0.1:4280 [default: none; the port defaults to 4280].
+        ///
+        /// It has the tokens, the certificate and the limits of --nats.
+        #[arg(long, env = "ZMESH_NATS_WEBSOCKET", value_name = "ADDRESS")]
+        #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1")]
+        nats_websocket: String;
+
+        /// Address at which WebSocket clients of other nodes may reconnect to this one
+        /// [default: the address of --nats-websocket].
+        #[arg(long, env = "ZMESH_NATS_WEBSOCKET_ADVERTISE", value_name = "ADDRESS")]
+        nats_websocket_advertise: String;
+
+        /// Origin whose web pages may connect over WebSocket, such as `https://app.example`; may
+        /// be repeated [default: none].
+        ///
+        /// If clients need a token, * allows any origin.
+        #[arg(long = "nats-origin", env = "ZMESH_NATS_ORIGINS", value_name = "ORIGIN")]
+        #[arg(value_delimiter = ',')]
+        nats_origins: Vec<String>, where |all: &Vec<String>| origins(all);
+
+        /// Serve /varz and /jsz of the HTTP gateway without a token, for KEDA and the NATS exporter
+        /// [default: false].
+        ///
+        /// Under a policy, they show what the identity anonymous-http may see.
+        #[arg(long, env = "ZMESH_NATS_OPEN_MONITORING", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        nats_open_monitoring: bool;
+
         /// PEM file with the TLS certificate chain for Redis clients [default: no TLS].
         #[arg(long, env = "ZMESH_REDIS_CERT", value_name = "FILE")]
         redis_cert: PathBuf;

@@ -272,11 +272,6 @@ impl QueueSummary {
         Self { queue, ..Self::default() }
     }
 
-    /// Whether no job needs a worker now or for a retry, although cancelled ones may be left.
-    pub const fn is_idle(&self) -> bool {
-        self.waiting + self.running + self.retrying == 0
-    }
-
     /// The JSON form used by `zmesh job list --json` and the HTTP API. Each stop has its `message`.
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!(self);

@@ -17,6 +17,7 @@ use super::command::answer::{Answer, AppendedRange, Dirty, NamedPage, Page, Topi
 use super::command::query::Read;
 use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
+use super::health::TopicHealth;
 use super::jobs::{
     DiscardedJobs, JobNote, JobNotes, JobPlace, JobReport, JobReports, JobState, QueueSummary,
 };
@@ -356,6 +357,11 @@ zmesh_protocol::table! {
         -> Vec<DiscardedJobs> as AsJobs;
     /// The topics from which the topic with this id was restored, newest first.
     [34, 6] JobQueues => ListAncestors { topic: ValidName, id: u64 } -> Vec<TopicAncestor> as AsJobs;
+    /// Whether the consumer groups need an operator. `now` is in milliseconds since the Unix epoch.
+    [34, 7] JobQueues => GetHealth { topic: ValidName, now: u64 } -> TopicHealth as AsJobs;
+    /// The next topics with a subject index after a name. An empty page is the last.
+    [34, 8] JobQueues => ListSubjects { after: NamePrefix }
+        -> Vec<(Bytes, SubjectStatus)> as Tagged<34, List<(Name, Plain)>>;
 }
 
 /// What the leader of a Raft group must know to erase records.

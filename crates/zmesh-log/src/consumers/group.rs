@@ -341,7 +341,7 @@ impl GroupState {
     }
 
     /// The low-water mark: the lowest offset that is neither done nor a dead letter.
-    fn low_water_mark(&self, end: u64) -> u64 {
+    pub(super) fn low_water_mark(&self, end: u64) -> u64 {
         let first = [
             self.in_flight.keys().next(),
             self.available.keys().next(),

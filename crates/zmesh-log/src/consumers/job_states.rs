@@ -184,7 +184,7 @@ impl Groups {
     }
 
     /// The number of records that wait for their first delivery.
-    fn undelivered(&self, group: &GroupState, bounds: Bounds) -> u64 {
+    pub(super) fn undelivered(&self, group: &GroupState, bounds: Bounds) -> u64 {
         let from = group.next.max(bounds.first);
         let unread = bounds.next.saturating_sub(from) - self.cancellations.count(from, bounds.next);
         let queued = group.order.as_ref().map_or(0, KeyOrder::undelivered);

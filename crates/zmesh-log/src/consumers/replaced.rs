@@ -4,6 +4,9 @@
 //! next append often removes a row before the watcher's exchange commits. The bytes outlast the row, so
 //! the watcher keeps what it needs to deliver them. One that falls behind gets only the records that exist.
 //!
+//! Clients list a bucket by counting the records that existed when their watcher was created. A key is
+//! missing from that count unless all of those are kept, however old they are.
+//!
 //! Pure and deterministic. Invariant: a replaced record has no row, and does not count as waiting.
 
 use std::ops::Range;
@@ -48,8 +51,9 @@ impl GroupState {
 
     /// Keeps a waiting record that was replaced at this wall time, and returns whether it could.
     pub(super) fn keep_replaced(&mut self, row: DeliverableRow, wall: u64) -> bool {
-        let keeps =
-            self.is_watching() && !is_stale(&row, wall) && self.replaced().len() < REPLACED_MAX;
+        let keeps = self.is_watching()
+            && wall < expiry(&row, self.kept_since())
+            && self.replaced().len() < REPLACED_MAX;
         if keeps {
             let replaced = &mut self.selection_mut().replaced;
             replaced.insert(replaced.partition_point(|it| it.offset < row.offset), row);
@@ -76,16 +80,17 @@ impl GroupState {
     /// The wall time from which [`expire_replaced`](Self::expire_replaced) drops a record.
     pub(super) fn replaced_until(&self) -> Option<u64> {
         let oldest = self.replaced().first()?;
-        Some(if self.is_watching() { oldest.time.saturating_add(REPLACED_AGE_MS) } else { 0 })
+        Some(if self.is_watching() { expiry(oldest, self.kept_since()) } else { 0 })
     }
 
     /// Drops the replaced records that are too old, or all if nobody watches any more.
     pub(super) fn expire_replaced(&mut self, wall: u64) {
         let Some(oldest) = self.replaced().first() else { return };
+        let since = self.kept_since();
         if !self.is_watching() {
             self.skip_replaced(|_| true);
-        } else if is_stale(oldest, wall) {
-            self.skip_replaced(|row| is_stale(row, wall));
+        } else if expiry(oldest, since) <= wall {
+            self.skip_replaced(|row| expiry(row, since) <= wall);
         }
     }
 
@@ -94,6 +99,12 @@ impl GroupState {
             let skipped = selection.drop_replaced(is_skipped);
             self.add_skipped(skipped);
         }
+    }
+
+    /// The wall time from which the age of an older record counts. Below feature level 7, a consumer
+    /// group has no notes, and the age counts from the append.
+    fn kept_since(&self) -> u64 {
+        self.notes.as_ref().and(self.selection.as_ref()).map_or(0, |it| it.created)
     }
 
     fn is_watching(&self) -> bool {
@@ -109,6 +120,6 @@ impl GroupState {
     }
 }
 
-fn is_stale(row: &DeliverableRow, wall: u64) -> bool {
-    wall.saturating_sub(row.time) >= REPLACED_AGE_MS
+fn expiry(row: &DeliverableRow, kept_since: u64) -> u64 {
+    row.time.max(kept_since).saturating_add(REPLACED_AGE_MS)
 }

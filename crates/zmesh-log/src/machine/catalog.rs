@@ -3,14 +3,16 @@
 //! Pure and deterministic.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 
+use super::scan::one_page;
 use super::timers::LogTimer;
 use super::{LogMachine, page};
 use crate::codec::{List, Name, Value, Wire};
 use crate::log::subjects::filter::any_overlap;
-use crate::log::subjects::{CatalogEntry, CatalogPage};
+use crate::log::subjects::{CatalogEntry, CatalogPage, SubjectStatus};
 use crate::log::table::{ClaimSubjects, FindOverlap, ListCatalog};
 use crate::log::{PAGE_ROWS_MAX, Refusal};
 use crate::position::{hash, mix};
@@ -70,6 +72,17 @@ impl LogMachine {
             |name: &Bytes, version: &u64| (is_served(name) && is_listed(name)).then_some(*version);
         let page = page(&self.catalog.versions, &[], &query.after, PAGE_ROWS_MAX, row);
         CatalogPage { version: self.catalog.version, topics: page.rows, more: page.more }
+    }
+
+    pub(super) fn list_subjects(
+        &self,
+        after: &Bytes,
+        is_listed: impl Fn(&Bytes) -> bool,
+    ) -> Vec<(Bytes, SubjectStatus)> {
+        let later = self.catalog.versions.range::<Bytes, _>((Excluded(after), Unbounded));
+        let names = later.map(|(name, _)| name).filter(|name| is_served(name) && is_listed(name));
+        let rows = names.filter_map(|name| Some((name.clone(), self.subject_status(name).ok()?)));
+        one_page(rows, |(name, status)| name.len() + status.size())
     }
 
     pub(super) fn catalog_entry(&self, name: &Bytes) -> Result<CatalogEntry, Refusal> {

@@ -106,7 +106,8 @@ impl LogMachine {
                 it.answer(|it| check_patterns(&it.patterns).map(|()| self.claim_subjects(it)))
             }
             LogCommand::DefineGroup(it) => {
-                it.answer(|it| self.define_group(effects.number(index), &it))
+                let has_queues = self.has(Feature::JobQueues, effects);
+                it.answer(|it| self.define_group(effects.number(index), &it, has_queues))
             }
             LogCommand::DefineSubjects(it) => {
                 it.answer(|it| self.define_subjects(index, &it, effects))
@@ -182,6 +183,7 @@ impl LogMachine {
             LogQuery::CountDiscards(it) => {
                 it.answer(|it| self.count_discards(&it.topic, &it.command))
             }
+            LogQuery::GetHealth(it) => it.answer(|it| self.health(&it.topic, it.now)),
             LogQuery::GetJob(it) => it.answer(|it| self.get_job(&it, past)),
             LogQuery::ListAncestors(it) => {
                 it.answer(|it| Ok(self.identified(&it.topic, it.id)?.groups.ancestors.clone()))
@@ -189,6 +191,9 @@ impl LogMachine {
             LogQuery::ListJobNotes(it) => it.answer(|it| self.list_job_notes(&it)),
             LogQuery::ListJobs(it) => it.answer(|it| self.list_jobs(&it, past)),
             LogQuery::ListQueues(it) => it.answer(|it| Ok(self.list_queues(&it.after, |_| true))),
+            LogQuery::ListSubjects(it) => {
+                it.answer(|it| Ok(self.list_subjects(&it.after, |_| true)))
+            }
             LogQuery::CountScheduled(it) => it.answer(|it| Ok(self.count_scheduled(&it, |_| true))),
             LogQuery::ListReady(it) => it.answer(|it| Ok(self.list_ready(&it.topic))),
             LogQuery::CountSubjects(it) => it.answer(|it| self.count_subjects(&it)),
@@ -254,6 +259,9 @@ impl LogMachine {
             Ok(LogQuery::ListCatalog(it)) => it.answer(|it| Ok(self.list_catalog(&it, is_listed))),
             Ok(LogQuery::ListQueues(it)) => {
                 it.answer(|it| Ok(self.list_queues(&it.after, is_listed)))
+            }
+            Ok(LogQuery::ListSubjects(it)) => {
+                it.answer(|it| Ok(self.list_subjects(&it.after, is_listed)))
             }
             Ok(LogQuery::ListTopics(it)) => it.answer(|it| Ok(self.list_topics(&it, is_listed))),
             Ok(_) | Err(_) => Err(Refusal::Invalid),

@@ -14,7 +14,9 @@ use crate::codec::{Encoding, Row};
 use crate::consumers;
 use crate::consumers::GroupContext;
 use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
+use crate::log::QueueOptions;
 use crate::log::command::refusal::Refusal;
+use crate::log::health::TopicHealth;
 use crate::log::options::TopicOptions;
 use crate::log::subjects::SubjectRetention;
 use crate::position::{AsPosition, HOLD, IN_USE};
@@ -92,6 +94,28 @@ impl LogMachine {
         self.update_timers(name);
         self.discard_consumed(name, effects);
         Ok(encode(response))
+    }
+
+    pub(super) fn health(&self, name: &Bytes, now: u64) -> Result<TopicHealth, Refusal> {
+        let topic = self.existing(name)?;
+        let bounds = topic.bounds();
+        let index = topic.subjects.as_ref().map(|it| &it.head.options);
+        let replaces_records = topic.options.compaction.is_some()
+            || index.is_some_and(|it| {
+                it.allows_rollups || it.subject_records.is_some() && !it.rejects_when_subject_full
+            });
+        // The consumers of a copy are at its source.
+        let is_copy = self.is_held(name) || topic.origin.is_some() || topic.is_mirror();
+        let mut health = TopicHealth { unclaimed: 0, groups: topic.groups.health(bounds, now) };
+        for group in &mut health.groups {
+            group.lost.take_if(|_| replaces_records);
+            group.unattended = if is_copy { 0 } else { group.unattended };
+        }
+        let is_queue = topic.queue.options != QueueOptions::default();
+        if is_queue && !is_copy && topic.groups.is_empty() && topic.cursors.is_empty() {
+            health.unclaimed = topic.groups.unclaimed_below(bounds.next, bounds);
+        }
+        Ok(health)
     }
 
     pub(super) fn query_groups(&self, name: &Bytes, query: &Bytes) -> Result<Bytes, Refusal> {

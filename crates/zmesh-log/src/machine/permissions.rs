@@ -43,11 +43,13 @@ impl Inspector for LogInspector {
             LogQuery::CountScheduled(_)
             | LogQuery::ListCatalog(_)
             | LogQuery::ListQueues(_)
+            | LogQuery::ListSubjects(_)
             | LogQuery::ListTopics(_) => {
                 return Ok(Some(filtered(inspection, bytes)));
             }
             LogQuery::AwaitJob(it) => require_any(inspection, &it.topic),
             LogQuery::CountDiscards(it) => require_any(inspection, &it.topic),
+            LogQuery::GetHealth(it) => require_any(inspection, &it.topic),
             // Only the producer of a job knows its token.
             LogQuery::GetJob(it) if it.token.is_some() => require_any(inspection, &it.topic),
             LogQuery::GetJob(it) => inspection.require(Consume, &it.topic),

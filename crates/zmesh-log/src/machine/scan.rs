@@ -449,3 +449,13 @@ impl<'a> LogScan<'a> {
         Ok(())
     }
 }
+
+/// Returns the first items that fit into a page.
+pub(super) fn one_page<T>(items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
+    let mut bytes = 0;
+    let fits = |item: &T| {
+        bytes += size(item);
+        bytes <= PAGE_BYTES_MAX as usize
+    };
+    items.take_while(fits).collect()
+}

@@ -211,6 +211,7 @@ impl LogMachine {
         &mut self,
         id: u64,
         command: &DefineGroup,
+        has_queues: bool,
     ) -> Result<GroupVerdict, Refusal> {
         let name = &*command.topic;
         let group = String::from_utf8_lossy(&command.group);
@@ -238,6 +239,9 @@ impl LogMachine {
                 let index = topic.subjects.as_mut().ok_or(Refusal::NoSubjects)?;
                 let has_other_filter = topic.groups.define(command, index, id, end, now)?;
                 index.head.revision = index.head.revision.wrapping_add(1);
+                if has_queues {
+                    topic.groups.take_notes(&group, now.ahead, true);
+                }
                 if has_other_filter {
                     topic.drop_unneeded(now.time - now.ahead);
                 }

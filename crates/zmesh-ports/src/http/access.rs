@@ -6,14 +6,13 @@
 //!
 //! Pure.
 
-use std::net::IpAddr;
-
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use hyper::{Method, StatusCode, Version};
 
 use super::problem::HttpProblem;
 use super::site::PublicSite;
 use crate::error::{Effect, ErrorCode};
+use crate::port::origins::{host_name, is_safe_host};
 
 /// Rejects a request whose `Host` a proxy could read differently. HTTP/1.0 may omit the header.
 pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), HttpProblem> {
@@ -92,28 +91,6 @@ pub(super) fn unauthorized(was_presented: bool) -> HttpProblem {
 
 fn refused(message: String) -> HttpProblem {
     HttpProblem::new(ErrorCode::Refused, Effect::None, message)
-}
-
-/// Returns whether `host` is immune to DNS rebinding: an IP address or a `localhost` name.
-fn is_safe_host(host: &str) -> bool {
-    let name = host_name(host).to_ascii_lowercase();
-    let address = name.trim_start_matches('[').trim_end_matches(']');
-    address.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
-}
-
-/// Returns `host` without its port and a trailing dot.
-fn host_name(host: &str) -> &str {
-    let name = match host.rsplit_once(':') {
-        // An IPv6 address without brackets also contains colons.
-        Some((name, port))
-            if port.bytes().all(|byte| byte.is_ascii_digit())
-                && host.parse::<IpAddr>().is_err() =>
-        {
-            name
-        }
-        Some(_) | None => host,
-    };
-    name.trim_end_matches('.')
 }
 
 #[cfg(test)]

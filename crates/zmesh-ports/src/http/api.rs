@@ -24,6 +24,7 @@ mod leases;
 mod messages;
 mod mirrors;
 mod monitor;
+mod nats;
 mod outbox;
 mod policy;
 mod publications;
@@ -94,6 +95,9 @@ pub(super) async fn handle(
         HttpRoute::MonitorNodes => monitor::nodes(mesh, request).await,
         HttpRoute::MonitorRules => Ok(monitor::rules()),
         HttpRoute::MonitorTopics => monitor::topics(mesh, request).await,
+        HttpRoute::NatsHealth => nats::health(mesh, request).await,
+        HttpRoute::NatsServer => nats::server(mesh),
+        HttpRoute::NatsStreams => nats::streams(mesh, request).await,
         HttpRoute::Publications { subject } => publications::subject(mesh, request, subject).await,
         HttpRoute::Record { topic, offset } => topics::record(mesh, request, topic, offset).await,
         HttpRoute::Records { topic } => topics::records(mesh, request, topic).await,

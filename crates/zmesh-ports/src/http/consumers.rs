@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_node::jobs::QueueStop;
-use zmesh_node::log::consumers::table::{ListOldest, ListPaused};
+use zmesh_node::log::consumers::table::ListOldest;
+use zmesh_node::log::health::{GroupHealth, TopicHealth};
 
 use crate::codec::{Malformed, Row};
 use crate::log::NamePrefix;
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
-use crate::log::table::{CountScheduled, GetQueue, ListQueues, ReadRecords};
-use crate::log::{Answer, PAGE_ROWS_MAX, Query, QueueOptions, Read, TopicView};
-use crate::mirror::{Report, State, What};
+use crate::log::table::{CountScheduled, GetHealth, ListQueues, ReadRecords};
+use crate::log::{Answer, PAGE_ROWS_MAX, Query, Read, TopicView};
 use crate::replica::{Client, Replica};
 
 /// The maximum number of topics that get their own series, to bound the cardinality. The same limit
@@ -34,12 +34,15 @@ pub(super) struct Consumers {
     /// The jobs that wait without a consumer, by topic and consumer group. The latter is empty for a
     /// queue that has none.
     pub(super) unattended: Vec<(String, String, u64)>,
+    /// The records that each consumer group has lost, by topic and consumer group.
+    pub(super) lost: BTreeMap<(String, String), u64>,
     /// What keeps queues from working, each with its topic name.
     pub(super) stops: Vec<(String, QueueStop)>,
     /// The topic, the consumer group, and the ages of its oldest waiting and running job in seconds.
     pub(super) ages: Vec<(String, String, [Option<u64>; 2])>,
-    /// The wall clock in milliseconds since the Unix epoch, if the ages are wanted.
-    pub(super) ages_at: Option<u64>,
+    /// The wall clock in milliseconds since the Unix epoch.
+    pub(super) now: u64,
+    pub(super) has_ages: bool,
     /// See [`AGES_BYTES_MAX`].
     pub(super) bytes_read: usize,
     /// Whether any topic, consumer group or cursor was omitted because of [`ROWS_MAX`].
@@ -75,9 +78,22 @@ impl GroupSource {
         R::response(&response)
     }
 
-    async fn is_queue(&self, topic: &Bytes) -> bool {
-        let Ok(topic) = topic.clone().try_into() else { return false };
-        self.query(GetQueue { topic }).await.is_some_and(|it| it.options != QueueOptions::default())
+    /// A leader below feature level 7 has no verdicts.
+    async fn health(&self, topic: &Bytes, now: u64) -> Option<TopicHealth> {
+        let health = self.query(GetHealth { topic: topic.clone().try_into().ok()?, now }).await;
+        if health.is_some() {
+            return health;
+        }
+        #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
+        let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
+        let query = Query::Group { topic: topic.clone(), query: query.encode() };
+        let Answer::Group(response) = ask(self, &query).await? else { return None };
+        let Ok(GroupResponse::Groups(groups)) = GroupResponse::decode(&response) else {
+            return None;
+        };
+        let groups =
+            groups.into_iter().map(|status| GroupHealth { status, unattended: 0, lost: None });
+        Some(TopicHealth { unclaimed: 0, groups: groups.collect() })
     }
 
     async fn response(&self, query: Bytes) -> Option<Bytes> {
@@ -92,22 +108,12 @@ impl GroupSource {
 impl Consumers {
     /// Queries the given Raft groups of the log, and skips those that do not respond.
     #[erased]
-    pub(super) async fn of(
-        sources: &[GroupSource],
-        mirrors: &[Report],
-        ages_at: Option<u64>,
-    ) -> Self {
-        let mut all = Self { ages_at, ..Self::default() };
+    pub(super) async fn of(sources: &[GroupSource], now: u64, has_ages: bool) -> Self {
+        let mut all = Self { now, has_ages, ..Self::default() };
         for source in sources {
             all.add_topics(source).await;
             all.add_scheduled(source).await;
             all.add_stops(source).await;
-        }
-        // The consumers of a copy are at its source.
-        for mirror in mirrors.iter().filter(|it| it.state != State::Promoted) {
-            if let What::Topic(copy) = &mirror.status.what {
-                all.unattended.retain(|(topic, ..)| topic != copy);
-            }
         }
         all
     }
@@ -123,7 +129,7 @@ impl Consumers {
                     self.is_cut = true;
                     return;
                 }
-                self.add_groups(source, &name, &view).await;
+                self.add_groups(source, &name).await;
                 if view.cursors > 0 {
                     self.add_cursors(source, &name, &view).await;
                 }
@@ -146,10 +152,6 @@ impl Consumers {
     async fn add_stops(&mut self, source: &GroupSource) {
         for queue in source.query(ListQueues { after: NamePrefix::EMPTY }).await.unwrap_or_default()
         {
-            if queue.is_idle() {
-                let own = self.unattended.iter_mut().filter(|it| it.0 == queue.queue);
-                own.for_each(|(.., jobs)| *jobs = 0);
-            }
             // Each worker of a queue may report the same.
             let reasons = queue.stops.into_iter().map(|stop| (stop.reason, stop));
             self.stops.extend(
@@ -158,48 +160,32 @@ impl Consumers {
         }
     }
 
-    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
-        #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
-        let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
-        let query = Query::Group { topic: topic.clone(), query: query.encode() };
-        let Some(Answer::Group(response)) = ask(source, &query).await else { return };
-        let Ok(GroupResponse::Groups(mut groups)) = GroupResponse::decode(&response) else {
-            return;
-        };
+    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes) {
+        let TopicHealth { unclaimed, mut groups } =
+            source.health(topic, self.now).await.unwrap_or_default();
         let room = ROWS_MAX - self.groups.len();
         self.is_cut |= groups.len() > room;
-        let records = view.next - view.first;
-        if groups.is_empty() && records > 0 && view.cursors == 0 && source.is_queue(topic).await {
-            self.unattended.push((text(topic), String::new(), records));
-        }
         groups.truncate(room);
-        self.add_unattended(source, topic, &groups).await;
-        if let Some(now) = self.ages_at.filter(|_| !groups.is_empty()) {
-            self.add_ages(source, topic, groups.len(), now).await;
+        if unclaimed > 0 {
+            self.unattended.push((text(topic), String::new(), unclaimed));
         }
-        self.groups.extend(groups.into_iter().map(|it| (text(topic), trimmed(it, view.first))));
-    }
-
-    async fn add_unattended(
-        &mut self,
-        source: &GroupSource,
-        topic: &Bytes,
-        groups: &[GroupStatus],
-    ) {
-        let mut paused = Vec::new();
-        if groups.iter().any(|it| it.members == 0 && it.lag > 0) {
-            paused = source.query_groups(topic, ListPaused {}).await.unwrap_or_default();
+        if self.has_ages && !groups.is_empty() {
+            self.add_ages(source, topic, &groups).await;
         }
-        for group in groups {
-            let jobs =
-                if group.members > 0 || paused.contains(&group.name) { 0 } else { group.lag };
-            self.unattended.push((text(topic), group.name.clone(), jobs));
+        for GroupHealth { status, unattended, lost } in groups {
+            self.unattended.push((text(topic), status.name.clone(), unattended));
+            self.lost.extend(lost.map(|lost| ((text(topic), status.name.clone()), lost)));
+            self.groups.push((text(topic), status));
         }
     }
 
-    async fn add_ages(&mut self, source: &GroupSource, topic: &Bytes, groups: usize, now: u64) {
-        let all = source.query_groups(topic, ListOldest {}).await.unwrap_or_default();
-        for oldest in all.into_iter().take(groups) {
+    async fn add_ages(&mut self, source: &GroupSource, topic: &Bytes, groups: &[GroupHealth]) {
+        let now = self.now;
+        let mut all = source.query_groups(topic, ListOldest {}).await.unwrap_or_default();
+        all.retain(|oldest| {
+            groups.binary_search_by(|it| it.status.name.cmp(&oldest.group)).is_ok()
+        });
+        for oldest in all {
             let appended = match oldest.waiting {
                 Some(offset) => self.timestamp(source, topic, offset).await,
                 None => Some(now),
@@ -234,48 +220,10 @@ impl Consumers {
     }
 }
 
-/// Counts the unfinished records below `first` as skipped. A consumer group does so at its next
-/// command, and gets none while its consumers are down.
-fn trimmed(mut group: GroupStatus, first: u64) -> GroupStatus {
-    group.counts.skipped += match first.checked_sub(group.next) {
-        Some(unread) => unread + group.in_flight + group.available + group.delayed + group.dead,
-        None => u64::from(group.floor < first),
-    };
-    group
-}
-
 async fn ask(source: &GroupSource, query: &Query) -> Option<Answer> {
     source.ask(query.encode().ok()?).await
 }
 
 fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::log::groups::{Counts, GroupOptions};
-
-    #[test]
-    fn idle_consumer_group_reports_what_retention_has_dropped() {
-        let name = "g".to_owned();
-        let options = GroupOptions::default();
-        let counts = Counts::default();
-        let group = GroupStatus {
-            name,
-            options,
-            floor: 4,
-            next: 6,
-            lag: 46,
-            in_flight: 2,
-            available: 0,
-            delayed: 0,
-            dead: 0,
-            members: 0,
-            counts,
-        };
-        let skipped = [4, 5, 45].map(|first| trimmed(group.clone(), first).counts.skipped);
-        assert_eq!(skipped, [0, 1, 41]);
-    }
 }

@@ -83,6 +83,9 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         | HttpRoute::ConsoleFile { .. }
         | HttpRoute::Livez
         | HttpRoute::Metrics
+        | HttpRoute::NatsHealth
+        | HttpRoute::NatsServer
+        | HttpRoute::NatsStreams
         | HttpRoute::OpenApi
         | HttpRoute::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
         HttpRoute::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],

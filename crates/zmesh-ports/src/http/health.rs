@@ -34,6 +34,11 @@ impl Health {
         Self { ok: checks.iter().all(|check| check.ok), checks }
     }
 
+    /// Describes the first check that has failed.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.checks.iter().find(|it| !it.ok).map(|it| format!("{}: {}", it.name, it.reason))
+    }
+
     /// Formats the result as text, one line per check.
     pub(super) fn to_text(&self) -> String {
         let line = |check: &HealthCheck| {

@@ -66,7 +66,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
             }
         }
     }
-    let consumers = Consumers::of(&log_leaders, &mirrors, Some(mesh.node.wall().unix_ms())).await;
+    let consumers = Consumers::of(&log_leaders, mesh.node.wall().unix_ms(), true).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
     let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     numbers.restrict(&rights_of(&mesh.node));
@@ -108,6 +108,7 @@ impl Numbers {
         self.consumers.groups.retain(|(topic, _)| sees(topic));
         self.consumers.cursors.retain(|(topic, ..)| sees(topic));
         self.consumers.unattended.retain(|(topic, ..)| sees(topic));
+        self.consumers.lost.retain(|(topic, _), _| sees(topic));
         self.consumers.stops.retain(|(topic, _)| sees(topic));
         self.consumers.ages.retain(|(topic, ..)| sees(topic));
         self.consumers.scheduled.retain(|topic, _| sees(topic));
@@ -263,12 +264,8 @@ impl Numbers {
         }
         let help = "Records that retention or a move took from a consumer group before it had finished them.";
         let mut skipped = text.counter("zmesh_group_skipped_records_total", help);
-        // Compaction skips records by design.
-        let is_plain = |name| {
-            topics.iter().any(|(topic, view)| topic == name && view.options.compaction.is_none())
-        };
-        for (topic, group) in groups.iter().filter(|(topic, _)| is_plain(topic)) {
-            skipped.with(&[("topic", topic), ("group", &group.name)], group.counts.skipped);
+        for ((topic, group), lost) in &self.consumers.lost {
+            skipped.with(&[("topic", topic), ("group", group)], *lost);
         }
         for (name, help, value) in GROUP_GAUGES {
             let mut metric = text.gauge(name, help);

@@ -31,6 +31,9 @@ pub(super) enum HttpRoute<'a> {
     MonitorNodes,
     MonitorRules,
     MonitorTopics,
+    NatsHealth,
+    NatsServer,
+    NatsStreams,
     OpenApi,
     Outbox,
     OutboxTopic { topic: &'a str },
@@ -76,10 +79,13 @@ impl<'a> HttpRoute<'a> {
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         Ok(match *parts {
             [""] => Self::Console,
+            ["healthz"] => Self::NatsHealth,
+            ["jsz"] => Self::NatsStreams,
             ["livez"] => Self::Livez,
             ["metrics"] => Self::Metrics,
             ["openapi.json"] => Self::OpenApi,
             ["readyz"] => Self::Readyz,
+            ["varz"] => Self::NatsServer,
             ["v1", "access"] => Self::Access,
             ["v1", "calls", subject] => Self::Call { subject },
             ["v1", "feeds"] => Self::Feeds,
@@ -167,6 +173,9 @@ impl<'a> HttpRoute<'a> {
             Self::MonitorNodes => "/v1/monitor/nodes",
             Self::MonitorRules => "/v1/monitor/rules",
             Self::MonitorTopics => "/v1/monitor/topics",
+            Self::NatsHealth => "/healthz",
+            Self::NatsServer => "/varz",
+            Self::NatsStreams => "/jsz",
             Self::OpenApi => "/openapi.json",
             Self::Outbox => "/v1/outbox",
             Self::OutboxTopic { .. } => "/v1/outbox/{topic}",
@@ -193,7 +202,12 @@ impl<'a> HttpRoute<'a> {
     /// Returns whether this is a health probe, which is served without a token and even under
     /// overload.
     pub(super) const fn is_probe(self) -> bool {
-        matches!(self, Self::Livez | Self::Readyz)
+        matches!(self, Self::Livez | Self::NatsHealth | Self::Readyz)
+    }
+
+    /// Returns whether this route is read by tools for NATS that cannot send a token.
+    pub(super) const fn is_nats_monitoring(self) -> bool {
+        matches!(self, Self::NatsServer | Self::NatsStreams)
     }
 
     /// Returns whether the route requires a token. The console's files do not: the console prompts

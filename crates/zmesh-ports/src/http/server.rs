@@ -39,7 +39,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Rejection};
-use crate::port::credentials::{Credential, Credentials};
+use crate::port::credentials::{Credential, Credentials, anonymous};
 use crate::port::grace::{GRACE, WAIT_GRACE, cut_off};
 use crate::port::per_identity::PerIdentity;
 use crate::port::{self, Connection, Port};
@@ -227,7 +227,8 @@ impl HttpServer {
         let (head, body) = request.into_parts();
         let credentials = admit(&self.site, &head, route, caller)?;
         let mesh = self.of_callers.get(credentials.identity(), |it| self.mesh.on_behalf_of(it));
-        let (body, memory) = if route.needs_token() && !body.is_end_stream() {
+        let reads_body = route.needs_token() && !route.is_nats_monitoring();
+        let (body, memory) = if reads_body && !body.is_end_stream() {
             upload::read(&head.headers, body, caller, half_close).await?
         } else {
             (Bytes::new(), caller.budget().try_reserve(0, Priority::Request)?)
@@ -290,6 +291,9 @@ fn admit(
         return Ok(Credentials::default());
     }
     let token = access::token(&head.headers);
+    if token.is_none() && site.has_open_monitoring && route.is_nats_monitoring() {
+        return Ok(Credentials::unproven(anonymous(HttpServer::NAME)));
+    }
     let authenticated = caller.authenticate(token.map_or(Credential::Nothing, Credential::Token));
     authenticated.map_err(|rejection| match rejection {
         Rejection::Full(problem) | Rejection::Pending(problem) => problem.into(),

@@ -11,6 +11,8 @@ use hyper::Uri;
 use hyper::header::HeaderMap;
 use zmesh_base::origin::{PublicUrl, WebOrigin, is_path_prefix};
 
+use crate::port::origins::AllowedOrigins;
+
 /// The header in which a proxy names the path that it has stripped.
 const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 
@@ -20,13 +22,13 @@ pub(super) struct PublicSite {
     pub(super) public: Option<WebOrigin>,
     /// The path of the public URL, without a trailing slash.
     prefix: Option<Arc<str>>,
-    origins: Vec<WebOrigin>,
-    allows_any: bool,
+    origins: AllowedOrigins,
+    /// Whether the monitoring routes of NATS need no token.
+    pub(super) has_open_monitoring: bool,
 }
 
 impl PublicSite {
-    /// Parses the settings. Any origin may only be allowed if clients need a token, because every
-    /// web page could otherwise read and write.
+    /// Parses the settings.
     pub(super) fn new(
         public_url: Option<&str>,
         origins: &[String],
@@ -35,23 +37,18 @@ impl PublicSite {
         let url = public_url.map(str::parse::<PublicUrl>).transpose()?;
         let prefix = url.as_ref().map(|url| url.path.as_str()).filter(|it| !it.is_empty());
         let prefix = prefix.map(Arc::from);
-        let allows_any = origins.iter().any(|it| it == "*");
-        if allows_any && !needs_token {
-            return Err("any origin (*) can only be allowed if clients need a token".to_owned());
-        }
-        let origins = origins.iter().filter(|it| *it != "*").map(|it| it.parse());
-        let origins = origins.collect::<Result<_, _>>()?;
-        Ok(Self { public: url.map(|url| url.origin), prefix, origins, allows_any })
+        let origins = AllowedOrigins::new(origins, needs_token)?;
+        Ok(Self { public: url.map(|url| url.origin), prefix, origins, has_open_monitoring: false })
     }
 
     /// Returns whether the pages of another origin may call the gateway.
     pub(super) fn allows(&self, origin: &str) -> bool {
-        self.allows_any || self.origins.iter().any(|it| it.as_str() == origin)
+        self.origins.contains(origin)
     }
 
     /// Returns whether responses depend on the request's origin.
     pub(super) fn has_origins(&self) -> bool {
-        self.allows_any || !self.origins.is_empty()
+        !self.origins.is_empty()
     }
 
     /// Returns the path that the links for a client start with, if any. The client's own header

@@ -3,7 +3,7 @@
 //! Pure.
 
 use super::decoder::{NatsInput, Operation, decode};
-use super::{frame, headers, jetstream};
+use super::{frame, headers, jetstream, websocket};
 
 /// Decodes arbitrary input, for fuzzers.
 ///
@@ -12,6 +12,7 @@ use super::{frame, headers, jetstream};
 /// If the result depends on how the input is split, or a message changes on its way between nodes.
 pub fn fuzz(mut input: &[u8]) {
     const PAYLOAD_MAX: usize = 1 << 10;
+    websocket::fuzz(input);
     while let Ok(NatsInput::Complete(operation, size)) = decode(input, PAYLOAD_MAX) {
         for cut in [size / 2, size - 1] {
             let part = decode(&input[..cut], PAYLOAD_MAX);

@@ -9,12 +9,30 @@ use serde_json::{Value, json};
 use crate::node::PeerView;
 use crate::transport::Address;
 
-/// The system label with the `host:port` of a node's NATS port.
-pub(super) const LABEL: &str = "_nats";
 /// The release of `nats-server` whose protocol the port implements. Clients select features by it.
 pub(super) const VERSION: &str = "2.14.0";
 /// The level of the JetStream API in that release.
 pub(super) const API_LEVEL: u32 = 4;
+
+/// How a client is connected. It learns only of the addresses that suit it.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) enum ClientTransport {
+    #[default]
+    Tcp,
+    WebSocket,
+}
+
+impl ClientTransport {
+    pub(super) const ALL: [Self; 2] = [Self::Tcp, Self::WebSocket];
+
+    /// The system label with the `host:port` at which a node accepts it.
+    pub(super) const fn label(self) -> &'static str {
+        match self {
+            Self::Tcp => "_nats",
+            Self::WebSocket => "_nats.websocket",
+        }
+    }
+}
 
 /// What the port announces to every client.
 #[derive(Debug)]
@@ -22,6 +40,7 @@ pub(super) struct Info {
     pub(super) server_id: String,
     pub(super) server_name: String,
     pub(super) address: SocketAddr,
+    pub(super) websocket_address: Option<SocketAddr>,
     pub(super) payload_max: usize,
     pub(super) needs_tls: bool,
     pub(super) offers_tls: bool,
@@ -31,6 +50,7 @@ pub(super) struct Info {
 /// What an `INFO` says beyond the [`Info`].
 #[derive(Debug, Default)]
 pub(super) struct Notice<'a> {
+    pub(super) transport: ClientTransport,
     pub(super) client_id: u64,
     pub(super) client_ip: Option<IpAddr>,
     /// The ports of the site, including this one; empty if there is no other.
@@ -43,10 +63,12 @@ pub(super) struct Notice<'a> {
 impl Info {
     /// Encodes an `INFO`.
     pub(super) fn line(&self, notice: &Notice<'_>, has_jetstream: bool) -> Vec<u8> {
+        let is_websocket = notice.transport == ClientTransport::WebSocket;
+        let address = self.websocket_address.filter(|_| is_websocket).unwrap_or(self.address);
         let mut info = json!({
             "server_id": self.server_id, "server_name": self.server_name, "version": VERSION,
             "zmesh": env!("CARGO_PKG_VERSION"), "go": "", "proto": 1, "headers": true,
-            "host": self.address.ip(), "port": self.address.port(),
+            "host": address.ip(), "port": address.port(),
             "max_payload": self.payload_max, "client_id": notice.client_id,
         });
         for (name, value) in [
@@ -81,9 +103,13 @@ pub(super) fn own_url(bound: SocketAddr, mesh: Option<&Address>) -> Option<Strin
 }
 
 /// Returns the ports at which clients may reconnect, without the loopback ports of other machines.
-pub(super) fn urls(own: Option<&String>, peers: &[PeerView]) -> Vec<String> {
+pub(super) fn urls(
+    transport: ClientTransport,
+    own: Option<&String>,
+    peers: &[PeerView],
+) -> Vec<String> {
     let url = |peer: &PeerView| {
-        let url = peer.labels.get(LABEL)?;
+        let url = peer.labels.get(transport.label())?;
         let is_loopback = format!("tcp://{url}").parse::<Address>().ok()?.is_local();
         (!is_loopback || peer.address.as_ref().is_none_or(Address::is_local)).then(|| url.clone())
     };

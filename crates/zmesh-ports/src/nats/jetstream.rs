@@ -7,19 +7,23 @@
 //! is in use at this port, and the [`api`] answers all other requests. Each of them acts on behalf
 //! of the [`requester`], so the log checks its rights.
 
+mod account;
 mod acks;
 mod advisories;
+mod announcements;
 mod api;
 mod appender;
 mod backend;
 mod catalog;
 mod consumer_config;
+mod descriptions;
 mod dispatcher;
 mod dispatchers;
 mod due_work;
 mod error;
 mod fuzz;
 mod json;
+mod monitoring;
 mod names;
 mod outages;
 mod publication;
@@ -28,6 +32,7 @@ mod push;
 mod readiness;
 mod reads;
 mod relay;
+mod replication;
 mod requester;
 mod route;
 mod schedule;
@@ -42,4 +47,5 @@ mod workload;
 pub(super) use fuzz::fuzz;
 pub(super) use requester::{StreamRequester, StreamUser};
 pub(super) use service::{JetStream, StreamDestination};
+pub(super) use times::format as format_time;
 pub(super) use workload::ClientWorkload;

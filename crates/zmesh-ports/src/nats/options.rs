@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::port::security::Security;
+use crate::transport::Address;
 
 /// The options of [`Server::nats`](crate::tcp::Server::nats).
 #[derive(Clone, Debug)]
@@ -32,6 +33,13 @@ pub struct Options {
     /// The time between the pings to a client, which start 10 s after it has connected [default: 2
     /// minutes]. A client that leaves two unanswered is disconnected.
     pub ping_interval: Duration,
+    /// A further TCP address, on which the port accepts WebSocket connections [default: none].
+    pub websocket: Option<Address>,
+    /// Like [`advertise`](Self::advertise), for WebSocket clients.
+    pub websocket_advertise: Option<String>,
+    /// The origins whose web pages may connect, such as `https://app.example`. If clients need a
+    /// token, `*` allows any.
+    pub origins: Vec<String>,
 }
 
 /// When a NATS port starts TLS.
@@ -65,6 +73,9 @@ impl Default for Options {
             advertise: None,
             payload_max: 1 << 20,
             ping_interval: Duration::from_secs(120),
+            websocket: None,
+            websocket_advertise: None,
+            origins: Vec::new(),
         }
     }
 }

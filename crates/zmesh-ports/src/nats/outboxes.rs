@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::decoder::Message;
 use super::frame::{self, Frame};
+use super::info::ClientTransport;
 use super::permit::Permit;
 use super::subscriptions::ClientId;
 use super::unanswered::Unanswered;
@@ -68,8 +69,8 @@ pub(super) struct NodeOutbox {
     pub(super) supports_headers: bool,
     /// Its receivers are in [`DrainHolds`](super::hub::DrainHolds).
     pub(super) drain_holds: watch::Sender<()>,
-    /// Whether the client accepts an `INFO` at any time.
-    pub(super) accepts_info: bool,
+    /// The client's transport, once it accepts an `INFO` at any time.
+    pub(super) accepts_info: Option<ClientTransport>,
     pub(super) unanswered: Unanswered,
     /// `None` if the client may do everything.
     pub(super) permit: Option<Box<Permit>>,
@@ -115,6 +116,7 @@ impl Outboxes {
     /// Counts a message that a client has published.
     pub(super) fn count_received(&mut self, client: ClientId, message: &Message<'_>) {
         self.totals.received += 1;
+        self.totals.received_bytes += (message.headers.len() + message.payload.len()) as u64;
         let clock = self.caller.clock();
         self.get(client).into_iter().for_each(|it| it.unanswered.sent(message, || clock.now()));
     }
@@ -124,10 +126,13 @@ impl Outboxes {
         self.put(client, |out| out.copy(line));
     }
 
-    /// Sends an `INFO` to all clients that accept one. `line` gets the client's serial number.
-    pub(super) fn inform(&mut self, line: impl Fn(u64) -> Vec<u8>) {
+    /// Sends an `INFO` to all clients of a transport that accept one. `line` gets the client's
+    /// serial number.
+    pub(super) fn inform(&mut self, transport: ClientTransport, line: impl Fn(u64) -> Vec<u8>) {
         for slot in 0..self.slots.len() {
-            if let Some(NodeOutbox { serial, accepts_info: true, .. }) = self.slots[slot] {
+            if let Some(NodeOutbox { serial, accepts_info, .. }) = self.slots[slot]
+                && accepts_info == Some(transport)
+            {
                 self.send_line(ClientId { slot, serial }, &line(serial));
             }
         }
@@ -167,6 +172,8 @@ impl Outboxes {
             let is_stripped = !outbox.supports_headers && !message.headers.is_empty();
             outbox.messages += 1;
             outbox.unanswered.received(counted, || clock.now());
+            let header_bytes = if is_stripped { 0 } else { message.headers.len() };
+            self.totals.sent_bytes += (header_bytes + message.payload.len()) as u64;
             let frame = &mut frames[usize::from(is_stripped)];
             if frame.is_empty() {
                 frame.set(&if is_stripped {

@@ -9,72 +9,107 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 
 use super::hub::SessionHub;
-use super::info::{self, Info, LABEL, Notice};
+use super::info::{self, ClientTransport, Info, Notice};
 use super::jetstream::JetStream;
+use super::monitoring::NatsMonitor;
 use super::router::Router;
 use super::session::{NO_SLOT, Session};
 use super::shared::Shared;
-use super::{Options, TlsMode, frame};
-use crate::log::Log;
+use super::{Options, TlsMode, frame, websocket};
+use crate::host::Host;
 use crate::node::Node;
 use crate::port::caller::Caller;
+use crate::port::origins::AllowedOrigins;
 use crate::port::problem::Problem;
 use crate::port::{Connection, Port};
 use crate::publish::Bridge;
 
 /// The NATS port.
 pub(crate) struct Nats {
-    shared: Shared,
+    shared: Arc<Shared>,
+    /// The HTTP gateway has only a weak reference.
+    _monitor: Arc<NatsMonitor>,
     tls_mode: TlsMode,
-    /// The `host:port` at which this port is advertised.
-    own_url: Option<String>,
+    origins: AllowedOrigins,
+    /// For each transport, the `host:port` at which this port is advertised.
+    own_urls: [Option<String>; 2],
+}
+
+/// What a port is created from, once everything that can fail is done.
+pub(crate) struct NatsSetup<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) host: Option<&'a Host>,
+    pub(crate) bridge: Bridge,
+    pub(crate) options: Options,
+    pub(crate) origins: AllowedOrigins,
+    pub(crate) websocket_address: Option<SocketAddr>,
 }
 
 impl Nats {
     /// Creates the port that listens on `address`. `caller` is the port's own.
-    pub(crate) fn new(
-        node: &Node,
-        bridge: Bridge,
-        log: Log,
-        options: Options,
-        address: SocketAddr,
-        caller: Caller,
-    ) -> Self {
+    pub(crate) fn new(setup: NatsSetup<'_>, address: SocketAddr, caller: Caller) -> Self {
+        let NatsSetup { node, host, bridge, options, origins, websocket_address } = setup;
         let id = node.unique_id();
         let is_optional = options.tls_mode == TlsMode::Optional;
         let info = Info {
             server_id: format!("{id:016X}"),
             server_name: node.id().to_string(),
             address,
+            websocket_address,
             payload_max: options.payload_max,
             needs_tls: options.tls.is_some() && !is_optional,
             offers_tls: options.tls.is_some() && is_optional,
             needs_certificate: options.client_ca.is_some(),
         };
-        let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
-        node.set_system_label(LABEL, own_url.clone());
+        let own_url = |advertised: Option<String>, bound: SocketAddr| {
+            advertised.or_else(|| info::own_url(bound, node.address()))
+        };
+        let own_urls = [
+            own_url(options.advertise, address),
+            websocket_address.and_then(|bound| own_url(options.websocket_advertise, bound)),
+        ];
+        for (transport, url) in ClientTransport::ALL.into_iter().zip(&own_urls) {
+            node.set_system_label(transport.label(), url.clone());
+        }
+        let traffic = caller.traffic().clone();
         let router = Arc::new(Router::new(node, bridge, SessionHub::new(caller, id)));
-        let jetstream = JetStream::new(Arc::clone(&router), log, info.payload_max);
-        let shared = Shared {
+        let jetstream = JetStream::new(Arc::clone(&router), host, info.payload_max);
+        let shared = Arc::new(Shared {
             router,
             jetstream,
             access: node.access(),
             info,
             ping_interval: options.ping_interval,
             urls: Mutex::default(),
-        };
-        Self { shared, tls_mode: options.tls_mode, own_url }
+        });
+        let monitor = Arc::new(NatsMonitor::new(Arc::clone(&shared), Self::CONNECTIONS_MAX));
+        traffic.set_nats(Arc::<NatsMonitor>::downgrade(&monitor));
+        Self { shared, _monitor: monitor, tls_mode: options.tls_mode, origins, own_urls }
     }
 
     async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
-        let client_ip = Some(stream.address().ip());
-        let urls = &self.shared.urls();
-        let client_id = caller.id();
-        let asks_for_token = caller.accepts_tokens();
-        let notice = &Notice { client_id, client_ip, urls, is_stopping: false, asks_for_token };
+        let offers_tls = self.shared.info.offers_tls;
+        let mut transport = ClientTransport::Tcp;
+        if stream.is_at_second_address {
+            transport = ClientTransport::WebSocket;
+            if !offers_tls || stream.asks_for_tls(&stop).await? {
+                stream.start_tls(&stop).await?;
+            }
+            websocket::upgrade(stream, &self.origins, caller.needs_token(), &stop).await?;
+        } else if self.tls_mode == TlsMode::First {
+            stream.start_tls(&stop).await?;
+        }
+        let notice = &Notice {
+            transport,
+            client_id: caller.id(),
+            client_ip: Some(stream.address().ip()),
+            urls: &self.shared.urls(transport),
+            is_stopping: false,
+            asks_for_token: caller.accepts_tokens(),
+        };
         stream.write_all(&self.shared.info_line(notice)).await?;
         stream.flush().await?;
-        if !self.shared.info.offers_tls || stream.asks_for_tls(&stop).await? {
+        if !offers_tls || stream.asks_for_tls(&stop).await? {
             stream.start_tls(&stop).await?;
         }
         Session::new(&self.shared, stream, caller, notice).run(stop).await;
@@ -86,21 +121,30 @@ impl Nats {
         let node = &self.shared.router.node;
         let mut events = node.events();
         loop {
-            let urls = &info::urls(self.own_url.as_ref(), &node.peers());
-            if std::mem::replace(&mut *self.shared.urls.lock(), urls.clone()) != *urls {
-                self.shared.router.with(|hub| {
-                    let asks_for_token = hub.outboxes.caller().accepts_tokens();
-                    hub.outboxes.inform(|client_id| {
-                        let notice =
-                            Notice { client_id, urls, asks_for_token, ..Notice::default() };
-                        self.shared.info_line(&notice)
-                    })
-                });
+            let peers = node.peers();
+            for (transport, own) in ClientTransport::ALL.into_iter().zip(&self.own_urls) {
+                self.announce(transport, &info::urls(transport, own.as_ref(), &peers));
             }
             if matches!(events.next().await, Ok(None)) {
                 return;
             }
         }
+    }
+
+    fn announce(&self, transport: ClientTransport, urls: &[String]) {
+        let earlier =
+            std::mem::replace(&mut self.shared.urls.lock()[transport as usize], urls.to_vec());
+        if earlier == urls {
+            return;
+        }
+        self.shared.router.with(|hub| {
+            let asks_for_token = hub.outboxes.caller().accepts_tokens();
+            hub.outboxes.inform(transport, |client_id| {
+                let notice =
+                    Notice { transport, client_id, urls, asks_for_token, ..Notice::default() };
+                self.shared.info_line(&notice)
+            });
+        });
     }
 }
 
@@ -109,7 +153,7 @@ impl Port for Nats {
     const THREAD: &'static str = "zmesh-nats";
 
     fn defers_tls(&self) -> bool {
-        self.tls_mode != TlsMode::First
+        true
     }
 
     async fn serve(&self, connection: Connection<'_>) {
@@ -136,7 +180,9 @@ impl Port for Nats {
 
 impl Drop for Nats {
     fn drop(&mut self) {
-        self.shared.router.node.set_system_label(LABEL, None);
+        for transport in ClientTransport::ALL {
+            self.shared.router.node.set_system_label(transport.label(), None);
+        }
         self.shared.router.with(|hub| hub.awaited.abandon(None));
     }
 }

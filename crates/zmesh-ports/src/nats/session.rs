@@ -23,7 +23,7 @@ use zmesh_base::erased;
 use super::calls::ClientCalls;
 use super::decoder::{self, Message, NatsInput, Operation};
 use super::inboxes::is_inbox;
-use super::info::{Connect, Notice};
+use super::info::{ClientTransport, Connect, Notice};
 use super::jetstream::{ClientWorkload, StreamUser};
 use super::outboxes::Pause;
 use super::router::{Destinations, QueueMembership, RECONNECT_TIMEOUT};
@@ -70,6 +70,7 @@ pub(super) struct Session<'a> {
     socket: Socket<'a>,
     client: ClientId,
     ip: Option<IpAddr>,
+    transport: ClientTransport,
     options: Connect,
     /// `None` until the client has authenticated.
     credentials: Option<Credentials>,
@@ -157,6 +158,7 @@ impl<'a> Session<'a> {
             socket: Socket::new(stream, caller),
             client: port.router.with(|hub| hub.outboxes.open(caller.id())),
             ip: notice.client_ip,
+            transport: notice.transport,
             options: Connect::default(),
             credentials: None,
             node: port.router.node.clone(),
@@ -366,9 +368,12 @@ impl<'a> Session<'a> {
         let Some(first_urls) = self.first_urls.take() else { return };
         if self.options.protocol > 0 {
             self.port.router.with(|hub| {
-                hub.outboxes.get(self.client).into_iter().for_each(|it| it.accepts_info = true);
+                hub.outboxes
+                    .get(self.client)
+                    .into_iter()
+                    .for_each(|it| it.accepts_info = Some(self.transport));
             });
-            if self.is_stopping() || first_urls != self.port.urls() {
+            if self.is_stopping() || first_urls != self.port.urls(self.transport) {
                 self.inform();
             }
         }
@@ -509,7 +514,7 @@ impl<'a> Session<'a> {
         let accepts_info = self
             .port
             .router
-            .with(|hub| hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info));
+            .with(|hub| hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info.is_some()));
         if accepts_info {
             self.inform();
         }
@@ -560,11 +565,18 @@ impl<'a> Session<'a> {
     }
 
     fn inform(&self) {
-        let urls = &self.port.urls();
+        let urls = &self.port.urls(self.transport);
         let is_stopping = self.is_stopping();
         let client_id = self.client.serial;
         let asks_for_token = self.caller.accepts_tokens();
-        let notice = Notice { client_id, client_ip: self.ip, urls, is_stopping, asks_for_token };
+        let notice = Notice {
+            transport: self.transport,
+            client_id,
+            client_ip: self.ip,
+            urls,
+            is_stopping,
+            asks_for_token,
+        };
         self.send(&self.port.info_line(&notice));
     }
 

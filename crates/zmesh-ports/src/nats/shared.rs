@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::info::{Info, Notice};
+use super::info::{ClientTransport, Info, Notice};
 use super::jetstream::JetStream;
 use super::router::Router;
 use crate::access::Access;
@@ -17,8 +17,8 @@ pub(super) struct Shared {
     pub(super) access: Access,
     pub(super) info: Info,
     pub(super) ping_interval: Duration,
-    /// The ports at which clients may reconnect.
-    pub(super) urls: Mutex<Vec<String>>,
+    /// For each transport, the ports at which clients may reconnect.
+    pub(super) urls: Mutex<[Vec<String>; 2]>,
 }
 
 impl Shared {
@@ -26,7 +26,7 @@ impl Shared {
         self.info.line(notice, self.jetstream.is_enabled())
     }
 
-    pub(super) fn urls(&self) -> Vec<String> {
-        self.urls.lock().clone()
+    pub(super) fn urls(&self, transport: ClientTransport) -> Vec<String> {
+        self.urls.lock()[transport as usize].clone()
     }
 }

@@ -252,6 +252,11 @@ impl SubjectTable {
         self.interests.get(&id)
     }
 
+    /// The number of subscriptions of all clients.
+    pub(super) fn count(&self) -> usize {
+        self.clients.values().map(|client| client.sids.len()).sum()
+    }
+
     pub(super) fn has_sid(&self, client: ClientId, sid: &[u8]) -> bool {
         self.clients.get(&client).is_some_and(|own| own.sids.contains_key(sid))
     }

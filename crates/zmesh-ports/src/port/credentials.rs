@@ -60,6 +60,11 @@ enum ListedIn {
 }
 
 impl Credentials {
+    /// Names the identity of a client that has proved nothing.
+    pub(crate) fn unproven(identity: Identity) -> Self {
+        Self { identity, grant: None }
+    }
+
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -100,7 +105,7 @@ impl Credentials {
 
 impl Default for Credentials {
     fn default() -> Self {
-        Self { identity: Identity::anonymous(), grant: None }
+        Self::unproven(Identity::anonymous())
     }
 }
 

@@ -45,6 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Listening {
     address: SocketAddr,
+    second_address: Option<SocketAddr>,
     traffic: Traffic,
     stop: watch::Sender<()>,
     stopped: oneshot::Receiver<()>,
@@ -71,14 +72,16 @@ impl Listening {
         address: &Address,
         security: &Security,
     ) -> Result<Self, ListenError> {
-        Self::start_with(|_, _| port, node, address, security)
+        Self::start_with(|_, _| port, node, address, None, security)
     }
 
     /// Like [`start`](Self::start), for a port that needs its bound address and its own [`Caller`].
+    /// It also serves the clients of a `second` listener, within the same limits.
     pub(crate) fn start_with<P: Port>(
         port: impl FnOnce(SocketAddr, Caller) -> P,
         node: &Node,
         address: &Address,
+        second: Option<TcpListener>,
         security: &Security,
     ) -> Result<Self, ListenError> {
         let certificate = Certificate::open(security, P::TLS_PROTOCOLS);
@@ -88,11 +91,9 @@ impl Listening {
             Tokens::open(&path, node.clock()).map_err(|error| ListenError::Tokens(path, error))
         });
         let issuer = Issuer::new(node, P::NAME, tokens.transpose()?, security.needs_token());
-        let bound = addresses(address).and_then(|all| TcpListener::bind(&*all));
-        let listener = bound.map_err(ListenError::Bind)?;
-        rustix::net::listen(&listener, BACKLOG).map_err(|error| ListenError::Bind(error.into()))?;
-        listener.set_nonblocking(true).map_err(ListenError::Bind)?;
+        let listener = bind(address).map_err(ListenError::Bind)?;
         let address = listener.local_addr().map_err(ListenError::Bind)?;
+        let second_address = second.as_ref().and_then(|it| it.local_addr().ok());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
         let traffic = Traffic::new(P::NAME);
@@ -109,8 +110,9 @@ impl Listening {
                 runtime.spawn(boxed(Arc::clone(certificate).follow(P::NAME)));
             }
             runtime.block_on(async {
-                match tokio::net::TcpListener::from_std(listener) {
-                    Ok(listener) => accept(listener, port, gate, certificate, stopping).await,
+                let listeners = std::iter::once(listener).chain(second);
+                match listeners.map(tokio::net::TcpListener::from_std).collect() {
+                    Ok(listeners) => accept(listeners, port, gate, certificate, stopping).await,
                     Err(error) => tracing::error!(%error, port = P::NAME, "cannot start listening"),
                 }
             });
@@ -120,12 +122,17 @@ impl Listening {
         };
         let thread = std::thread::Builder::new().name(P::THREAD.to_owned()).spawn(run);
         thread.map_err(ListenError::Start)?;
-        Ok(Self { address, traffic, stop, stopped })
+        Ok(Self { address, second_address, traffic, stop, stopped })
     }
 
     /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the address on which a NATS port accepts WebSocket connections.
+    pub fn second_address(&self) -> Option<SocketAddr> {
+        self.second_address
     }
 
     /// Returns the port's counters.
@@ -145,9 +152,17 @@ impl Listening {
     }
 }
 
+/// Binds a listener that does not block.
+pub(crate) fn bind(address: &Address) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(&*addresses(address)?)?;
+    rustix::net::listen(&listener, BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
 /// Accepts connections until the sender of `stop` is dropped.
 async fn accept<P: Port>(
-    listener: tokio::net::TcpListener,
+    listeners: Vec<tokio::net::TcpListener>,
     port: Arc<P>,
     gate: Arc<Gate>,
     certificate: Option<Arc<Certificate>>,
@@ -155,15 +170,18 @@ async fn accept<P: Port>(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
+        let second = async { Some(listeners.get(1)?.accept().await) };
+        let (accepted, is_second) = tokio::select! {
             _ = stop.changed() => break,
-            accepted = listener.accept() => accepted,
+            accepted = listeners[0].accept() => (accepted, false),
+            Some(accepted) = second => (accepted, true),
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
             Ok((stream, address)) => {
                 tune(&stream);
-                let stream = ClientStream::new(stream, address, certificate.clone());
+                let mut stream = ClientStream::new(stream, address, certificate.clone());
+                stream.is_at_second_address = is_second;
                 let (caller, evicted) = gate.enter();
                 connections.spawn(boxed(serve(
                     Arc::clone(&port),
@@ -182,7 +200,7 @@ async fn accept<P: Port>(
         // Otherwise a flood could evict a connection before its first request is read.
         yield_now().await;
     }
-    drop(listener);
+    drop(listeners);
     let all = async { while connections.join_next().await.is_some() {} };
     let _late = timeout(CLOSE_TIMEOUT, all).await;
 }

@@ -1,4 +1,4 @@
-//! Shell: A client's byte stream, in plaintext or in TLS.
+//! Shell: A client's byte stream, in plaintext or in TLS, and possibly in frames.
 //!
 //! Every protocol reads and writes through this type, so none has TLS code of its own.
 
@@ -30,11 +30,17 @@ pub(crate) struct ClientStream {
     layer: Layer,
     certificate: Option<Arc<Certificate>>,
     address: SocketAddr,
+    /// Whether the client has connected to the port's second address.
+    pub(crate) is_at_second_address: bool,
 }
+
+/// A protocol that carries a byte stream over another.
+pub(crate) trait Framing: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 enum Layer {
     /// A handshake is in progress, or has failed.
     Closed,
+    Framed(Box<dyn Framing>),
     Plain(WriteTimeout<TcpStream>),
     Tls(Box<TlsStream<WriteTimeout<TcpStream>>>),
 }
@@ -46,7 +52,13 @@ impl ClientStream {
         certificate: Option<Arc<Certificate>>,
     ) -> Self {
         let layer = Layer::Plain(WriteTimeout::new(stream, WRITE_TIMEOUT));
-        Self { layer, certificate, address }
+        Self { layer, certificate, address, is_at_second_address: false }
+    }
+
+    /// From now on, reads and writes through a framing of the present stream.
+    pub(crate) fn frame(&mut self, framing: impl FnOnce(Self) -> Box<dyn Framing>) {
+        let layer = std::mem::replace(&mut self.layer, Layer::Closed);
+        self.layer = Layer::Framed(framing(Self { layer, certificate: None, ..*self }));
     }
 
     /// Runs the TLS handshake, if the port has a certificate and TLS has not started yet. After an
@@ -59,7 +71,7 @@ impl ClientStream {
                 let accept = Box::pin(certificate.acceptor().accept(plain));
                 Layer::Tls(Box::new(handshake(stop, accept).await?))
             }
-            layer @ (Layer::Closed | Layer::Tls(_)) => layer,
+            layer @ (Layer::Closed | Layer::Framed(_) | Layer::Tls(_)) => layer,
         };
         Ok(())
     }
@@ -79,23 +91,25 @@ impl ClientStream {
     /// Returns the address to which the client has connected.
     pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
         match &self.layer {
-            Layer::Closed => Err(io::ErrorKind::NotConnected.into()),
+            Layer::Closed | Layer::Framed(_) => Err(io::ErrorKind::NotConnected.into()),
             Layer::Plain(plain) => plain.get_ref().local_addr(),
             Layer::Tls(tls) => tls.get_ref().0.get_ref().local_addr(),
         }
     }
 
-    /// Returns the socket, if the client expects plaintext and no write is waiting for it.
+    /// Returns the socket, if the client expects the port's own protocol in plaintext, and no write is waiting for it.
     pub(super) fn into_plain(self) -> Option<TcpStream> {
         match self.layer {
-            Layer::Plain(plain) if self.certificate.is_none() => plain.into_unblocked(),
-            Layer::Closed | Layer::Plain(_) | Layer::Tls(_) => None,
+            Layer::Plain(plain) if self.certificate.is_none() && !self.is_at_second_address => {
+                plain.into_unblocked()
+            }
+            Layer::Closed | Layer::Framed(_) | Layer::Plain(_) | Layer::Tls(_) => None,
         }
     }
 }
 
 /// Runs a step of a handshake, unless the client is too slow or the port stops.
-async fn handshake<T>(
+pub(crate) async fn handshake<T>(
     stop: &watch::Receiver<()>,
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
@@ -110,6 +124,7 @@ macro_rules! poll {
     ($stream:ident.$method:ident($($argument:expr),+)) => {
         match &mut $stream.layer {
             Layer::Closed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+            Layer::Framed(framed) => Pin::new(framed).$method($($argument),+),
             Layer::Plain(plain) => Pin::new(plain).$method($($argument),+),
             Layer::Tls(tls) => Pin::new(tls).$method($($argument),+),
         }

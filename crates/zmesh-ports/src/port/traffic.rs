@@ -3,13 +3,14 @@
 //! Pure. Kinds are made of static names, never of client input, so their number is bounded.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use zmesh_base::SmallMap;
 
+use super::nats_reports::NatsReports;
 use crate::time::histogram::{Durations, Histogram};
 
 /// A server's counters. Clones share the same counters.
@@ -20,7 +21,9 @@ pub struct Traffic(Arc<Counters>);
 struct Counters {
     protocol: &'static str,
     open: AtomicU64,
+    opened: AtomicU64,
     refused: AtomicU64,
+    nats: OnceLock<Weak<dyn NatsReports>>,
     messages: Mutex<Option<Messages>>,
     /// By request name and outcome.
     requests: Latencies<(&'static str, &'static str)>,
@@ -28,12 +31,13 @@ struct Counters {
 
 impl Traffic {
     pub(super) fn new(protocol: &'static str) -> Self {
-        let (open, refused, messages, requests) = Default::default();
-        Self(Arc::new(Counters { protocol, open, refused, messages, requests }))
+        let (open, opened, refused, nats, messages, requests) = Default::default();
+        Self(Arc::new(Counters { protocol, open, opened, refused, nats, messages, requests }))
     }
 
     pub(super) fn count_opened(&self) {
         self.0.open.fetch_add(1, Ordering::Relaxed);
+        self.0.opened.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn count_closed(&self) {
@@ -61,6 +65,20 @@ impl Traffic {
     /// Returns the totals, if the port routes messages.
     pub(crate) fn messages(&self) -> Option<Messages> {
         *self.0.messages.lock()
+    }
+
+    pub(crate) fn set_nats(&self, port: Weak<dyn NatsReports>) {
+        self.0.nats.get_or_init(|| port);
+    }
+
+    /// Returns the port, if it is a NATS port and still runs.
+    pub(crate) fn nats(&self) -> Option<Arc<dyn NatsReports>> {
+        self.0.nats.get()?.upgrade()
+    }
+
+    /// Returns the number of connections since startup.
+    pub(crate) fn opened(&self) -> u64 {
+        self.0.opened.load(Ordering::Relaxed)
     }
 
     /// Returns the name of the protocol.
@@ -122,6 +140,9 @@ impl Drop for BatchTally<'_> {
 pub(crate) struct Messages {
     pub(crate) received: u64,
     pub(crate) sent: u64,
+    /// The size of their headers and payloads.
+    pub(crate) received_bytes: u64,
+    pub(crate) sent_bytes: u64,
     /// Messages that were meant for a client, but did not get into its buffer.
     pub(crate) dropped: u64,
     pub(crate) slow_consumers: u64,

@@ -12,6 +12,7 @@ use zmesh::status::Status;
 use zmesh::transport::Kind;
 use zmesh::{Address, Node, NodeId};
 use zmesh_base::SmallMap;
+use zmesh_base::origin::WebOrigin;
 
 use super::local::{ClusterPlan, LocalCluster, LocalError};
 use crate::cli::commands::node::serve;
@@ -67,6 +68,12 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     ports: Option<bool>,
+    /// Origin whose web pages may connect to the NATS ports, such as `http://localhost:8000`; may be
+    /// repeated.
+    ///
+    /// The cluster remembers this until --ports=false, or until other origins are given.
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',', requires = "ports")]
+    nats_origin: Option<Vec<WebOrigin>>,
     /// Mesh name of a new cluster.
     #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
     cluster: String,
@@ -145,7 +152,9 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Refused, message).next("omit --nodes, or use another --dir"));
     }
     warn_of_ignored_variables();
-    cluster.assign_ports(args.ports, args.timeout.0).await?;
+    let origins =
+        args.nats_origin.as_ref().map(|all| all.iter().map(|it| it.as_str().to_owned()).collect());
+    cluster.assign_ports(args.ports, origins, args.timeout.0).await?;
     progress(&format!("starting {node_count} nodes"));
     cluster.start(args.timeout.0).await?;
     tracing::info!(name = cluster.name(), dir = %cluster.dir().display(), "cluster is running");
@@ -166,7 +175,10 @@ fn warn_of_ignored_variables() {
     let ignored = names.filter(|name| *name != "ZMESH_CLUSTER" && !name.starts_with("ZMESH_LOG"));
     for name in ignored.filter(|name| std::env::var_os(name).is_some_and(|it| !it.is_empty())) {
         let remedy = match name {
-            "ZMESH_HTTP" | "ZMESH_NATS" | "ZMESH_REDIS" | "ZMESH_ZMQ" => "--ports opens that port",
+            "ZMESH_HTTP" | "ZMESH_NATS" | "ZMESH_NATS_WEBSOCKET" | "ZMESH_REDIS" | "ZMESH_ZMQ" => {
+                "--ports opens that port"
+            }
+            "ZMESH_NATS_ORIGINS" => "use --nats-origin",
             _ => "each node has its settings in its zmesh.toml",
         };
         tracing::warn!("a development cluster ignores {name}: {remedy}");
@@ -360,10 +372,17 @@ fn print_nodes(
 struct PortsRow<'a>(&'a LocalNode);
 
 impl TableRow for PortsRow<'_> {
-    const COLUMNS: &'static [&'static str] = &["node", "console, http", "redis", "nats", "zeromq"];
+    const COLUMNS: &'static [&'static str] =
+        &["node", "console, http", "redis", "nats", "websocket", "zeromq"];
 
     fn cells(&self) -> Vec<String> {
-        let schemes = [("http", "http"), ("redis", "redis"), ("nats", "nats"), ("zmq", "tcp")];
+        let schemes = [
+            ("http", "http"),
+            ("redis", "redis"),
+            ("nats", "nats"),
+            ("nats-websocket", "ws"),
+            ("zmq", "tcp"),
+        ];
         let urls = schemes.map(|(name, scheme)| {
             self.0.ports.get(name).map_or_else(|| "-".to_owned(), |at| format!("{scheme}://{at}"))
         });

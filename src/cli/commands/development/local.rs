@@ -120,7 +120,7 @@ impl LocalCluster {
             return Err(LocalError::Exists { dir });
         }
         let nodes = lay_out(&dir, plan, site)?;
-        let state = ClusterFile { cluster: plan.cluster.clone(), nodes };
+        let state = ClusterFile { cluster: plan.cluster.clone(), nodes, origins: Vec::new() };
         let cluster = Self::new(dir, state, attached, Some(lock))?;
         cluster.save()?;
         Ok(cluster)
@@ -266,6 +266,7 @@ impl LocalCluster {
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--config").arg(dir.join("zmesh.toml")).current_dir(&dir);
         command.args(self.node(id)?.ports.iter().map(|(name, at)| format!("--{name}={at}")));
+        command.args(self.state.origins.iter().map(|origin| format!("--nats-origin={origin}")));
         // The nodes must not inherit this process's `ZMESH_` settings, except those for log output.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();

@@ -56,8 +56,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mirrors = if wants_mirrors { mirror_reports(&client).await } else { None };
     let has_log = overviews.iter().flatten().any(|it| !it.status.log.is_empty());
     let mut remarks = Vec::from_iter(mirrors.as_deref().and_then(mirror_remark));
-    if let Some(mirrors) = mirrors.filter(|_| has_log) {
-        remarks.extend(unattended_remarks(&Log::new(&client.node), &mirrors).await);
+    if has_log && mirrors.is_some() {
+        remarks.extend(unattended_remarks(&Log::new(&client.node)).await);
     }
     client.close().await;
     let rows = overviews?.into_iter().map(|overview| {

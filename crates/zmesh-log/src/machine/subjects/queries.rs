@@ -83,7 +83,8 @@ impl LogMachine {
         let ids = rows.resolve(&query.filter);
         let wanted = ids.iter().skip(usize::try_from(query.skip).unwrap_or(usize::MAX));
         let row = |id: &u64| (Bytes::copy_from_slice(rows.name(*id)), rows.count_of(*id));
-        let rows = one_page(wanted.take(query.limit as usize).map(row), |row| row.0.len() + 12);
+        let rows =
+            scan::one_page(wanted.take(query.limit as usize).map(row), |row| row.0.len() + 12);
         Ok(SubjectCounts { rows, total: ids.len() as u64 })
     }
 
@@ -118,7 +119,7 @@ impl LogMachine {
     ) -> Result<Vec<FilteredGroup>, Refusal> {
         let from = String::from_utf8_lossy(&query.from);
         let groups = &self.indexed(&query.topic, 0)?.0.groups;
-        Ok(one_page(groups.describe_from(&from).take(query.limit.into()), Wire::size))
+        Ok(scan::one_page(groups.describe_from(&from).take(query.limit.into()), Wire::size))
     }
 
     pub(in crate::machine) fn list_ready(&self, name: &Bytes) -> ReadyGroups {
@@ -140,13 +141,4 @@ impl LogMachine {
         let expired = index.expired.iter().take(limit).map(|it| Bytes::copy_from_slice(&it.0));
         Ok(DueWork { expired: expired.collect(), due: index.due().take(limit).collect() })
     }
-}
-
-fn one_page<T>(items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
-    let mut bytes = 0;
-    let fits = |item: &T| {
-        bytes += size(item);
-        bytes <= scan::PAGE_BYTES_MAX as usize
-    };
-    items.take_while(fits).collect()
 }

@@ -563,6 +563,12 @@ impl Client {
         }
     }
 
+    /// The replica that claims leadership, if exactly one does.
+    pub(crate) fn claimed_leader(&self) -> Option<NodeId> {
+        let route = self.current_route().ok()?;
+        route.leaders.first().filter(|_| route.leaders.len() == 1).cloned()
+    }
+
     pub(crate) fn local_replica(&self) -> Option<&dyn LocalReplica> {
         self.local.as_deref()
     }

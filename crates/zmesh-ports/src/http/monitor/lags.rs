@@ -40,8 +40,6 @@ pub(in crate::http) struct TopicLags {
     end: u64,
     bytes: u64,
     scheduled: u64,
-    #[serde(skip)]
-    is_compacted: bool,
     figures: NamedFigures,
     pub(super) groups: Vec<GroupLag>,
 }
@@ -71,7 +69,6 @@ impl Lags {
                 end: view.next,
                 bytes: view.bytes,
                 scheduled: found.scheduled.get(&name).copied().unwrap_or(0),
-                is_compacted: view.options.compaction.is_some(),
                 figures: NamedFigures::new(),
                 groups: Vec::new(),
             };
@@ -79,7 +76,8 @@ impl Lags {
         }
         for (name, status) in found.groups {
             let Some(topic) = self.topics.get_mut(&name) else { continue };
-            let skipped = (!topic.is_compacted).then_some(("skipped", status.counts.skipped));
+            let skipped =
+                found.lost.get(&(name.clone(), status.name.clone())).map(|it| ("skipped", *it));
             let gauges = [("dead", status.dead), ("lag", status.lag)].into_iter().chain(skipped);
             let figures = gauges.map(|(name, value)| (name.to_owned(), value as f64)).collect();
             let group = GroupLag { status, figures };

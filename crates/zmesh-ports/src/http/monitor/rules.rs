@@ -104,7 +104,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "critical",
         summary: "The disk of {{ $labels.instance }} is full: writes are refused",
-        next: "Free disk space on that node, or delete unused topics and keys.",
+        next: "Enlarge the disk, or free the space of other programs. zmesh status lists the topics that grow.",
         check: conditions::disk_full,
     },
     AlertRule {
@@ -113,7 +113,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 3_600,
         severity: "warning",
         summary: "The disk of {{ $labels.instance }} will be full within a day",
-        next: "Set retention limits on topics (zmesh log topics), or enlarge the disk.",
+        next: "Enlarge the disk, or find the topics that grow: zmesh log topics.",
         check: conditions::disk_fills_up,
     },
     AlertRule {
@@ -123,7 +123,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         severity: "warning",
         summary: "Topics have used more than 80% of their space on {{ $labels.instance \
                   }}",
-        next: "Find the topics that grow with zmesh status, then give them a retention limit.",
+        next: "Enlarge the disk, or find the topics that grow with zmesh status. A queue keeps only unprocessed records.",
         check: conditions::topics_fill_disk,
     },
     AlertRule {
@@ -133,7 +133,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         severity: "warning",
         summary: "The state outside the store has used more than 80% of its memory on \
                   {{ $labels.instance }}",
-        next: "Find the largest part with zmesh status, then shrink it or raise --memory-max.",
+        next: "Raise --memory-max, and find the largest part with zmesh status.",
         check: conditions::state_fills_up,
     },
     AlertRule {
@@ -142,7 +142,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 60,
         severity: "critical",
         summary: "The store is full: writes that need space are refused",
-        next: "Delete keys, or raise the limit: zmesh kv limits.",
+        next: "Raise the limit: zmesh kv limits.",
         check: conditions::store_full,
     },
     AlertRule {
@@ -151,7 +151,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 600,
         severity: "warning",
         summary: "The store has used more than 90% of its limit",
-        next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits.",
+        next: "Raise the limit: zmesh kv limits.",
         check: conditions::store_fills_up,
     },
     AlertRule {
@@ -160,7 +160,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "warning",
         summary: "The store evicts keys before they expire",
-        next: "Delete keys, or raise the limit: zmesh kv limits.",
+        next: "Raise the limit: zmesh kv limits.",
         check: conditions::evictions,
     },
     AlertRule {
@@ -264,7 +264,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 300,
         severity: "warning",
         summary: "Jobs of {{ $labels.topic }} wait without a consumer",
-        next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups.",
+        next: "Start a worker. A consumer group that should wait can be paused: zmesh log groups.",
         check: conditions::no_consumer,
     },
     AlertRule {
@@ -291,7 +291,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "critical",
         summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}",
-        next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable.",
+        next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full.",
         check: conditions::records_skipped,
     },
     AlertRule {

@@ -12,7 +12,7 @@ use crate::http::consumers::{Consumers, GroupSource};
 use crate::log::{self, Log};
 use crate::mirror;
 use crate::node::{Node, RequestError};
-use crate::replica::{Client, Replica};
+use crate::replica::Client;
 use crate::status::{AskError, Build, Overview, overview};
 
 /// The timeout for a peer's response.
@@ -82,20 +82,16 @@ impl Surveyor {
             silent: it.status.silent,
             behind: it.behind,
         };
-        self.mirror_reports(&[]).await.into_iter().map(fact).collect()
-    }
-
-    /// A member reports the topics of a standby from its replicas in `log`.
-    async fn mirror_reports(&self, log: &[Replica]) -> Vec<mirror::Report> {
         let reports = async {
             match &self.host {
                 Some(host) => {
-                    mirror::known_with_log(host.store(), log, self.node.wall().unix_ms()).await
+                    mirror::known_with_log(host.store(), &[], self.node.wall().unix_ms()).await
                 }
                 None => mirror::reports(&self.node).await.unwrap_or_default(),
             }
         };
-        tokio::time::timeout(PEER_TIMEOUT, reports).await.unwrap_or_default()
+        let reports = tokio::time::timeout(PEER_TIMEOUT, reports).await.unwrap_or_default();
+        reports.into_iter().map(fact).collect()
     }
 
     /// Returns the topics and consumer groups of the whole log.
@@ -109,7 +105,7 @@ impl Surveyor {
             });
             sources.extend(clients.map(Box::new).map(GroupSource::Remote));
         }
-        Consumers::of(&sources, &self.mirror_reports(local).await, None).await
+        Consumers::of(&sources, self.node.wall().unix_ms(), false).await
     }
 }
 

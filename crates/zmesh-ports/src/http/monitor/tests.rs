@@ -79,14 +79,22 @@ fn consumers(
         delayed: 0,
         dead: *dead,
         members: 0,
-        counts: Counts { skipped: *skipped, ..Counts::default() },
+        counts: Counts::default(),
     };
     let topics = vec![("t".to_owned(), view)];
     let groups = vec![("t".to_owned(), group)];
     let unattended = vec![("t".to_owned(), "g".to_owned(), *unattended)];
     let stop = stop.map(|it| Wire::from_bytes([&it.to_bytes()[..], &[0, 0]].concat().into()));
     let stops = Vec::from_iter(stop.map(|it| ("t".to_owned(), it.unwrap())));
-    crate::http::consumers::Consumers { topics, groups, unattended, stops, ..Default::default() }
+    let lost = [(("t".to_owned(), "g".to_owned()), *skipped)].into();
+    crate::http::consumers::Consumers {
+        topics,
+        groups,
+        unattended,
+        lost,
+        stops,
+        ..Default::default()
+    }
 }
 
 fn at(step: u64) -> Time {

@@ -14,7 +14,6 @@
 use std::time::Duration;
 
 use super::times;
-use crate::log::groups::TIMEOUT_MAX;
 use crate::log::subjects::{OffsetVerdict, TakenRecord};
 
 const TAGS: u64 = 1_000_000;
@@ -76,7 +75,7 @@ pub(super) fn verdict(payload: &[u8]) -> Option<OffsetVerdict> {
         _ if reason(payload).is_some() => Some(OffsetVerdict::GiveUp),
         _ => {
             let delay = delay(payload.strip_prefix(b"-NAK")?.trim_ascii());
-            Some(OffsetVerdict::Retry(delay.unwrap_or_default().min(TIMEOUT_MAX)))
+            Some(OffsetVerdict::Retry(delay.unwrap_or_default()))
         }
     }
 }
@@ -109,6 +108,13 @@ fn tag(id: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rejection_keeps_its_whole_delay() {
+        let week = Some(OffsetVerdict::Retry(Duration::from_secs(7 * 86_400)));
+        assert_eq!(verdict(br#"-NAK {"delay": 604800000000000}"#), week);
+        assert_eq!(verdict(b"-NAK 168h"), week);
+    }
 
     #[test]
     fn an_acknowledgement_does_not_fit_a_recreated_consumer() {

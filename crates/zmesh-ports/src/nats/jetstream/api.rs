@@ -16,7 +16,7 @@ use zmesh_base::erased;
 
 use super::appender::StreamAppender;
 use super::backend::StreamTopic;
-use super::dispatchers::ConsumerDispatchers;
+use super::descriptions::StreamDescriber;
 use super::error::{ApiError, ApiResult};
 use super::json;
 use super::reads::StreamReads;
@@ -36,7 +36,7 @@ const INFOS_MAX: usize = 256;
 /// One request.
 pub(super) struct ApiCall<'a> {
     pub(super) appender: &'a Arc<StreamAppender>,
-    pub(super) dispatchers: &'a ConsumerDispatchers,
+    pub(super) describer: &'a StreamDescriber,
     pub(super) reads: &'a StreamReads,
     pub(super) calls: &'a StreamReads,
     pub(super) requester: &'a StreamRequester,
@@ -159,10 +159,6 @@ impl ApiCall<'_> {
 
     fn user(&self) -> &StreamUser {
         &self.requester.user
-    }
-
-    fn now(&self) -> u64 {
-        self.appender.router.node.wall().unix_ms()
     }
 }
 

@@ -80,6 +80,14 @@ impl StreamTopic {
         Ok(request::query(&self.client, GetSubjects { topic: self.name.clone() }).await?)
     }
 
+    /// Like [`status`](Self::status), for a stream that need not exist.
+    pub(super) async fn existing(&self) -> ApiResult<Option<SubjectStatus>> {
+        match self.status().await {
+            Err(error) if error.is_missing() => Ok(None),
+            status => status.map(Some),
+        }
+    }
+
     /// Returns the consumer group of a consumer, if it exists.
     pub(super) async fn group(&self, consumer: &str) -> ApiResult<Option<FilteredGroup>> {
         let Some(name) = names::to_native(consumer) else { return Ok(None) };

@@ -112,6 +112,6 @@ fn is_set(value: &Value) -> bool {
         Value::Null => false,
         Value::Number(number) => number.as_u64() != Some(0),
         Value::Object(fields) => fields.values().any(is_set),
-        Value::String(text) => !matches!(text.as_str(), "" | "none"),
+        Value::String(text) => !matches!(text.as_str(), "" | "0" | "0%" | "none"),
     }
 }

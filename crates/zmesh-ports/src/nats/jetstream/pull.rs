@@ -9,9 +9,6 @@ use super::stored::status;
 use super::times;
 use crate::time::{Time, earliest};
 
-/// The least time between the heartbeats of a request.
-const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
-
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct PullFields {
@@ -66,10 +63,7 @@ impl PullRequest {
                 .expires
                 .filter(|it| *it != 0)
                 .map(|it| Duration::from_nanos(it.max(0).unsigned_abs())),
-            heartbeat: fields
-                .idle_heartbeat
-                .and_then(times::duration)
-                .map(|it| it.max(HEARTBEAT_MIN)),
+            heartbeat: fields.idle_heartbeat.and_then(times::duration),
             last_heartbeat: now,
         })
     }

@@ -6,24 +6,30 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout_at};
 
+use super::announcements::AnnouncementHandler;
 use super::api::ApiCall;
 use super::appender::StreamAppender;
 use super::backend::PAGE_BYTES;
 use super::catalog::{KnownStream, StreamCatalog};
+use super::descriptions::StreamDescriber;
 use super::dispatcher::{DispatcherInput, ReceivedAck};
 use super::dispatchers::ConsumerDispatchers;
+use super::monitoring::StreamMonitor;
 use super::pull::PullRequest;
 use super::reads::StreamReads;
+use super::replication::ReplicationCache;
 use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiPath, ApiRoute};
 use super::stored::{StreamMessage, status};
 use super::workload::ClientWorkload;
 use super::{acks, due_work, json, names};
 use crate::access::{Identity, Rights, Verb};
-use crate::log::{Log, ValidName};
+use crate::host::Host;
+use crate::log::ValidName;
 use crate::nats::decoder::Message;
 use crate::nats::router::Router;
 use crate::nats::subscriptions::ClientId;
+use crate::port::nats_reports::{StreamsReport, StreamsRequest};
 use crate::time::Time;
 
 /// For how long after its start a port holds messages back until it knows the streams.
@@ -38,6 +44,8 @@ pub(in crate::nats) struct JetStream {
     catalog: Arc<StreamCatalog>,
     appender: Arc<StreamAppender>,
     dispatchers: Arc<ConsumerDispatchers>,
+    describer: Arc<StreamDescriber>,
+    monitor: StreamMonitor,
     reads: Arc<StreamReads>,
     calls: Arc<StreamReads>,
     started: Time,
@@ -52,20 +60,43 @@ enum StreamTaker<'a> {
 }
 
 impl JetStream {
-    pub(in crate::nats) fn new(router: Arc<Router>, log: Log, payload_max: usize) -> Self {
+    pub(in crate::nats) fn new(
+        router: Arc<Router>,
+        host: Option<&Host>,
+        payload_max: usize,
+    ) -> Self {
+        let (_, log) = Host::clients(host, &router.node);
         let reads =
             Arc::new(StreamReads::new(router.node.budget(), payload_max.max(PAGE_BYTES as usize)));
         let calls = Arc::new(StreamReads::of_calls(router.node.budget()));
         let catalog = Arc::new(StreamCatalog::new(log));
         let started = router.node.clock().now();
-        let appender = Arc::new(StreamAppender::new(router, Arc::clone(&catalog)));
+        let appender = Arc::new(StreamAppender::new(Arc::clone(&router), Arc::clone(&catalog)));
         let dispatchers = Arc::new(ConsumerDispatchers::new(Arc::clone(&appender)));
-        Self { catalog, appender, dispatchers, reads, calls, started }
+        let replication = ReplicationCache::new(&router.node, host);
+        let describer = Arc::new(StreamDescriber {
+            router,
+            dispatchers: Arc::clone(&dispatchers),
+            replication,
+        });
+        let monitor = StreamMonitor::new(Arc::clone(&catalog), Arc::clone(&describer));
+        Self { catalog, appender, dispatchers, describer, monitor, reads, calls, started }
+    }
+
+    /// Reports the streams that a client of the HTTP gateway may know of.
+    pub(in crate::nats) async fn report(
+        &self,
+        identity: &Identity,
+        request: StreamsRequest,
+    ) -> Result<StreamsReport, String> {
+        let rights = self.appender.router.node.access().policy().rights(identity);
+        self.monitor.report(identity, &rights, request).await.map_err(|it| it.description.into())
     }
 
     /// Does the work that no client asks for, until the port stops.
     pub(in crate::nats) async fn run(&self) {
         let log = self.catalog.start().await;
+        let _handler = AnnouncementHandler::start(&self.appender.router.node, &self.catalog);
         tokio::join!(
             self.dispatchers.bind_subscribers(),
             due_work::run(&self.appender.router, &self.catalog, log)
@@ -176,13 +207,13 @@ impl JetStream {
         let turn = workload.ticket_in_turn(requester.memory.bytes());
         let request = StreamMessage::copy_of(message);
         let appender = Arc::clone(&self.appender);
-        let dispatchers = Arc::clone(&self.dispatchers);
+        let describer = Arc::clone(&self.describer);
         let reads = Arc::clone(&self.reads);
         let calls = Arc::clone(&self.calls);
         let task = async move {
             let call = ApiCall {
                 appender: &appender,
-                dispatchers: &dispatchers,
+                describer: &describer,
                 reads: &reads,
                 calls: &calls,
                 requester: &requester,

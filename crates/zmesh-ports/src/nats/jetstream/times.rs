@@ -39,7 +39,7 @@ impl From<ApiTime> for String {
 }
 
 /// Formats a time of the log, in which 0 means never. Some clients insist on a fraction.
-pub(super) fn format(unix_ms: u64) -> String {
+pub(in crate::nats) fn format(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().filter(|it| *it > 0);
     let time = time.and_then(|it| Timestamp::from_millisecond(it).ok());
     time.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), |it| format!("{it:.9}"))

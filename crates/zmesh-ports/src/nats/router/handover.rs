@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Router;
-use crate::nats::info::LABEL;
+use crate::nats::info::ClientTransport;
 use crate::nats::subscriptions::{ClientId, InterestId, SubjectInterest};
 use crate::port::subject::escape_pattern;
 
@@ -41,7 +41,8 @@ impl Router {
     /// until they are [handed over](Self::hand_over).
     pub(in crate::nats) fn hold_groups(&self, client: ClientId) -> Vec<QueueMembership> {
         let mut held = self.memberships(client);
-        let can_move = || self.node.peers().iter().any(|it| it.labels.contains_key(LABEL));
+        let label = ClientTransport::Tcp.label();
+        let can_move = || self.node.peers().iter().any(|it| it.labels.contains_key(label));
         held.retain(|it| !self.is_shared(it) && can_move());
         for QueueMembership { id, .. } in &held {
             self.stands_in.store(true, Ordering::Relaxed);

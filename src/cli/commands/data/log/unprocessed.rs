@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use zmesh::__private::{Discarding, discarded_by};
+use zmesh::__private::{Discarding, discarded_by, health_of};
 use zmesh::log::groups::GroupError;
 use zmesh::log::subjects::SubjectStatus;
-use zmesh::log::{Error, Log, PAGE_ROWS_MAX, QueueOptions, Topic, TopicView};
-use zmesh::mirror::{Report, State, What};
+use zmesh::log::{Error, Log, PAGE_ROWS_MAX, Topic};
 
 use super::LogSession;
 use super::print::stop_remarks;
@@ -67,31 +66,18 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Whether the records of a topic without consumer groups wait for one.
-async fn is_unread_queue(topic: &Topic, view: &TopicView) -> Result<bool, GroupError> {
-    Ok(view.cursors == 0 && topic.queue_status().await?.options != QueueOptions::default())
-}
-
 /// Returns the warnings of `zmesh status` about queues that have stopped, and about jobs that wait
 /// without a consumer. Like the metrics, it covers one page of topics.
-pub(crate) async fn unattended_remarks(log: &Log, mirrors: &[Report]) -> Vec<String> {
-    // The consumers of a copy are at its source.
-    let is_copy = |name: &str| {
-        let mut running = mirrors.iter().filter(|it| it.state != State::Promoted);
-        running.any(|it| matches!(&it.status.what, What::Topic(topic) if topic == name))
-    };
+pub(crate) async fn unattended_remarks(log: &Log) -> Vec<String> {
     let queues = timeout(SEARCH_TIMEOUT, log.queues()).await;
     let queues = queues.ok().and_then(Result::ok).unwrap_or_default();
-    let is_idle = |name: &str| queues.iter().any(|it| it.queue == name && it.is_idle());
     let mut remarks = Vec::new();
     let search = async {
         let mut topics = log.topics("", "", PAGE_ROWS_MAX).await.unwrap_or_default();
-        topics.retain(|(name, view)| view.first < view.next && !is_copy(name) && !is_idle(name));
+        topics.retain(|(_, view)| view.first < view.next);
         for some in topics.chunks(SEARCH_TOPICS) {
-            let queries = some.iter().map(|(name, view)| unattended(log.topic(name), *view));
-            remarks.extend(
-                JoinSet::from_iter(queries).join_all().await.into_iter().flatten().flatten(),
-            );
+            let queries = some.iter().map(|(name, _)| unattended(log.topic(name)));
+            remarks.extend(JoinSet::from_iter(queries).join_all().await.into_iter().flatten());
         }
     };
     let _incomplete = timeout(SEARCH_TIMEOUT, search).await;
@@ -104,23 +90,19 @@ pub(crate) async fn unattended_remarks(log: &Log, mirrors: &[Report]) -> Vec<Str
     remarks
 }
 
-async fn unattended(topic: Topic, view: TopicView) -> Result<Vec<String>, GroupError> {
+async fn unattended(topic: Topic) -> Vec<String> {
     let name = topic.name();
-    let groups = topic.groups().await?;
+    let health = health_of(&topic).await.unwrap_or_default();
     let mut remarks = Vec::new();
-    if groups.is_empty() && is_unread_queue(&topic, &view).await? {
-        let jobs = counted(view.next - view.first, "job");
+    if health.unclaimed > 0 {
+        let jobs = counted(health.unclaimed, "job");
         remarks.push(format!("warning: queue {name} has {jobs} and no consumer group"));
     }
-    // A JetStream client takes records without joining.
-    for status in groups.iter().filter(|it| it.lag > 0 && it.members == 0 && it.in_flight == 0) {
-        let group = &status.name;
-        let jobs = counted(status.lag, "job");
-        if !topic.group(group).policy_status().await?.is_paused {
-            remarks.push(format!(
-                "warning: consumer group {group} of {name} has {jobs} and no consumer"
-            ));
-        }
+    for health in health.groups.iter().filter(|it| it.unattended > 0) {
+        let group = &health.status.name;
+        let jobs = counted(health.unattended, "job");
+        remarks
+            .push(format!("warning: consumer group {group} of {name} has {jobs} and no consumer"));
     }
-    Ok(remarks)
+    remarks
 }

@@ -23,24 +23,30 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Each client port: its flag, its usual number, and whether this build has it.
-const CLIENT_PORTS: [(&str, u16, bool); 4] = [
+const CLIENT_PORTS: [(&str, u16, bool); 5] = [
     ("http", 7_780, cfg!(feature = "http")),
     ("redis", 6_379, cfg!(feature = "tcp")),
     ("nats", 4_222, cfg!(feature = "tcp")),
+    ("nats-websocket", 4_280, cfg!(feature = "tcp")),
     ("zmq", 5_555, cfg!(feature = "tcp")),
 ];
 
 impl LocalCluster {
     /// Gives every stopped node free ports. `open` opens or closes the client ports; by default
-    /// they stay as they are. If running nodes must change, all are stopped `within` this time.
+    /// they stay as they are, like the `origins` of web pages. If running nodes must change, all are stopped `within` this time.
     pub(crate) async fn assign_ports(
         &mut self,
         open: Option<bool>,
+        origins: Option<Vec<String>>,
         within: Duration,
     ) -> Result<(), LocalError> {
         let has_ports = self.nodes().iter().any(|node| !node.ports.is_empty());
         let wanted = client_ports(open.unwrap_or(has_ports));
-        let is_changed = self.nodes().iter().any(|node| node.ports.len() != wanted.len());
+        let origins = origins.unwrap_or_else(|| self.state.origins.clone());
+        let origins = if wanted.is_empty() { Vec::new() } else { origins };
+        let is_changed = self.state.origins != origins
+            || self.nodes().iter().any(|node| node.ports.len() != wanted.len());
+        self.state.origins = origins;
 
         self.wait_for_release().await;
         let taken = self.stopped().filter_map(LocalNode::socket).find(is_taken);

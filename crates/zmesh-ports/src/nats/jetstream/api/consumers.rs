@@ -1,7 +1,5 @@
 //! Shell: The requests that define and describe consumers.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::super::advisories::StreamAdvisory;
@@ -11,15 +9,13 @@ use super::super::error::{ApiError, ApiResult, reject};
 use super::super::route::ApiPath;
 use super::super::stream_config::StreamConfig;
 use super::super::times::{self, ApiTime};
-use super::super::{json, names, relay};
+use super::super::{json, names};
 use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
-use crate::access::{Identity, Verb};
+use crate::access::Verb;
 use crate::log::subjects::{FilteredGroup, GroupDefinition, GroupVerdict};
 use crate::log::table::{DefineGroup, RemoveGroup};
 use crate::log::{self, Refusal, request};
-use crate::nats::hub::StreamRecipients;
 use crate::nats::inboxes::is_inbox;
-use crate::nats::subscriptions::Audience;
 use crate::port::subject::escape;
 
 const ON_STANDBY: ApiError = ApiError::fixed(
@@ -56,21 +52,25 @@ impl ApiCall<'_> {
             StreamAdvisory::of_consumer("CREATED", "create")
                 .publish(self.appender, path.stream, Some(&config.name))
                 .await;
-            return Ok(self.describe_consumer(&topic, &group, 0));
+            return Ok(self.describer.unused_consumer(&topic, &group).await);
         };
         let old = ConsumerConfig::of(&group.name, &group.definition);
         config.pause_until = old.pause_until;
         if config == old && is_repeatable {
-            return Ok(self.describe_in_use(&topic, &group).await);
+            return Ok(self.describer.consumer(&topic, &group).await);
         }
         reject(action == ConsumerAction::Create, 10148, "consumer already exists")?;
         config.check_update(&old)?;
         if config.deliver_subject != old.deliver_subject {
-            reject(self.is_bound(&topic, &group, &old), 10013, "consumer name already in use")?;
+            reject(
+                self.describer.is_bound(&topic, &group, &old),
+                10013,
+                "consumer name already in use",
+            )?;
             self.check_deliver_subject(&topic, &config)?;
         }
         let group = self.define_group(&topic, &config, Some(group.definition)).await?;
-        Ok(self.describe_in_use(&topic, &group).await)
+        Ok(self.describer.consumer(&topic, &group).await)
     }
 
     pub(super) async fn pause_consumer(&self, path: ApiPath<'_>) -> ApiResult<Value> {
@@ -79,8 +79,8 @@ impl ApiCall<'_> {
         let group = topic.group(path.consumer).await?.ok_or(ApiError::NO_CONSUMER)?;
         let mut config = ConsumerConfig::of(&group.name, &group.definition);
         config.pause_until = pause_until.filter(|it| it.unix_ms() > 0);
-        let remaining = self
-            .pause_remaining(&self.define_group(&topic, &config, Some(group.definition)).await?);
+        let group = self.define_group(&topic, &config, Some(group.definition)).await?;
+        let remaining = self.describer.pause_remaining(&group);
         let until = pause_until.map_or_else(|| times::format(0), String::from);
         Ok(
             json!({ "paused": remaining.is_some(), "pause_until": until, "pause_remaining": remaining }),
@@ -114,11 +114,12 @@ impl ApiCall<'_> {
         self.expect_empty()?;
         let topic = self.user().log.stream(path.stream)?;
         // The counts include what earlier pull requests take.
-        self.dispatchers
+        self.describer
+            .dispatchers
             .waiting(&topic.name, &names::to_native(path.consumer).ok_or(ApiError::NO_CONSUMER)?)
             .await;
         let group = topic.group(path.consumer).await?.ok_or(ApiError::NO_CONSUMER)?;
-        Ok(self.describe_in_use(&topic, &group).await)
+        Ok(self.describer.consumer(&topic, &group).await)
     }
 
     pub(super) async fn consumer_names(&self, stream: &str) -> ApiResult<Value> {
@@ -142,7 +143,7 @@ impl ApiCall<'_> {
         visiting.await?;
         let mut infos = Vec::new();
         for group in groups {
-            infos.push(self.describe_in_use(&topic, &group).await);
+            infos.push(self.describer.consumer(&topic, &group).await);
         }
         Ok(listing.page("consumers", infos, total, INFOS_MAX))
     }
@@ -189,76 +190,10 @@ impl ApiCall<'_> {
         let user = self.user();
         if config.is_push() && !is_inbox(subject) {
             user.require(Verb::Publish, &*escape(subject))
-        } else if self.bound(topic, config).iter().any(|it| *it != user.identity) {
+        } else if self.describer.bound(topic, config).iter().any(|it| *it != user.identity) {
             user.require(Verb::Publish, subject)
         } else {
             Ok(())
         }
-    }
-
-    /// Whether any port pushes the messages of a consumer.
-    fn is_bound(
-        &self,
-        topic: &StreamTopic,
-        group: &FilteredGroup,
-        config: &ConsumerConfig,
-    ) -> bool {
-        !self.bound(topic, config).is_empty()
-            || relay::address(topic, group, config)
-                .is_some_and(|it| it.is_shared(&self.appender.router))
-    }
-
-    /// Those to whom this port pushes the messages of a consumer.
-    fn bound(&self, topic: &StreamTopic, config: &ConsumerConfig) -> Vec<Identity> {
-        let to = StreamRecipients {
-            subject: config.deliver_subject.as_bytes(),
-            audience: Audience::All,
-            topic: Some(&topic.name),
-        };
-        self.appender
-            .router
-            .with(|hub| hub.bound_identities(to, Some(config.deliver_group.as_bytes())))
-    }
-
-    /// The description follows the messages that it counts as delivered. Watchers of buckets rely on that.
-    async fn describe_in_use(&self, topic: &StreamTopic, group: &FilteredGroup) -> Value {
-        let waiting = self.dispatchers.waiting(&topic.name, group.name.as_bytes()).await;
-        self.describe_consumer(topic, group, waiting)
-    }
-
-    fn describe_consumer(
-        &self,
-        topic: &StreamTopic,
-        group: &FilteredGroup,
-        waiting: usize,
-    ) -> Value {
-        let config = ConsumerConfig::of(&group.name, &group.definition).shown();
-        let remaining = self.pause_remaining(group);
-        let position = |deliveries: u64, end: u64, time: u64| {
-            let time = (time > 0).then(|| times::format(time));
-            json!({ "consumer_seq": deliveries, "stream_seq": end, "last_active": time })
-        };
-        json!({
-            "stream_name": names::from_native(&topic.name),
-            "name": config.name,
-            "created": times::format(group.created),
-            "config": config,
-            "delivered": position(group.deliveries, group.delivered_end, group.delivered_at),
-            "ack_floor": position(group.finished_deliveries, group.finished_end, group.acked_at),
-            "num_ack_pending": group.unfinished,
-            "num_redelivered": group.redelivered,
-            "num_waiting": waiting,
-            "num_pending": group.waiting,
-            "push_bound": self.is_bound(topic, group, &config).then_some(true),
-            "paused": (group.is_paused || remaining.is_some()).then_some(true),
-            "pause_remaining": remaining,
-            "ts": times::format(self.now()),
-        })
-    }
-
-    /// In nanoseconds.
-    fn pause_remaining(&self, group: &FilteredGroup) -> Option<i64> {
-        let millis = group.definition.terms.paused_until.saturating_sub(self.now());
-        (millis > 0).then(|| times::nanos(Duration::from_millis(millis)))
     }
 }

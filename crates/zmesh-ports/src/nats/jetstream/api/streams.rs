@@ -5,14 +5,16 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use zmesh_base::SmallSet;
 
+use super::super::account::{AccountUsage, StreamPages};
 use super::super::advisories::StreamAdvisory;
+use super::super::announcements::announce;
 use super::super::backend::StreamTopic;
 use super::super::catalog::KnownStream;
 use super::super::consumer_config::ConsumerConfig;
+use super::super::descriptions::deleted_count;
 use super::super::error::{ApiError, ApiResult, reject};
 use super::super::json;
-use super::super::stream_config::{StreamConfig, StreamStorage};
-use super::super::times;
+use super::super::stream_config::StreamConfig;
 use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
 use crate::access::Verb;
 use crate::log::subjects::{SubjectFilter, SubjectStatus};
@@ -45,12 +47,12 @@ impl ApiCall<'_> {
             .when(config.mirror_direct)?;
         let topic = self.user().log.stream(name)?;
         let options = config.initial_options();
-        let status = if let Some(status) = existing(&topic).await? {
+        let status = if let Some(status) = topic.existing().await? {
             check_restored(&status)?;
             let differs = StreamConfig::of(&topic.name, &status.options)
                 != StreamConfig::of(&topic.name, &options);
             reject(differs, 10058, "stream name already in use with a different configuration")?;
-            self.learn_change(&topic).await;
+            self.spread_change(&topic).await;
             status
         } else {
             self.check_captures(&config, &[])?;
@@ -70,11 +72,11 @@ impl ApiCall<'_> {
                  afterwards",
             )?;
             let status = defined?;
-            self.learn_change(&topic).await;
+            self.spread_change(&topic).await;
             StreamAdvisory::of_stream("CREATED", "create").publish(self.appender, name, None).await;
             status
         };
-        let mut info = self.describe_stream(&topic.name, &status);
+        let mut info = self.describer.stream(&topic, &status).await;
         info["did_create"] = true.into();
         Ok(info)
     }
@@ -94,9 +96,9 @@ impl ApiCall<'_> {
         let status =
             define_subjects(&self.native(&topic), config.apply(options.clone()), Some(options), 0)
                 .await?;
-        self.learn_change(&topic).await;
+        self.spread_change(&topic).await;
         StreamAdvisory::of_stream("UPDATED", "modify").publish(self.appender, name, None).await;
-        Ok(self.describe_stream(&topic.name, &status))
+        Ok(self.describer.stream(&topic, &status).await)
     }
 
     pub(super) async fn delete_stream(&self, name: &str) -> ApiResult<Value> {
@@ -105,7 +107,7 @@ impl ApiCall<'_> {
         // A topic without a subject index is no stream.
         topic.status().await?;
         self.native(&topic).delete().await?;
-        self.learn_change(&topic).await;
+        self.spread_change(&topic).await;
         StreamAdvisory::of_stream("DELETED", "delete").publish(self.appender, name, None).await;
         Ok(json!({ "success": true }))
     }
@@ -114,7 +116,7 @@ impl ApiCall<'_> {
         let details: StreamDetails = json::parse(&self.request.payload)?;
         let topic = self.user().log.stream(name)?;
         let status = topic.status().await?;
-        let mut info = self.describe_stream(&topic.name, &status);
+        let mut info = self.describer.stream(&topic, &status).await;
         if details.deleted_details && deleted_count(&status) > 0 {
             let query =
                 ListPresent { topic: topic.name.clone(), id: status.id, from: status.first };
@@ -148,30 +150,26 @@ impl ApiCall<'_> {
         let streams = self.visible_streams(&listing.subject).await?;
         let mut infos = Vec::new();
         for stream in streams.iter().skip(listing.offset).take(INFOS_MAX) {
-            let status = existing(&self.user().log.topic(stream.topic.clone())).await?;
-            infos.extend(status.map(|it| self.describe_stream(&stream.topic, &it)));
+            let topic = self.user().log.topic(stream.topic.clone());
+            if let Some(status) = topic.existing().await? {
+                infos.push(self.describer.stream(&topic, &status).await);
+            }
         }
         Ok(listing.page("streams", infos, streams.len(), INFOS_MAX))
     }
 
     /// Describes the streams that the client may know of as an account without limits.
     pub(super) async fn account_info(&self) -> ApiResult<Value> {
-        let streams = self.visible_streams("").await?;
-        let mut memory = 0;
-        let mut storage = 0;
-        let mut consumers = 0;
-        for stream in &streams {
-            let status =
-                existing(&self.user().log.topic(stream.topic.clone())).await?.unwrap_or_default();
-            consumers += status.groups;
-            match stream.config.storage {
-                StreamStorage::File => storage += status.bytes,
-                StreamStorage::Memory => memory += status.bytes,
-            }
+        let mut usage = AccountUsage::default();
+        let mut pages =
+            StreamPages::new(&self.appender.catalog, &self.user().log, &self.user().rights);
+        while let Some(page) = pages.next().await? {
+            page.iter().for_each(|(topic, status)| usage.add(topic, status));
         }
+        let AccountUsage { memory, storage, streams, consumers, .. } = usage;
         Ok(json!({
             "memory": memory, "storage": storage, "reserved_memory": 0, "reserved_storage": 0,
-            "streams": streams.len(), "consumers": consumers,
+            "streams": streams, "consumers": consumers,
             "limits": {
                 "max_memory": -1, "max_storage": -1, "max_streams": -1, "max_consumers": -1,
                 "max_ack_pending": -1, "memory_max_stream_bytes": -1,
@@ -179,6 +177,11 @@ impl ApiCall<'_> {
             },
             "api": { "level": API_LEVEL, "total": 0, "errors": 0 },
         }))
+    }
+
+    /// Lets all ports act on a change of the subjects before the client hears of it.
+    async fn spread_change(&self, topic: &StreamTopic) {
+        tokio::join!(self.learn_change(topic), announce(&self.appender.router.node));
     }
 
     async fn visible_streams(&self, subject: &str) -> ApiResult<Vec<Arc<KnownStream>>> {
@@ -198,37 +201,6 @@ impl ApiCall<'_> {
             self.user().require(Verb::Subscribe, name)
         })
     }
-
-    fn describe_stream(&self, topic: &[u8], status: &SubjectStatus) -> Value {
-        let unless_zero = |count: u64| (count > 0).then_some(count);
-        json!({
-            "config": StreamConfig::of(topic, &status.options).shown(),
-            "created": times::format(status.created),
-            "state": {
-                "messages": status.records,
-                "bytes": status.bytes,
-                "first_seq": if status.next == 0 { 0 } else { status.first + 1 },
-                "first_ts": times::format(status.first_time),
-                "last_seq": status.next,
-                "last_ts": times::format(status.last_time),
-                "num_subjects": unless_zero(status.subjects),
-                "num_deleted": unless_zero(deleted_count(status)),
-                "consumer_count": status.groups,
-            },
-            "ts": times::format(self.now()),
-        })
-    }
-}
-
-async fn existing(topic: &StreamTopic) -> ApiResult<Option<SubjectStatus>> {
-    match topic.status().await {
-        Err(error) if error.is_missing() => Ok(None),
-        status => status.map(Some),
-    }
-}
-
-fn deleted_count(status: &SubjectStatus) -> u64 {
-    status.next.saturating_sub(status.first + status.records)
 }
 
 /// Checks that the existing consumers are within a stream's new limits.

@@ -309,7 +309,7 @@ impl ConsumerOutlet {
             self.pulls
                 .iter_mut()
                 .for_each(|it| it.is_tight = it.is_served && taken.records.is_empty());
-        } else if !taken.is_cut && !taken.has_more {
+        } else if !taken.has_more && taken.waiting == 0 {
             self.end_pulls(|it| {
                 it.request.ends_when_drained().then(|| status(404, "No Messages", &[]))
             });

@@ -9,7 +9,9 @@ use super::error::GroupError;
 use crate::error::ErrorCode;
 use crate::log::consumers::failure::{OldestJobs, RecordState};
 use crate::log::consumers::table::{GetJobState, ListOldest};
-use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic};
+use crate::log::health::TopicHealth;
+use crate::log::table::GetHealth;
+use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic, request};
 use crate::protocol::headers::Headers;
 
 /// The ages of a consumer group's oldest jobs, from [`Topic::group_ages`].
@@ -25,6 +27,12 @@ pub struct GroupAges {
 }
 
 impl Topic {
+    pub(crate) async fn health(&self) -> Result<TopicHealth, Error> {
+        let client = self.client().await?;
+        let query = GetHealth { topic: self.valid_name()?, now: client.node().wall().unix_ms() };
+        request::query(&client, query).await
+    }
+
     /// Returns the ages of the oldest jobs of each consumer group; none below feature level 6.
     ///
     /// # Errors
