@@ -35,6 +35,10 @@ def peer_port(port: int) -> int:
     return port + 3000
 
 
+def http_port(port: int) -> int:
+    return port + 4000
+
+
 class Cluster:
     """Servers that are named by their NATS ports."""
 
@@ -62,7 +66,8 @@ class Cluster:
         eventually("JetStream", lambda: all(map(answers, self.ports)))
 
     def zmesh(self, *words: str) -> str:
-        address = f"--connect=tcp://127.0.0.1:{peer_port(self.ports[0])}"
+        running = next(it for it in self.ports if self.processes[it].poll() is None)
+        address = f"--connect=tcp://127.0.0.1:{peer_port(running)}"
         command = [os.environ["ZMESH"], *words, address, f"--timeout={DEADLINE}s"]
         return subprocess.check_output(command, text=True).strip()
 
@@ -121,10 +126,11 @@ class Cluster:
         if self.kind == "zmesh":
             command = [os.environ["ZMESH"], "serve", "--exit-with-parent", "--busy-poll=0s", f"--id=n{port}"]
             command += [f"--data-dir={data}", f"--bind=tcp://{own}", f"--nats=127.0.0.1:{port}", *self.flags]
+            command += [f"--http=127.0.0.1:{http_port(port)}"]
             command += ["--members=" + ",".join(f"n{it}" for it in self.ports)]
             return command + [f"--peer=tcp://{it}" for it in others]
         command = [os.environ.get("NATS_SERVER", "nats-server"), "-js", f"-sd={data}", f"-n=n{port}"]
-        command += ["-a=127.0.0.1", f"-p={port}"]
+        command += ["-a=127.0.0.1", f"-p={port}", f"-m={http_port(port)}"]
         if others:
             routes = ",".join(f"nats://{it}" for it in others)
             command += ["--cluster_name=test", f"--cluster=nats://{own}", f"--routes={routes}"]

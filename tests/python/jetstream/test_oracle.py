@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from comparison import Comparison
+from comparison import Comparison, content
 from malformed import MALFORMED
-from servers import CANDIDATE, Cluster
+from servers import CANDIDATE, Cluster, eventually
 from timed import transcript
 from wire import Connection, Json
-from workload import Step, Workload, api, define_consumer
+from workload import HOUR, Step, Workload, api, define_consumer
 
 ORACLE_PORT = 4220
 # Three members must behave like a single server.
@@ -112,3 +112,68 @@ def test_repeated_creation_of_a_consumer(both: Comparison, config: Json) -> None
     request = {"stream_name": "S", "action": "create", "config": {"ack_policy": "explicit"} | config}
     for _ in range(2):
         assert not both.run(api("CONSUMER.CREATE.S.A", request))
+
+
+@pytest.mark.parametrize("frequency", ["0", "0%"])
+def test_sampling_of_nothing_is_accepted(both: Comparison, frequency: str) -> None:
+    assert not both.run(api("STREAM.CREATE.S", {"name": "S"}))
+    for side in both.oracle, both.candidate:
+        assert "error" not in side.run(define_consumer("A", {"sample_freq": frequency}))
+
+
+@pytest.mark.parametrize("expires", [0, 60 * 10**9])
+@pytest.mark.parametrize("stored", [2, 3, 10])
+def test_pull_without_waiting_at_max_ack_pending(both: Comparison, stored: int, expires: int) -> None:
+    """It ends only if no message is left. Otherwise each acknowledgement admits the next one."""
+    for step in (
+        api("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]}),
+        define_consumer("A", {"max_ack_pending": 2}),
+    ):
+        assert not both.run(step), step
+    for _ in range(stored):
+        assert not both.run(Step("s", "data"))
+
+    def pull(client: Connection) -> Iterator[object]:
+        request = {"batch": 6, "no_wait": True, "expires": expires}
+        client.publish("$JS.API.CONSUMER.MSG.NEXT.S.A", client.subscribe(), request)
+        for _ in range(min(6, stored)):
+            message = client.receive()
+            yield content(message)
+            if message.status:
+                return
+            client.publish(message.reply, "", "+ACK")
+        if stored < 6:
+            yield content(client.receive())
+
+    assert list(pull(both.candidate.connection)) == list(pull(both.oracle.connection))
+
+
+@pytest.mark.parametrize("stored", [0, 2])
+def test_pull_without_waiting_from_a_paused_consumer(both: Comparison, stored: int) -> None:
+    stream = api("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]})
+    paused = define_consumer("A", {"pause_until": "2100-01-01T00:00:00Z"})
+    for step in stream, paused, *[Step("s", "data")] * stored:
+        assert "error" not in both.oracle.run(step) | both.candidate.run(step)
+    pull = api("CONSUMER.MSG.NEXT.S.A", {"batch": 1, "no_wait": True})
+    assert both.oracle.run(pull) == both.candidate.run(pull)
+
+
+def test_pull_without_waiting_behind_another_at_max_ack_pending(both: Comparison) -> None:
+    """It ends if the waiting requests already ask for all remaining messages."""
+    stream = api("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]})
+    pull = api("CONSUMER.MSG.NEXT.S.A", {"batch": 1, "no_wait": True})
+    for step in stream, define_consumer("A", {"max_ack_pending": 1}), *[Step("s", "data")] * 2, pull:
+        assert not both.run(step), step
+
+    def status(client: Connection) -> str:
+        client.publish(pull.subject, client.subscribe(), {"batch": 5, "expires": HOUR})
+        eventually("the first request", lambda: waiting(client))
+        client.publish(pull.subject, client.subscribe(replaces=False), pull.body)
+        return client.receive().status
+
+    def waiting(client: Connection) -> int:
+        client.publish("$JS.API.CONSUMER.INFO.S.A", client.subscribe(replaces=False))
+        return client.receive().json()["num_waiting"]
+
+    assert status(both.oracle.connection) == "408 Requests Pending"
+    assert status(both.candidate.connection) == "408 Requests Pending"
