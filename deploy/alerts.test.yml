@@ -146,7 +146,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh}
             exp_annotations:
               summary: "The store is full: writes that need space are refused"
-              next: "Raise the limit: zmesh kv limits."
+              next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - {eval_time: 4m, alertname: ZmeshStoreFillsUp, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshStoreFillsUp
@@ -154,7 +154,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
               summary: "The store has used more than 90% of its limit"
-              next: "Raise the limit: zmesh kv limits."
+              next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - {eval_time: 4m, alertname: ZmeshEvictions, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshEvictions
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
               summary: "The store evicts keys before they expire"
-              next: "Raise the limit: zmesh kv limits."
+              next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - {eval_time: 4m, alertname: ZmeshManyLeases, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshManyLeases
@@ -170,7 +170,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
               summary: "The store has more than 50,000 leases, so a client may be leaking them"
-              next: "Find the client that does not revoke its leases: zmesh kv lease list."
+              next: "List them with zmesh kv lease list, and look for a program that grants leases without revoking them."
       - {eval_time: 4m, alertname: ZmeshClockSkew, exp_alerts: []}
       - eval_time: 16m
         alertname: ZmeshClockSkew
@@ -226,7 +226,7 @@ tests:
           - exp_labels: {severity: critical, job: zmesh, topic: jobs, group: g}
             exp_annotations:
               summary: "Consumer group g has lost unprocessed records of jobs"
-              next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full."
+              next: "Unless they were removed on purpose, raise the limits of the topic or stream: zmesh log configure."
   - interval: 1m
     input_series:
       - {series: 'zmesh_node_info{job="zmesh", instance="b:7780", node="b"}', values: '1x10'}
@@ -258,7 +258,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, identity: orders, kind: join token}
             exp_annotations:
               summary: "The join token of orders expires in 1m 30s"
-              next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."
+              next: "Replace a token with zmesh access rotate --overlap, or extend an account with zmesh access add --ttl."
   - interval: 1m
     input_series:
       - {series: 'zmesh_token_addresses{job="zmesh", instance="a", identity="orders"}', values: '1x3 0x6'}

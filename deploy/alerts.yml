@@ -83,20 +83,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The store is full: writes that need space are refused"
-          next: "Raise the limit: zmesh kv limits."
+          next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - alert: ZmeshStoreFillsUp
         expr: max by (job) (zmesh_store_bytes / zmesh_store_limit_bytes) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The store has used more than 90% of its limit"
-          next: "Raise the limit: zmesh kv limits."
+          next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - alert: ZmeshEvictions
         expr: max by (job) (increase(zmesh_store_evicted_keys_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "The store evicts keys before they expire"
-          next: "Raise the limit: zmesh kv limits."
+          next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max."
       - alert: ZmeshRedisLimit
         expr: max by (job) (increase(zmesh_redis_limited_total[15m])) > 2.5
         labels: {severity: critical}
@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The store has more than 50,000 leases, so a client may be leaking them"
-          next: "Find the client that does not revoke its leases: zmesh kv lease list."
+          next: "List them with zmesh kv lease list, and look for a program that grants leases without revoking them."
       - alert: ZmeshClockSkew
         expr: abs(zmesh_clock_skew_seconds) > 0.5
         for: 2m
@@ -129,7 +129,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.service }} on {{ $labels.instance }} has corrupt or diverged data"
-          next: "Compare the members with zmesh check, and replace the faulty one."
+          next: "Find the cause with zmesh status --all. While the other members are sound, stop this one and run zmesh repair."
       - alert: ZmeshBackupOverdue
         expr: min by (job) (zmesh_backup_age_seconds) > 1.5 * min by (job) (zmesh_backup_interval_seconds)
         for: 15m
@@ -189,7 +189,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}"
-          next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full."
+          next: "Unless they were removed on purpose, raise the limits of the topic or stream: zmesh log configure."
       - alert: ZmeshLinkMissing
         expr: zmesh_member_linked == 0 and on (job, member) label_replace(zmesh_node_info, "member", "$1", "node", "(.+)")
         for: 1m
@@ -209,7 +209,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} of {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
-          next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."
+          next: "Replace a token with zmesh access rotate --overlap, or extend an account with zmesh access add --ttl."
       - alert: ZmeshTokenWithoutAddress
         expr: min by (job, identity) (zmesh_token_addresses) == 0
         labels: {severity: warning}

@@ -39,9 +39,12 @@ impl FromStr for WebOrigin {
         let invalid = || format!("{text:?} is not an origin (example: https://app.example:8443)");
         let lower = text.trim().trim_end_matches('/').to_ascii_lowercase();
         let (scheme, authority) = lower.split_once("://").ok_or_else(invalid)?;
+        // The web view of an app has a scheme of its own, such as `capacitor`.
         let default_port = match scheme {
             "http" => ":80",
             "https" => ":443",
+            "" | "ws" | "wss" => return Err(invalid()),
+            _ if scheme.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-.".contains(&it)) => "",
             _ => return Err(invalid()),
         };
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
@@ -62,7 +65,9 @@ impl FromStr for PublicUrl {
         let url = text.trim().trim_end_matches('/');
         let start = url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
         let (origin, path) = url.split_at(start);
-        let origin = origin.parse().map_err(|_| invalid())?;
+        let origin = origin.parse::<WebOrigin>().ok();
+        let is_http = |it: &WebOrigin| it.0.starts_with("http:") || it.0.starts_with("https:");
+        let origin = origin.filter(is_http).ok_or_else(invalid)?;
         if !path.is_empty() && !is_path_prefix(path) {
             return Err(format!(
                 "the path {path:?} must consist of letters, digits and - . _ ~, and must not \
@@ -102,5 +107,6 @@ mod tests {
             text.parse::<PublicUrl>().unwrap_err();
         }
         "https://a/path".parse::<WebOrigin>().unwrap_err();
+        "capacitor://localhost".parse::<WebOrigin>().unwrap();
     }
 }

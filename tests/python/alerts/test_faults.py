@@ -553,8 +553,8 @@ def test_advice_helps_an_expiring_identity(lab: Lab) -> None:
     member.zmesh("access add billing --ttl 6d")
     member.zmesh("access token issue billing")
     alert = prometheus.fires("ZmeshCredentialExpires", identity="billing", kind="account")
-    extends = "zmesh access add" in alert["next"]
-    member.zmesh("access add billing --ttl 90d" if extends else "access rotate billing --overlap 1h")
+    assert "zmesh access add --ttl" in alert["next"]
+    member.zmesh("access add billing --ttl 90d")
     prometheus.ends("ZmeshCredentialExpires")
 
 
@@ -564,8 +564,8 @@ def test_advice_finds_a_damaged_file(lab: Lab) -> None:
     prometheus = Prometheus(lab, member)
     flip_bit(member)
     advice = prometheus.fires("ZmeshDamaged")["next"]
-    report = member.zmesh("status --all" if "zmesh status" in advice else "check --online", check=False)
-    assert re.search("damaged|corrupt", report), advice
+    assert "zmesh status --all" in advice
+    assert re.search("damaged|corrupt", member.zmesh("status --all", check=False))
 
 
 def test_advice_on_lost_records_keeps_the_others(lab: Lab) -> None:
@@ -576,10 +576,8 @@ def test_advice_on_lost_records_keeps_the_others(lab: Lab) -> None:
     member.zmesh("log append events -", "\n".join(RECORDS))
     advice = prometheus.fires("ZmeshRecordsSkipped")["next"]
     assert consume(member, "events") == RECORDS[-5:]
+    assert "zmesh log configure" in advice
     member.zmesh("log configure events --records 100")
-    if "let it refuse records" in advice:
-        # The command line has no other way to do that.
-        member.zmesh("log queue enable events")
     prometheus.ends("ZmeshRecordsSkipped")
     assert member.zmesh("log read events").split() == RECORDS[-5:], advice
 

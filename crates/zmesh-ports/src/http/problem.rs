@@ -103,7 +103,17 @@ impl HttpProblem {
 
     /// Converts the error to an HTTP response.
     pub(super) fn to_response(&self) -> Response<Body> {
-        let mut response = response::json(self.status, &self.to_json());
+        self.with_headers(response::json(self.status, &self.to_json()))
+    }
+
+    /// Like [`to_response`](Self::to_response), as one line of text.
+    pub(super) fn to_text(&self) -> Response<Body> {
+        let next = self.next.as_ref().map(|next| format!("; {next}")).unwrap_or_default();
+        let line = format!("error: {}{next}\n", self.message);
+        self.with_headers(response::buffered(self.status, "text/plain; charset=utf-8", line))
+    }
+
+    fn with_headers(&self, mut response: Response<Body>) -> Response<Body> {
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

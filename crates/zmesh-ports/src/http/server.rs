@@ -198,6 +198,7 @@ impl HttpServer {
         let source = EventSource::of(request.method(), request.headers());
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
+        let is_nats_monitoring = route.as_ref().is_ok_and(|route| route.is_nats_monitoring());
         let response = match route {
             Ok(route) => tokio::select! {
                 biased;
@@ -212,7 +213,14 @@ impl HttpServer {
         let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
         let took = caller.clock().now().saturating_since(started);
         self.traffic.count((method, pattern, status.as_u16()), took);
-        response.unwrap_or_else(|problem| self.report(problem, source))
+        response.unwrap_or_else(|problem| {
+            // The NATS exporter ignores the status, and would read an error in JSON as all zeros.
+            if is_nats_monitoring {
+                problem.shortened().to_text()
+            } else {
+                self.report(problem, source)
+            }
+        })
     }
 
     async fn reply(

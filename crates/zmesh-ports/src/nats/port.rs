@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,6 +24,10 @@ use crate::port::origins::AllowedOrigins;
 use crate::port::problem::Problem;
 use crate::port::{Connection, Port};
 use crate::publish::Bridge;
+use crate::time::Time;
+
+/// The least time between two warnings of refused WebSocket connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The NATS port.
 pub(crate) struct Nats {
@@ -31,6 +36,7 @@ pub(crate) struct Nats {
     _monitor: Arc<NatsMonitor>,
     tls_mode: TlsMode,
     origins: AllowedOrigins,
+    next_warning: Mutex<Time>,
     /// For each transport, the `host:port` at which this port is advertised.
     own_urls: [Option<String>; 2],
 }
@@ -84,7 +90,14 @@ impl Nats {
         });
         let monitor = Arc::new(NatsMonitor::new(Arc::clone(&shared), Self::CONNECTIONS_MAX));
         traffic.set_nats(Arc::<NatsMonitor>::downgrade(&monitor));
-        Self { shared, _monitor: monitor, tls_mode: options.tls_mode, origins, own_urls }
+        Self {
+            shared,
+            _monitor: monitor,
+            tls_mode: options.tls_mode,
+            origins,
+            next_warning: Mutex::default(),
+            own_urls,
+        }
     }
 
     async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
@@ -95,7 +108,11 @@ impl Nats {
             if !offers_tls || stream.asks_for_tls(&stop).await? {
                 stream.start_tls(&stop).await?;
             }
-            websocket::upgrade(stream, &self.origins, caller.needs_token(), &stop).await?;
+            let upgraded = websocket::upgrade(stream, &self.origins, caller.needs_token(), &stop);
+            if let Some(reason) = upgraded.await? {
+                self.warn_of_refusal(&reason, caller.clock().now());
+                return Ok(());
+            }
         } else if self.tls_mode == TlsMode::First {
             stream.start_tls(&stop).await?;
         }
@@ -114,6 +131,15 @@ impl Nats {
         }
         Session::new(&self.shared, stream, caller, notice).run(stop).await;
         Ok(())
+    }
+
+    /// A browser hides the response from its page, so only the log can say why that does not connect.
+    fn warn_of_refusal(&self, reason: &str, now: Time) {
+        let mut next = self.next_warning.lock();
+        if *next <= now {
+            *next = now + WARNING_INTERVAL;
+            tracing::warn!(reason, "NATS: refused a WebSocket connection");
+        }
     }
 
     /// Sends an `INFO` whenever the ports of the site change, until the node stops.

@@ -25,14 +25,15 @@ pub(super) use frames::fuzz;
 /// The largest frame that the port sends. One is all that a connection buffers outside its outbox.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// Answers a client's handshake. If it is accepted, `stream` is framed from then on.
+/// Answers a client's handshake. Returns the reason for a refusal; otherwise `stream` is framed from
+/// then on.
 #[erased]
 pub(super) async fn upgrade(
     stream: &mut ClientStream,
     origins: &AllowedOrigins,
     needs_token: bool,
     stop: &watch::Receiver<()>,
-) -> io::Result<()> {
+) -> io::Result<Option<String>> {
     let mut request = Vec::new();
     let reading = async {
         loop {
@@ -49,9 +50,10 @@ pub(super) async fn upgrade(
     let response = answer.clone().unwrap_or_else(|refusal| refusal.response());
     stream.write_all(response.as_bytes()).await?;
     stream.flush().await?;
-    answer.map_err(|refusal| io::Error::other(refusal.reason))?;
-    stream.frame(|stream| Box::new(WebSocketStream::new(stream)));
-    Ok(())
+    if answer.is_ok() {
+        stream.frame(|stream| Box::new(WebSocketStream::new(stream)));
+    }
+    Ok(answer.err().map(|refusal| refusal.reason))
 }
 
 /// The bytes in the data frames of a connection.

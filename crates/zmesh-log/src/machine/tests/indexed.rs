@@ -1,6 +1,7 @@
 //! A topic with a subject index equals a plain list, through restarts, compaction and a standby.
 
 mod crowd;
+mod health;
 mod limits;
 mod watchers;
 

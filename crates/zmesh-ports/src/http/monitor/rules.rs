@@ -142,7 +142,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 60,
         severity: "critical",
         summary: "The store is full: writes that need space are refused",
-        next: "Raise the limit: zmesh kv limits.",
+        next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max.",
         check: conditions::store_full,
     },
     AlertRule {
@@ -151,7 +151,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 600,
         severity: "warning",
         summary: "The store has used more than 90% of its limit",
-        next: "Raise the limit: zmesh kv limits.",
+        next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max.",
         check: conditions::store_fills_up,
     },
     AlertRule {
@@ -160,7 +160,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "warning",
         summary: "The store evicts keys before they expire",
-        next: "Raise the limit: zmesh kv limits.",
+        next: "Raise the limit with zmesh kv limits, and if memory limits it, --memory-max.",
         check: conditions::evictions,
     },
     AlertRule {
@@ -178,7 +178,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 300,
         severity: "warning",
         summary: "The store has more than 50,000 leases, so a client may be leaking them",
-        next: "Find the client that does not revoke its leases: zmesh kv lease list.",
+        next: "List them with zmesh kv lease list, and look for a program that grants leases without revoking them.",
         check: conditions::many_leases,
     },
     AlertRule {
@@ -208,7 +208,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "critical",
         summary: "{{ $labels.service }} on {{ $labels.instance }} has corrupt or diverged data",
-        next: "Compare the members with zmesh check, and replace the faulty one.",
+        next: "Find the cause with zmesh status --all. While the other members are sound, stop this one and run zmesh repair.",
         check: conditions::damaged,
     },
     AlertRule {
@@ -291,7 +291,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "critical",
         summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}",
-        next: "Unless they were removed on purpose, raise the topic's limits, or let it refuse records when it is full.",
+        next: "Unless they were removed on purpose, raise the limits of the topic or stream: zmesh log configure.",
         check: conditions::records_skipped,
     },
     AlertRule {
@@ -319,7 +319,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 0,
         severity: "warning",
         summary: "The {{ $labels.kind }} of {{ $labels.identity }} expires in {{ $value | humanizeDuration }}",
-        next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used.",
+        next: "Replace a token with zmesh access rotate --overlap, or extend an account with zmesh access add --ttl.",
         check: conditions::credential_expires,
     },
     AlertRule {

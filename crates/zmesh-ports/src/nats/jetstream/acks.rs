@@ -93,6 +93,7 @@ pub(super) fn reason(payload: &[u8]) -> Option<&[u8]> {
 fn delay(text: &[u8]) -> Option<Duration> {
     #[derive(serde::Deserialize)]
     struct NakOptions {
+        #[serde(alias = "Delay")]
         delay: i64,
     }
     times::duration(match serde_json::from_slice(text) {

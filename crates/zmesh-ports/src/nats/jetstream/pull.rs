@@ -19,6 +19,7 @@ struct PullFields {
     idle_heartbeat: Option<i64>,
     min_pending: Option<i64>,
     min_ack_pending: Option<i64>,
+    priority: Option<i64>,
     id: Option<String>,
 }
 
@@ -48,7 +49,7 @@ impl PullRequest {
         if positive(fields.idle_heartbeat) > positive(fields.expires).map(|it| it / 2) {
             return Err(bad("heartbeat value too large"));
         }
-        if positive(fields.min_pending.max(fields.min_ack_pending)).is_some()
+        if positive(fields.min_pending.max(fields.min_ack_pending).max(fields.priority)).is_some()
             || fields.id.is_some_and(|it| !it.is_empty())
         {
             return Err(bad("zmesh does not support priority groups"));

@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use zmesh_base::erased;
-use zmesh_node::__private::claimed_leader;
-use zmesh_node::status::{self, Follower, ReplicaStatus};
+use zmesh_node::__private::claimed_leaders;
+use zmesh_node::status::{self, Follower, ReplicaStatus, Running};
 
 use crate::host::Host;
 use crate::id::NodeId;
 use crate::log::{self, GROUPS_MAX};
 use crate::node::Node;
-use crate::replica::Client;
+use crate::replica::{Client, Replica, Role};
 use crate::time::Time;
 
 /// How long a leader's status is reused, and how long a description waits for a new one.
@@ -28,14 +29,14 @@ pub(super) struct ReplicationCache {
     mesh: String,
     host: Option<Host>,
     /// For each Raft group. A request holds the lock.
-    known: Vec<Mutex<Option<KnownFollowers>>>,
+    known: Vec<Mutex<Option<KnownCluster>>>,
 }
 
-struct KnownFollowers {
-    leader: NodeId,
+struct KnownCluster {
+    /// The replicas that have claimed leadership.
+    claimants: Vec<NodeId>,
     expires: Time,
-    /// `None` if the leader has not answered.
-    replicas: Option<Vec<Value>>,
+    description: Value,
 }
 
 impl ReplicationCache {
@@ -46,36 +47,52 @@ impl ReplicationCache {
 
     #[erased]
     pub(super) async fn describe(&self, raft_group: usize, client: &Client) -> Value {
-        let name = log::service(raft_group.try_into().unwrap_or(0));
-        let mut cluster = json!({ "name": self.mesh, "raft_group": name });
-        let Some(leader) = claimed_leader(client) else { return cluster };
-        cluster["leader"] = json!(leader);
-        let mut known = self.known[raft_group].lock().await;
         let clock = self.node.clock();
-        if known.as_ref().is_none_or(|it| it.leader != leader || it.expires <= clock.now()) {
-            let replicas = timeout(STATUS_TIMEOUT, self.followers(raft_group, &leader)).await;
-            let expires = clock.now() + STATUS_AGE_MAX;
-            *known = Some(KnownFollowers { leader, expires, replicas: replicas.ok().flatten() });
+        let mut known = self.known[raft_group].lock().await;
+        let claimants = claimed_leaders(client);
+        let is_current = |it: &&KnownCluster| it.claimants == claimants && clock.now() < it.expires;
+        if let Some(known) = known.as_ref().filter(is_current) {
+            return known.description.clone();
         }
-        cluster["replicas"] = json!(known.as_ref().map(|it| &it.replicas));
-        cluster
+        let local = self.host.as_ref().and_then(|host| host.log().get(raft_group));
+        let asked = claimants.iter().map(|claimant| {
+            let status = status_of(self.node.clone(), local.cloned(), claimant.clone(), raft_group);
+            timeout(STATUS_TIMEOUT, status)
+        });
+        let statuses = JoinSet::from_iter(asked).join_all().await.into_iter().flatten().flatten();
+        let leading = statuses.filter(|it| it.role == Role::Leader).max_by_key(|it| it.term);
+        let sole_claimant = claimants.first().filter(|_| claimants.len() == 1);
+        let description = json!({
+            "name": self.mesh,
+            "raft_group": log::service(raft_group.try_into().unwrap_or(0)),
+            "leader": leading.as_ref().map_or(sole_claimant, |it| it.leader.as_ref()),
+            "replicas": leading.as_ref().map(followers).filter(|it| !it.is_empty()),
+        });
+        let expires = clock.now() + STATUS_AGE_MAX;
+        known.insert(KnownCluster { claimants, expires, description }).description.clone()
     }
+}
 
-    async fn followers(&self, raft_group: usize, leader: &NodeId) -> Option<Vec<Value>> {
-        let status: ReplicaStatus = if leader == self.node.id() {
-            self.host.as_ref()?.log().get(raft_group)?.status().await.into()
-        } else {
-            let status = status::ask(&self.node, leader, STATUS_TIMEOUT).await.ok()?;
-            status.log.into_iter().nth(raft_group)?
-        };
-        let running = status.running()?;
-        let describe = |it: &Follower| {
-            let is_current = it.active && running.in_sync.contains(&it.node);
-            json!({
-                "name": it.node, "current": is_current, "offline": !it.active, "active": 0,
-                "lag": it.lag,
-            })
-        };
-        Some(running.followers.iter().map(describe).collect()).filter(|it: &Vec<_>| !it.is_empty())
-    }
+async fn status_of(
+    node: Node,
+    local: Option<Replica>,
+    member: NodeId,
+    raft_group: usize,
+) -> Option<Running> {
+    let status: ReplicaStatus = if member == *node.id() {
+        local?.status().await.into()
+    } else {
+        status::ask(&node, &member, STATUS_TIMEOUT).await.ok()?.log.into_iter().nth(raft_group)?
+    };
+    status.running().cloned()
+}
+
+fn followers(leader: &Running) -> Vec<Value> {
+    let describe = |it: &Follower| {
+        let is_current = it.active && leader.in_sync.contains(&it.node);
+        json!({
+            "name": it.node, "current": is_current, "offline": !it.active, "active": 0, "lag": it.lag,
+        })
+    };
+    leader.followers.iter().map(describe).collect()
 }

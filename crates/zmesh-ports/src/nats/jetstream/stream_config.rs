@@ -161,7 +161,11 @@ impl StreamConfig {
                 SubjectRetention::Limits => StreamRetention::Limits,
                 SubjectRetention::WorkQueue => StreamRetention::Workqueue,
             },
-            max_consumers: limit(options.groups.map(u64::from)),
+            // A limit beyond the option's range can never be reached.
+            max_consumers: match options.groups {
+                None if noted.max_consumers > u32::MAX.into() => noted.max_consumers,
+                groups => limit(groups.map(u64::from)),
+            },
             max_msgs: limit(options.records),
             max_bytes: limit(options.bytes),
             max_age: times::reconcile(noted.max_age, options.age),

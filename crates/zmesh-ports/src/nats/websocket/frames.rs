@@ -101,7 +101,12 @@ impl FrameDecoder {
 
     fn end_frame(&mut self) {
         match self.frame.take().map(|frame| frame.opcode) {
-            Some(OpCode::Control(Control::Close)) => self.end = Some((CloseCode::Normal, "")),
+            Some(OpCode::Control(Control::Close)) => {
+                let code =
+                    self.held.first_chunk().map(|it| CloseCode::from(u16::from_be_bytes(*it)));
+                self.end =
+                    Some((code.filter(|it| it.is_allowed()).unwrap_or(CloseCode::Normal), ""));
+            }
             Some(OpCode::Control(Control::Ping)) => self.ping = Some(self.held.clone()),
             Some(_) | None => {}
         }
@@ -152,6 +157,7 @@ fn check(
     let mask = header.mask.ok_or("a client must mask its frames")?;
     match header.opcode {
         _ if header.rsv1 || header.rsv2 || header.rsv3 => return Err("no extension was agreed"),
+        _ if i64::try_from(length).is_err() => return Err("the length of a frame is invalid"),
         OpCode::Control(_) if length > CONTROL_BYTES_MAX || !header.is_final => {
             return Err("a control frame is too large");
         }
@@ -217,6 +223,10 @@ mod tests {
             (&[0xC2, 0x80, 0, 0, 0, 0], "no extension was agreed"),
             (&[0x83, 0x80, 0, 0, 0, 0], "unknown opcode"),
             (&[0x89, 0xFE, 0, 126, 0, 0, 0, 0], "a control frame is too large"),
+            (
+                &[0x82, 0xFF, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+                "the length of a frame is invalid",
+            ),
             (&[0x80, 0x80, 0, 0, 0, 0], "the fragments of a message are out of order"),
         ] {
             let mut decoder = FrameDecoder::default();

@@ -20,14 +20,14 @@ impl World {
     }
 
     /// Appends a record for each letter.
-    fn update(&mut self, subjects: &str) {
+    pub(super) fn update(&mut self, subjects: &str) {
         for subject in subjects.chars() {
             self.offer(vec![plain(subject.into(), 10_000)]);
         }
     }
 
     /// Returns the offsets that an exchange takes, all of which must be readable.
-    fn watch(&mut self, records: Option<u32>) -> Vec<u64> {
+    pub(super) fn watch(&mut self, records: Option<u32>) -> Vec<u64> {
         let demand = records.map(|records| RecordDemand {
             records,
             bytes: u64::MAX,
@@ -58,6 +58,32 @@ fn watcher_gets_replaced_records_in_order_after_a_restart() {
     world.offer(vec![rollup]);
     assert_eq!((world.watch(Some(9)), world.contents().len()), (vec![3, 4, 5], 1));
     assert!(world.watch(Some(9)).is_empty());
+}
+
+/// Clients list a bucket by taking as many records as were waiting for their new watcher.
+#[test]
+fn watcher_first_gets_all_records_that_existed_at_its_creation() {
+    let mut options = SubjectOptions::default();
+    options.subject_records = Some(1);
+    let mut world = World::indexed(&options);
+    world.update("abc");
+    world.pass(60_000);
+    world.update("a");
+    let mut definition = Box::<GroupDefinition>::default();
+    definition.terms.acks = AckMode::None;
+    definition.terms.pushes_to = name("inbox");
+    definition.terms.idle_timeout = Some(Duration::from_secs(60));
+    let start = GroupStart::LastOfEach;
+    world.run(DefineGroup {
+        topic: valid("t"),
+        group: valid("g"),
+        start,
+        definition,
+        replaces: None,
+    });
+    world.update("ab");
+    world.reopen();
+    assert_eq!(world.watch(Some(9)), [1, 2, 3, 4, 5]);
 }
 
 #[test]

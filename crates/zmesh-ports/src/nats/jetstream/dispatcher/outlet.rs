@@ -45,6 +45,8 @@ pub(super) struct ConsumerOutlet {
     deliveries: u64,
     delivered_end: u64,
     undelivered: u64,
+    /// Whether it was paused when it was last read.
+    was_paused: bool,
     pulls: VecDeque<WaitingPull>,
     /// `None` unless it pushes to subscribers.
     pace: Option<PushPace>,
@@ -127,6 +129,7 @@ impl ConsumerOutlet {
             deliveries: group.deliveries,
             delivered_end: group.delivered_end,
             undelivered: group.waiting,
+            was_paused: group.is_paused,
             pulls: VecDeque::new(),
             pace: None,
             bound: 0,
@@ -309,11 +312,33 @@ impl ConsumerOutlet {
             self.pulls
                 .iter_mut()
                 .for_each(|it| it.is_tight = it.is_served && taken.records.is_empty());
-        } else if !taken.has_more && taken.waiting == 0 {
+        } else if !taken.has_more && (taken.waiting == 0 || self.is_paused()) {
             self.end_pulls(|it| {
                 it.request.ends_when_drained().then(|| status(404, "No Messages", &[]))
             });
+        } else if !taken.has_more {
+            self.end_surplus_pulls(taken.waiting);
         }
+    }
+
+    /// While messages wait for acknowledgements, so do the requests without a wait. Those that earlier
+    /// requests leave nothing for end.
+    fn end_surplus_pulls(&mut self, waiting: u64) {
+        let mut wanted = 0_u64;
+        self.pulls.retain(|pull| {
+            let is_surplus = pull.request.no_wait && !pull.request.has_received && waiting < wanted;
+            if is_surplus {
+                pull.requester.send_status(&status(408, "Requests Pending", &[]));
+            } else {
+                wanted = wanted.saturating_add(pull.request.messages);
+            }
+            !is_surplus
+        });
+    }
+
+    fn is_paused(&self) -> bool {
+        let now = self.router.node.wall().unix_ms();
+        self.config.pause_until.map_or(self.was_paused, |until| now < until.unix_ms())
     }
 
     /// Handles the answer to a flow control request.
