@@ -5,6 +5,9 @@
 //! that is about to wait may [borrow](Engine::borrow) the runtime and do the I/O itself. The
 //! background thread then stands by, and resumes once nobody has borrowed for [`STANDBY`].
 //!
+//! Waking the background thread for each message would also prevent batching. So while Python
+//! [sends one-way messages](Owned::send) in rapid succession, that thread runs only every [`BURST_DELAY`].
+//!
 //! A forked child starts its own engine. It never uses or drops what it inherited: the locks may be
 //! held by threads that it lacks, and the sockets belong to the parent. A fork is detected by the
 //! C library, because servers such as uWSGI fork without running Python's hooks.
@@ -19,6 +22,8 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::Instant;
 use zmesh::ErrorCode;
 
 use crate::error::Failure;
@@ -26,6 +31,11 @@ use crate::error::Failure;
 /// How often the background thread checks whether the runtime is still being borrowed. A message
 /// that arrives just after a loan is delayed by at most twice this.
 const STANDBY: Duration = Duration::from_millis(1);
+/// A burst begins with this many messages, each of which follows the previous one within the gap.
+const BURST_MESSAGES: u32 = 8;
+const BURST_GAP: Duration = Duration::from_micros(50);
+/// How long the messages of a burst collect.
+const BURST_DELAY: Duration = Duration::from_micros(100);
 
 /// Locked only by threads that hold the GIL, so it is never locked during a fork.
 static CURRENT: Mutex<Option<&'static Engine>> = Mutex::new(None);
@@ -40,6 +50,10 @@ pub(crate) struct Engine {
     borrowers: AtomicUsize,
     /// Whether a loan has ended since the background thread last checked.
     was_borrowed: AtomicBool,
+    /// Whether a burst has continued since the background thread last checked.
+    has_burst: AtomicBool,
+    /// The time of the last one-way message, and how many have followed each other closely.
+    streak: Mutex<(Instant, u32)>,
     process: forkguard::Guard,
 }
 
@@ -58,6 +72,8 @@ impl Engine {
             is_standing_by: AtomicBool::new(false),
             borrowers: AtomicUsize::new(0),
             was_borrowed: AtomicBool::new(false),
+            has_burst: AtomicBool::new(false),
+            streak: Mutex::new((Instant::now(), 0)),
             process: forkguard::new(),
         }));
         let started = thread::Builder::new().name("zmesh".to_owned()).spawn(|| engine.run())?;
@@ -85,18 +101,39 @@ impl Engine {
     pub(crate) fn borrow<T>(&self, future: impl Future<Output = T>) -> T {
         self.borrowers.fetch_add(1, Ordering::SeqCst);
         let _loan = Loan(self);
-        if !self.is_standing_by.load(Ordering::SeqCst) {
-            self.wanted.notify_one();
-        }
+        self.streak.lock().1 = 0;
+        self.request_standby();
         self.runtime.block_on(future)
     }
 
+    /// Has a one-way message sent: immediately, unless it is part of a burst.
+    fn note_message(&self) {
+        let now = Instant::now();
+        let mut streak = self.streak.lock();
+        let count = if now - streak.0 < BURST_GAP { streak.1.saturating_add(1) } else { 1 };
+        *streak = (now, count);
+        drop(streak);
+        if count < BURST_MESSAGES {
+            self.end_standby();
+        } else {
+            self.has_burst.store(true, Ordering::SeqCst);
+            self.request_standby();
+        }
+    }
+
     /// Ends the standby early, because there is work that no borrower is about to do.
+    /// Messages with other operations between them may depend on each other, and form no burst.
     pub(crate) fn resume(&self) {
+        self.streak.lock().1 = 0;
+        self.end_standby();
+    }
+
+    fn end_standby(&self) {
         if self.is_standing_by.load(Ordering::SeqCst)
-            && self.was_borrowed.swap(false, Ordering::SeqCst)
+            && self.borrowers.load(Ordering::SeqCst) == 0
             && let Some(thread) = self.thread.get()
         {
+            self.was_borrowed.store(false, Ordering::SeqCst);
             thread.unpark();
         }
     }
@@ -111,14 +148,33 @@ impl Engine {
         Err(failure.next_step("open it again in this process"))
     }
 
+    fn request_standby(&self) {
+        if !self.is_standing_by.load(Ordering::SeqCst) {
+            self.wanted.notify_one();
+        }
+    }
+
+    /// After each yield, the runtime runs the tasks that are ready, and then polls the sockets.
+    fn run_briefly(&self) {
+        self.runtime.block_on(async {
+            yield_now().await;
+            yield_now().await;
+        });
+    }
+
     fn run(&self) {
         loop {
             self.runtime.block_on(self.wanted.notified());
             self.is_standing_by.store(true, Ordering::SeqCst);
             loop {
-                thread::park_timeout(STANDBY);
-                let was_borrowed = self.was_borrowed.swap(false, Ordering::SeqCst);
-                if !was_borrowed && self.borrowers.load(Ordering::SeqCst) == 0 {
+                if self.has_burst.swap(false, Ordering::SeqCst) {
+                    self.run_briefly();
+                    thread::park_timeout(BURST_DELAY);
+                } else if self.was_borrowed.swap(false, Ordering::SeqCst)
+                    || self.borrowers.load(Ordering::SeqCst) > 0
+                {
+                    thread::park_timeout(STANDBY);
+                } else {
                     break;
                 }
             }
@@ -176,6 +232,15 @@ impl<T> Owned<T> {
         let _entered = self.engine.enter();
         let result = call(value);
         self.engine.resume();
+        Ok(result)
+    }
+
+    /// Like [`with`](Self::with), for a method that sends a one-way message.
+    pub(crate) fn send<R>(&self, call: impl FnOnce(&T) -> R) -> Result<R, Failure> {
+        let value = self.get()?;
+        let _entered = self.engine.enter();
+        let result = call(value);
+        self.engine.note_message();
         Ok(result)
     }
 }

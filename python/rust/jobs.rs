@@ -99,9 +99,10 @@ impl TopicJobs {
         Ok(Self { jobs: Owned::new(log.log.engine(), jobs), is_queue })
     }
 
+    /// Returns the ids of the jobs.
     fn enqueue(
         &self,
-        record: NewRecord,
+        records: Vec<NewRecord>,
         keep: Seconds,
         once: Option<Once>,
         after: Option<Seconds>,
@@ -110,10 +111,13 @@ impl TopicJobs {
         let far = || Failure::new(ErrorCode::InvalidPayload, "the time is too far ahead");
         let at = at.map(|it| UNIX_EPOCH.checked_add(it.0).ok_or_else(far)).transpose()?;
         self.run(|jobs| async move {
-            let enqueue = jobs.enqueue_record(record.0).keep_result(keep.0);
+            let enqueue = jobs
+                .enqueue_records(records.into_iter().map(|it| it.0).collect())
+                .keep_result(keep.0);
             let enqueue = after.into_iter().fold(enqueue, |it, delay| it.after(delay.0));
             let enqueue = at.into_iter().fold(enqueue, jobs::Enqueue::at);
-            Ok(once.into_iter().fold(enqueue, |it, key| it.once(key.0)).await?.id())
+            let handles = once.into_iter().fold(enqueue, |it, key| it.once(key.0)).await?;
+            Ok(Vec::from_iter(handles.iter().map(jobs::JobHandle::id)))
         })
     }
 

@@ -26,6 +26,7 @@ mod peer;
 mod publish;
 mod source;
 mod store;
+mod subscription;
 mod wakeups;
 mod warnings;
 
@@ -51,7 +52,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(messages::tick_all, module)?)?;
     module.add_function(wrap_pyfunction!(node::public_key, module)?)?;
     module.add_function(wrap_pyfunction!(publish::publish, module)?)?;
-    module.add_function(wrap_pyfunction!(publish::subscribe, module)?)?;
+    module.add_function(wrap_pyfunction!(subscription::subscribe, module)?)?;
     module.add_function(wrap_pyfunction!(warnings::take_warnings, module)?)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     documents::register(module)?;

@@ -90,7 +90,7 @@ pub(crate) fn tick(
     let value = Value::new(payload);
     to.check(&from)?;
     let raw = value.raw()?;
-    let sent = node.inner.with(|_| match (&to, raw) {
+    let sent = node.inner.send(|_| match (&to, raw) {
         (To::Id(id) | To::Incarnation(id, _), Some(raw)) => from.tick_raw(id, subject, raw),
         (To::Id(id) | To::Incarnation(id, _), None) => from.tick(id, subject, &value),
         (To::Labels(labels), Some(raw)) => any(&from, labels).tick_raw(subject, raw).map(drop),
@@ -113,7 +113,7 @@ pub(crate) fn tick_all(
     let from = sender(node, headers)?;
     let value = Value::new(payload);
     let raw = value.raw()?;
-    let sent = node.inner.with(|_| match raw {
+    let sent = node.inner.send(|_| match raw {
         Some(raw) => from.tick_all_raw(&to.0, subject, raw),
         None => from.tick_all(&to.0, subject, &value),
     })?;
@@ -127,10 +127,11 @@ pub(crate) fn tick_all(
 
 /// A handle that sends these headers with each message.
 pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node, Failure> {
-    match node.inner.get()? {
-        node if node.is_stopped() => Err(Failure::stopped()),
-        node => Ok(node.with_headers(convert::headers(headers)?)),
-    }
+    Ok(running(node.inner.get()?)?.with_headers(convert::headers(headers)?))
+}
+
+pub(crate) fn running(node: &zmesh::Node) -> Result<&zmesh::Node, Failure> {
+    if node.is_stopped() { Err(Failure::stopped()) } else { Ok(node) }
 }
 
 fn any(node: &zmesh::Node, filter: &Filter) -> zmesh::Any {

@@ -18,6 +18,11 @@ pub(crate) trait Items: Send + 'static {
     /// The next item, or `None` at the end. Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = PyResult<Option<Self::Item>>> + Send;
 
+    /// The next item, if it has arrived and needs no further work in Python.
+    fn take_ready(&mut self, _: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        Ok(None)
+    }
+
     /// Like [`next`](Self::next), but returns `None` after `wait` without an item.
     fn next_within(
         &mut self,
@@ -48,6 +53,13 @@ impl Source {
         Ok(Arc::clone(self.0.get()?).next(self.0.engine(), timeout, stream))
     }
 
+    /// Returns an item that is ready for the program, or `None` if `next` has to be used.
+    fn ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let source = self.0.get()?;
+        let _entered = self.0.engine().enter();
+        source.take_ready(py)
+    }
+
     fn close(&self) -> PyResult<Operation> {
         Ok(Arc::clone(self.0.get()?).close(self.0.engine()))
     }
@@ -66,6 +78,7 @@ trait Erased: Send + Sync {
         timeout: Duration,
         stream: Option<&Job>,
     ) -> Operation;
+    fn take_ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>>;
     fn close(self: Arc<Self>, engine: &'static Engine) -> Operation;
 }
 
@@ -95,6 +108,13 @@ impl<I: Items> Erased for Shared<I> {
                 item = next => item,
             }
         })
+    }
+
+    fn take_ready(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        match self.items.try_lock().as_deref_mut() {
+            Ok(Some(items)) if !*self.is_closed.borrow() => items.take_ready(py),
+            Ok(_) | Err(_) => Ok(None),
+        }
     }
 
     fn close(self: Arc<Self>, engine: &'static Engine) -> Operation {

@@ -188,3 +188,28 @@ for it in node.subscribe("n", on_loss=lambda loss: print("lost", loss.count, flu
                 reader.kill()
     assert [int(it) for it in lines if it[0].isdigit()] == list(range(100))
     assert {it for it in lines if it.startswith("lost")} == {"lost None\n"}
+
+
+def test_every_message_of_a_burst_is_a_whole_publication(shop: zmesh.Node, office: zmesh.Node) -> None:
+    """Messages that have arrived already are built without the constructor."""
+    sent = [(f"news.{it // 7 % 2}", it, {"n": str(it)} if it % 50 == 0 else {}) for it in range(2_000)]
+    with office.subscribe("news.*", timeout=30) as news:
+        for subject, number, headers in sent:
+            shop.publish(subject, number, headers=headers)
+        received = [next(news) for _ in sent]
+    assert received == [zmesh.Publication(it, number, "shop", headers, 0) for it, number, headers in sent]
+    assert len({id(it.headers) for it in received}) == len(sent)
+
+
+def test_end_of_a_burst_is_sent_while_the_event_loop_is_blocked(shop: zmesh.Node) -> None:
+    """The messages of a burst collect, and the background thread has to send the last ones unasked."""
+
+    async def publish_and_block(news: zmesh.Subscription) -> list[int]:
+        async with zmesh.aio.Node(connect=shop.address, timeout=30) as node:
+            await node.request("shop", "ping")
+            for number in range(100):
+                await node.publish("news", number)
+            return [next(news).payload for _ in range(100)]
+
+    with shop.subscribe("news", timeout=30) as news:
+        assert asyncio.run(publish_and_block(news)) == list(range(100))

@@ -253,3 +253,25 @@ def test_job_of_a_worker_is_lost_when_it_cannot_be_extended(node: zmesh.Node) ->
         assert seen.get(timeout=30) is False
         node.log.move_group(node.id, "g", "next")
         assert seen.get(timeout=60) is True
+
+
+def test_many_jobs_are_enqueued_in_order_and_once(node: zmesh.Node) -> None:
+    batch, order = node.queue("batch"), []
+
+    @zmesh.handler("batch")
+    def double(job: zmesh.Delivery, number: int) -> int:
+        order.append(number)
+        return 2 * number
+
+    jobs = batch.enqueue_many(range(50), idempotency_key="first")
+    assert [it.id for it in batch.enqueue_many(range(50), idempotency_key="first")] == [it.id for it in jobs]
+    with pytest.raises(zmesh.Error, match="cannot be a payload"):
+        batch.enqueue_many([50, object()])
+    with pytest.raises(TypeError, match="list of payloads"):
+        batch.enqueue_many("text")
+    assert batch.enqueue_many([]) == []
+    kept, cancelled = batch.enqueue_many([50, 51], after=3_600)
+    assert (cancelled.cancel(), kept.status().state, kept.status().payload) == (True, "waiting", 50)
+    with node.worker(double):
+        assert [job.result(30) for job in jobs] == list(range(0, 100, 2))
+    assert order == list(range(50))

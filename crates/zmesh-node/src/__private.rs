@@ -37,9 +37,9 @@ pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
 }
 
-/// The replica that claims leadership of the client's Raft group, if exactly one does.
-pub fn claimed_leader(client: &crate::replica::Client) -> Option<zmesh_base::id::NodeId> {
-    client.claimed_leader()
+/// The replicas that claim leadership of the client's Raft group.
+pub fn claimed_leaders(client: &crate::replica::Client) -> Vec<zmesh_base::id::NodeId> {
+    client.claimed_leaders()
 }
 
 /// The log's verdicts on the consumer groups of a topic.

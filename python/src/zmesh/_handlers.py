@@ -26,7 +26,7 @@ from ._peers import Identity, Peer
 from ._runtime import Loop, Runtime, Threads, start_thread, wait
 from ._settings import AllowList
 from ._stream import streaming
-from ._tracing import continued, trace_headers
+from ._tracing import continued, may_have_trace, trace_headers
 from .errors import Error, HandlerError, error_of, number_of
 
 _LOG = logging.getLogger("zmesh")
@@ -190,7 +190,7 @@ class Handlers:
         if not entry.is_tick:
             sender = sender._of(job)
         # The dispatcher may have inherited a span from the code that registered the first handler.
-        if headers or trace_headers():
+        if headers or (may_have_trace() and trace_headers()):
             with continued(sender.headers):
                 self._call(job, entry, sender, payload)
         else:

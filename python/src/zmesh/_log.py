@@ -149,23 +149,24 @@ class Log(SubjectLog):
         >>> job = await log.enqueue("jobs", {"file": "cat.png", "width": 640})
         """
         jobs = self._jobs(topic, timeout)
-        return await self._enqueue(jobs, topic, (key, payload, headers), keep_result, idempotency_key)
+        return (await self._enqueue(jobs, topic, [(key, payload, headers)], keep_result, idempotency_key))[0]
 
     async def _enqueue(
         self,
         jobs: _native.TopicJobs,
         topic: str,
-        job: _JobRow,
+        rows: Iterable[_JobRow],
         keep: Duration,
         idempotency_key: IdempotencyKey | None,
         due: tuple[float | None, float | None] = (None, None),
-    ) -> Job:
-        key, value, headers, hashes = job[0], encode_job(job[1]), job[2], None
+    ) -> list[Job]:
+        encoded, hashes = [(key, encode_job(payload), headers) for key, payload, headers in rows], None
         if idempotency_key is not None:
             delay = [] if due == (None, None) else [[it and float(it) for it in due]]
-            hashes = once(idempotency_key, topic, ["enqueue", _content((key, value, headers)), *delay])
-        operation = jobs.enqueue((key, value, traced(headers)), keep, hashes, *due)
-        return Job(self, topic, await self._runtime.wait(operation))
+            hashes = once(idempotency_key, topic, ["enqueue", *map(_content, encoded), *delay])
+        records = [(key, value, traced(headers)) for key, value, headers in encoded]
+        ids = await self._runtime.wait(jobs.enqueue(records, keep, hashes, *due))
+        return [Job(self, topic, id) for id in ids]
 
     def job(self, topic: str, id: str) -> Job:
         """Returns the job that has this id.

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     import typing_extensions
     from typing_extensions import TypeForm
 
-    from ._native import Job
+    from ._native import Job, Operation
     from ._native import Node as _NativeNode
 
     R = typing_extensions.TypeVar("R", default=Any)
@@ -186,7 +186,7 @@ class Node:
     @property
     def _connection(self) -> Connection:
         """The connection of this process. If the parent had closed the node, it stays closed."""
-        if self._latest.is_inherited:
+        if not self._latest.node.is_own():
             with _process.lock():
                 parent = self._latest
                 if parent.is_inherited and not (parent.is_closed or parent.is_draining):
@@ -197,8 +197,8 @@ class Node:
 
     @property
     def _native(self) -> _NativeNode:
-        latest = self._latest
-        return latest.node if latest.node.is_own() else self._connection.node
+        node = self._latest.node
+        return node if node.is_own() else self._connection.node
 
     @property
     def id(self) -> str:
@@ -566,13 +566,23 @@ class Node:
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
         """
+        sent = self._publish(subject, payload, headers, timeout)
+        return sent if isinstance(sent, int) else await self._published(sent)
+
+    def _publish(
+        self, subject: str, payload: Any, headers: Mapping[str, str] | None, timeout: Duration | None
+    ) -> int | Operation[int]:
+        """Returns the number of subscribers or, if the message has to wait, its operation."""
         timeout, connection = self.timeout if timeout is None else timeout, self._connection
         starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
-        publish = _native.publish(
+        return _native.publish(
             connection.node, subject, payload, traced(headers), connection.needs_link, starting, timeout
         )
+
+    async def _published(self, publication: Operation[int]) -> int:
+        connection = self._connection
         try:
-            subscribers = await self._runtime.wait(publish)
+            subscribers = await self._runtime.wait(publication)
         except Unreachable:
             connection.has_first_links = True
             raise

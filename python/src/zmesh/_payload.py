@@ -18,6 +18,7 @@ UNSET_HEADER = "zmesh-unset"
 _UNSET_BYTES_MAX = 4_096
 """Half of the limit for all headers of a message."""
 _UNSET_DEPTH_MAX = 16
+_BUILT_IN = frozenset((bool, bytes, dict, float, int, list, str, tuple, type(None)))
 
 
 class Raw(bytes):
@@ -83,7 +84,8 @@ def mark_unset(payload: Any, paths: str) -> None:
 
 
 def _is_model(value: Any) -> bool:
-    return type(value) is not dict and hasattr(type(value), "model_fields_set")
+    # Looking for a missing attribute of a type raises an exception inside, which is slow.
+    return type(value) not in _BUILT_IN and hasattr(type(value), "model_fields_set")
 
 
 def _unset(model: Any, depth: int) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 
 from ._entries import Text
 from ._idempotency import IdempotencyKey
@@ -44,13 +44,44 @@ class Queue:
 
         >>> job = await node.queue("thumbnails").enqueue({"file": "cat.png", "width": 640}, after=60)
         """
+        [job] = await self.enqueue_many(
+            [payload],
+            after=after,
+            at=at,
+            key=key,
+            headers=headers,
+            keep_result=keep_result,
+            idempotency_key=idempotency_key,
+            timeout=timeout,
+        )
+        return job
+
+    async def enqueue_many(
+        self,
+        payloads: Iterable[object],
+        *,
+        after: Duration | None = None,
+        at: Moment | None = None,
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        keep_result: Duration = 3_600,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Job]:
+        """Adds a job for each payload, in order, with one write: either all are enqueued or none.
+
+        Together they must fit into one message. The other arguments are those of :meth:`enqueue`.
+
+        >>> jobs = await node.queue("thumbnails").enqueue_many(["cat.png", "dog.png"])
+        """
+        if isinstance(payloads, (str, bytes, Mapping)):
+            raise TypeError(f"payloads must be a list of payloads, not {type(payloads).__name__}")
         if after is not None and at is not None:
             raise TypeError("give either `after` or `at`")
         due = None if after is None else seconds(after), None if at is None else timestamp(at)
         jobs = self._log._jobs(self.name, timeout, is_queue=True)
-        return await self._log._enqueue(
-            jobs, self.name, (key, payload, headers), keep_result, idempotency_key, due
-        )
+        rows = ((key, payload, headers) for payload in payloads)
+        return await self._log._enqueue(jobs, self.name, rows, keep_result, idempotency_key, due)
 
     def job(self, id: str) -> Job:
         """Returns the job that has this id.

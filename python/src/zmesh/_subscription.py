@@ -99,12 +99,18 @@ class Subscription(Stream[Publication]):
     async def __anext__(self) -> Publication:
         if self._is_closed:
             raise StopAsyncIteration
+        if publication := self._ready():
+            return publication
         item: Publication | Loss
         while isinstance(item := await super().__anext__(), Loss):
             result = self._options.on_loss and self._options.on_loss(item)
             if inspect.isawaitable(result):
                 await result
         return item
+
+    def _ready(self) -> Publication | None:
+        """Returns the next message without a wait, if it has arrived and follows no loss."""
+        return self._source.ready() if self._source and not self._is_closed else None
 
     async def _open(self) -> _native.Source[Any]:
         await self._node._started()

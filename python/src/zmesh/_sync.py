@@ -84,7 +84,7 @@ class Subscription(_Entered[aio.Subscription]):
         return self
 
     def __next__(self) -> Publication:
-        return next(Steps(self._inner))
+        return self._inner._ready() or next(Steps(self._inner))
 
     @property
     def missed(self) -> int:
@@ -160,7 +160,6 @@ class Node(_Entered[aio.Node]):
     on_request = direct(aio.Node.on_request)
     on_tick = direct(aio.Node.on_tick)
     peers = direct(aio.Node.peers)
-    publish = blocking(aio.Node.publish)
     reachable = direct(aio.Node.reachable)
     request = blocking(aio.Node.request)
     request_all = blocking(aio.Node.request_all)
@@ -181,6 +180,21 @@ class Node(_Entered[aio.Node]):
         return _blocking_worker(self._inner.worker(*handlers, concurrency=concurrency))
 
     queue.__doc__, worker.__doc__ = plain(aio.Node.queue.__doc__), plain(aio.Node.worker.__doc__)
+
+    # Most publications need not wait, and a coroutine would take longer than they do.
+
+    def publish(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        sent = self._inner._publish(subject, payload, headers, timeout)
+        return sent if isinstance(sent, int) else run(self._inner._published(sent))
+
+    publish.__doc__ = plain(aio.Node.publish.__doc__)
 
     # Type checkers cannot infer a reply's type through `blocking`.
 
@@ -404,6 +418,10 @@ def _enqueued(enqueueing: Coroutine[Any, Any, aio.Job]) -> Job:
     return Job(run(enqueueing))
 
 
+def _all_enqueued(enqueueing: Coroutine[Any, Any, list[aio.Job]]) -> list[Job]:
+    return [Job(job) for job in run(enqueueing)]
+
+
 class Queue(_Counterpart[aio.Queue]):
     __doc__ = plain(aio.Queue.__doc__)
 
@@ -413,6 +431,7 @@ class Queue(_Counterpart[aio.Queue]):
         return self._inner.name
 
     enqueue = wrapping(aio.Queue.enqueue, _enqueued)
+    enqueue_many = wrapping(aio.Queue.enqueue_many, _all_enqueued)
     job = wrapping(aio.Queue.job, Job)
     jobs = wrapping(aio.Queue.jobs, Steps[JobStatus])
     periodic = blocking(aio.Queue.periodic)

@@ -17,6 +17,11 @@ _HEADERS_MAX, _HEADERS_BYTES_MAX, _HEADER_OVERHEAD = 64, 8 * 1024, 3
 _incoming: ContextVar[Mapping[str, str] | None] = ContextVar("zmesh_trace", default=None)
 
 
+def may_have_trace() -> bool:
+    """A quick test, because most programs have no trace context."""
+    return "opentelemetry.trace" in sys.modules or bool(_incoming.get())
+
+
 def trace_headers() -> dict[str, str]:
     """Returns the trace context of the current span, or else of the handler or `continued` block."""
     headers: dict[str, str] = {}
@@ -31,6 +36,8 @@ def trace_headers() -> dict[str, str]:
 
 def traced(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
     """Adds the current trace context, unless the headers have their own, or no space for it."""
+    if not may_have_trace():
+        return headers
     trace = trace_headers()
     if not trace or any(str(name).lower() in trace for name in headers or ()):
         return headers

@@ -346,7 +346,7 @@ impl Node {
 
     /// Whether any peer has joined.
     pub(crate) fn has_peers(&self) -> bool {
-        self.handle.shared.read(|core| core.peers().linked().next().is_some())
+        self.handle.shared.peek(|core| core.peers().linked().next().is_some())
     }
 
     /// Returns the entry of [`peers`](Self::peers) for one node.
@@ -360,7 +360,7 @@ impl Node {
     /// A number that changes whenever a peer joins or leaves, or any node changes its labels.
     #[doc(hidden)]
     pub fn peers_revision(&self) -> u64 {
-        self.handle.shared.read(|core| core.peers().revision())
+        self.handle.shared.peek(|core| core.peers().revision())
     }
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
@@ -523,7 +523,7 @@ impl Node {
 
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
-        self.handle.shared.read(|core| core.is_stopped())
+        self.handle.shared.peek(|core| core.is_stopped())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Shell: Enqueues a job, now or for later.
 
 use std::collections::BTreeSet;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
@@ -22,12 +23,13 @@ const CHECKED_QUEUES_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct CheckedQueues(Mutex<BTreeSet<String>>);
 
-/// A job that is appended when it is awaited. See [`Jobs::enqueue`].
+/// Jobs that are appended when this is awaited. See [`Jobs::enqueue`] and [`Jobs::enqueue_many`].
 #[derive(Debug)]
 #[must_use = "nothing is enqueued until this is awaited"]
-pub struct Enqueue {
+pub struct Enqueue<Handles = JobHandle> {
     jobs: Jobs,
-    record: Result<WithHeaders, Error>,
+    records: Result<Vec<WithHeaders>, Error>,
+    handles: PhantomData<fn() -> Handles>,
     keep: Duration,
     once: Option<IdempotencyKey>,
     due: Option<Due>,
@@ -42,20 +44,44 @@ impl Jobs {
     ///
     /// [`Error::Payload`], or as [`Topic::append`](crate::log::Topic::append).
     pub fn enqueue<T: Serialize + ?Sized>(&self, payload: &T) -> Enqueue {
-        self.enqueue_encoded(encode(payload).map(|it| Record::new(it).into()).map_err(Error::from))
+        self.enqueue_encoded(record_of(payload).map(|record| vec![record]))
     }
 
     /// Like [`enqueue`](Self::enqueue), for a record with its own encoding, key or headers.
     pub fn enqueue_record(&self, record: impl Into<WithHeaders>) -> Enqueue {
-        self.enqueue_encoded(Ok(record.into()))
+        self.enqueue_encoded(Ok(vec![record.into()]))
     }
 
-    fn enqueue_encoded(&self, record: Result<WithHeaders, Error>) -> Enqueue {
-        Enqueue { jobs: self.clone(), record, keep: KEEP_RESULT, once: None, due: None }
+    /// Appends several jobs in this order, either all or none. Await it for their handles.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Payload`], or as [`Topic::append_batch`](crate::log::Topic::append_batch).
+    pub fn enqueue_many<T: Serialize>(
+        &self,
+        payloads: impl IntoIterator<Item = T>,
+    ) -> Enqueue<Vec<JobHandle>> {
+        self.enqueue_encoded(payloads.into_iter().map(|it| record_of(&it)).collect())
+    }
+
+    /// Like [`enqueue_many`](Self::enqueue_many), for records.
+    pub fn enqueue_records(&self, records: Vec<WithHeaders>) -> Enqueue<Vec<JobHandle>> {
+        self.enqueue_encoded(Ok(records))
+    }
+
+    fn enqueue_encoded<H>(&self, records: Result<Vec<WithHeaders>, Error>) -> Enqueue<H> {
+        Enqueue {
+            jobs: self.clone(),
+            records,
+            handles: PhantomData,
+            keep: KEEP_RESULT,
+            once: None,
+            due: None,
+        }
     }
 }
 
-impl Enqueue {
+impl<Handles> Enqueue<Handles> {
     /// Sets how long the store keeps the result [default: an hour; from a second to a year].
     pub fn keep_result(self, keep: Duration) -> Self {
         Self { keep, ..self }
@@ -76,47 +102,10 @@ impl Enqueue {
         Self { due: Some(Due::at(time)), ..self }
     }
 
-    async fn run(self) -> Result<JobHandle, Error> {
-        let Self { jobs, record, keep, once, due } = self;
-        let mut record = record?;
-        let keep = u64::try_from(keep.as_millis()).ok().filter(|it| KEEP_RANGE.contains(it));
-        let keep = keep.ok_or_else(|| Error::invalid("a result is kept for a second to a year"))?;
-        let token = once.map_or_else(|| new_token(&jobs.topic), IdempotencyKey::digest);
-        let header = format!("{token:032x} {keep}");
-        record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
-        let id = |place| JobId { token: Some(token), place: Some(place), bookmark: None };
-        if due.is_some() {
-            jobs.require_level().await?;
-        }
-        if !jobs.is_queue {
-            // An older handle may still be bound to a topic that has been recreated.
-            let topic = jobs.topic.log().topic(jobs.topic.name());
-            let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
-            let id = match put(&topic, record, once, due).await? {
-                JobPlace::Offset(offset) => JobId::of_bookmark(token, topic.bookmark(offset)),
-                place @ JobPlace::Scheduled(_) => id(place),
-            };
-            return Ok(JobHandle { jobs, id });
-        }
-        let checked = jobs.topic.log().node.attached::<CheckedQueues>();
-        if checked.is_some_and(|it| it.insert(jobs.topic.name())) {
-            match jobs.topic.queue_status().await {
-                Ok(status) => jobs.warn_if_plain(&status),
-                Err(error) if error.is_retryable() => return Err(error.into()),
-                Err(_) => {}
-            }
-        }
-        // An idempotency key would remember that the topic was missing.
-        if once.is_none() {
-            match put(&jobs.topic, record.clone(), None, due).await {
-                Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
-                place => return Ok(JobHandle { id: id(place?), jobs }),
-            }
-        }
-        if once.is_none() || jobs.topic.view().await.is_err() {
-            jobs.open().await?;
-        }
-        Ok(JobHandle { id: id(put(&jobs.topic, record, once, due).await?), jobs })
+    async fn run(self) -> Result<Vec<JobHandle>, Error> {
+        let Self { jobs, records, keep, once, due, .. } = self;
+        let ids = append(&jobs, records?, keep, once, due).await?;
+        Ok(ids.into_iter().map(|id| JobHandle { jobs: jobs.clone(), id }).collect())
     }
 }
 
@@ -133,8 +122,91 @@ impl IntoFuture for Enqueue {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async { Ok(self.run().await?.pop().expect("there is one record")) })
+    }
+}
+
+impl IntoFuture for Enqueue<Vec<JobHandle>> {
+    type Output = Result<Vec<JobHandle>, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
     }
+}
+
+fn record_of<T: Serialize + ?Sized>(payload: &T) -> Result<WithHeaders, Error> {
+    Ok(Record::new(encode(payload)?).into())
+}
+
+#[zmesh_base::erased]
+async fn append(
+    jobs: &Jobs,
+    mut records: Vec<WithHeaders>,
+    keep: Duration,
+    once: Option<IdempotencyKey>,
+    due: Option<Due>,
+) -> Result<Vec<JobId>, Error> {
+    let keep = u64::try_from(keep.as_millis()).ok().filter(|it| KEEP_RANGE.contains(it));
+    let keep = keep.ok_or_else(|| Error::invalid("a result is kept for a second to a year"))?;
+    if records.is_empty() {
+        return Ok(Vec::new());
+    }
+    let first_token = once.map_or_else(|| new_token(&jobs.topic), IdempotencyKey::digest);
+    let tokens = (0..records.len() as u128).map(|number| first_token.wrapping_add(number));
+    for (record, token) in records.iter_mut().zip(tokens.clone()) {
+        let header = format!("{token:032x} {keep}");
+        record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
+    }
+    if due.is_some() {
+        jobs.require_level().await?;
+    }
+    // An older handle may still be bound to a topic that has been recreated.
+    let topic = jobs.topic.log().topic(jobs.topic.name());
+    let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
+    let first = if jobs.is_queue {
+        put_in_queue(jobs, records, once, due).await?
+    } else {
+        put(&topic, records, once, due).await?
+    };
+    let places = std::iter::successors(Some(first), |place| Some(place.next()));
+    let id = |(token, place)| match place {
+        JobPlace::Offset(offset) if !jobs.is_queue => {
+            JobId::of_bookmark(token, topic.bookmark(offset))
+        }
+        JobPlace::Offset(_) | JobPlace::Scheduled(_) => {
+            JobId { token: Some(token), place: Some(place), bookmark: None }
+        }
+    };
+    Ok(tokens.zip(places).map(id).collect())
+}
+
+/// Like [`put`], but creates the queue if it is missing.
+async fn put_in_queue(
+    jobs: &Jobs,
+    records: Vec<WithHeaders>,
+    once: Option<IdempotencyKey>,
+    due: Option<Due>,
+) -> Result<JobPlace, Error> {
+    let checked = jobs.topic.log().node.attached::<CheckedQueues>();
+    if checked.is_some_and(|it| it.insert(jobs.topic.name())) {
+        match jobs.topic.queue_status().await {
+            Ok(status) => jobs.warn_if_plain(&status),
+            Err(error) if error.is_retryable() => return Err(error.into()),
+            Err(_) => {}
+        }
+    }
+    // An idempotency key would remember that the topic was missing.
+    if once.is_none() {
+        match put(&jobs.topic, records.clone(), None, due).await {
+            Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
+            place => return Ok(place?),
+        }
+    }
+    if once.is_none() || jobs.topic.view().await.is_err() {
+        jobs.open().await?;
+    }
+    Ok(put(&jobs.topic, records, once, due).await?)
 }
 
 /// It begins with the time, so that the results of a queue are listed in the order of their jobs.
@@ -147,15 +219,15 @@ fn new_token(topic: &Topic) -> u128 {
 #[zmesh_base::erased]
 async fn put(
     topic: &Topic,
-    record: WithHeaders,
+    records: Vec<WithHeaders>,
     once: Option<IdempotencyKey>,
     due: Option<Due>,
 ) -> Result<JobPlace, log::Error> {
     Ok(match (due, once) {
-        (None, None) => JobPlace::Offset(topic.append(record).await?.first),
-        (None, Some(key)) => JobPlace::Offset(topic.append_once(key, None, &[record]).await?.first),
+        (None, None) => JobPlace::Offset(topic.append_batch(records).await?.first),
+        (None, Some(key)) => JobPlace::Offset(topic.append_once(key, None, &records).await?.first),
         (Some(due), _) => {
-            let scheduling = Scheduling::new(topic, vec![record], due);
+            let scheduling = Scheduling::new(topic, records, due);
             JobPlace::Scheduled(once.into_iter().fold(scheduling, Scheduling::once).await?.id)
         }
     })

@@ -563,10 +563,9 @@ impl Client {
         }
     }
 
-    /// The replica that claims leadership, if exactly one does.
-    pub(crate) fn claimed_leader(&self) -> Option<NodeId> {
-        let route = self.current_route().ok()?;
-        route.leaders.first().filter(|_| route.leaders.len() == 1).cloned()
+    /// The replicas that claim leadership. One that is cut off does so until it is given up.
+    pub(crate) fn claimed_leaders(&self) -> Vec<NodeId> {
+        self.current_route().map(|route| route.leaders.clone()).unwrap_or_default()
     }
 
     pub(crate) fn local_replica(&self) -> Option<&dyn LocalReplica> {

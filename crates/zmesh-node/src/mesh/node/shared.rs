@@ -254,6 +254,11 @@ impl Shared {
         call(&self.lock().core)
     }
 
+    /// Like [`read`](Self::read), for what a pending burst cannot change. The burst stays open.
+    pub(super) fn peek<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
+        call(&self.state.lock().core)
+    }
+
     /// Calls into the core, and wakes the driver if that created work.
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();
