@@ -47,17 +47,40 @@ def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     assert run(PROGRAMS[2], cluster, node=node) == ""
 
 
-@pytest.mark.parametrize(("page", "first"), [("python.md", 0), ("python-servers.md", 2), ("jobs.md", 0)])
-def test_guide_runs_as_one_program(cluster: Cluster, page: str, first: int) -> None:
-    """test_servers.py runs the applications with which the second page begins."""
-    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / page)[first:])
-    found = {"ZMESH_CONNECT": ",".join(cluster.addresses), "ZMESH_CLUSTER": cluster.name}
+GUIDES = Path(__file__).parents[2] / "docs" / "guide"
+# test_servers.py runs the applications with which this page begins.
+FIRST_BLOCK = {"python-servers.md": 2}
+# The suites in tests/python run these pages, whose programs use other clients.
+OTHER_CLIENTS = {"jetstream.md", "nats.md", "redis.md", "zeromq.md"}
+PAGES = sorted(page.name for page in GUIDES.glob("*.md") if blocks(page) and page.name not in OTHER_CLIENTS)
+
+
+def run_page(page: str, variables: dict[str, str]) -> None:
+    """Runs the blocks of a page as one program, which must print what its `# prints` comments say."""
+    program = "\n".join(blocks(GUIDES / page)[FIRST_BLOCK.get(page, 0) :])
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
-    variables = os.environ | found | {"ZMESH_REQUEST_TIMEOUT": "30s"}
+    variables = os.environ | variables | {"ZMESH_REQUEST_TIMEOUT": "30s"}
     done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.splitlines() == re.findall(r"# prints (.*)", program)
 
 
-def test_guide_to_the_store_runs_as_one_program(own_cluster: Cluster) -> None:
-    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / "python-state.md"))
-    assert run(program, own_cluster) == "welcome {'tenant': 'a'} 1\nreminder {} 1\ninvoice {} 1\n"
+@pytest.mark.parametrize("page", PAGES)
+def test_guide_runs_as_one_program(cluster: Cluster, page: str) -> None:
+    """A reader runs all pages against one cluster, and some more than once."""
+    for _ in range(2):
+        run_page(page, {"ZMESH_CONNECT": ",".join(cluster.addresses), "ZMESH_CLUSTER": cluster.name})
+
+
+@pytest.mark.parametrize("page", ["messaging.md", "publish-subscribe.md"])
+def test_guide_to_messages_needs_no_cluster(page: str) -> None:
+    run_page(page, {})
+
+
+def test_every_rust_example_on_the_path_has_a_python_counterpart() -> None:
+    index = (GUIDES.parent / "README.md").read_text("utf-8")
+    pages = re.findall(r"^\| \d+ \| \[.*?\]\(guide/(.*?)\)", index, re.MULTILINE)
+    assert pages
+    for page in pages:
+        languages = re.findall(r"^```(rust|python)", (GUIDES / page).read_text("utf-8"), re.MULTILINE)
+        assert languages == ["rust", "python"] * (len(languages) // 2), page

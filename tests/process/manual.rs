@@ -67,7 +67,6 @@ pages! {
     guide_outbox: "guide/outbox.md",
     guide_python: "guide/python.md",
     guide_python_servers: "guide/python-servers.md",
-    guide_python_state: "guide/python-state.md",
     guide_jetstream: "guide/jetstream.md",
     guide_jobs: "guide/jobs.md",
     guide_queues: "guide/queues.md",
