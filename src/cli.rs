@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anstream::ColorChoice;
-use clap::error::ContextKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use zmesh::config::{LogFormat, LogSettings, Period};
 
-use arguments::normalize;
+use arguments::{guesses, help, normalize};
 use commands::copies::{backup, dump, import, mirror, restore};
+use commands::data::log::mistyped::with_topic_hint;
 use commands::data::{doc, job, kv, lock, log};
 use commands::development::{bench, cluster, demo};
 use commands::messaging::{call, publish, request, subscribe, tick};
@@ -35,27 +35,9 @@ mod connect;
 mod output;
 mod process;
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  success
-  1  refused or not found
-  2  invalid usage or configuration
-  3  unreachable or timed out; nothing was changed
-  4  outcome unknown: check before retrying
-  5  data corrupt";
-
-/// What users try when they look for the job queue.
-const JOB_WORDS: [&str; 6] = ["cron", "job", "jobs", "queue", "queues", "worker"];
-
-/// A brokerless messaging mesh with a replicated key-value store, a log and job queues.
+/// A ZeroMQ mesh for services: messaging without a broker, a store, a log and jobs.
 #[derive(Debug, clap::Parser)]
-#[command(
-    name = "zmesh",
-    version,
-    after_help = EXIT_CODES,
-    arg_required_else_help = true,
-    disable_help_subcommand = true
-)]
+#[command(name = "zmesh", version, arg_required_else_help = true, disable_help_subcommand = true)]
 struct Cli {
     #[command(flatten)]
     global: Global,
@@ -88,14 +70,14 @@ enum Color {
 enum Command {
     /// Run a node.
     Serve(serve::Args),
-    /// Create a secure cluster with this machine as its first member, and print a join token.
+    /// Create a secure cluster, and print a token with which others join.
     Init(init::Args),
     /// Create, list and revoke join tokens.
     #[command(subcommand)]
     Token(token::Command),
-    /// Demonstrate failover: start three nodes, kill the leader under load, and count lost writes.
+    /// Start three nodes, kill the leader, and count lost writes.
     Demo(demo::Args),
-    /// Benchmark a mesh or a cluster: latency, throughput, CPU time and memory.
+    /// Measure latency, throughput, CPU time and memory.
     Bench(bench::Args),
     /// Manage a local development cluster.
     #[command(subcommand)]
@@ -106,7 +88,7 @@ enum Command {
     /// Read, edit and watch shared JSON documents.
     #[command(subcommand, visible_alias = "document")]
     Doc(doc::Command),
-    /// Run a command while holding a lock, and terminate it if the lock is lost.
+    /// Run a command under a lock, and terminate it if the lock is lost.
     Lock(lock::Args),
     /// Supervise the command of `zmesh lock` (internal).
     #[command(hide = true)]
@@ -117,10 +99,10 @@ enum Command {
     /// Enqueue, list, show, cancel and requeue background jobs.
     #[command(subcommand, alias = "jobs")]
     Job(job::Command),
-    /// Append to, read and manage topics of the replicated log, and their consumer groups.
+    /// Append to, read and manage topics and their consumer groups.
     #[command(subcommand)]
     Log(log::Command),
-    /// Mirror a topic or keys from another cluster into this one.
+    /// Keep a standby copy of another cluster, or of a topic or keys.
     Mirror(mirror::Args),
     /// Generate keys and manage the allow-list.
     #[command(subcommand)]
@@ -128,7 +110,7 @@ enum Command {
     /// Manage identities, permissions and quotas.
     #[command(subcommand)]
     Access(access::Command),
-    /// Send a request to whichever node serves its subject, and print the reply.
+    /// Call whichever node serves a subject, and print the reply.
     Call(call::Args),
     /// Send a request to a chosen node, and print the reply.
     Request(request::Args),
@@ -140,19 +122,19 @@ enum Command {
     Subscribe(subscribe::Args),
     /// List the peers of a node.
     Peers(peers::Args),
-    /// Show the status of a node: role, term, commit index, lag, peers and drops.
+    /// Show the role, lag, peers and warnings of a node.
     Status(status::Args),
-    /// Verify a data directory without changing it, or compare the running replicas.
+    /// Verify a data directory, or compare the running replicas.
     Check(check::Args),
-    /// Show how to repair a damaged data directory; repair it with --apply.
+    /// Plan the repair of a data directory; repair it with --apply.
     Repair(repair::Args),
-    /// Create a new cluster from one member's data after a permanent loss of quorum.
+    /// Rebuild a cluster from one member after the loss of a majority.
     Recover(recover::Args),
     /// Export the cluster's keys and topics to a text file.
     Dump(dump::Args),
     /// Import a dump or a scheduled backup into a cluster.
     Restore(restore::Args),
-    /// Copy the keys of a running Redis or Valkey, and compare the result.
+    /// Copy the keys of a running Redis or Valkey, and verify them.
     Import(import::Args),
     /// List the scheduled backups, or take one now.
     #[command(subcommand)]
@@ -162,7 +144,7 @@ enum Command {
     Config(config::Command),
     /// Print a shell completion script.
     Completions(completions::Args),
-    /// Print the version and commit of zmesh, and the versions of its libraries.
+    /// Print the versions of zmesh and its libraries.
     Version,
 }
 
@@ -202,17 +184,17 @@ impl Context {
 
 /// Runs the command line `args`, whose first element is the program name.
 pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
-    let command = command();
+    let mut command = command();
     let args = normalize::normalize(&command, args);
     // Usage errors occur before the flags are parsed, so detect `--json` by hand.
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
-    let parsed = command.try_get_matches_from(args).and_then(|matches| {
+    let parsed = command.try_get_matches_from_mut(&args).and_then(|matches| {
         let cli = Cli::from_arg_matches(&matches)?;
         Ok((cli, matches))
     });
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return refuse_usage(&error, json),
+        Err(error) => return refuse_usage(&error, guesses::hint(&command, &args, &error), json),
     };
     let color = match cli.global.color {
         Color::Always => ColorChoice::Always,
@@ -247,7 +229,7 @@ fn command() -> clap::Command {
         });
         command.mut_subcommands(adapt)
     }
-    adapt(Cli::command())
+    help::lay_out(adapt(Cli::command()))
 }
 
 fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
@@ -297,12 +279,12 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Doc(command) => wait(doc::run(command, context)),
         Command::Import(args) => import::run(args, context),
         Command::Init(args) => wait(init::run(args, context)),
-        Command::Job(command) => wait(job::run(command, context)),
+        Command::Job(command) => wait(with_topic_hint(job::run(command, context), context)),
         Command::Key(command) => key::run(command, context),
         Command::Kv(command) => wait(kv::run(command, context)),
         Command::Lock(args) => wait(lock::run(args, context)),
         Command::LockWatchdog(args) => wait(lock::watch(args)),
-        Command::Log(command) => wait(log::run(command, context)),
+        Command::Log(command) => wait(with_topic_hint(log::run(command, context), context)),
         Command::Member(command) => wait(member::run(command, context)),
         Command::Mirror(args) => wait(mirror::run(args, context)),
         Command::Peers(args) => wait(peers::run(args, context)),
@@ -338,12 +320,10 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
 
 /// Reports a clap error. Help and version go to standard output and succeed; anything else is a
 /// usage error.
-fn refuse_usage(error: &clap::Error, json: bool) -> ExitCode {
-    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-    if let Some(word) = unknown.filter(|it| JOB_WORDS.contains(&it.as_str())) {
-        Failure::new(Exit::Usage, format!("unrecognized subcommand '{word}'"))
-            .next("job queues are under `zmesh log`: queue, append, consume, groups, periodic")
-            .report(json, ColorChoice::Never);
+fn refuse_usage(error: &clap::Error, hint: Option<String>, json: bool) -> ExitCode {
+    if let Some(hint) = hint {
+        let message = usage_message(&error.to_string());
+        Failure::new(Exit::Usage, message).next(hint).report(json, ColorChoice::Never);
     } else if json && error.use_stderr() {
         let text = error.to_string();
         let message = usage_message(&text);

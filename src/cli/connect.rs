@@ -89,11 +89,18 @@ struct ConnectArgs {
         default_missing_value = "true"
     )]
     insecure: bool,
+    #[command(flatten)]
+    _end: EndOfHeading,
 }
+
+/// Without this, the heading would also apply to a command's later arguments.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = None)]
+struct EndOfHeading;
 
 impl ConnectArgs {
     fn complete(self, matches: &ArgMatches) -> Result<Connect, String> {
-        let Self { mut connect, mut cluster, timeout, token, key_file, insecure } = self;
+        let Self { mut connect, mut cluster, timeout, token, key_file, insecure, .. } = self;
         let is_default = |id| matches.value_source(id) == Some(ValueSource::DefaultValue);
         let mut token_file = token.file(matches);
         let mut token = token.read(matches)?;

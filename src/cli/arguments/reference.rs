@@ -1,31 +1,47 @@
 //! Generates the CLI and configuration reference from the definitions, and checks that the pages
 //! under `docs/reference` are current.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::{Arg, Command};
 use zmesh::config::Settings;
 use zmesh_testkit::generated::assert_current;
 
-/// Option groups that many commands share. The CLI page lists them only once.
-const SHARED: [&str; 2] = ["Global options", "Connection"];
+use super::help::{SHARED, TASKS, is_shared};
+
+const TABLE_HEAD: &str = "| Argument | Description |\n|---|---|\n";
+
+const CLI_INTRODUCTION: &str = "# Command line
+
+`zmesh COMMAND -h` prints a summary with examples, and `--help` the descriptions on this page. Exit codes are in
+[Errors](errors.md). Every command has the [global options](#global-options), and every command that contacts a running node
+has those for the [connection](#connection).
+
+| Task | Commands |
+|---|---|
+";
+
+/// The command that first described each argument, by the argument's row.
+type Described = BTreeMap<String, String>;
 
 #[test]
 fn cli_reference_is_current() {
     let zmesh = built();
-    let mut page = "# Command line\n\n`zmesh COMMAND --help` prints the same descriptions. Exit codes are in [Errors](errors.md).\n\n".to_owned();
-    page += "| Command | Purpose |\n|---|---|\n";
-    for command in visible(&zmesh) {
-        let name = command.get_name();
-        let about = command.get_about().unwrap().to_string();
-        writeln!(page, "| [`{name}`](#zmesh-{name}) | {} |", escape(&about)).unwrap();
+    let mut page = CLI_INTRODUCTION.to_owned();
+    for (task, names) in TASKS {
+        let links = Vec::from_iter(names.iter().map(|name| link(&format!("zmesh {name}"))));
+        writeln!(page, "| {task} | {} |", links.join(", ")).unwrap();
     }
     let peers = zmesh.find_subcommand("peers").unwrap();
     for heading in SHARED {
         let args = peers.get_arguments().filter(|arg| arg.get_help_heading() == Some(heading));
-        write!(page, "\n## {heading}\n\n{}", table(args)).unwrap();
+        write!(page, "\n## {heading}\n\n{TABLE_HEAD}{}", String::from_iter(args.map(row))).unwrap();
     }
-    visible(&zmesh).for_each(|command| describe(command, "##", &zmesh, &mut page));
+    let mut described = Described::new();
+    for name in TASKS.iter().flat_map(|(_, names)| *names) {
+        describe(zmesh.find_subcommand(name).unwrap(), &zmesh, &mut described, &mut page);
+    }
     assert_current("docs/reference/cli.md", &page);
 }
 
@@ -65,38 +81,70 @@ fn setting<'a>(zmesh: &'a Command, group: &str, key: &str) -> &'a Arg {
     find(&format!("{group}_{key}")).or_else(|| find(key)).expect(key)
 }
 
-fn describe(command: &Command, level: &str, zmesh: &Command, page: &mut String) {
-    let about = command.get_long_about().or_else(|| command.get_about()).unwrap().to_string();
+fn describe(command: &Command, zmesh: &Command, described: &mut Described, page: &mut String) {
+    let about = command.get_long_about().or_else(|| command.get_about()).unwrap();
     let name = command.get_bin_name().unwrap();
-    let usage = command.clone().render_usage();
-    write!(page, "\n{level} {name}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
+    let level = if name.split(' ').count() == 2 { "##" } else { "###" };
+    write!(page, "\n{level} {name}\n\n").unwrap();
+    let usage = command.clone().render_usage().to_string().replace(" [OPTIONS]", "");
+    let operands = usage.lines().next().unwrap().split_once(name).unwrap().1.trim();
+    if !["", "<COMMAND>"].contains(&operands) {
+        write!(page, "`{operands}`: ").unwrap();
+    }
+    writeln!(page, "{about}.").unwrap();
+
     let settings = Settings::KEYS
         .iter()
         .flat_map(|(group, keys)| keys.iter().map(|key| setting(zmesh, group, key)));
     let settings: Vec<_> = settings.map(Arg::get_help).collect();
-    let is_shared = |arg: &Arg| arg.get_help_heading().is_some_and(|it| SHARED.contains(&it));
     let own = command
         .get_arguments()
         .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help" && !is_shared(arg));
     let (settings, own): (Vec<_>, Vec<_>) = own.partition(|arg| settings.contains(&arg.get_help()));
-    if !own.is_empty() {
-        write!(page, "\n{}", table(own.into_iter())).unwrap();
-    }
-    if command.get_arguments().any(|arg| arg.get_help_heading() == Some("Connection")) {
-        *page += "\nAccepts the [connection options](#connection).\n";
-    }
+    *page += &arguments(name, &own, described);
     if !settings.is_empty() {
         *page += "\nAccepts every [setting](configuration.md) as a flag.\n";
     }
-    if let Some(after) = command.get_after_long_help().or_else(|| command.get_after_help()) {
-        write!(page, "\n```text\n{after}\n```\n").unwrap();
+    // The first paragraph has the examples.
+    if let Some((_, notes)) = command.get_after_long_help().unwrap().to_string().split_once("\n\n")
+    {
+        write!(page, "\n```text\n{notes}\n```\n").unwrap();
     }
-    visible(command).for_each(|inner| describe(inner, "###", zmesh, page));
+    visible(command).for_each(|inner| describe(inner, zmesh, described, page));
 }
 
-fn table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
-    let rows = args.map(|arg| format!("| {} | {} |\n", usage(arg), help(arg)));
-    "| Argument | Description |\n|---|---|\n".to_owned() + &rows.collect::<String>()
+/// Returns a table of the arguments that are new, and links to the others.
+fn arguments(command: &str, args: &[&Arg], described: &mut Described) -> String {
+    let mut rows = String::new();
+    let mut known = BTreeMap::<String, Vec<String>>::new();
+    for arg in args.iter().filter(|arg| !is_plain_name(arg)) {
+        let first = described.entry(row(arg)).or_insert_with(|| command.to_owned());
+        if first == command {
+            rows += &row(arg);
+        } else {
+            let name = arg.get_long().map_or_else(|| arg.to_string(), |long| format!("--{long}"));
+            known.entry(link(first)).or_default().push(format!("`{name}`"));
+        }
+    }
+    let mut text = if rows.is_empty() { rows } else { format!("\n{TABLE_HEAD}{rows}") };
+    let known = known.iter().map(|(first, names)| format!("{} as in {first}", names.join(", ")));
+    if known.len() > 0 {
+        write!(text, "\nAccepts {}.\n", Vec::from_iter(known).join("; ")).unwrap();
+    }
+    text
+}
+
+/// Whether the description, such as "Topic name.", adds nothing to the usage.
+fn is_plain_name(arg: &Arg) -> bool {
+    arg.is_positional() && help(arg).ends_with(" name.") && help(arg).split(' ').count() <= 3
+}
+
+fn link(command: &str) -> String {
+    format!("[`{}`](#{})", command.trim_start_matches("zmesh "), command.replace(' ', "-"))
+}
+
+fn row(arg: &Arg) -> String {
+    format!("| {} | {} |\n", usage(arg), help(arg))
 }
 
 fn usage(arg: &Arg) -> String {

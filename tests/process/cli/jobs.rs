@@ -21,6 +21,7 @@ fn assert_says(run: &Run, exit: i32, text: &str) {
 #[test]
 fn periodic_job_runs_until_it_is_deleted() {
     let served = serve();
+    log(&served, "create t");
     for printed in ["OK\n", "OK unchanged\n"] {
         assert_eq!(log(&served, "periodic set t tick 7 --every 100ms --key k"), done(printed));
     }
@@ -33,7 +34,17 @@ fn periodic_job_runs_until_it_is_deleted() {
     assert!(log(&served, "periodic show t tick").stdout.ends_with("key     k\nvalue   7\n"));
     assert_eq!(log(&served, "periodic delete t tick"), done("OK\n"));
     assert_says(&log(&served, "periodic show t tick"), 1, "NOT_FOUND");
-    assert_says(&served.run(&["queue"]), 2, "`zmesh log`");
+    assert_says(&served.run(&["queue"]), 2, "`zmesh job`");
+}
+
+#[test]
+fn mistyped_topic_gets_the_name_of_a_similar_one() {
+    let served = serve();
+    log(&served, "append orders tea");
+    assert_says(&log(&served, "read ordres"), 1, "did you mean orders?");
+    assert_says(&served.run(&["job", "list", "Orders"]), 1, "did you mean orders?");
+    assert_says(&log(&served, "periodic set order n --every 1h"), 0, "did you mean orders?");
+    assert!(!log(&served, "read invoices").stderr.contains("did you mean"));
 }
 
 #[test]

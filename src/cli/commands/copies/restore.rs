@@ -354,7 +354,7 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::ScheduleDiffers { topic } = error {
         return failure.next(format!(
-            "restore into an empty cluster; or stop the producers, note the pending records with \
+            "restore into an empty cluster; or stop the producers, note the scheduled records with \
              `zmesh log scheduled list {topic} --records`, process the others, delete the topic, run \
              the command with --resume, and schedule them again"
         ));

@@ -62,7 +62,7 @@ timed out, and 4 if the lock was lost.";
 
 /// Arguments of `zmesh lock`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = AFTER_HELP)]
+#[command(after_long_help = AFTER_HELP)]
 pub(crate) struct Args {
     /// Lock name.
     name: String,

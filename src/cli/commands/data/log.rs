@@ -23,6 +23,7 @@ mod from;
 mod group_options;
 mod groups;
 mod input;
+pub(crate) mod mistyped;
 mod periodic;
 pub(super) mod print;
 mod queue;

@@ -198,6 +198,9 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
     let read: Result<(), Failure> = read.await;
     store.close().await;
     read?;
+    if rows.is_empty() && args.prefix.as_ref().is_some_and(|prefix| prefix.contains('*')) {
+        tracing::warn!("no key has this prefix; it is not a pattern, so omit the `*`");
+    }
     print::rows(rows, context)
 }
 

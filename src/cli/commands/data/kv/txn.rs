@@ -37,7 +37,7 @@ and there is no "else". If the delivery was already processed, nothing runs and 
 
 /// Arguments of `zmesh kv txn`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLE)]
+#[command(after_long_help = EXAMPLE)]
 pub(crate) struct Args {
     #[command(flatten)]
     fenced: Fenced,

@@ -22,7 +22,7 @@ use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
-use super::{Effect, LogFailure, LogSession, print};
+use super::{Effect, LogFailure, LogSession, mistyped, print};
 use crate::cli::connect::development::Development;
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
@@ -49,7 +49,7 @@ For a job from `zmesh log append --result`, the command's standard output is sto
 
 /// Arguments of `zmesh log consume`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = VARIABLES)]
+#[command(after_long_help = VARIABLES)]
 pub(crate) struct Args {
     /// Topic name.
     topic: String,
@@ -125,7 +125,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
     // This ends the process after a signal if its output is blocked.
     interrupt::install();
     let starting = async {
-        warn_if_missing(&group).await?;
+        mistyped::warn_if_missing(&session.long_running(), &args.topic, "creating it").await?;
         builder.start(move |job| Arc::clone(&shared).handle(job)).await
     };
     let worker = tokio::select! {
@@ -146,18 +146,6 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
     };
     drain(&worker, &mut signals, is_interrupted).await?;
     failures.try_recv().map_or(end, Err)
-}
-
-/// A consumer of a mistyped topic would otherwise wait in silence.
-async fn warn_if_missing(group: &Group) -> Result<(), GroupError> {
-    match group.topic().view().await {
-        Err(error) if error.code() == ErrorCode::TopicUnknown => {
-            tracing::warn!("topic {} does not exist: creating it", group.topic().name())
-        }
-        Err(error) if error.is_retryable() => return Err(error.into()),
-        Ok(_) | Err(_) => {}
-    }
-    Ok(())
 }
 
 /// Waits until the consumer group has no records left.

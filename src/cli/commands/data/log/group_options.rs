@@ -22,13 +22,13 @@ pub(super) struct GroupOptionArgs {
     /// Maximum deliveries of a record before it becomes a dead letter [default: 5].
     #[arg(long, value_name = "N")]
     tries_max: Option<u32>,
-    /// Maximum records that are in flight or awaiting redelivery [default: 4096].
+    /// Maximum records in flight; at 1, a record that awaits a retry counts too [default: 4096].
     #[arg(long, value_name = "N")]
     pending_max: Option<u32>,
     /// Maximum in-flight records per consumer [default: 256].
     #[arg(long, value_name = "N")]
     member_pending_max: Option<u32>,
-    /// Number of dead letters above which they count against --pending-max [default: 4096].
+    /// With --pending-max 1, the number of dead letters above which delivery stops [default: 4096].
     #[arg(long, value_name = "N")]
     dead_max: Option<u32>,
     /// Delay before the first retry of a failed delivery [default: 1s].

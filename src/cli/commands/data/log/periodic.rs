@@ -7,7 +7,7 @@ use zmesh::config::Period;
 use zmesh::jobs::{Jobs, PeriodicStatus, Timing};
 use zmesh::log::{Record, Stored, WithHeaders};
 
-use super::{LogSession, print};
+use super::{LogSession, mistyped, print};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
@@ -107,11 +107,9 @@ async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure> {
     let record = record.with_headers(args.headers.headers()?);
     let NameArgs { topic, name, .. } = &args.job;
     let (session, jobs) = args.job.open().await?;
-    if jobs.topic().view().await.is_err_and(|it| it.code() == ErrorCode::TopicUnknown)
-        && context.out.is_terminal()
-    {
-        tracing::warn!("there is no topic {topic} yet, so the first run creates it");
-    }
+    let log = session.log.clone();
+    let warning = mistyped::warn_if_missing(&log, topic, "the first run creates it");
+    let (session, ()) = session.check(warning).await?;
     let declaring = jobs.periodic_record(name, timing, record).skip_overlap(args.skip_overlap);
     let has_changed = session.change(declaring.into_future()).await?;
     if context.out.is_json() {

@@ -7,7 +7,7 @@ use zmesh::config::Period;
 use zmesh::log::{Cursor, Error, Lag, OnLag, ReadLimits, Refusal, Start, Stored, Tail, Topic};
 
 use super::from::StartPosition;
-use super::{Effect, LogFailure, LogSession, exit, print};
+use super::{Effect, LogFailure, LogSession, exit, mistyped, print};
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
@@ -151,7 +151,19 @@ async fn follow(
     let session = LogSession::open(connect).await?;
     let reader = TopicPrinter::new(&session, topic, following, context.out);
     let result = match reader.begin_with_retry(from).await {
-        Ok(start) => reader.follow(start, count, on_lag).await,
+        Ok(start) => {
+            let log = session.long_running();
+            // The tail reports a log that does not respond, so the warning's error is ignored.
+            let warning = async {
+                mistyped::warn_if_missing(&log, topic, "waiting for it").await.ok();
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                ended = reader.follow(start, count, on_lag) => ended,
+                never = warning => never,
+            }
+        }
         Err(failure) => Err(failure),
     };
     session.client.close().await;

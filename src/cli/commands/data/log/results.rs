@@ -11,7 +11,9 @@ use crate::cli::{Connect, Context};
 
 /// Arguments of `zmesh log result`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exits with 1 if the job is a dead letter, and with 3 if it is unfinished.")]
+#[command(
+    after_long_help = "Exits with 1 if the job is a dead letter, and with 3 if it is unfinished."
+)]
 pub(crate) struct Args {
     /// Topic name.
     topic: String,

@@ -30,9 +30,9 @@ pub(super) struct DueArgs {
 /// Subcommands of `zmesh log scheduled`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List the scheduled records of a topic that are still pending, by id.
+    /// List the scheduled records of a topic, by id.
     List(ListArgs),
-    /// Cancel a scheduled record; exits with 1 if it was not pending.
+    /// Cancel a scheduled record; exits with 1 if it is no longer scheduled.
     Cancel(CancelArgs),
 }
 
@@ -106,7 +106,7 @@ async fn cancel(args: &CancelArgs, context: &Context) -> Result<(), Failure> {
     let topic = session.log.topic(name.clone());
     if !session.change(topic.cancel_scheduled(*id)).await? {
         let message =
-            format!("record {id} is not pending: it was appended or cancelled, or never existed");
+            format!("record {id} is not scheduled: it was appended or cancelled, or never existed");
         return Err(Failure::coded(Exit::Refused, zmesh::ErrorCode::NotFound, message)
             .next(format!("see `zmesh log scheduled list {name}`")));
     }
@@ -123,7 +123,7 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let (rows, has_more) = session.read(rows(&topic, args)).await?;
     context.out.table_or_json(&rows)?;
     if let Some(Row(last)) = rows.last().filter(|_| has_more) {
-        tracing::warn!("more records are pending: continue with --after {}", last.id);
+        tracing::warn!("more records are scheduled: continue with --after {}", last.id);
     }
     Ok(())
 }

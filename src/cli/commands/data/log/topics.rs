@@ -209,7 +209,7 @@ pub(super) struct Row {
     /// The number of records; in a compacted topic or a queue, fewer than the number of offsets.
     #[serde(skip)]
     records: RecordCount,
-    /// The number of pending scheduled records, if it was read.
+    /// The number of scheduled records, if it was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     scheduled: Option<u64>,
 }

@@ -1,0 +1,117 @@
+//! Hints for a command or a flag that does not exist, but is an ordinary guess.
+//!
+//! `clap` suggests names with a similar spelling. That misses a command at another level, such as
+//! `zmesh enqueue`, and the word of another tool, such as `put` or `--port`.
+
+use std::ffi::OsString;
+
+use clap::Command;
+use clap::error::{ContextKind, Error};
+
+/// Words that users take for each other.
+const SYNONYMS: [&[&str]; 10] = [
+    &["list", "ls", "keys", "topics"],
+    &["set", "put", "write", "append", "produce", "push"],
+    &["get", "read", "show", "cat", "describe", "info", "status"],
+    &["delete", "del", "rm", "remove", "clear"],
+    &["create", "add", "new", "enqueue", "submit"],
+    &["job", "queue", "queues", "task", "tasks", "worker", "workers"],
+    &["periodic", "cron", "schedule"],
+    &["log", "topic", "stream", "streams"],
+    &["serve", "server", "run", "start"],
+    &["requeue", "retry"],
+];
+
+/// Flags with which other tools take an address.
+const ADDRESS_FLAGS: [&str; 8] =
+    ["--addr", "--address", "--endpoints", "--host", "--listen", "--port", "--server", "--url"];
+
+const SUGGESTIONS_MAX: usize = 5;
+
+/// Returns the next step after `error`, if the command line `args` was an ordinary guess.
+pub(crate) fn hint(zmesh: &Command, args: &[OsString], error: &Error) -> Option<String> {
+    let mut path = zmesh.get_name().to_owned();
+    let mut command = zmesh;
+    for word in args.iter().skip(1) {
+        if let Some(inner) = command.find_subcommand(word) {
+            path = format!("{path} {}", inner.get_name());
+            command = inner;
+        }
+    }
+    if let Some(flag) = error.get(ContextKind::InvalidArg) {
+        return address_hint(command, &flag.to_string()).map(str::to_owned);
+    }
+    let word = error.get(ContextKind::InvalidSubcommand)?.to_string().to_lowercase();
+    if word == "help" {
+        return Some(format!("see `{path} -h`"));
+    }
+    let synonyms = SYNONYMS.iter().find(|words| words.contains(&word.as_str()));
+    let is_meant = |name: &str| name == word || synonyms.is_some_and(|it| it.contains(&name));
+    let mut found = nearest_commands(command, &path, &is_meant);
+    if found.is_empty() {
+        // A synonym would also find unrelated commands, such as `doc delete` for `job rm`.
+        found = nearest_commands(zmesh, zmesh.get_name(), &|name| name == word);
+    }
+    let is_exact = |path: &String| path.rsplit(' ').next() == Some(&word);
+    if found.iter().any(is_exact) {
+        found.retain(is_exact);
+    }
+    found.truncate(SUGGESTIONS_MAX);
+    (!found.is_empty()).then(|| format!("did you mean `{}`?", found.join("` or `")))
+}
+
+/// Returns the paths of the meant commands below `root`, on the first level that has one.
+fn nearest_commands(root: &Command, path: &str, is_meant: &dyn Fn(&str) -> bool) -> Vec<String> {
+    let mut level = vec![(root, path.to_owned())];
+    while !level.is_empty() {
+        let below = level.iter().flat_map(|(command, path)| {
+            command.get_subcommands().map(move |it| (it, format!("{path} {}", it.get_name())))
+        });
+        level = below.collect();
+        let meant = level.iter().filter(|(command, _)| is_meant(command.get_name()));
+        let found = Vec::from_iter(meant.map(|(_, path)| path.clone()));
+        if !found.is_empty() {
+            return found;
+        }
+    }
+    Vec::new()
+}
+
+fn address_hint(command: &Command, flag: &str) -> Option<&'static str> {
+    let has = |long| command.get_arguments().any(|arg| arg.get_long() == Some(long));
+    if !ADDRESS_FLAGS.contains(&flag) {
+        None
+    } else if has("bind") {
+        Some("use --bind tcp://HOST:PORT for the mesh, or --http, --redis or --nats with HOST:PORT")
+    } else {
+        has("connect").then_some("use --connect tcp://HOST:PORT")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::command;
+
+    #[test]
+    fn ordinary_guesses_get_a_hint() {
+        for (typed, expected) in [
+            ("enqueue mails hello", Some("did you mean `zmesh job enqueue`?")),
+            ("log list", Some("did you mean `zmesh log topics`?")),
+            ("--json kv write a b", Some("did you mean `zmesh kv set`?")),
+            ("KV get a", Some("did you mean `zmesh kv`?")),
+            ("cron", Some("did you mean `zmesh log periodic`?")),
+            ("job periodic", Some("did you mean `zmesh log periodic`?")),
+            ("kv help", Some("see `zmesh kv -h`")),
+            ("kv get a --port 7700", Some("use --connect tcp://HOST:PORT")),
+            ("job rm", None),
+            ("statsu", None),
+            ("version --port 1", None),
+        ] {
+            let args =
+                Vec::from_iter(["zmesh"].into_iter().chain(typed.split(' ')).map(Into::into));
+            let error = command().try_get_matches_from(&args).unwrap_err();
+            assert_eq!(hint(&command(), &args, &error).as_deref(), expected, "{typed}");
+        }
+    }
+}
