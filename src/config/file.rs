@@ -17,7 +17,7 @@ use super::{ConfigError, Origin, Origins, Settings, Written};
 use crate::text::{self, NotText};
 
 /// Maximum size of a configuration file in bytes.
-pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
+pub const FILE_BYTES_MAX: u64 = zmesh_base::limit::CONFIG_FILE_BYTES;
 
 /// Minimum similarity, from 0 to 1, for a known key to be suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.75;

@@ -78,7 +78,7 @@ pub const TOPIC_CURSORS_MAX: usize = zmesh_base::limit::TOPIC_CURSORS;
 /// Maximum cursors per Raft group, across all topics.
 pub const CURSORS_MAX: usize = zmesh_base::limit::CURSORS;
 /// Maximum consumer groups per Raft group, across all topics without a subject index.
-pub const CONSUMER_GROUPS_MAX: usize = 10_000;
+pub const CONSUMER_GROUPS_MAX: usize = zmesh_base::limit::CONSUMER_GROUPS;
 /// On a nearly full disk, relocation stays within the first of this many parts of the log.
 const STRIPE_PARTS: u64 = 256;
 const STRIPE_BYTES_MIN: u64 = 512 << 10;

@@ -6,7 +6,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -45,7 +44,7 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
     /// The name of the port's thread, of at most 15 bytes.
     const THREAD: &'static str;
     /// The maximum number of authenticated connections.
-    const CONNECTIONS_MAX: usize = 10_000;
+    const CONNECTIONS_MAX: usize = zmesh_base::limit::PORT_CONNECTIONS;
     /// The application protocols that the port offers in a TLS handshake (ALPN).
     const TLS_PROTOCOLS: &'static [&'static [u8]] = &[];
 
@@ -73,11 +72,7 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
 pub(crate) struct Connection<'a> {
     pub(crate) stream: &'a mut ClientStream,
     pub(crate) caller: &'a Caller,
-    /// Changes when the port stops. Requests in flight then have [`grace::GRACE`].
+    /// Changes when the port stops. Requests in flight then have
+    /// [`STOP_GRACE`](zmesh_base::limit::STOP_GRACE).
     pub(crate) stop: watch::Receiver<()>,
 }
-
-/// The timeout for receiving a request, from its first byte to its last.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a client may go without reading any of its response.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);

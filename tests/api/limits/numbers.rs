@@ -21,8 +21,8 @@ const MEMBER_BYTES: [u64; 3] = [512 << 20, 2 << 30, 8 << 30];
 
 const INTRODUCTION: &str = "# Common limits
 
-These are the twenty limits that users meet, with default settings. [Limits](limits.md) and
-[Protocol limits](protocol-limits.md) have all others. Topics are limited by the [disk](../operating/size.md#disk).
+These are the twenty limits that users meet, with default settings. [Limits](limits.md) has all others.
+Topics are limited by the [disk](../operating/size.md#disk).
 
 ## By the memory of a member
 
@@ -125,7 +125,10 @@ const FIXED: [Row; 13] = [
     ),
     (
         "Attempts of a job",
-        |_| grouped(GroupOptions::default().tries_max.into()),
+        |_| {
+            let in_group = GroupOptions::default().tries_max;
+            format!("{in_group} in a consumer group, {} in a named job queue", limit::JOB_ATTEMPTS)
+        },
         "It becomes a dead letter. Raise `tries_max`.",
     ),
     (

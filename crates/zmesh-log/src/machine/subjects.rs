@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::limit::DEFINITION_BYTES;
 
 use super::LogMachine;
 use crate::codec::Wire;
@@ -24,9 +25,6 @@ use crate::log::{
 use crate::replica::Effects;
 use crate::subjects::{IndexRows, PurgeRule, SubjectIndex, detached};
 use crate::topic::TopicState;
-
-/// The largest options, definition or filter. Each must fit into a page, with others.
-const DEFINITION_BYTES_MAX: usize = 512 << 10;
 
 impl LogMachine {
     /// A topic with its index. An `id` other than 0 must be the topic's.
@@ -105,7 +103,7 @@ impl LogMachine {
         }
         check_patterns(&options.captures)?;
         let has_zero = [options.bytes, options.records, options.subject_records].contains(&Some(0));
-        if has_zero || options.size() > DEFINITION_BYTES_MAX || first > u64::MAX / 8 {
+        if has_zero || options.size() > DEFINITION_BYTES || first > u64::MAX / 8 {
             return Err(Refusal::Options);
         }
         let index = self.indexed(name, 0).ok().map(|(_, index)| index);
@@ -228,7 +226,7 @@ impl LogMachine {
             return Ok(objection);
         }
         let terms = &command.definition.terms;
-        if command.definition.size() > DEFINITION_BYTES_MAX
+        if command.definition.size() > DEFINITION_BYTES
             || terms.pushes_to.len() > KEY_BYTES_MAX
             || terms.ack_timeouts.iter().any(|timeout| *timeout > AGE_MAX)
         {
@@ -366,5 +364,5 @@ fn first_kept(rows: &IndexRows, filter: &SubjectFilter, counts: [u64; 2]) -> Opt
 
 pub(super) fn check_patterns(patterns: &[Bytes]) -> Result<(), Refusal> {
     let bytes: usize = patterns.iter().map(|it| size_of::<u32>() + it.len()).sum();
-    (bytes <= DEFINITION_BYTES_MAX).then_some(()).ok_or(Refusal::Options)
+    (bytes <= DEFINITION_BYTES).then_some(()).ok_or(Refusal::Options)
 }

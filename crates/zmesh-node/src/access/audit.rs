@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::AUDIT_TOPIC_BYTES;
 use zmesh_protocol::access::AUDIT_TOPIC;
 
 use super::follower::PolicyFollower;
@@ -24,8 +25,6 @@ const SUBJECT: &str = "_access.denied";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// More than the largest report.
 const REPORT_BYTES_MAX: usize = 64 << 10;
-/// The retention of a new audit topic.
-const TOPIC_BYTES: u64 = 64 << 20;
 
 /// One record of the audit topic, which stores it as JSON.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -83,7 +82,7 @@ async fn append(log: &Log, events: &[AuditEvent]) -> Result<(), log::Error> {
 }
 
 pub(super) async fn create(topic: &Topic) -> Result<TopicView, log::Error> {
-    topic.create(TopicOptions { bytes: Some(TOPIC_BYTES), ..TopicOptions::default() }).await
+    topic.create(TopicOptions { bytes: Some(AUDIT_TOPIC_BYTES), ..TopicOptions::default() }).await
 }
 
 pub(super) fn encode(event: &AuditEvent) -> Record {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_base::limit::JOIN_APPLICATIONS;
 use zmesh_protocol::access::{Change, Policy, Redemption, Rejected};
 use zmesh_protocol::join::{Admission, Application, SUBJECT};
 
@@ -17,9 +18,6 @@ use crate::keys::{AllowList, KEY_BYTES, PublicKey, Role};
 use crate::node::{Call, HandlerError, Node, RegisterError};
 use crate::protocol::payload;
 
-/// The maximum number of applications in flight.
-const APPLICATIONS_MAX: usize = 64;
-
 /// Admits newcomers with the join tokens of the policy. `log_groups` is the cluster's number of
 /// Raft groups for the log.
 ///
@@ -27,7 +25,7 @@ const APPLICATIONS_MAX: usize = 64;
 ///
 /// [`RegisterError`]: the node already does.
 pub fn serve(node: &Node, log_groups: u16) -> Result<(), RegisterError> {
-    let on = node.on_system(SUBJECT, Role::Peer).concurrent(APPLICATIONS_MAX);
+    let on = node.on_system(SUBJECT, Role::Peer).concurrent(JOIN_APPLICATIONS);
     on.request_raw(move |call| admit(call, log_groups))?;
     node.accept_applications();
     Ok(())

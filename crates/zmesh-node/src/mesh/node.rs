@@ -46,7 +46,6 @@ pub use self::event::stream::{Events, Lagged};
 pub use self::event::unlinked::Unlinked;
 pub use self::event::{Direction, Event, Source};
 pub use self::handler::queue::Keep;
-pub(crate) use self::handler::register::SERVED_MAX;
 pub use self::handler::register::{HandlerId, On, RegisterError};
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
@@ -55,9 +54,9 @@ pub(crate) use self::hooks::{distance, stalls};
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView, RelayReason};
 pub(crate) use self::peers::{
-    HOPS_MAX, HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL,
-    POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote,
-    RequiredLabel, SUBSCRIBES_LABEL, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
+    HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL, POLICY_LABEL,
+    POLICY_WORD, PUBLISH_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote, RequiredLabel,
+    SUBSCRIBES_LABEL, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
     has_acknowledgements, has_tunnels,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};

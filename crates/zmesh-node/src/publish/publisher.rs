@@ -49,14 +49,13 @@ pub(super) use outbox::KeptTick;
 use outbox::Outbox;
 use pool::{SharedContent, TickPool};
 pub(super) use pool::{TickContent, pool_bytes};
+use zmesh_base::limit::DISCONNECTED_SUBSCRIBER_TTL;
 use zmesh_base::{SmallMap, SmallSet};
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
-pub const SUBSCRIPTIONS_MAX: usize = 200_000;
+pub const SUBSCRIPTIONS_MAX: usize = zmesh_base::limit::SUBSCRIPTIONS;
 /// The maximum total number of subscriptions that one publisher serves.
-pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
-/// How long a publisher remembers a subscriber that has lost its link.
-const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
+pub const SUBSCRIPTIONS_SERVED_MAX: usize = zmesh_base::limit::SERVED_SUBSCRIPTIONS;
 /// A node that returns this soon after its connection broke was not given up: a starting publisher
 /// waits as long for its links.
 const ABSENCE_MIN: Duration = Duration::from_secs(2);
@@ -286,7 +285,7 @@ impl Publisher {
                 Some(_another) => gone.push(node.clone()),
                 None => {
                     let since = *peer.disconnected.get_or_insert(now);
-                    if now.saturating_since(since) >= DISCONNECTED_TTL {
+                    if now.saturating_since(since) >= DISCONNECTED_SUBSCRIBER_TTL {
                         gone.push(node.clone());
                     }
                 }

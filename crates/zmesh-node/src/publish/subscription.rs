@@ -21,7 +21,7 @@ use crate::node::{Node, PUBLISH_LABEL};
 use crate::protocol::handlers::Pattern;
 
 /// The maximum length of a queue group name, in bytes.
-pub const GROUP_BYTES_MAX: usize = 255;
+pub const GROUP_BYTES_MAX: usize = zmesh_base::limit::QUEUE_GROUP_BYTES;
 
 /// A subscription that starts when it is awaited. See [`Node::subscribe`].
 #[must_use = "nothing is subscribed unless it is awaited"]

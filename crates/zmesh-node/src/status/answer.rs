@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::limit::STATUS_SUBJECTS;
 use zmesh_protocol::access::{Rights, Verb};
 
 use super::{Build, Latency, Overview, Peer, RemoteNode, ReplicaStatus, SUBJECT, Status};
@@ -14,8 +15,6 @@ use crate::transport::Kind;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
-/// Maximum number of served patterns in a report.
-const SERVED_MAX: usize = 100;
 /// The default handler's pattern. It is less specific than [`SUBJECT`], so that a program's own,
 /// more detailed handler takes precedence.
 const PATTERN: &str = "_mesh.*";
@@ -52,7 +51,7 @@ impl Overview {
             sites: node.sites(),
             remote: node.reachable().into_iter().map(remote_node).collect(),
             publications: node.publications(),
-            served: node.served_patterns(SERVED_MAX),
+            served: node.served_patterns(STATUS_SUBJECTS),
             handler_errors: node.handler_errors(),
             disk_free_bytes: None,
             failing_tasks: Vec::new(),

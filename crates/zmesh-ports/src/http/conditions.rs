@@ -9,15 +9,14 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use uuid::Uuid;
+use zmesh_base::limit::HTTP_CONDITION_TAGS;
 
 use super::problem::HttpProblem;
 use super::request::Request;
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{Comparison, Condition, Field, OPERATIONS_MAX, Revision};
 
-/// The maximum number of tags in a header. Each may become a condition of one transaction.
-const TAGS_MAX: usize = 64;
-const _: () = assert!(TAGS_MAX + 3 <= OPERATIONS_MAX);
+const _: () = assert!(HTTP_CONDITION_TAGS + 3 <= OPERATIONS_MAX);
 
 /// The preconditions of a request, as revisions of one cluster. Revision 0 is an absent key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -168,8 +167,8 @@ impl Tags {
     fn of(request: &Request, name: &str) -> Result<Option<Self>, HttpProblem> {
         let Some(text) = request.single(name)? else { return Ok(None) };
         match Self::parse(text) {
-            Some(tags) if tags.listed().len() > TAGS_MAX => {
-                Err(malformed(name, &format!("has more than {TAGS_MAX} tags")))
+            Some(tags) if tags.listed().len() > HTTP_CONDITION_TAGS => {
+                Err(malformed(name, &format!("has more than {HTTP_CONDITION_TAGS} tags")))
             }
             Some(tags) => Ok(Some(tags)),
             None => Err(malformed(name, &format!("must be * or a list of ETags, not `{text}`"))),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_base::limit::REPORTED_ROWS;
 use zmesh_node::jobs::QueueStop;
 use zmesh_node::log::consumers::table::ListOldest;
 use zmesh_node::log::health::{GroupHealth, TopicHealth};
@@ -15,9 +16,6 @@ use crate::log::table::{CountScheduled, GetHealth, ListQueues, ReadRecords};
 use crate::log::{Answer, PAGE_ROWS_MAX, Query, Read, TopicView};
 use crate::replica::{Client, Replica};
 
-/// The maximum number of topics that get their own series, to bound the cardinality. The same limit
-/// applies to consumer groups and to cursors.
-const ROWS_MAX: usize = 1_000;
 /// How much one scrape reads from topics to learn when their waiting jobs were appended.
 const AGES_BYTES_MAX: usize = 16 << 20;
 
@@ -45,7 +43,7 @@ pub(super) struct Consumers {
     pub(super) has_ages: bool,
     /// See [`AGES_BYTES_MAX`].
     pub(super) bytes_read: usize,
-    /// Whether any topic, consumer group or cursor was omitted because of [`ROWS_MAX`].
+    /// Whether any topic, consumer group or cursor was omitted because of [`REPORTED_ROWS`].
     pub(super) is_cut: bool,
 }
 
@@ -125,7 +123,7 @@ impl Consumers {
             let Some(Answer::Topics { topics, more }) = ask(source, &query).await else { return };
             last = topics.last().map(|(name, _)| name.clone()).unwrap_or_default();
             for (name, view) in topics {
-                if self.topics.len() == ROWS_MAX {
+                if self.topics.len() == REPORTED_ROWS {
                     self.is_cut = true;
                     return;
                 }
@@ -163,7 +161,7 @@ impl Consumers {
     async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes) {
         let TopicHealth { unclaimed, mut groups } =
             source.health(topic, self.now).await.unwrap_or_default();
-        let room = ROWS_MAX - self.groups.len();
+        let room = REPORTED_ROWS - self.groups.len();
         self.is_cut |= groups.len() > room;
         groups.truncate(room);
         if unclaimed > 0 {
@@ -212,7 +210,7 @@ impl Consumers {
         let limit = PAGE_ROWS_MAX;
         let query = Query::Cursors { topic: topic.clone(), after, limit };
         let Some(Answer::Cursors { cursors, more }) = ask(source, &query).await else { return };
-        let room = ROWS_MAX - self.cursors.len();
+        let room = REPORTED_ROWS - self.cursors.len();
         self.is_cut |= more || cursors.len() > room;
         let lag = |offset: u64| view.next.saturating_sub(offset.max(view.first));
         let cursors = cursors.into_iter().take(room);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
+use zmesh_base::limit::{HTTP_STREAMS, HTTP_TOPIC_STREAMS};
 use zmesh_node::__private::is_stalled;
 use zmesh_protocol::codec::Row;
 
@@ -26,11 +27,6 @@ use crate::node::Node;
 use crate::port::traffic;
 use crate::status::{Build, Overview, Status};
 
-/// The maximum number of concurrent watches and subscriptions. These streams share their event
-/// data.
-const STREAMS_MAX: usize = 1_536;
-/// The maximum number of concurrent topic streams, each of which reads independently.
-const TAILS_MAX: usize = 64;
 /// The maximum number of watches that concurrently query the store to catch up.
 const CATCHING_UP_MAX: usize = 16;
 /// How long a probe or a scrape waits for the usage of the store.
@@ -79,8 +75,8 @@ impl Mesh {
         data_dir: Option<PathBuf>,
     ) -> Self {
         let (kv, log) = Host::clients(host, node);
-        let [streams, tails, catching_up] =
-            [STREAMS_MAX, TAILS_MAX, CATCHING_UP_MAX].map(|limit| Arc::new(Semaphore::new(limit)));
+        let [streams, tails, catching_up] = [HTTP_STREAMS, HTTP_TOPIC_STREAMS, CATCHING_UP_MAX]
+            .map(|limit| Arc::new(Semaphore::new(limit)));
         let replies = ReplyBudget::new(node.budget().clone());
         Self {
             node: node.clone(),

@@ -13,6 +13,7 @@ use hyper::header::{ACCEPT, AsHeaderName, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
+use zmesh_base::limit::HTTP_WAIT;
 
 use super::problem::HttpProblem;
 use super::response::{BYTES, EVENTS, JSON};
@@ -25,9 +26,6 @@ use crate::protocol::headers::Headers;
 const FORWARDED_PREFIX: &str = "zmesh-header-";
 /// The trace context headers, which are forwarded under their own names.
 const TRACE_HEADERS: [&str; 3] = ["traceparent", "tracestate", "baggage"];
-
-/// The longest wait that a client may request.
-const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// A request with its complete body.
 #[derive(Debug)]
@@ -240,11 +238,11 @@ impl Parameters {
         }
     }
 
-    /// Parses a wait time of at most [`WAIT_MAX`].
+    /// Parses a wait time of at most [`HTTP_WAIT`].
     pub(super) fn wait(&self, name: &str) -> Result<Option<Duration>, HttpProblem> {
         match self.duration(name)? {
-            Some(wait) if wait > WAIT_MAX => {
-                Err(HttpProblem::invalid(format!("{name:?} must be at most {WAIT_MAX:?}")))
+            Some(wait) if wait > HTTP_WAIT => {
+                Err(HttpProblem::invalid(format!("{name:?} must be at most {HTTP_WAIT:?}")))
             }
             wait => Ok(wait),
         }

@@ -11,7 +11,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as _, Incoming};
@@ -24,6 +23,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use zmesh_base::limit::{HTTP_HEADER_BYTES, HTTP_HEADERS_TIMEOUT, STOP_GRACE, STOP_WAIT_GRACE};
 
 use super::access;
 use super::api::{self, events::EventSource};
@@ -40,14 +40,9 @@ use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::credentials::{Credential, Credentials, anonymous};
-use crate::port::grace::{GRACE, WAIT_GRACE, cut_off};
+use crate::port::grace::cut_off;
 use crate::port::per_identity::PerIdentity;
 use crate::port::{self, Connection, Port};
-
-/// The maximum size of the URL and headers. A much larger request is not read in full.
-const HEADER_BYTES_MAX: usize = 32 << 10;
-/// The timeout for reading request headers, which is also the idle timeout.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state shared by all connections.
 pub(super) struct HttpServer {
@@ -61,7 +56,7 @@ pub(super) struct HttpServer {
 impl Port for HttpServer {
     const NAME: &'static str = "http";
     const THREAD: &'static str = "zmesh-http";
-    const CONNECTIONS_MAX: usize = 2_048;
+    const CONNECTIONS_MAX: usize = zmesh_base::limit::HTTP_CONNECTIONS;
     const TLS_PROTOCOLS: &'static [&'static [u8]] = &[b"http/1.1"];
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
@@ -107,8 +102,8 @@ impl HttpServer {
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEADERS_TIMEOUT)
-                .max_buf_size(HEADER_BYTES_MAX)
+                .header_read_timeout(HTTP_HEADERS_TIMEOUT)
+                .max_buf_size(HTTP_HEADER_BYTES)
                 .serve_connection(TokioIo::new(half_close.watch(stream)), service)
         );
         // The stream wakes this task when it hides the end of the input.
@@ -125,9 +120,9 @@ impl HttpServer {
                 connection.as_mut().graceful_shutdown();
                 // A stream never completes. Its client resumes it at another node.
                 let stream_cut_off = async {
-                    cut_off(stopping, WAIT_GRACE).await;
+                    cut_off(stopping, STOP_WAIT_GRACE).await;
                     while !is_streaming.load(Ordering::Relaxed) {
-                        sleep(WAIT_GRACE).await;
+                        sleep(STOP_WAIT_GRACE).await;
                     }
                 };
                 tokio::select! {
@@ -205,7 +200,7 @@ impl HttpServer {
                 reply = span.run(self.reply(request, prefix, route, caller, half_close, stop)) => {
                     reply
                 }
-                problem = cut_off(stop, GRACE) => Err(problem.into()),
+                problem = cut_off(stop, STOP_GRACE) => Err(problem.into()),
             },
             Err(problem) => Err(problem),
         };
@@ -256,7 +251,7 @@ impl HttpServer {
         let mut response = tokio::select! {
             biased;
             response = api::handle(&mesh, &self.traffic, route, &request) => response?,
-            problem = cut_off(stop, WAIT_GRACE), if waits => return Err(problem.into()),
+            problem = cut_off(stop, STOP_WAIT_GRACE), if waits => return Err(problem.into()),
         };
         // The other routes serve static files and probes.
         if route.needs_token() {
@@ -286,8 +281,8 @@ fn admit(
     caller: &Caller,
 ) -> Result<Credentials, HttpProblem> {
     let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-    if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
-        let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
+    if head.uri.to_string().len() + headers.sum::<usize>() > HTTP_HEADER_BYTES {
+        let message = format!("the URL and headers are larger than {HTTP_HEADER_BYTES} bytes");
         let large = HttpProblem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
         return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }

@@ -12,6 +12,7 @@ use hyper::StatusCode;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{EXPECT, HeaderMap};
 use tokio::time::{timeout, timeout_at};
+use zmesh_base::limit::{HTTP_BODY_BYTES, PORT_REQUEST_TIMEOUT};
 
 use super::contract;
 use super::half_close::HalfClose;
@@ -19,13 +20,9 @@ use super::input::COPIES;
 use super::problem::HttpProblem;
 use crate::error::{Effect, ErrorCode};
 use crate::memory::{Priority, Reservation, SMALL_BYTES_MAX};
-use crate::port::REQUEST_TIMEOUT;
 use crate::port::caller::Caller;
 use crate::port::charge::{self, FREE_BYTES};
 use crate::time::Clock;
-
-/// The maximum size of a request body: the largest value in base64, plus a margin.
-const BODY_BYTES_MAX: usize = 16 << 20;
 
 /// Reads a request body. Returns it with its reservation.
 pub(super) async fn read(
@@ -47,8 +44,8 @@ pub(super) async fn read(
         }
         read
     };
-    timeout(REQUEST_TIMEOUT, read).await.unwrap_or_else(|_late| {
-        let message = format!("the body did not arrive within {REQUEST_TIMEOUT:?}");
+    timeout(PORT_REQUEST_TIMEOUT, read).await.unwrap_or_else(|_late| {
+        let message = format!("the body did not arrive within {PORT_REQUEST_TIMEOUT:?}");
         let late = HttpProblem::new(ErrorCode::Expired, Effect::None, message);
         Err(late.status(StatusCode::REQUEST_TIMEOUT))
     })
@@ -128,9 +125,9 @@ impl Upload<'_> {
     /// Returns the length of the body as far as it is known, unless that exceeds the limit.
     fn length(&self) -> Result<usize, HttpProblem> {
         let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
-        Some(self.received.saturating_add(rest)).filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(
+        Some(self.received.saturating_add(rest)).filter(|it| *it <= HTTP_BODY_BYTES).ok_or_else(
             || {
-                let message = format!("the body is larger than {BODY_BYTES_MAX} bytes");
+                let message = format!("the body is larger than {HTTP_BODY_BYTES} bytes");
                 HttpProblem::new(ErrorCode::PayloadTooLarge, Effect::None, message)
             },
         )

@@ -12,13 +12,11 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
+use zmesh_base::limit::HTTP_WATCH_BYTES;
 
 use super::entries::change;
 use super::output::{Output, ReplyBudget};
 use crate::kv::{Event, KeyRange, Revision};
-
-/// The size at which a watcher's backlog is full, in bytes. Its last change may be of any size.
-pub(super) const BACKLOG_BYTES_MAX: u32 = 64 << 10;
 
 /// The keys that a watcher watches.
 #[derive(Clone, Debug)]
@@ -141,7 +139,7 @@ impl Watchers {
                 }
                 let write = || replies.write_queued(|writer| change(writer, event)).map(Arc::new);
                 match text.get_or_insert_with(write) {
-                    Ok(text) if watcher.backlog.bytes < BACKLOG_BYTES_MAX as usize => {
+                    Ok(text) if watcher.backlog.bytes < HTTP_WATCH_BYTES as usize => {
                         watcher.backlog.bytes += text.bytes();
                         watcher.backlog.changes.push((event.revision, Arc::clone(text)));
                     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::erased;
+use zmesh_base::limit::NATS_CALL_TIMEOUT;
 
 use super::decoder::Message;
 use super::headers;
@@ -32,8 +33,6 @@ use crate::protocol::headers::Headers;
 
 /// The tag of the offers of NATS subscriptions, which a NATS request reaches as a publication.
 const TAG: &str = "nats";
-/// The deadline of a call for a NATS request, which has none of its own.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a call continues although its client has left and nobody waits for the reply. A free
 /// handler still gets the request, and the client has time to reconnect.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(1);
@@ -133,7 +132,7 @@ struct Request<'a> {
 impl Request<'_> {
     /// Sends each reply of the call to the reply subject, while somebody subscribes to it.
     async fn call(&self, headers: Headers, payload: Bytes) -> Result<(), Problem> {
-        let context = Context::new(Some(REQUEST_TIMEOUT), Headers::new());
+        let context = Context::new(Some(NATS_CALL_TIMEOUT), Headers::new());
         let calling = self.terms.node.call_raw(&escape(self.subject), Format::Raw, payload);
         let calling = if self.terms.is_published { calling.except(TAG) } else { calling };
         let mut replies = match calling.headers(headers).context(context).stream().await {

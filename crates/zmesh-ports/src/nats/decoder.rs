@@ -2,8 +2,7 @@
 //!
 //! Pure; never panics, and never allocates.
 
-/// The maximum length of a control line without its line break, as in `nats-server`.
-pub(super) const LINE_BYTES_MAX: usize = 4_096;
+use zmesh_base::limit::NATS_LINE_BYTES;
 
 /// One operation of a client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -59,8 +58,8 @@ pub(super) enum Violation {
 
 /// Decodes the first operation of `input`.
 pub(super) fn decode(input: &[u8], payload_max: usize) -> Result<NatsInput<'_>, Violation> {
-    let Some(end) = input.iter().take(LINE_BYTES_MAX + 2).position(|byte| *byte == b'\n') else {
-        let is_long = input.len() >= LINE_BYTES_MAX + 2;
+    let Some(end) = input.iter().take(NATS_LINE_BYTES + 2).position(|byte| *byte == b'\n') else {
+        let is_long = input.len() >= NATS_LINE_BYTES + 2;
         return if is_long {
             Err(Violation::LongLine)
         } else {
@@ -176,7 +175,7 @@ mod tests {
             (b"PUB a 1\r\nabc", Violation::Unknown),
             (b"SUB a\r\n", Violation::Malformed),
             (b"GET / HTTP/1.1\r\n", Violation::Unknown),
-            (&[b'a'; LINE_BYTES_MAX + 2], Violation::LongLine),
+            (&[b'a'; NATS_LINE_BYTES + 2], Violation::LongLine),
         ] {
             assert_eq!(decode(input, 16), Err(violation));
         }

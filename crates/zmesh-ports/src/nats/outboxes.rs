@@ -6,6 +6,7 @@
 use std::task::{Context, Poll, Waker};
 
 use tokio::sync::watch;
+use zmesh_base::limit::NATS_LAG_BYTES;
 
 use super::decoder::Message;
 use super::frame::{self, Frame};
@@ -19,8 +20,6 @@ use crate::port::caller::Caller;
 use crate::port::output::Output;
 use crate::port::traffic::Messages;
 
-/// The most that may wait for one client, as in `nats-server`.
-const PENDING_BYTES_MAX: usize = 64 << 20;
 /// The size of an outbox at which publishers let its client catch up.
 const CONGESTED_BYTES: usize = 256 << 10;
 /// The output for all clients after which a publisher yields, so that they can write it.
@@ -235,7 +234,7 @@ impl Outboxes {
             let outbox = outbox.filter(|it| it.serial == client.serial && !it.is_evicted);
             let Some(outbox) = outbox else { return false };
             let before = outbox.output.len();
-            if before + outbox.writing > PENDING_BYTES_MAX {
+            if before + outbox.writing > NATS_LAG_BYTES {
                 self.evict(client);
             } else if outbox.output.put(&self.caller, &encode).is_err() {
                 self.evict(self.slowest().unwrap_or(client));

@@ -7,13 +7,12 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
+use zmesh_base::limit::NATS_PERMITTED_REPLIES;
+
 use super::decoder::Message;
 use super::inboxes::is_inbox;
 use crate::access::{Rights, Verb};
 use crate::port::subject::escape;
-
-/// How many of a client's latest requests, sent and received, are remembered at least.
-const REMEMBERED: usize = 16_384;
 
 /// The rights of one client, and its recent reply subjects.
 #[derive(Debug)]
@@ -69,7 +68,7 @@ impl Permit {
     }
 
     fn remember(&mut self, purpose: Use, reply: &[u8]) {
-        if self.recent[0].len() >= REMEMBERED {
+        if self.recent[0].len() >= NATS_PERMITTED_REPLIES {
             self.recent.swap(0, 1);
             self.recent[0].clear();
         }

@@ -19,6 +19,7 @@ use bytes::Buf;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use zmesh_base::erased;
+use zmesh_base::limit::{NATS_CONNECT_TIMEOUT, NATS_UNANSWERED_PINGS, STOP_GRACE};
 
 use super::calls::ClientCalls;
 use super::decoder::{self, Message, NatsInput, Operation};
@@ -38,15 +39,10 @@ use crate::port::ClientStream;
 use crate::port::caller::{Caller, RightsChanges};
 use crate::port::charge::Charge;
 use crate::port::credentials::Credentials;
-use crate::port::grace::GRACE;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::time::Time;
 
-/// How long a client may take to send its first operation.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many of the port's pings may be unanswered, as in `nats-server`.
-const PINGS_UNANSWERED_MAX: u8 = 2;
 /// How long a stopping port serves an idle client, for the messages that are on their way to it.
 const LAME_DUCK: Duration = Duration::from_millis(800);
 /// How long a stopping port reads on, for what a client has sent before it saw the connection end.
@@ -235,7 +231,7 @@ impl<'a> Session<'a> {
         let client = self.client;
         let clock = self.caller.clock();
         let mut stopped = pin!(stop.changed());
-        let mut timer = pin!(sleep(CONNECT_TIMEOUT));
+        let mut timer = pin!(sleep(NATS_CONNECT_TIMEOUT));
         loop {
             let wants = self.run_received().await?;
             self.continue_stop()?;
@@ -530,7 +526,7 @@ impl<'a> Session<'a> {
         }
         self.held.extend(self.port.router.hold_groups(self.client));
         // The last member of a queue group may never be idle, and needs time to reconnect.
-        let grace = if self.held.is_empty() { GRACE } else { GRACE - RECONNECT_TIMEOUT };
+        let grace = if self.held.is_empty() { STOP_GRACE } else { STOP_GRACE - RECONNECT_TIMEOUT };
         let is_late = now >= began + grace;
         if is_late {
             self.calls.cut_off();
@@ -555,7 +551,7 @@ impl<'a> Session<'a> {
             None if self.caller.needs_token() => {
                 return Err(CloseReason::with("Authentication Timeout"));
             }
-            _ if self.pings >= PINGS_UNANSWERED_MAX => {
+            _ if self.pings >= NATS_UNANSWERED_PINGS => {
                 return Err(CloseReason::with("Stale Connection"));
             }
             None | Some(_) => self.send(b"PING\r\n"),

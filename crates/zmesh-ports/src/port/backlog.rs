@@ -13,14 +13,13 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Sleep, sleep};
+use zmesh_base::limit::PIPELINE_BACKLOG_BYTES;
 
 use super::caller::Caller;
 use super::charge::{Charge, FREE_BYTES};
 use super::problem::Problem;
 use crate::memory::Priority;
 
-/// The largest backlog, if the budget allows it.
-const BYTES_MAX: usize = 64 << 20;
 const CHUNK_BYTES: usize = 128 << 10;
 /// How long a client with a full backlog may read nothing before its input is discarded.
 const STALL_MAX: Duration = Duration::from_secs(2);
@@ -109,7 +108,7 @@ impl InputBacklog {
             // The rest of the share is for decoding these requests, and for other clients.
             let share = caller.budget().largest(caller.priority(Priority::Request));
             let bytes = (self.chunks.len() + 1) * CHUNK_BYTES;
-            if bytes > BYTES_MAX.min(share / 4 * 3) {
+            if bytes > PIPELINE_BACKLOG_BYTES.min(share / 4 * 3) {
                 return None;
             }
             self.charge.set(caller, Priority::Request, bytes).ok()?;

@@ -12,9 +12,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::sleep;
+use zmesh_base::limit::STOP_WAIT_GRACE;
 
 use super::credentials::{Credential, Credentials, Issuer};
-use super::grace::{WAIT_GRACE, changed};
+use super::grace::changed;
 use super::problem::Problem;
 use super::slots::Slots;
 use super::traffic::Traffic;
@@ -94,7 +95,7 @@ impl Caller {
             changed(&changes).await;
             changes.mark_unchanged();
             if is_revoked() {
-                sleep(WAIT_GRACE).await;
+                sleep(STOP_WAIT_GRACE).await;
                 if is_revoked() {
                     return;
                 }

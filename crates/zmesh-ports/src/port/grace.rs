@@ -8,16 +8,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::sleep;
+use zmesh_base::limit::STOP_GRACE;
 
 use super::problem::Problem;
 use crate::error::{Effect, ErrorCode};
 
-/// How long a request may continue: as long as one that a handler of the node has received.
-pub(crate) const GRACE: Duration = Duration::from_secs(3);
-/// The same for a stream, and for a request that waits for an event, which may take minutes.
-pub(crate) const WAIT_GRACE: Duration = Duration::from_millis(200);
-/// When all connections are closed. The time after [`GRACE`] is for sending the errors.
-pub(super) const CLOSE_TIMEOUT: Duration = GRACE.saturating_add(Duration::from_millis(300));
+/// When all connections are closed. The time after [`STOP_GRACE`] is for sending the errors.
+pub(super) const CLOSE_TIMEOUT: Duration = STOP_GRACE.saturating_add(Duration::from_millis(300));
 
 /// Returns the error for a request that is not started because the port has stopped.
 pub(crate) fn refusal() -> Problem {
@@ -60,10 +57,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_grace_period_begins_when_the_port_stops() {
         let (stop, stopping) = watch::channel(());
-        let mut cut = pin!(cut_off(&stopping, GRACE));
-        assert!(timeout(10 * GRACE, &mut cut).await.is_err());
+        let mut cut = pin!(cut_off(&stopping, STOP_GRACE));
+        assert!(timeout(10 * STOP_GRACE, &mut cut).await.is_err());
         let stopped = Instant::now();
         drop(stop);
-        assert_eq!((cut.await.effect, stopped.elapsed()), (Effect::Unknown, GRACE));
+        assert_eq!((cut.await.effect, stopped.elapsed()), (Effect::Unknown, STOP_GRACE));
     }
 }

@@ -8,8 +8,7 @@
 
 use std::collections::BTreeMap;
 
-/// The number of slots that only unauthenticated connections can have.
-const SPARE: usize = 256;
+use zmesh_base::limit::SPARE_CONNECTIONS;
 
 /// The open connections. `T` is the handle with which an unauthenticated one is closed.
 #[derive(Debug)]
@@ -28,7 +27,7 @@ impl<T> Slots<T> {
 
     /// Adds a connection. Returns its id, and the connection that it replaces, if any.
     pub(super) fn open(&mut self, handle: T) -> (u64, Option<T>) {
-        let is_full = self.admitted + self.anonymous.len() >= self.admitted_max + SPARE;
+        let is_full = self.admitted + self.anonymous.len() >= self.admitted_max + SPARE_CONNECTIONS;
         let evicted = is_full.then(|| self.evict()).flatten();
         self.last_id += 1;
         self.anonymous.insert(self.last_id, handle);
@@ -63,7 +62,7 @@ mod tests {
     #[test]
     fn the_oldest_unauthenticated_connection_is_evicted() {
         let mut slots = Slots::new(2);
-        let opened: Vec<_> = (0..SPARE + 2).map(|number| slots.open(number)).collect();
+        let opened: Vec<_> = (0..SPARE_CONNECTIONS + 2).map(|number| slots.open(number)).collect();
         assert!(opened.iter().all(|(_, evicted)| evicted.is_none()));
         slots.admit(opened[0].0).unwrap();
         let (newest, evicted) = slots.open(usize::MAX);

@@ -10,14 +10,15 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout_at;
+use zmesh_base::limit::PORT_REQUEST_TIMEOUT;
 
+use super::ClientStream;
 use super::backlog::InputBacklog;
 use super::caller::Caller;
 use super::charge::WAIT_MAX;
 use super::input::Input;
 use super::output::Output;
 use super::problem::Problem;
-use super::{ClientStream, REQUEST_TIMEOUT};
 use crate::codec::Sink;
 use crate::error::ErrorCode;
 use crate::time::Time;
@@ -68,9 +69,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
             return self.read(wants).await;
         }
         let clock = self.caller.clock();
-        let deadline = *self.deadline.get_or_insert_with(|| clock.now() + REQUEST_TIMEOUT);
+        let deadline = *self.deadline.get_or_insert_with(|| clock.now() + PORT_REQUEST_TIMEOUT);
         timeout_at(clock.instant(deadline), self.read(wants)).await.map_err(|_late| {
-            Problem::invalid(format!("the request was not complete within {REQUEST_TIMEOUT:?}"))
+            Problem::invalid(format!(
+                "the request was not complete within {PORT_REQUEST_TIMEOUT:?}"
+            ))
         })?
     }
 

@@ -7,25 +7,22 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
+use zmesh_base::limit::{PORT_WRITE_TIMEOUT, STOP_WAIT_GRACE, TLS_HANDSHAKE_TIMEOUT};
 
-use super::WRITE_TIMEOUT;
-use super::grace::{WAIT_GRACE, cut_off};
+use super::grace::cut_off;
 use super::tls::Certificate;
 use super::write_timeout::WriteTimeout;
 
-/// The timeout for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS handshake.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// A client's stream. Writes fail if the client reads nothing for [`WRITE_TIMEOUT`].
+/// A client's stream. Writes fail if the client reads nothing for [`PORT_WRITE_TIMEOUT`].
 pub(crate) struct ClientStream {
     layer: Layer,
     certificate: Option<Arc<Certificate>>,
@@ -51,7 +48,7 @@ impl ClientStream {
         address: SocketAddr,
         certificate: Option<Arc<Certificate>>,
     ) -> Self {
-        let layer = Layer::Plain(WriteTimeout::new(stream, WRITE_TIMEOUT));
+        let layer = Layer::Plain(WriteTimeout::new(stream, PORT_WRITE_TIMEOUT));
         Self { layer, certificate, address, is_at_second_address: false }
     }
 
@@ -114,8 +111,8 @@ pub(crate) async fn handshake<T>(
     step: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     tokio::select! {
-        done = timeout(HANDSHAKE_TIMEOUT, step) => done?,
-        problem = cut_off(stop, WAIT_GRACE) => Err(io::Error::other(problem.message)),
+        done = timeout(TLS_HANDSHAKE_TIMEOUT, step) => done?,
+        problem = cut_off(stop, STOP_WAIT_GRACE) => Err(io::Error::other(problem.message)),
     }
 }
 

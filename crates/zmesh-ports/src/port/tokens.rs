@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
+use zmesh_base::limit::TOKEN_FILE_BYTES;
 
 use crate::time::{Clock, Time};
 
 /// How long the tokens are cached.
 const AGE_MAX: Duration = Duration::from_millis(400);
-/// The maximum size of a token file, far above any realistic size.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The minimum token length. Shorter tokens could be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
 /// The permission bits for other users.
@@ -75,7 +74,7 @@ fn read(path: &Path) -> Result<Vec<Zeroizing<Vec<u8>>>, io::Error> {
         return Err(io::Error::other("accessible to all users: chmod 600 it"));
     }
     let mut bytes = Zeroizing::new(Vec::new());
-    if file.by_ref().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+    if file.by_ref().take(TOKEN_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > TOKEN_FILE_BYTES {
         return Err(io::Error::other("too large for a token file"));
     }
     let text = Zeroizing::new(crate::text::decode_any(&bytes));

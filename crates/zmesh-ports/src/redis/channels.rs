@@ -18,10 +18,9 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use tokio::sync::broadcast;
 use tokio::time::sleep;
+use zmesh_base::limit::REDIS_LAG_BYTES;
 
-use super::notifications::{
-    self, DeliveredBy, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications,
-};
+use super::notifications::{self, DeliveredBy, FeedMessage, FeedSource, Notifications};
 use super::primary::SentinelEvent;
 use super::sentinel;
 use super::shared::Shared;
@@ -280,7 +279,7 @@ impl Channels {
                     let limit = format!(
                         "a subscriber may lag by {} MiB, within the node's memory budget for \
                          subscriptions (--memory-max)",
-                        LAG_BYTES_MAX >> 20,
+                        REDIS_LAG_BYTES >> 20,
                     );
                     return Err(format!("ERR {loss}; {limit}").into());
                 }
@@ -362,7 +361,7 @@ impl Channels {
             return added.inspect(|id| self.unconfirmed.push(*id));
         }
         let first = node.itself().subscribe(subjects).echo().on_slow(OnSlow::Fail);
-        self.messages = Some(first.queue(usize::MAX, LAG_BYTES_MAX).await?);
+        self.messages = Some(first.queue(usize::MAX, REDIS_LAG_BYTES).await?);
         Ok(PatternId::FIRST)
     }
 

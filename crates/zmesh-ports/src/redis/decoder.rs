@@ -6,15 +6,12 @@
 //! Pure.
 
 use bytes::{Buf, Bytes, BytesMut};
+use zmesh_base::limit::{REDIS_COMMAND_BYTES, REDIS_INLINE_BYTES};
 
 use crate::kv::redis::args::{integer, parsed};
 use crate::kv::redis::reply::{Answer, Error, shown};
 
-/// The maximum size of a command, as in Redis. The memory budget usually allows less.
-pub(super) const COMMAND_BYTES_MAX: usize = 512 << 20;
-const WORDS_MAX: i64 = COMMAND_BYTES_MAX as i64 / 4;
-/// The maximum size of an inline command, as in Redis.
-const INLINE_BYTES_MAX: usize = 64 << 10;
+const WORDS_MAX: i64 = REDIS_COMMAND_BYTES as i64 / 4;
 /// The maximum size of a line with a count or a length.
 const HEADER_BYTES_MAX: usize = 32;
 
@@ -120,9 +117,9 @@ impl Decoder {
     }
 
     fn scan_inline(&mut self, input: &[u8]) -> Answer<Scanned> {
-        let rest = &input[self.at..input.len().min(INLINE_BYTES_MAX)];
+        let rest = &input[self.at..input.len().min(REDIS_INLINE_BYTES)];
         self.at += rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
-        if self.at == INLINE_BYTES_MAX {
+        if self.at == REDIS_INLINE_BYTES {
             return Err(protocol_error("too big inline request"));
         }
         if self.at == input.len() {
@@ -170,7 +167,7 @@ fn header(input: &[u8], at: usize, invalid: impl Fn() -> Error) -> Answer<Option
 #[inline(always)]
 fn bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
     match plain_header(input, at) {
-        Some((length, start)) if bytes + length < COMMAND_BYTES_MAX => {
+        Some((length, start)) if bytes + length < REDIS_COMMAND_BYTES => {
             Ok(Some((start, start + length)))
         }
         Some(_) | None => any_bulk(input, at, bytes),
@@ -181,7 +178,8 @@ fn bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>>
 fn any_bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
     let invalid = || protocol_error("invalid bulk length: a command has at most 512 MiB");
     let Some((length, start)) = header(input, at, invalid)? else { return Ok(None) };
-    let length = parsed::<usize>(length).filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(bytes));
+    let length =
+        parsed::<usize>(length).filter(|it| *it < REDIS_COMMAND_BYTES.saturating_sub(bytes));
     Ok(Some((start, start + length.ok_or_else(invalid)?)))
 }
 
@@ -257,7 +255,7 @@ mod tests {
     fn inline_commands_are_read_as_by_redis() {
         assert_eq!(decode(b"echo 'it\\'s \\n'\n", 1).unwrap(), [vec!["echo", r"it's \n"]]);
         let line = |bytes| decode(format!("{}\n", "a".repeat(bytes)).as_bytes(), 1_000);
-        assert!(line(INLINE_BYTES_MAX - 1).is_ok() && line(INLINE_BYTES_MAX).is_err());
+        assert!(line(REDIS_INLINE_BYTES - 1).is_ok() && line(REDIS_INLINE_BYTES).is_err());
     }
 
     /// Padding would let a command of few and short words take any amount of memory.

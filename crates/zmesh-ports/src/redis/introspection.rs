@@ -6,8 +6,8 @@ use bytes::Bytes;
 use zmesh_base::SmallMap;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_base::limit::{REDIS_COMMAND_BYTES, REDIS_SLOW_LOG_ENTRIES};
 
-use super::decoder::COMMAND_BYTES_MAX;
 use super::request::{self, PORT_COMMANDS};
 use super::shared::{CONNECTIONS_MAX, Shared};
 use super::slow_log;
@@ -94,7 +94,7 @@ async fn settings(
         ("maxmemory", usage.state.limits.bytes_max.to_string()),
         ("maxmemory-policy", policy(&usage).to_owned()),
         (NOTIFY, shown(&notified).into_owned()),
-        ("proto-max-bulk-len", COMMAND_BYTES_MAX.to_string()),
+        ("proto-max-bulk-len", REDIS_COMMAND_BYTES.to_string()),
         ("save", String::new()),
         (slow_log::THRESHOLD, port.slow_log.threshold.load(Ordering::Relaxed).to_string()),
         (slow_log::LENGTH, port.slow_log.length.load(Ordering::Relaxed).to_string()),
@@ -130,7 +130,7 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
             }
             slow_log::THRESHOLD => of_port.push((&port.slow_log.threshold, number(-1, i64::MAX)?)),
             slow_log::LENGTH => {
-                of_port.push((&port.slow_log.length, number(0, slow_log::LENGTH_MAX)?));
+                of_port.push((&port.slow_log.length, number(0, REDIS_SLOW_LOG_ENTRIES)?));
             }
             _ => require(
                 LAYOUT.iter().any(|part| name.contains(part)),

@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, yield_now};
 use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
+use zmesh_base::limit::REDIS_LAG_BYTES;
 
 pub(super) use self::coverage::DeliveredBy;
 use self::coverage::FeedCoverage;
@@ -31,9 +32,6 @@ use crate::port::charge::FREE_BYTES;
 use crate::publish::PatternId;
 use crate::time::{Clock, Time};
 
-/// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
-/// the overhead that a queue counts for each message.
-pub(super) const LAG_BYTES_MAX: usize = 40 << 20;
 const MESSAGE_BYTES: usize = 128;
 /// After how many messages the subscribers get a turn.
 const TURN_MESSAGES: usize = 256;
@@ -222,7 +220,7 @@ impl NotificationInbox {
         }
         let is_charged = queue.bytes + bytes > FREE_BYTES;
         match is_charged.then(|| budget.try_reserve(bytes, Priority::Subscription)).transpose() {
-            Ok(reserved) if queue.bytes + bytes <= LAG_BYTES_MAX => {
+            Ok(reserved) if queue.bytes + bytes <= REDIS_LAG_BYTES => {
                 queue.bytes += bytes;
                 queue.messages.push_back((message, reserved));
             }

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_base::limit::{PORT_REQUEST_TIMEOUT, REDIS_UNAUTHENTICATED_BYTES, STOP_GRACE};
 
 use super::channels::Channels;
 use super::clients::ClientEntry;
@@ -34,19 +35,17 @@ use super::transaction::MultiState;
 use super::{decoder, scripts, statistics};
 use crate::kv::redis::batch::{self, BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
+use crate::port::Connection;
 use crate::port::caller::Caller;
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;
-use crate::port::grace::{GRACE, cut_off};
-use crate::port::{Connection, REQUEST_TIMEOUT};
+use crate::port::grace::cut_off;
 use crate::time::Time;
 
 /// The size at which a command batch is full.
 const BATCH_BYTES: usize = 64 << 10;
 /// The commands for which a new batch has space.
 const BATCH_COMMANDS: usize = 16;
-/// The maximum size of a command from a client that has not authenticated, as in Redis.
-const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// The commands that the slow log leaves out, because they have a password or wait on purpose.
 const UNLOGGED: [&str; 7] = ["acl", "auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
 const QUEUED: Reply = Reply::Status("QUEUED");
@@ -76,7 +75,7 @@ pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }
     let closed = tokio::select! {
         biased;
         Err(closed) = session.serve_requests() => closed,
-        problem = cut_off(&stop, GRACE) => MustClose(Some(problem.into())),
+        problem = cut_off(&stop, STOP_GRACE) => MustClose(Some(problem.into())),
     };
     drop((registered, session.state));
     session.socket.close(closed).await;
@@ -132,7 +131,7 @@ impl Session<'_> {
             unauthenticated_since =
                 (!is_authenticated).then(|| unauthenticated_since.unwrap_or_else(|| self.now()));
             // An unauthenticated client times out even if it keeps sending.
-            let left = REQUEST_TIMEOUT.saturating_sub(
+            let left = PORT_REQUEST_TIMEOUT.saturating_sub(
                 unauthenticated_since.map_or(Duration::ZERO, |since| self.now() - since),
             );
             require(!left.is_zero(), NO_AUTH)?;
@@ -152,7 +151,7 @@ impl Session<'_> {
             }
             require(
                 is_authenticated
-                    || self.socket.wants <= UNAUTHENTICATED_BYTES_MAX
+                    || self.socket.wants <= REDIS_UNAUTHENTICATED_BYTES
                         && self.state.channels.len() == 0,
                 NO_AUTH,
             )?;

@@ -14,8 +14,6 @@ use crate::kv::redis::reply::{Answer, OK, Reply, require};
 
 pub(super) const THRESHOLD: &str = "slowlog-log-slower-than";
 pub(super) const LENGTH: &str = "slowlog-max-len";
-/// The highest length, at which the entries take up to 20 MiB.
-pub(super) const LENGTH_MAX: i64 = 4_096;
 /// How much of a command is kept, as in Redis.
 const WORDS_KEPT: usize = 32;
 const WORD_BYTES_KEPT: usize = 128;

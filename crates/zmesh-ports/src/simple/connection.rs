@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use zmesh_base::limit::{STOP_GRACE, TCP_IDLE_TIMEOUT};
 
 use super::wire::{Decode, Decoded};
 use crate::codec::Sink;
@@ -19,14 +19,11 @@ use crate::error::Effect;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credential;
-use crate::port::grace::{GRACE, cut_off};
+use crate::port::grace::cut_off;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::port::{Connection, Port};
 use crate::replica::until_caller_leaves;
-
-/// The idle timeout of a connection.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// A request/response protocol without authentication. It acts on behalf of the port's
 /// [anonymous](crate::port::credentials::anonymous) identity.
@@ -75,7 +72,7 @@ impl<P: Protocol> Port for Simple<P> {
         let ended = tokio::select! {
             biased;
             Err(ended) = self.serve_requests(&mut socket, caller, stop.clone()) => ended,
-            problem = cut_off(&stop, GRACE) => problem.into(),
+            problem = cut_off(&stop, STOP_GRACE) => problem.into(),
         };
         if let Ended::Refused(problem) = ended
             && self.put(&mut socket, P::refuse(&problem)).is_ok()
@@ -130,7 +127,7 @@ impl<P: Protocol> Simple<P> {
                 Decoded::Wants(bytes) => tokio::select! {
                     biased;
                     // A request that has already arrived is handled even during shutdown.
-                    filled = timeout(IDLE_TIMEOUT, socket.fill(bytes)) => {
+                    filled = timeout(TCP_IDLE_TIMEOUT, socket.fill(bytes)) => {
                         filled.map_err(|_idle| Ended::Gone)??;
                     }
                     _ = stop.changed() => return Err(Ended::Gone),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::SmallSet;
+use zmesh_base::limit::{ZEROMQ_WORKER_CONCURRENCY, ZEROMQ_WORKER_PATTERNS};
 
 use super::request::{ERROR, OK, quoted};
 use crate::error::ErrorCode;
@@ -30,8 +31,6 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a reply shows that a worker is free.
 const FREE_FOR: Duration = Duration::from_millis(100);
-const CONCURRENCY_MAX: usize = 1_024;
-const PATTERNS_MAX: usize = 64;
 /// The part of a worker's error message that the caller gets.
 const MESSAGE_BYTES_MAX: usize = 1 << 10;
 
@@ -221,12 +220,16 @@ pub(super) fn parse_subjects(answer: &[u8]) -> Result<(SmallSet<&str>, usize), P
     let mut concurrency = 1;
     for word in text.split_ascii_whitespace() {
         if let Some(number) = word.strip_prefix("concurrency=") {
-            let valid = number.parse().ok().filter(|it| (1..=CONCURRENCY_MAX).contains(it));
-            let invalid =
-                || Problem::invalid(format!("concurrency must be 1 to {CONCURRENCY_MAX}"));
+            let valid =
+                number.parse().ok().filter(|it| (1..=ZEROMQ_WORKER_CONCURRENCY).contains(it));
+            let invalid = || {
+                Problem::invalid(format!("concurrency must be 1 to {ZEROMQ_WORKER_CONCURRENCY}"))
+            };
             concurrency = valid.ok_or_else(invalid)?;
-        } else if patterns.insert(word) && patterns.len() > PATTERNS_MAX {
-            return Err(Problem::invalid(format!("a worker may name {PATTERNS_MAX} patterns")));
+        } else if patterns.insert(word) && patterns.len() > ZEROMQ_WORKER_PATTERNS {
+            return Err(Problem::invalid(format!(
+                "a worker may name {ZEROMQ_WORKER_PATTERNS} patterns"
+            )));
         }
     }
     Ok((patterns, concurrency))

@@ -1,8 +1,9 @@
 //! Assembles the frames of a connection into messages.
 //!
-//! Pure. Invariant: a message, complete or not, has at most [`MESSAGE_BYTES_MAX`].
+//! Pure. Invariant: a message, complete or not, has at most [`ZEROMQ_MESSAGE_BYTES`].
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::limit::ZEROMQ_MESSAGE_BYTES;
 
 use crate::error::{Effect, ErrorCode};
 use crate::keys::KeyPair;
@@ -11,12 +12,9 @@ use crate::port::charge::FREE_BYTES;
 use crate::port::problem::Problem;
 use crate::transport::zmtp::{Codec, Item, Metadata, WireError};
 
-/// The maximum [`size`] of a message. It exceeds the limits of the mesh and the store, so that
-/// those refuse a request without costing the connection.
-pub(super) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// The memory of a frame, apart from its body.
 const FRAME_BYTES: usize = 128;
-pub(super) const FRAMES_MAX: usize = MESSAGE_BYTES_MAX / FRAME_BYTES;
+pub(super) const FRAMES_MAX: usize = ZEROMQ_MESSAGE_BYTES / FRAME_BYTES;
 
 /// The decoding state of one connection.
 #[derive(Debug)]
@@ -42,7 +40,7 @@ pub(super) enum ZmtpInput {
 
 impl Decoder {
     pub(super) fn new(keys: Option<KeyPair>) -> Result<Self, Problem> {
-        Ok(Self { codec: Codec::server(keys, MESSAGE_BYTES_MAX)?, frames: Vec::new(), size: 0 })
+        Ok(Self { codec: Codec::server(keys, ZEROMQ_MESSAGE_BYTES)?, frames: Vec::new(), size: 0 })
     }
 
     /// Consumes complete frames from `input`. After an error, the connection must be closed.
@@ -85,8 +83,8 @@ impl Decoder {
 
     fn push(&mut self, body: Bytes) -> Result<(), WireError> {
         let size = self.size + FRAME_BYTES + body.len();
-        if size > MESSAGE_BYTES_MAX {
-            return Err(WireError::TooLarge { bytes: size as u64, max: MESSAGE_BYTES_MAX });
+        if size > ZEROMQ_MESSAGE_BYTES {
+            return Err(WireError::TooLarge { bytes: size as u64, max: ZEROMQ_MESSAGE_BYTES });
         }
         // The codec copies only small frames. A slice would keep a far larger buffer alive.
         let is_slice = (FREE_BYTES / 2..=SMALL_BYTES_MAX).contains(&body.len());

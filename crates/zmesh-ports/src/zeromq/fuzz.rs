@@ -3,9 +3,10 @@
 //! Pure.
 
 use bytes::BytesMut;
+use zmesh_base::limit::ZEROMQ_MESSAGE_BYTES;
 
 use super::assignments::{parse_reply, parse_subjects, split_reply};
-use super::decoder::{Decoder, MESSAGE_BYTES_MAX, ZmtpInput, size};
+use super::decoder::{Decoder, ZmtpInput, size};
 use super::prefixes::pattern;
 use super::request::{Request, envelope_frames, error_frames, publication};
 use super::role::SocketRole;
@@ -24,7 +25,7 @@ pub fn fuzz(data: &[u8]) {
         match decoded {
             ZmtpInput::Answer(_) => {}
             ZmtpInput::Message(frames) => {
-                assert!(size(&frames) <= MESSAGE_BYTES_MAX);
+                assert!(size(&frames) <= ZEROMQ_MESSAGE_BYTES);
                 let request = Request::parse(&frames[envelope_frames(&frames)..]);
                 let answer = split_reply(&frames).and_then(|(_, reply)| parse_reply(b"a", reply));
                 let subjects = answer.and_then(|answer| parse_subjects(&answer).map(drop));
@@ -59,7 +60,7 @@ fn decode(data: &[u8], chunk: usize) -> Vec<ZmtpInput> {
                 Err(_) => return all,
             }
         }
-        assert!((input.len() + 1..=MESSAGE_BYTES_MAX + 9).contains(&decoder.codec.wanted()));
+        assert!((input.len() + 1..=ZEROMQ_MESSAGE_BYTES + 9).contains(&decoder.codec.wanted()));
     }
     all
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
+use zmesh_base::limit::{ZEROMQ_PAGE_BYTES, ZEROMQ_PAGE_ITEMS};
 
 use super::request::Request;
 use super::shared::Shared;
@@ -13,10 +14,6 @@ use crate::kv::{KeyRange, Kv, Set};
 use crate::log::{self, ReadLimits, Record, Start, Stored, Topic};
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
-
-/// The most keys or records in one reply, and about how many bytes they have.
-const PAGE_ITEMS: u32 = 1_000;
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// The frames of a successful reply, and their format.
 pub(super) type Reply = (Format, Vec<Bytes>);
@@ -62,7 +59,7 @@ pub(super) async fn run(shared: &Shared, request: Request<'_>) -> Result<Reply, 
 async fn list(kv: &Kv, prefix: Bytes, after: Option<&Bytes>) -> Result<Vec<Bytes>, Problem> {
     let after = after.filter(|after| **after >= prefix);
     let range = after.into_iter().fold(KeyRange::prefix(prefix), |it, key| it.without(key, false));
-    let mut pages = kv.list(range).limit(PAGE_ITEMS).bytes_max(PAGE_BYTES).pages();
+    let mut pages = kv.list(range).limit(ZEROMQ_PAGE_ITEMS).bytes_max(ZEROMQ_PAGE_BYTES).pages();
     while let Some(page) = pages.next().await? {
         if !page.entries.is_empty() {
             return Ok(page.entries.into_iter().flat_map(|it| [it.key, it.value]).collect());
@@ -77,7 +74,7 @@ async fn read(
     from: Start,
     wait: Option<Duration>,
 ) -> Result<Vec<Stored>, log::Error> {
-    let limits = ReadLimits { records: PAGE_ITEMS, bytes: PAGE_BYTES };
+    let limits = ReadLimits { records: ZEROMQ_PAGE_ITEMS, bytes: ZEROMQ_PAGE_BYTES };
     let page = async {
         let offset = match from {
             Start::End => topic.view().await?.next,

@@ -2,16 +2,17 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout_at;
+use zmesh_base::limit::PORT_REQUEST_TIMEOUT;
 
 use super::decoder::{Decoder, ZmtpInput};
 use crate::error::{Effect, ErrorCode};
 use crate::keys::KeyPair;
 use crate::memory::Priority;
+use crate::port::ClientStream;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
-use crate::port::{ClientStream, REQUEST_TIMEOUT};
 use crate::time::Time;
 use crate::transport::zmtp::{self, Codec, Metadata, WireError};
 
@@ -163,9 +164,11 @@ impl<'a> ZmqPeer<'a> {
             return self.socket.fill(wanted).await;
         }
         let clock = self.caller.clock();
-        let deadline = *self.deadline.get_or_insert_with(|| clock.now() + REQUEST_TIMEOUT);
+        let deadline = *self.deadline.get_or_insert_with(|| clock.now() + PORT_REQUEST_TIMEOUT);
         timeout_at(clock.instant(deadline), self.socket.fill(wanted)).await.map_err(|_late| {
-            Problem::invalid(format!("the message was not complete within {REQUEST_TIMEOUT:?}"))
+            Problem::invalid(format!(
+                "the message was not complete within {PORT_REQUEST_TIMEOUT:?}"
+            ))
         })?
     }
 

@@ -11,14 +11,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
+use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
 
 use crate::error::{Effect, ErrorCode};
 use crate::port::problem::Problem;
 use crate::protocol::envelope::Format;
 use crate::time::{Clock, Time};
 
-/// The most calls in one queue.
-pub(super) const WAITING_MAX: usize = 10_000;
 /// By how much the deadlines of two attempts of one call may differ.
 const DEADLINE_SLACK: Duration = Duration::from_millis(100);
 
@@ -71,7 +70,7 @@ impl Pools {
         let mut pools = self.0.lock();
         pools.get(pattern).and_then(Weak::upgrade).unwrap_or_else(|| {
             pools.retain(|_, pool| pool.strong_count() > 0);
-            let (queue, waiting) = mpsc::channel(WAITING_MAX);
+            let (queue, waiting) = mpsc::channel(ZEROMQ_WAITING_CALLS);
             let submitter = Submitter { queue, given_up: Arc::default() };
             let pool = Arc::new(PatternPool {
                 submitter,

@@ -1,11 +1,10 @@
 //! Shell: ZeroMQ as a [`Port`]: admits a socket, and runs the loop of its role.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use zmesh_base::limit::ZEROMQ_HANDSHAKE_TIMEOUT;
 
 use super::peer::ZmqPeer;
 use super::role::{SocketRole, UNSUPPORTED};
@@ -23,9 +22,6 @@ use crate::port::socket::Ended;
 use crate::port::{Connection, Port};
 use crate::transport::refusal_log::RefusalLog;
 use crate::transport::zmtp::{self, Codec};
-
-/// The timeout for a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The ZeroMQ port.
 pub(crate) struct ZeroMq {
@@ -47,7 +43,7 @@ impl ZeroMq {
         mut stop: watch::Receiver<()>,
     ) -> Result<(), Ended> {
         let (role, credentials) = tokio::select! {
-            admitted = timeout(HANDSHAKE_TIMEOUT, self.admit(peer)) => {
+            admitted = timeout(ZEROMQ_HANDSHAKE_TIMEOUT, self.admit(peer)) => {
                 admitted.map_err(|_late| Ended::Gone)??
             }
             _ = stop.changed() => return Ok(()),

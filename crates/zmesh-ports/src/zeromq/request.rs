@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::limit::ZEROMQ_WAIT;
 
 use crate::error::{Effect, ErrorCode};
 use crate::log::Start;
@@ -31,8 +32,6 @@ const SUBJECTS: [(&str, &str); 10] = [
 ];
 /// The name and the frames of a request for any other subject.
 const CALL: (&str, &str) = ("call", "[PAYLOAD [TIMEOUT]]");
-/// The longest wait for a reply or a record.
-const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// What a request asks for.
 #[derive(Debug, Eq, PartialEq)]
@@ -156,8 +155,8 @@ fn start(frame: &[u8]) -> Result<Start, Problem> {
 }
 
 fn wait(frame: &[u8]) -> Result<Duration, Problem> {
-    let wait = Some(duration(frame)?).filter(|wait| *wait <= WAIT_MAX);
-    wait.ok_or_else(|| unexpected(frame, &format!("a duration of at most {WAIT_MAX:?}")))
+    let wait = Some(duration(frame)?).filter(|wait| *wait <= ZEROMQ_WAIT);
+    wait.ok_or_else(|| unexpected(frame, &format!("a duration of at most {ZEROMQ_WAIT:?}")))
 }
 
 fn duration(frame: &[u8]) -> Result<Duration, Problem> {

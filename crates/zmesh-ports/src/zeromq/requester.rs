@@ -11,23 +11,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use zmesh_base::limit::{STOP_GRACE, STOP_WAIT_GRACE, ZEROMQ_MESSAGE_BYTES, ZEROMQ_REQUESTS};
 
-use super::decoder::{MESSAGE_BYTES_MAX, ZmtpInput, size};
+use super::decoder::{ZmtpInput, size};
 use super::operations::{self, Reply};
 use super::peer::{BATCH_BYTES, ZmqPeer};
 use super::request::{OK, Request, describe, envelope_frames, error_frames};
 use super::shared::{Shared, outcome};
 use crate::memory::{Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
-use crate::port::grace::{self, GRACE, WAIT_GRACE};
+use crate::port::grace;
 use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::time::Time;
 use crate::transport::zmtp::Codec;
 
-/// The most pending requests of one socket. Further ones are not read.
-const PENDING_MAX: usize = 256;
 /// The interval of those pongs. Any traffic satisfies a socket's heartbeat timeout.
 const PONG_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -74,8 +73,8 @@ pub(super) async fn serve(
             return Err(problem.into());
         }
         let may_read = broken.is_none()
-            && requester.pending() < PENDING_MAX
-            && peer.retained() < MESSAGE_BYTES_MAX;
+            && requester.pending() < ZEROMQ_REQUESTS
+            && peer.retained() < ZEROMQ_MESSAGE_BYTES;
         let next = async {
             if may_read {
                 return peer.next().await;
@@ -182,7 +181,7 @@ impl PendingReply {
         }
         let is_read = request.is_read();
         let waits = matches!(request, Request::Read { wait: Some(_), .. });
-        let interrupted = grace::cut_off(stop, if waits { WAIT_GRACE } else { GRACE });
+        let interrupted = grace::cut_off(stop, if waits { STOP_WAIT_GRACE } else { STOP_GRACE });
         let answered = async {
             let reply = tokio::select! {
                 biased;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep_until;
 use zmesh_base::SmallSet;
+use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
 
 use super::assignments::{
     AnsweredItem, Assignments, DeadlineAction, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
@@ -16,7 +17,7 @@ use super::assignments::{
 };
 use super::decoder::ZmtpInput;
 use super::peer::ZmqPeer;
-use super::pools::{PatternPool, PoolJob, Reply, Submitter, WAITING_MAX};
+use super::pools::{PatternPool, PoolJob, Reply, Submitter};
 use super::shared::{Shared, outcome};
 use crate::access::Verb;
 use crate::call::{Answer, Offer, OfferOptions};
@@ -174,7 +175,7 @@ impl ZmqWorker<'_> {
         let clock = self.clock;
         let submitter = pool.submitter();
         // Calls wait in the pool, where any worker can take them.
-        let options = OfferOptions::new().concurrent(WAITING_MAX);
+        let options = OfferOptions::new().concurrent(ZEROMQ_WAITING_CALLS);
         let handler = move |call| handle(submitter.clone(), clock, call);
         let offer = self.shared.node.offer(pattern, options, handler);
         let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;

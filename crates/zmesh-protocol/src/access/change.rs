@@ -6,6 +6,7 @@
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::POLICY_RESERVE_BYTES;
 
 use super::definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token, has_expired};
 use super::quota::Quota;
@@ -15,8 +16,6 @@ use super::token::TokenHash;
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 
-/// What a full policy keeps free, so that it can still be tightened.
-const RESERVE_BYTES: usize = 64 << 10;
 /// How many temporary keys an identity keeps under [`SessionLimit::Count`].
 const TEMPORARY_KEYS_MAX: usize = 256;
 /// How many keys join tokens can give one identity.
@@ -157,7 +156,8 @@ impl Definition {
     /// Checks the result of `changes`.
     pub(super) fn check(&self, changes: &[Change]) -> Result<(), Rejected> {
         self.validate().map_err(|invalid| Rejected::Invalid(invalid.0))?;
-        let reserve = if changes.iter().all(Change::may_use_reserve) { 0 } else { RESERVE_BYTES };
+        let reserve =
+            if changes.iter().all(Change::may_use_reserve) { 0 } else { POLICY_RESERVE_BYTES };
         if self.encode().len() + reserve > POLICY_BYTES_MAX {
             Err(Rejected::TooLarge)
         } else {

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::RULE_PREFIX_BYTES;
 
 use super::identity::Who;
 use super::quota::{Quota, Scope};
-use super::rule::{PREFIX_BYTES_MAX, Rule};
+use super::rule::Rule;
 use super::text::{self, InvalidPolicy};
 use super::token::TokenHash;
 use crate::id::NodeId;
@@ -160,10 +161,10 @@ impl Definition {
             return invalid(format!("the key {key} belongs to a join token"));
         }
         for Quota { scope, .. } in &self.quotas {
-            if matches!(scope, Scope::Prefix(it) if it.len() > PREFIX_BYTES_MAX || it.contains('*'))
+            if matches!(scope, Scope::Prefix(it) if it.len() > RULE_PREFIX_BYTES || it.contains('*'))
             {
                 return invalid(format!(
-                    "{scope}: expected at most {PREFIX_BYTES_MAX} bytes, and no `*`"
+                    "{scope}: expected at most {RULE_PREFIX_BYTES} bytes, and no `*`"
                 ));
             }
             if !scopes.insert(scope) {

@@ -6,14 +6,13 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::RULE_PREFIX_BYTES;
 
 use super::identity::Who;
 use super::ranges::Span;
 use super::text::InvalidPolicy;
 use crate::protocol::handlers::Pattern;
 
-/// The longest key prefix in a rule or quota.
-pub(super) const PREFIX_BYTES_MAX: usize = 1_024;
 const TOPIC_BYTES_MAX: usize = 255;
 
 /// What a rule allows. No verb implies another.
@@ -133,8 +132,8 @@ impl Rule {
         let stem = what.strip_suffix('*').unwrap_or(what);
         let is_of_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let what = match verb.object() {
-            RuleObject::Key if stem.len() > PREFIX_BYTES_MAX => {
-                return Err(invalid(&format!("a prefix is limited to {PREFIX_BYTES_MAX} bytes")));
+            RuleObject::Key if stem.len() > RULE_PREFIX_BYTES => {
+                return Err(invalid(&format!("a prefix is limited to {RULE_PREFIX_BYTES} bytes")));
             }
             RuleObject::Key if stem.contains('*') => {
                 return Err(invalid("a key prefix may have a `*` only at its end"));

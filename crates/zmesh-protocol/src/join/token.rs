@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
+use zmesh_base::limit::JOIN_TOKEN_MEMBERS;
 
 use super::Contact;
 use crate::access::JoinToken;
@@ -22,8 +23,6 @@ use crate::keys::{KEY_BYTES, KeyPair, PublicKey, Role, Secret};
 use crate::protocol::payload;
 
 const PREFIX: &str = "zmj_";
-/// The maximum number of members that a token names.
-const MEMBERS_MAX: usize = 9;
 
 /// What a node needs to join a cluster: the members' addresses and keys, and a secret.
 ///
@@ -96,7 +95,7 @@ impl Token {
     #[doc(hidden)]
     #[must_use]
     pub fn with_members(mut self, members: &[Contact]) -> Self {
-        self.terms.members = members.iter().take(MEMBERS_MAX).cloned().collect();
+        self.terms.members = members.iter().take(JOIN_TOKEN_MEMBERS).cloned().collect();
         self
     }
 

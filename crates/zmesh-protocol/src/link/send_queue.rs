@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::limit::PUBLICATIONS_PER_MESSAGE;
 
 use super::assembly::{Added, Assembly};
 use super::rate::Rate;
@@ -25,9 +26,6 @@ use crate::transport::Route;
 
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
-/// A publisher that waits for one node delays all its subscribers. So this many publications count as
-/// one message, and with the default limits small ones can fill the bytes of a queue.
-const PUBLICATIONS_PER_MESSAGE: usize = 32;
 
 /// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Maximum number of headers per message.
-pub const HEADERS_MAX: usize = 64;
+pub const HEADERS_MAX: usize = zmesh_base::limit::HEADERS;
 /// Maximum total size of a message's headers. Each counts as its name and value plus three bytes.
-pub const HEADERS_BYTES_MAX: usize = 8 * 1024;
+pub const HEADERS_BYTES_MAX: usize = zmesh_base::limit::HEADER_BYTES;
 /// Maximum length of a header name.
-pub const HEADER_NAME_BYTES_MAX: usize = 255;
+pub const HEADER_NAME_BYTES_MAX: usize = zmesh_base::limit::HEADER_NAME_BYTES;
 
 /// Named string values sent with the payload of a message. Cheap to clone.
 ///

@@ -20,7 +20,7 @@ use encoder::Encoder;
 /// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;
 /// Maximum total number of elements in all arrays and maps; a map entry counts twice.
-pub const ELEMENTS_MAX: u64 = 1 << 20;
+pub const ELEMENTS_MAX: u64 = zmesh_base::limit::PAYLOAD_ELEMENTS;
 
 /// Encodes a value as MessagePack, structs as maps.
 ///

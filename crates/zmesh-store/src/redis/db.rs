@@ -7,6 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_base::limit::REDIS_BLOCKING_BYTES;
 use zmesh_commands::restriction::within;
 use zmesh_protocol::access::Ranges;
 
@@ -26,10 +27,6 @@ use crate::rows::layout::{
 };
 use crate::rows::merge::merged;
 use crate::rows::mirror::is_of_system;
-
-/// Maximum size of a blocking command. It is limited because the outcome includes the command and
-/// its keys.
-const BLOCKED_BYTES_MAX: usize = 1 << 20;
 
 /// The memory of an element without its bytes: while a command refers to it, in a copy with its
 /// [`Reply`], and in RESP.
@@ -117,7 +114,7 @@ impl<'a> Db<'a> {
 
     /// Blocks the client until one of the keys changes, and then retries `words`.
     pub(super) fn block(&mut self, millis: u64, keys: &[Bytes], words: &[Bytes]) {
-        if size(words) > BLOCKED_BYTES_MAX {
+        if size(words) > REDIS_BLOCKING_BYTES {
             return self.draft.fail(DraftLimit::BlockedSize);
         }
         let keys = keys.iter().map(|key| self.draft.scoped(key.clone())).collect();

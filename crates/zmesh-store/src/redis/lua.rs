@@ -40,8 +40,6 @@ const CHUNK: &str = "@user_script";
 const IDLE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of compiled scripts.
 const COMPILED_MAX: usize = 2_048;
-/// Maximum nesting of replies, JSON and MessagePack. Each level takes space on the native stack.
-const DEPTH_MAX: usize = 128;
 /// Maximum number of values that a library function returns; Lua's stack holds 8,000.
 const VALUES_MAX: usize = 7_000;
 const FLAGS: [&str; 5] =

@@ -4,6 +4,7 @@
 //! It evicts the oldest scripts, those of `EVAL` first. Only `SCRIPT LOAD` evicts a loaded script.
 
 use bytes::Bytes;
+use zmesh_base::limit::CACHED_SCRIPTS;
 
 use super::db::Db;
 use super::reply::{Answer, Error};
@@ -17,7 +18,6 @@ pub const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use
 const TOO_LARGE: Error = Error::new(
     "ERR the script is larger than the script cache: use EVAL, or see `zmesh kv limits` (nothing was changed)",
 );
-const SCRIPTS_MAX: usize = 2_048;
 
 /// A script in the cache.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
     let mut bytes = cost(own.len(), value.len()) + others.iter().map(|it| it.3).sum::<u64>();
     let mut count = 1 + others.len();
     let mut victims = others.into_iter().filter(|(is_loaded, ..)| script.is_loaded || !is_loaded);
-    while count > SCRIPTS_MAX || bytes > bytes_max {
+    while count > CACHED_SCRIPTS || bytes > bytes_max {
         let (.., row, size) = victims.next().ok_or(TOO_LARGE)?;
         db.draft.remove(&row);
         count -= 1;

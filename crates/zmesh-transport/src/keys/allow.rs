@@ -14,7 +14,7 @@ use super::PublicKey;
 use crate::id::NodeId;
 
 /// Maximum size of an allow-list file.
-pub const ALLOW_LIST_BYTES_MAX: usize = 8 << 20;
+pub const ALLOW_LIST_BYTES_MAX: usize = zmesh_base::limit::ALLOW_LIST_BYTES;
 
 /// What the owner of a key may do. Each role includes the permissions of the preceding ones.
 #[derive(

@@ -19,7 +19,7 @@
 //! Uses sockets, timers and the clock.
 //!
 //! Invariants: everything that may have work is queued or has its waker registered; at most
-//! `HALF_OPEN_MAX` handshakes are incomplete, and the oldest is evicted to admit a new one.
+//! `INBOUND_HANDSHAKES` handshakes are incomplete, and the oldest is evicted to admit a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::time::Sleep;
+use zmesh_base::limit::{INBOUND_CONNECTIONS, INBOUND_HANDSHAKES};
 
 mod connection;
 mod failures;
@@ -61,10 +62,6 @@ use crate::keys::{AllowList, KeyPair};
 
 /// Interval between timeout checks of all connections.
 const TICK: Duration = Duration::from_millis(500);
-/// Maximum inbound connections with an incomplete handshake.
-const HALF_OPEN_MAX: usize = 256;
-/// Maximum inbound connections in total; further ones are closed immediately.
-const ACCEPTED_MAX: usize = 16_384;
 /// Consecutive accept errors after which the listener pauses until the next tick.
 const ACCEPT_ERRORS_MAX: u32 = 8;
 /// A connection that lasted this long resets the backoff.
@@ -177,7 +174,8 @@ impl NativeTransport {
             Poll::Pending => return Step::Idle,
             Poll::Ready(Ok(stream)) => {
                 self.counters.accepted += 1;
-                let has_capacity = listener.routes.len() + listener.half_open.len() < ACCEPTED_MAX;
+                let has_capacity =
+                    listener.routes.len() + listener.half_open.len() < INBOUND_CONNECTIONS;
                 let keys = listener.keys.clone();
                 let may_try = |from| listener.failures.may_try(now(), from);
                 // Rate-limit failed handshakes only when there are keys, because only then does a
@@ -230,7 +228,7 @@ impl NativeTransport {
         match (owner, &mut self.listener) {
             (ConnectionOwner::Listener, Some(listener)) => {
                 listener.half_open.insert(id);
-                if listener.half_open.len() > HALF_OPEN_MAX
+                if listener.half_open.len() > INBOUND_HANDSHAKES
                     && let Some(oldest) = listener.half_open.first().copied()
                 {
                     // The peer is unauthenticated, so there is nothing to report.

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::AUDIT_JOURNAL_CHANGES;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::ledger::{CredentialLedger, StoredPolicy};
 use zmesh_protocol::access::{Change, Definition, Rejected};
@@ -17,8 +18,7 @@ use zmesh_protocol::join::addresses::TokenAddresses;
 
 use crate::codec::Feature;
 
-/// The changes that the journal keeps while the log is unavailable, and the size of each.
-const JOURNAL_MAX: usize = 256;
+/// The size of each change in the journal.
 const DIFFERENCES_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 256;
 
@@ -159,7 +159,7 @@ impl PolicyTable {
         }
         let by = shortened(by);
         let differences = differences.into_iter().map(shortened).collect();
-        if self.journal.len() == JOURNAL_MAX {
+        if self.journal.len() == AUDIT_JOURNAL_CHANGES {
             self.journal.pop_front();
         }
         let revision = next.revision;

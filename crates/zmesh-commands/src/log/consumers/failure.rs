@@ -11,7 +11,7 @@ use crate::codec::{Key, Optional, Wire};
 /// How much of an error a dead letter keeps. Each member has that in memory.
 pub const ERROR_BYTES_MAX: usize = 512;
 /// How much of a traceback is kept.
-pub const TRACEBACK_BYTES_MAX: usize = 8 << 10;
+pub const TRACEBACK_BYTES_MAX: usize = zmesh_base::limit::TRACEBACK_BYTES;
 
 /// The cause of a [`QueueStop`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Wire)]

@@ -10,17 +10,17 @@ use crate::codec::Wire;
 use crate::log::name::is_name;
 
 /// Maximum consumer groups per topic.
-pub const GROUPS_MAX: usize = 64;
+pub const GROUPS_MAX: usize = zmesh_base::limit::TOPIC_CONSUMER_GROUPS;
 /// Maximum consumers per consumer group.
-pub const MEMBERS_MAX: usize = 1_024;
+pub const MEMBERS_MAX: usize = zmesh_base::limit::CONSUMERS;
 /// Maximum records per fetch, settlement or dead-letter operation, and maximum rows per page.
-pub const BATCH_MAX: usize = 1_024;
+pub const BATCH_MAX: usize = zmesh_base::limit::FETCH_RECORDS;
 /// Upper bound for a consumer group's pending-record and dead-letter limits.
-pub const PENDING_MAX: u32 = 65_536;
+pub const PENDING_MAX: u32 = zmesh_base::limit::PENDING_RECORDS;
 /// The minimum ack timeout and session timeout.
-pub const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+pub const TIMEOUT_MIN: Duration = zmesh_base::limit::CONSUMER_TIMEOUT_MIN;
 /// The maximum ack timeout, session timeout and redelivery delay.
-pub const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const TIMEOUT_MAX: Duration = zmesh_base::limit::CONSUMER_TIMEOUT_MAX;
 
 /// The delivery options of a consumer group.
 ///

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use crate::codec::{Encoding, List, Malformed, Value, Wire};
 
 /// The most patterns of a filter. Each record is compared with them all, a whole batch in one turn.
-pub const PATTERNS_MAX: usize = 1_024;
+pub const PATTERNS_MAX: usize = zmesh_base::limit::FILTER_PATTERNS;
 /// The most pairs of patterns that are compared in one turn. Two filters never need more.
 const COMPARISONS_MAX: usize = 2 * PATTERNS_MAX * PATTERNS_MAX;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
+use zmesh_base::limit::JOB_ATTEMPTS;
 
 use super::serving::typed;
 use super::{Error, Jobs};
@@ -16,8 +17,7 @@ use crate::log::{JobHandler, WorkerLane, start_worker};
 
 /// The consumer group of a queue's workers.
 const GROUP: &str = "workers";
-/// The attempts span nearly five hours, and all jobs run within three minutes after an outage.
-const TRIES_MAX: u32 = 100;
+/// All jobs run within three minutes after an outage.
 const BACKOFF_MAX: Duration = Duration::from_secs(180);
 /// Jobs that have failed together, as in a crash of their process, soon run at different times.
 const JITTER: f64 = 1.0;
@@ -175,7 +175,7 @@ pub(crate) async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group,
             others.join(", ")
         )));
     }
-    let options = GroupOptions { tries_max: TRIES_MAX, ..GroupOptions::default() };
+    let options = GroupOptions { tries_max: JOB_ATTEMPTS, ..GroupOptions::default() };
     let policy =
         GroupPolicy::default().backoff(Backoff::default().maximum(BACKOFF_MAX).jitter(JITTER));
     match group.create_with(Start::First, options, policy).await {

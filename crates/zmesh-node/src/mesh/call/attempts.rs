@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
+use zmesh_base::limit::HEDGE_DELAY;
 use zmesh_protocol::access::Verb;
 
 use super::directory::{Chosen, Query, Tried};
@@ -24,9 +25,6 @@ use crate::node::trace::Span;
 use crate::node::{Encoded, InFlight, MessageBody, Node, RequestError, Undecoded, may_fail_over};
 use crate::protocol::payload::PayloadError;
 use crate::time::Time;
-
-/// The longest time that a hedged call waits for one server before it tries a second.
-const HEDGE_AFTER_MAX: Duration = Duration::from_secs(1);
 
 /// What the caller has chosen.
 #[derive(Default)]
@@ -205,7 +203,7 @@ impl Attempts {
         other: &mut Option<Flight>,
         poll: fn(&mut Flight, &mut TaskContext<'_>) -> Poll<T>,
     ) -> T {
-        let after = HEDGE_AFTER_MAX.min(self.timeout / 3);
+        let after = HEDGE_DELAY.min(self.timeout / 3);
         if let Ok(result) = tokio::time::timeout(after, poll_fn(|cx| poll(flight, cx))).await {
             return result;
         }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::SmallMap;
+use zmesh_base::limit::KNOWN_SERVERS;
 use zmesh_protocol::access::Verb;
 
 use super::watchers::Exchange;
@@ -25,8 +26,6 @@ use crate::node::served::{Entry, ServerUpdate};
 use crate::protocol::handlers::Pattern;
 use crate::time::Time;
 
-/// The maximum number of servers that one node knows.
-const SERVERS_MAX: usize = 500_000;
 /// How long calls without a server wait for the servers of a node that has become reachable.
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
@@ -125,7 +124,7 @@ pub(super) enum Unapplied {
     Base,
     #[error("this incarnation is not reachable")]
     Origin,
-    #[error("a node knows at most {SERVERS_MAX} servers")]
+    #[error("a node knows at most {KNOWN_SERVERS} servers")]
     TooMany,
 }
 
@@ -230,7 +229,7 @@ impl Directory {
             _ => return Err(Unapplied::Base),
         };
         // A node's own servers are limited by its registry.
-        if self.servers - removed + update.added.len() > SERVERS_MAX && *node != self.own {
+        if self.servers - removed + update.added.len() > KNOWN_SERVERS && *node != self.own {
             return Err(Unapplied::TooMany);
         }
         if update.base == 0 {

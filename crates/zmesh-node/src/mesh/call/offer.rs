@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::limit::HANDLER_REQUESTS;
 
 use super::reply::Answer;
 use super::sender::{self, Sender};
@@ -17,7 +18,7 @@ use super::wire;
 use crate::node::served::ServerTerms;
 use crate::node::{
     Call, HandlerError, HandlerFn, HandlerId, Next, Node, On, Outcome, Peer, RegisterError,
-    SERVED_MAX, decode_request,
+    decode_request,
 };
 use crate::protocol::envelope::Format;
 
@@ -138,7 +139,7 @@ impl Node {
         R: Serialize + 'static,
         E: Into<HandlerError> + Send + 'static,
     {
-        self.on(pattern).concurrent(SERVED_MAX).backlog(usize::MAX).stream(handler)
+        self.on(pattern).concurrent(HANDLER_REQUESTS).backlog(usize::MAX).stream(handler)
     }
 
     fn add_offer(
@@ -231,7 +232,7 @@ pub struct OfferOptions {
 impl OfferOptions {
     /// The defaults: no tag, and the limits of [`Node::serve`].
     pub fn new() -> Self {
-        Self { terms: ServerTerms::default(), concurrent: SERVED_MAX, backlog: usize::MAX }
+        Self { terms: ServerTerms::default(), concurrent: HANDLER_REQUESTS, backlog: usize::MAX }
     }
 
     /// Gets a call only if all other servers of its subject are fallbacks too, have declined or are

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use zmesh_base::limit::STREAM_BATCH_BYTES;
 use zmesh_protocol::access::Verb;
 
 use super::reply::Answer;
@@ -19,8 +20,6 @@ use super::wire::{self, REPLIES};
 use crate::error::ErrorCode;
 use crate::node::{HandlerError, Peer, encode_reply};
 
-/// The size of a batch in bytes, unless it is a single larger reply.
-const BATCH_BYTES: u32 = 256 * 1024;
 /// What a reply counts in addition to its size, which limits the number of small replies.
 const REPLY_WEIGHT: usize = 128;
 /// The delay before a batch that could not be sent is sent again.
@@ -63,7 +62,7 @@ impl<R> Sender<R> {
     async fn push(&self, answer: Answer) -> Result<(), HandlerError> {
         check_size(&answer, self.payload_bytes_max)?;
         let weight = REPLY_WEIGHT + answer.payload.len() + answer.headers.as_bytes().len();
-        let weight = u32::try_from(weight).unwrap_or(u32::MAX).min(BATCH_BYTES);
+        let weight = u32::try_from(weight).unwrap_or(u32::MAX).min(STREAM_BATCH_BYTES);
         let share = Arc::clone(&self.capacity).acquire_many_owned(weight).await;
         self.queue.send(Ok((answer, share.map_err(|_| ended())?))).map_err(|_| ended())
     }
@@ -98,7 +97,7 @@ where
 {
     let (queue, mut queued) = mpsc::unbounded_channel();
     let errors = queue.clone();
-    let capacity = Arc::new(Semaphore::new(BATCH_BYTES as usize));
+    let capacity = Arc::new(Semaphore::new(STREAM_BATCH_BYTES as usize));
     let handling = start(Sender { queue, capacity, payload_bytes_max, replies: PhantomData });
     let producing = async move {
         if let Err(error) = handling.await {

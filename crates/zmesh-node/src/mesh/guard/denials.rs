@@ -4,13 +4,11 @@
 //! out the others.
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::{AUDITED_DENIALS, AUDITED_IDENTITY_DENIALS};
 use zmesh_protocol::access::Denied;
 
 use crate::id::NodeId;
 
-/// How many different denials a report has, in all and for one identity.
-const DISTINCT_MAX: usize = 16;
-const DISTINCT_PER_IDENTITY_MAX: usize = 4;
 /// The longest name in a denial, with every byte escaped.
 const WHAT_BYTES_MAX: usize = 1_024;
 
@@ -60,8 +58,8 @@ impl Denials {
 
     fn merge(&mut self, new: Denial) {
         let of_identity = self.distinct.iter().filter(|it| it.origin() == new.origin()).count();
-        let fits = self.distinct.len() < DISTINCT_MAX
-            && of_identity < DISTINCT_PER_IDENTITY_MAX
+        let fits = self.distinct.len() < AUDITED_DENIALS
+            && of_identity < AUDITED_IDENTITY_DENIALS
             && new.denied.what.len() <= WHAT_BYTES_MAX;
         let is_same = |it: &&mut Denial| {
             (&it.denied, &it.node, &it.reported_by) == (&new.denied, &new.node, &new.reported_by)

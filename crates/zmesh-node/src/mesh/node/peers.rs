@@ -56,9 +56,6 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// subscriptions when it joins.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
-/// Maximum number of relays on a route.
-pub(crate) const HOPS_MAX: u8 = 8;
-
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
     format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD} {ACKS_WORD}")

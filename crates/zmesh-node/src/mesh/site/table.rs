@@ -37,16 +37,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use zmesh_base::SmallMap;
+use zmesh_base::limit::{HOPS, NEIGHBOR_ROUTES};
 
 pub(super) use self::offers::is_hidden;
 use self::offers::{TUNNELS_LABEL, needs};
 use crate::id::{Incarnation, NodeId};
 use crate::node::route::sticky_weight;
-use crate::node::{DRAINING_LABEL, HOPS_MAX, IDENTITY_LABEL, Remote, UNLINKED_LABEL};
+use crate::node::{DRAINING_LABEL, IDENTITY_LABEL, Remote, UNLINKED_LABEL};
 use crate::protocol::system::Labels;
 
-/// Maximum number of nodes that one neighbour may offer.
-pub(crate) const OFFERS_MAX: usize = 10_000;
 /// Maximum number of paths among which a tunnel chooses.
 const PATHS_MAX: usize = 9;
 /// Maximum number of tombstones of removed nodes. A requester that has not seen an evicted
@@ -251,13 +250,13 @@ impl RouteTable {
             offering.stale.remove(&node);
             let is_new = !offering.offers.contains_key(&node);
             match offer {
-                Some(_) if is_new && offering.offers.len() >= OFFERS_MAX => left_out += 1,
+                Some(_) if is_new && offering.offers.len() >= NEIGHBOR_ROUTES => left_out += 1,
                 Some(offer) => drop(offering.offers.insert(node.clone(), offer)),
                 None => drop(offering.offers.remove(&node)),
             }
             changed.push(node);
         }
-        debug_assert!(offering.offers.len() <= OFFERS_MAX, "a neighbour's offers are bounded");
+        debug_assert!(offering.offers.len() <= NEIGHBOR_ROUTES, "a neighbour's offers are bounded");
         // The list is complete, so what it has not repeated is withdrawn.
         if page.revision >= page.last {
             for node in std::mem::take(&mut offering.stale) {
@@ -300,7 +299,7 @@ impl RouteTable {
     }
 
     fn is_usable(&self, via: &NodeId, offer: &RouteOffer) -> bool {
-        offer.path.len() < usize::from(HOPS_MAX)
+        offer.path.len() < usize::from(HOPS)
             && !offer.path.contains(&self.own)
             && !offer.path.contains(via)
     }

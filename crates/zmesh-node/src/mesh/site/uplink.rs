@@ -23,14 +23,14 @@
 use std::fmt;
 use std::time::Duration;
 
+use zmesh_base::limit::HUB_DIAL_TIMEOUT;
+
 use super::scope::is_shared;
 use super::wire::{HUBS_MAX, JoinReply, Reason};
 use crate::id::NodeId;
 use crate::time::{Time, earliest};
 use crate::transport::Address;
 
-/// How long a hub has to answer before the next one is tried.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a lost hub is the only one that is dialed.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The backoff after every hub has refused.
@@ -433,7 +433,7 @@ impl Uplinks {
             // node, while this node keeps retrying the earlier hubs.
             self.at = 0;
         }
-        self.state = State::Dialing { until: now + DIAL_TIMEOUT };
+        self.state = State::Dialing { until: now + HUB_DIAL_TIMEOUT };
         let next = self.address().clone();
         if next == former {
             return Vec::new();
@@ -452,7 +452,7 @@ impl Uplinks {
     }
 
     fn dial(&mut self, now: Time) -> Vec<UplinkAction> {
-        self.state = State::Dialing { until: now + DIAL_TIMEOUT };
+        self.state = State::Dialing { until: now + HUB_DIAL_TIMEOUT };
         vec![UplinkAction::Dial(self.address().clone())]
     }
 

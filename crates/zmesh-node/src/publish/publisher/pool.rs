@@ -9,18 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use zmesh_base::limit::PUBLISHER_POOL_BYTES;
 
 use crate::id::NodeId;
 use crate::protocol::headers::Headers;
 
-/// The size of the pool, unless the send queues are larger than by default.
-const POOL_BYTES: usize = 32 << 20;
 /// The send queues are this many times as large.
 const QUEUE_FACTOR: usize = 32;
 
 /// The size of the pool of a node whose send queues have `queue_total` bytes.
 pub(in crate::publish) fn pool_bytes(queue_total: usize) -> usize {
-    POOL_BYTES.max(queue_total / QUEUE_FACTOR)
+    PUBLISHER_POOL_BYTES.max(queue_total / QUEUE_FACTOR)
 }
 
 #[derive(Debug, Default)]

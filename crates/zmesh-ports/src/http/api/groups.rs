@@ -3,6 +3,7 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_base::limit::HTTP_FETCH_RECORDS;
 
 use super::topics::fields;
 use crate::http::mesh::Mesh;
@@ -14,8 +15,6 @@ use crate::log::groups::GroupPolicy;
 use crate::log::groups::{Fetched, Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
-/// The maximum number of records per response.
-const FETCHED_MAX: u32 = 100;
 const VERDICTS: &str = "\"verdict\" must be ack, nack, retry, postpone, extend or bury; postpone \
     needs \"after\" (max 24h), retry and bury accept \"error\", and nack accepts one of the two";
 
@@ -128,7 +127,7 @@ pub(super) async fn fetch(
     let parameters = request.query()?;
     let member =
         checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
-    let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, FETCHED_MAX);
+    let limit = parameters.parsed("limit")?.unwrap_or(1).clamp(1, HTTP_FETCH_RECORDS);
     let fetched =
         group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
     let record = |writer: &mut Writer<'_>, fetched: &Fetched| {

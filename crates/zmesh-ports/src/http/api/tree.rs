@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::Response;
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_base::limit::HTTP_TREE_ROWS;
 
 use super::keys::quoted;
 use crate::http::entries::with_attributes;
@@ -16,8 +17,6 @@ use crate::http::response::{self, Body};
 use crate::kv::{Attributes, Entry, KeyRange, Kind};
 use crate::protocol::json::encoded;
 
-/// The default and maximum number of rows in a response, and of reads for it.
-const ROWS_MAX: usize = 100;
 /// The number of keys and of bytes in one read. Values are read for their size.
 const READ_KEYS: u32 = 100;
 const READ_BYTES: u32 = 128 << 10;
@@ -29,13 +28,13 @@ const VALUE_BYTES_MAX: usize = 16 << 20;
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();
-    let limit = parameters.parsed("limit")?.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX);
+    let limit = parameters.parsed("limit")?.unwrap_or(HTTP_TREE_ROWS).clamp(1, HTTP_TREE_ROWS);
     let all = KeyRange::prefix(prefix.clone());
     let mut from = Some(parameters.bytes("from").unwrap_or_default().max(prefix.clone()));
     let mut rows = Vec::new();
     let mut reads = 0;
     let mut bytes = 0;
-    while rows.len() < limit && reads < ROWS_MAX && bytes < VALUE_BYTES_MAX {
+    while rows.len() < limit && reads < HTTP_TREE_ROWS && bytes < VALUE_BYTES_MAX {
         from = from.filter(|from| all.contains(from));
         let Some(start) = &from else { break };
         let list = mesh.kv.list(all.starting_at(start, false));

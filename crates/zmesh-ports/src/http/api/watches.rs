@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use hyper::Response;
 use tokio::sync::Semaphore;
+use zmesh_base::limit::HTTP_WATCH_BYTES;
 
 use super::events::{self, EventSender, event, last_event_id};
 use crate::access::{Access, Verb};
@@ -17,7 +18,7 @@ use crate::http::output::{Output, ReplyBudget, ReplyDropped, Writer};
 use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::Body;
-use crate::http::watchers::{BACKLOG_BYTES_MAX, WatchedKeys};
+use crate::http::watchers::WatchedKeys;
 use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
 use crate::port::credentials::Credentials;
 
@@ -145,7 +146,7 @@ impl ClientWatch {
 
     async fn next_page(&mut self) -> Result<Result<Output, ReplyDropped>, Error> {
         let _permit = self.catching_up.acquire().await;
-        let found = self.kv.changes(page(self.range.clone(), self.next, BACKLOG_BYTES_MAX)).await?;
+        let found = self.kv.changes(page(self.range.clone(), self.next, HTTP_WATCH_BYTES)).await?;
         self.next = found.next;
         Ok(self.text(found.events.iter().map(|it| (it.revision, it)), change))
     }

@@ -1,11 +1,12 @@
 //! The last hour of every figure, for graphs and for warnings about trends.
 //!
-//! Pure. Invariant: there are at most [`SERIES_MAX`] series of [`POINTS`] points, which is 12 MB.
+//! Pure. Invariant: there are at most [`CONSOLE_SERIES`] series of [`POINTS`] points: 12 MB.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use zmesh_base::SmallMap;
+use zmesh_base::limit::CONSOLE_SERIES;
 
 use crate::time::Time;
 
@@ -13,8 +14,6 @@ use crate::time::Time;
 pub(in crate::http) const STEP: Duration = Duration::from_secs(10);
 /// The number of points in a series.
 const POINTS: usize = 360;
-/// The maximum number of series. Further figures are not recorded.
-const SERIES_MAX: usize = 8_192;
 
 /// Rates, gauges and latencies by name. Rates are per second, and latencies in seconds.
 pub(super) type NamedFigures = SmallMap<String, f64>;
@@ -69,7 +68,7 @@ impl FigureHistory {
             let value = *value as f32;
             if let Some(last) = known.and_then(VecDeque::back_mut) {
                 *last = value;
-            } else if self.count < SERIES_MAX {
+            } else if self.count < CONSOLE_SERIES {
                 let mut points = VecDeque::with_capacity(POINTS);
                 points.push_back(value);
                 self.series.entry(subject.clone()).or_default().insert(name.clone(), points);
@@ -159,10 +158,10 @@ mod tests {
     fn a_full_history_continues_its_series_and_accepts_no_others() {
         let mut history = FigureHistory::default();
         record(&mut history, 0, 1.0);
-        let many = (0..2 * SERIES_MAX).map(|it| (it.to_string(), 0.0)).collect();
+        let many = (0..2 * CONSOLE_SERIES).map(|it| (it.to_string(), 0.0)).collect();
         history.record(&SeriesSubject::Node("a".to_owned()), &many);
         record(&mut history, 1, 2.0);
-        assert_eq!(history.count, SERIES_MAX);
+        assert_eq!(history.count, CONSOLE_SERIES);
         assert_eq!(history.of(&SeriesSubject::Mesh).unwrap()[&"lag".to_owned()], [1.0, 2.0]);
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
+use zmesh_base::limit::CONSOLE_LEFT_NODES;
 use zmesh_node::backup;
 
 use super::figures::{self, TERM};
@@ -19,8 +20,6 @@ use crate::time::Time;
 const LEFT_KEPT: Duration = Duration::from_secs(3_600);
 /// The most relayed peers that are kept for one node. All of them would be the square of the mesh.
 const RELAYED_MAX: usize = 20;
-/// The maximum number of such services.
-const LEFT_MAX: usize = 256;
 /// The maximum length of each list that is kept of a report.
 const ROWS_MAX: usize = 100;
 
@@ -112,7 +111,7 @@ impl NodeRoster {
             let has_served = known.status.as_ref().is_some_and(|it| !it.served.is_empty());
             let is_kept = has_served && known.seen.is_some_and(|seen| now - seen < LEFT_KEPT);
             left += usize::from(is_kept);
-            is_kept && left <= LEFT_MAX
+            is_kept && left <= CONSOLE_LEFT_NODES
         });
     }
 

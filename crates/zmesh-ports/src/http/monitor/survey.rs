@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh_base::erased;
+use zmesh_base::limit::{CONSOLE_NODES, CONSOLE_SURVEYED_NODES};
 
 use super::conditions::MirrorFact;
 use super::roster::{Answer, Sighting};
@@ -17,10 +18,6 @@ use crate::status::{AskError, Build, Overview, overview};
 
 /// The timeout for a peer's response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of peers to query.
-const ASKED_MAX: usize = 256;
-/// The maximum number of other nodes to list.
-const LISTED_MAX: usize = 2_000;
 /// The label of a node that has a replica.
 const MEMBER_LABEL: &str = "_members";
 /// The label of a command of the CLI, which is no service.
@@ -59,7 +56,7 @@ impl Surveyor {
             .cloned()
             .map(|it| (it.is_in_other_site().then_some(it.via), it.node, it.labels));
         for (via, node, labels) in linked.chain(remote) {
-            let is_asked = via.is_none() && queries.len() < ASKED_MAX;
+            let is_asked = via.is_none() && queries.len() < CONSOLE_SURVEYED_NODES;
             let sighting = Sighting { node, labels, via, answer: Answer::Unavailable };
             if is_asked {
                 queries.spawn(ask(self.node.clone(), sighting));
@@ -67,7 +64,7 @@ impl Surveyor {
                 found.push(sighting)
             }
         }
-        found.truncate(LISTED_MAX - queries.len());
+        found.truncate(CONSOLE_NODES - queries.len());
         found.extend(queries.join_all().await);
         let node = own.status.node.clone();
         let labels = own.status.labels.clone();

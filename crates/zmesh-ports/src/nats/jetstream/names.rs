@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use zmesh_base::limit::NATS_LINE_BYTES;
 
 use crate::log::{self, ValidName};
-use crate::nats::decoder::LINE_BYTES_MAX;
 use crate::nats::trie::{is_pattern, is_wildcard, words};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
@@ -34,7 +34,7 @@ pub(super) fn from_native(native: &[u8]) -> String {
 /// Whether a client could subscribe to this pattern.
 pub(super) fn is_filter(pattern: impl AsRef<[u8]>) -> bool {
     let pattern = pattern.as_ref();
-    pattern.len() <= LINE_BYTES_MAX
+    pattern.len() <= NATS_LINE_BYTES
         && is_pattern(pattern)
         && !pattern.iter().any(u8::is_ascii_whitespace)
 }

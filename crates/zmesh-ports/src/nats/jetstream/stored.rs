@@ -8,6 +8,7 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
+use zmesh_base::limit::NATS_STORED_HEADER_BYTES;
 use zmesh_node::__private::kept_payload;
 
 use super::error::{ApiError, ApiResult, reject};
@@ -25,8 +26,6 @@ const RESERVED: &str = "zmesh-";
 /// The record header with the size of a header block that precedes the payload, because the record's
 /// headers cannot hold it.
 const PREFIX_HEADER: &str = "zmesh-nats-prefix";
-/// The largest header block, as in `nats-server`.
-const BLOCK_BYTES_MAX: usize = 65_535;
 
 /// A message without a reply subject.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -108,7 +107,7 @@ impl StreamMessage {
             return Ok(record.into());
         }
         reject(
-            self.headers.len() > BLOCK_BYTES_MAX,
+            self.headers.len() > NATS_STORED_HEADER_BYTES,
             10097,
             "header size exceeds maximum allowed of 64k",
         )?;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
+use zmesh_base::limit::NATS_BACKLOG_BYTES;
 
 use crate::memory::{Budget, Priority};
 use crate::port::charge::FREE_BYTES;
@@ -21,8 +22,6 @@ use crate::port::charge::FREE_BYTES;
 const WINDOW_BYTES: usize = 1 << 20;
 /// How long a session waits for a log that finishes none of its work.
 const STALL_TIME: Duration = Duration::from_millis(100);
-/// The bytes in progress at which it waits even then, as in a stream's queue in `nats-server`.
-const BACKLOG_BYTES: usize = 128 << 20;
 
 #[derive(Default)]
 pub(in crate::nats) struct ClientWorkload {
@@ -118,7 +117,7 @@ impl WorkGauge {
     fn may_grow(&self, budget: &Budget) -> bool {
         let usage = budget.usage(Priority::Request);
         let free = (usage.limit / 4 * 3).saturating_sub(usage.used);
-        self.bytes() < free.saturating_mul(2).clamp(FREE_BYTES, BACKLOG_BYTES)
+        self.bytes() < free.saturating_mul(2).clamp(FREE_BYTES, NATS_BACKLOG_BYTES)
     }
 }
 

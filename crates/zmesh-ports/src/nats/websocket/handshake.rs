@@ -7,12 +7,10 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use httparse::{EMPTY_HEADER, Request, Status};
+use zmesh_base::limit::{WEBSOCKET_HEADERS, WEBSOCKET_REQUEST_BYTES};
 
 use crate::port::origins::{AllowedOrigins, is_safe_host};
 
-/// A browser sends all cookies of the host.
-const REQUEST_BYTES_MAX: usize = 32 << 10;
-const HEADERS_MAX: usize = 100;
 /// RFC 6455 appends this to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
@@ -44,13 +42,15 @@ pub(super) fn answer(
     origins: &AllowedOrigins,
     needs_token: bool,
 ) -> Option<Result<String, HandshakeRefusal>> {
-    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+    let mut headers = [EMPTY_HEADER; WEBSOCKET_HEADERS];
     let mut request = Request::new(&mut headers);
     Some(match request.parse(received) {
-        Ok(Status::Partial) if received.len() < REQUEST_BYTES_MAX => return None,
+        Ok(Status::Partial) if received.len() < WEBSOCKET_REQUEST_BYTES => return None,
         Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(HandshakeRefusal::new(
             "431 Request Header Fields Too Large",
-            format!("the request exceeds {REQUEST_BYTES_MAX} bytes or {HEADERS_MAX} headers"),
+            format!(
+                "the request exceeds {WEBSOCKET_REQUEST_BYTES} bytes or {WEBSOCKET_HEADERS} headers"
+            ),
         )),
         Ok(Status::Complete(size)) if size == received.len() => {
             accept(&request, origins, needs_token)
@@ -120,7 +120,7 @@ mod tests {
         assert!(answer(&request).unwrap().unwrap().contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="));
         assert!((0..request.len()).all(|end| answer(&request[..end]).is_none()));
         assert_eq!(answer("CONNECT {}\r\n"), Some(Err(no_handshake())));
-        let endless = format!("GET / HTTP/1.1\r\nCookie: {}", "a".repeat(REQUEST_BYTES_MAX));
+        let endless = format!("GET / HTTP/1.1\r\nCookie: {}", "a".repeat(WEBSOCKET_REQUEST_BYTES));
         assert!(answer(&endless).unwrap().unwrap_err().status.starts_with("431"));
     }
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use zmesh_base::limit::PORT_WRITE_TIMEOUT;
 
 use super::*;
 use crate::memory::{Budget, Priority};
 use crate::node::Node;
-use crate::port::WRITE_TIMEOUT;
 use crate::port::caller::Gate;
 use crate::port::credentials::{Credential, Issuer};
 use crate::port::traffic::Traffic;
@@ -34,7 +34,7 @@ fn connect() -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
 /// Returns an unauthenticated caller, and both ends of a stream.
 fn connect_to(gate: &Arc<Gate>) -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
     let (stream, client) = duplex(16 << 10);
-    (gate.enter().0, WriteTimeout::new(stream, WRITE_TIMEOUT), client)
+    (gate.enter().0, WriteTimeout::new(stream, PORT_WRITE_TIMEOUT), client)
 }
 
 fn used(caller: &Caller, priority: Priority) -> usize {
@@ -58,7 +58,7 @@ async fn a_client_that_reads_nothing_is_dropped_although_it_sends() {
     });
     let started = Instant::now();
     assert_eq!(socket.flush().await, Err(Ended::Gone));
-    assert_eq!(started.elapsed(), WRITE_TIMEOUT);
+    assert_eq!(started.elapsed(), PORT_WRITE_TIMEOUT);
     assert!(socket.input().starts_with(b"PING\r\nPING\r\n"));
 }
 
@@ -74,7 +74,7 @@ async fn a_request_that_trickles_in_times_out() {
             break ended;
         }
     };
-    assert_eq!((code(ended), started.elapsed()), (ErrorCode::InvalidPayload, REQUEST_TIMEOUT));
+    assert_eq!((code(ended), started.elapsed()), (ErrorCode::InvalidPayload, PORT_REQUEST_TIMEOUT));
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +109,7 @@ async fn backpressure_lasts_until_the_request_times_out() {
     let started = Instant::now();
     socket.input().extend_from_slice(b"x");
     assert_eq!(code(socket.fill_with_backpressure(MIB).await), ErrorCode::InvalidPayload);
-    assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
+    assert_eq!(started.elapsed().as_secs(), PORT_REQUEST_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]

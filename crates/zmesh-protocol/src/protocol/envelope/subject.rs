@@ -10,7 +10,7 @@ use std::fmt;
 use bytes::Bytes;
 
 /// Maximum subject length, which must fit one byte of the header.
-pub const SUBJECT_BYTES_MAX: usize = 255;
+pub const SUBJECT_BYTES_MAX: usize = zmesh_base::limit::SUBJECT_BYTES;
 
 /// A subject: up to 255 bytes of dotted words, such as `math.sum`.
 ///

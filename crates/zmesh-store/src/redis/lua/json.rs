@@ -9,8 +9,9 @@ use std::fmt;
 
 use mlua::{AppDataRefMut, IntoLua, Lua, LuaString, Table, Value};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use zmesh_base::limit::SCRIPT_NESTING;
 
-use super::{DEPTH_MAX, limits, number, raise};
+use super::{limits, number, raise};
 
 /// What a script can configure, until it ends.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +27,8 @@ pub(super) struct CjsonSettings {
 impl Default for CjsonSettings {
     fn default() -> Self {
         Self {
-            decode_depth: DEPTH_MAX,
-            encode_depth: DEPTH_MAX,
+            decode_depth: SCRIPT_NESTING,
+            encode_depth: SCRIPT_NESTING,
             precision: 14,
             encodes_invalid_numbers: false,
             sparse: (false, 2, 10),
@@ -45,8 +46,8 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     library.set("encode", lua.create_function(encode)?)?;
     type Field = fn(&mut CjsonSettings) -> &mut usize;
     let numbers: [(_, usize, Field); 3] = [
-        ("decode_max_depth", DEPTH_MAX, |it| &mut it.decode_depth),
-        ("encode_max_depth", DEPTH_MAX, |it| &mut it.encode_depth),
+        ("decode_max_depth", SCRIPT_NESTING, |it| &mut it.decode_depth),
+        ("encode_max_depth", SCRIPT_NESTING, |it| &mut it.encode_depth),
         ("encode_number_precision", 14, |it| &mut it.precision),
     ];
     for (name, max, field) in numbers {

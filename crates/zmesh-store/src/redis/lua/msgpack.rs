@@ -4,8 +4,9 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use rmp::{Marker, encode};
+use zmesh_base::limit::SCRIPT_NESTING;
 
-use super::{DEPTH_MAX, VALUES_MAX, limits, number, positions, raise};
+use super::{VALUES_MAX, limits, number, positions, raise};
 
 /// As in Redis, tables that are nested deeper are packed as nil.
 const PACKED_DEPTH_MAX: usize = 16;
@@ -141,7 +142,7 @@ impl<'a> MsgpackReader<'a> {
     }
 
     fn table(&mut self, count: usize, is_map: bool, depth: usize) -> mlua::Result<Value> {
-        if depth == DEPTH_MAX {
+        if depth == SCRIPT_NESTING {
             return raise("Found too many nested data structures");
         }
         let table = self.lua.create_table()?;

@@ -4,10 +4,11 @@
 
 use bytes::{Bytes, BytesMut};
 use mlua::{Lua, LuaString, Table, Value};
+use zmesh_base::limit::SCRIPT_NESTING;
 
 use super::super::args::parsed;
 use super::super::reply::{Reply, double};
-use super::{DEPTH_MAX, limits, number, raise};
+use super::{limits, number, raise};
 
 /// Returns the words of a call, or the error reply to it.
 pub(super) fn command(
@@ -116,7 +117,7 @@ impl RespEncoder<'_> {
             Ok(table.raw_get::<Value>(field)?.as_string().cloned())
         };
         let inner = |field| table.raw_get(field).map(|value: Value| value.as_table().cloned());
-        if depth == DEPTH_MAX {
+        if depth == SCRIPT_NESTING {
             self.line(b'-', b"ERR reached lua stack limit");
         } else if let Some(error) = text(table, "err")? {
             self.line(b'-', &error.as_bytes());

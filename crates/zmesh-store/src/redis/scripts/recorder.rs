@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
+use zmesh_base::limit::SCRIPT_TRIAL_TIME;
 
 use super::super::args::Args;
 use super::super::batch::{self, RedisBatch};
@@ -25,8 +26,7 @@ use crate::draft::DraftLimit;
 
 /// The time after which a round starts no further batch, and a pipeline no further command.
 pub(crate) const ROUND_TIME: Duration = Duration::from_millis(100);
-/// How long a script on trial may run, and how long after the start of its round.
-const TRIAL_TIME: Duration = Duration::from_millis(50);
+/// How long after the start of its round a script on trial may run.
 const TRIAL_ROUND_TIME: Duration = Duration::from_millis(250);
 /// The size of the records after which a pipeline continues in another batch.
 const RECORDS_BYTES: usize = 256 << 10;
@@ -156,7 +156,7 @@ impl ScriptRecorder {
     }
 
     fn trial_end(&self) -> Option<Instant> {
-        let since_start = || (self.started.elapsed() + TRIAL_TIME).min(TRIAL_ROUND_TIME);
+        let since_start = || (self.started.elapsed() + SCRIPT_TRIAL_TIME).min(TRIAL_ROUND_TIME);
         self.is_trial.then(|| self.started + since_start())
     }
 

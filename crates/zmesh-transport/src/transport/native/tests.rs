@@ -124,11 +124,11 @@ async fn half_open_connections_are_bounded() {
     let mut listener = NativeTransport::new(Options::default());
     let Ok(Address::Tcp { port, .. }) = listener.bind(&any_port()) else { unreachable!() };
     let mut half_open = Vec::new();
-    for number in 1..=HALF_OPEN_MAX as u64 + 50 {
+    for number in 1..=INBOUND_HANDSHAKES as u64 + 50 {
         half_open.push(std::net::TcpStream::connect(("127.0.0.1", port)).unwrap());
         poll_until(&mut listener, |listener| listener.counters().accepted == number).await;
     }
-    assert_eq!(listener.connections.len(), HALF_OPEN_MAX);
+    assert_eq!(listener.connections.len(), INBOUND_HANDSHAKES);
     assert_eq!(listener.counters().handshakes_failed, 50);
     let mut dialer = libzmq(Options::default());
     let address = Address::tcp("127.0.0.1", port);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::limit::HOPS;
 
 pub(super) use self::wire::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
 use self::wire::{Forward, Header, Spread, SpreadTarget};
@@ -19,7 +20,7 @@ use super::{Core, Inbound, Message, Output, ReplyTo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
-use crate::node::peers::{HOPS_MAX, follows_relays};
+use crate::node::peers::follows_relays;
 use crate::protocol::envelope::{Envelope, Format, Kind, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -36,7 +37,7 @@ impl<T> Core<T> {
             return Ok(None);
         }
         let from = &self.settings.identity.node;
-        let header = Header { hops: HOPS_MAX, incarnation, from, to, subject: message.subject };
+        let header = Header { hops: HOPS, incarnation, from, to, subject: message.subject };
         let payload = header.encode(message.payload);
         let bytes = payload.len();
         let max = self.payload_bytes_max(true);
@@ -183,7 +184,7 @@ impl<T> Core<T> {
         let from = self.settings.identity.node.clone();
         let subject = subject.clone();
         let tail = tail.clone();
-        let spread = Spread { hops: HOPS_MAX, from, subject, to, tail };
+        let spread = Spread { hops: HOPS, from, subject, to, tail };
         self.send_spread(now, None, spread, headers)
     }
 

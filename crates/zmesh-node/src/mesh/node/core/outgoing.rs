@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use zmesh_base::limit::HANDLER_ERROR_BYTES;
+
 use super::message::{FirstHop, LOOPBACK, OutgoingResponse};
 use super::state::requests::{OpenRequest, RequestOrigin};
 use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
@@ -156,7 +158,7 @@ impl<T> Core<T> {
         code: ErrorCode,
         message: &str,
     ) {
-        let payload = truncate(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
+        let payload = truncate(message, HANDLER_ERROR_BYTES).as_bytes();
         let response = OutgoingResponse {
             request,
             error: Some(code),
@@ -320,9 +322,6 @@ impl<T> Core<T> {
         }
     }
 }
-
-/// Maximum size of the message in an error reply.
-const ERROR_MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// The longest prefix of `text` that has at most `bytes_max` bytes.
 fn truncate(text: &str, bytes_max: usize) -> &str {

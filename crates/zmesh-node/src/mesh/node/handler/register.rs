@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::access::{self, Denied};
 
 use super::queue::Keep;
@@ -19,9 +20,6 @@ use crate::node::error::HandlerError;
 use crate::node::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
 pub use crate::protocol::handlers::HandlerId;
 use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
-
-/// Maximum number of concurrent requests of a handler registered with [`Node::serve`].
-pub(crate) const SERVED_MAX: usize = 1_024;
 
 impl Node {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
@@ -67,7 +65,7 @@ impl Node {
         R: Serialize + Send + 'static,
         E: Into<HandlerError> + Send + 'static,
     {
-        self.on(pattern).concurrent(SERVED_MAX).backlog(usize::MAX).request(handler)
+        self.on(pattern).concurrent(HANDLER_REQUESTS).backlog(usize::MAX).request(handler)
     }
 
     /// Handles requests sequentially: use [`serve`](Self::serve) unless their order matters.

@@ -9,14 +9,12 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_base::SmallSet;
+use zmesh_base::limit::SERVED_PATTERN_BYTES;
 
 use super::journal::Journal;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::Incarnation;
 use crate::protocol::envelope::Subject;
-
-/// The maximum encoded size of a node's servers, so that the full list fits into one message.
-const LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The servers of a node by id; `H` is the handler of an addressed one.
 pub(crate) struct Served<H> {
@@ -60,7 +58,7 @@ impl<H> Served<H> {
         if entry.terms.tag.len() > usize::from(u8::MAX) {
             return Err("a tag has at most 255 bytes");
         }
-        if self.bytes + entry.bytes() > LIST_BYTES_MAX {
+        if self.bytes + entry.bytes() > SERVED_PATTERN_BYTES {
             return Err("a node announces at most 4 MiB of served patterns");
         }
         self.bytes += entry.bytes();
@@ -95,7 +93,7 @@ impl<H> Served<H> {
     pub(crate) fn since(&self, origin: Incarnation, known: u64) -> ServerUpdate {
         let (mut base, mut removed) = self.journal.since(known);
         removed.retain(|id| *id <= base);
-        if self.bytes + 8 * removed.len() > LIST_BYTES_MAX {
+        if self.bytes + 8 * removed.len() > SERVED_PATTERN_BYTES {
             base = 0;
             removed = Vec::new();
         }

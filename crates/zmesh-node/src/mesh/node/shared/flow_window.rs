@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use zmesh_base::limit::UNACKNOWLEDGED_TICKS;
 
 use crate::id::{Incarnation, NodeId};
 
-/// The window size: enough ticks to keep the receiver busy while acknowledgements are in transit.
-const PERMITS: u32 = 64;
 /// A tick takes one more permit for each multiple of this payload size.
 const PERMIT_BYTES: usize = 16 * 1024;
 
@@ -38,9 +37,11 @@ impl Windows {
         }
         // Remove idle windows whenever the number of windows doubles.
         if windows.len() >= 64 && windows.len().is_power_of_two() {
-            windows.retain(|_, window| window.permits.available_permits() < PERMITS as usize);
+            windows.retain(|_, window| {
+                window.permits.available_permits() < UNACKNOWLEDGED_TICKS as usize
+            });
         }
-        let permits = Arc::new(Semaphore::new(PERMITS as usize));
+        let permits = Arc::new(Semaphore::new(UNACKNOWLEDGED_TICKS as usize));
         let window = Arc::new(FlowWindow { permits, supports_acks: Mutex::default() });
         windows.insert(key, Arc::clone(&window));
         window
@@ -49,5 +50,7 @@ impl Windows {
 
 /// The number of permits that a payload takes.
 pub(crate) fn permits_for(bytes: usize) -> u32 {
-    u32::try_from(1 + bytes / PERMIT_BYTES).unwrap_or(PERMITS).min(PERMITS)
+    u32::try_from(1 + bytes / PERMIT_BYTES)
+        .unwrap_or(UNACKNOWLEDGED_TICKS)
+        .min(UNACKNOWLEDGED_TICKS)
 }

@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
+use zmesh_base::limit::HOPS;
+
 use super::{Neighbour, Offering, RouteOffer, RoutePage, RouteTable, Seen, SiteRoute, SiteSide};
 use crate::id::NodeId;
-use crate::node::{
-    HOPS_MAX, IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL, has_tunnels,
-};
+use crate::node::{IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL, has_tunnels};
 use crate::protocol::system::{LABELS_MAX, Labels};
 
 /// The label of a route whose nodes all support tunnels. Its value is the length of the path, so a
@@ -87,7 +87,7 @@ impl RouteTable {
         route: &SiteRoute,
     ) -> Option<RouteOffer> {
         let path = route.relays(node);
-        let is_usable = !path.contains(requester) && path.len() < usize::from(HOPS_MAX);
+        let is_usable = !path.contains(requester) && path.len() < usize::from(HOPS);
         if !is_usable || !self.is_needed(asking, node, route) {
             return None;
         }

@@ -115,7 +115,7 @@ impl World {
     /// own table, so the tables must agree.
     fn hops(&self, from: &NodeId, to: &NodeId) -> Option<usize> {
         let mut at = from;
-        for hops in 0..=usize::from(HOPS_MAX) {
+        for hops in 0..=usize::from(HOPS) {
             let route =
                 self.nodes[at].table.nodes.get(to).and_then(|known| known.route.as_ref())?;
             assert!(

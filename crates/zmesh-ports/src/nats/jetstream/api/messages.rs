@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use zmesh_base::limit::NATS_DIRECT_GET_BYTES;
 
 use super::super::backend::{FoundMessage, PAGE_BYTES, StreamTopic};
 use super::super::catalog::KnownStream;
@@ -18,8 +19,6 @@ use crate::log::subjects::{PurgeRange, RecordSearch, SubjectFilter};
 use crate::log::table::FindRecords;
 use crate::protocol::json::to_base64;
 
-/// The size after which a batch ends, whatever was asked for. Its last status says what remains.
-const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The errors of a direct get become statuses, which have no further code.
 const NOT_FOUND: ApiError = ApiError::fixed(404, 0, "Message Not Found");
 const BAD_SEARCH: ApiError = ApiError::fixed(408, 0, "Bad Request");
@@ -132,7 +131,7 @@ impl ApiCall<'_> {
         search: &MessageSearch,
         mut count: u32,
     ) -> ApiResult<()> {
-        let mut room = search.bytes_max().unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
+        let mut room = search.bytes_max().unwrap_or(usize::MAX).min(NATS_DIRECT_GET_BYTES);
         let mut last = 0;
         let mut pending = 1;
         while count > 0 && room > 0 && pending > 0 {

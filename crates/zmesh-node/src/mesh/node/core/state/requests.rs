@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use zmesh_base::SmallSet;
+use zmesh_base::limit::{FORWARDED_REQUESTS, LINK_FORWARDED_REQUESTS};
 
 use crate::id::{NodeId, RequestId};
 use crate::node::core::message::{LOOPBACK, ReplyTo};
@@ -14,12 +15,6 @@ use crate::node::peers::Peers;
 use crate::protocol::requests::{Counters, Requests};
 use crate::time::Time;
 use crate::transport::Route;
-
-/// Maximum number of forwarded requests in flight per inbound link. A site that calls a slow site
-/// must leave capacity for the others.
-const FORWARDED_BY_LINK_MAX: usize = 4_096;
-/// Maximum number of forwarded requests in flight on all links together.
-const FORWARDED_MAX: usize = 16_384;
 
 /// The requests in flight. `T` identifies a local caller.
 pub(crate) struct RequestTable<T> {
@@ -148,7 +143,7 @@ impl<T> RequestTable<T> {
     /// Whether another request that arrived on `inbound` may be forwarded.
     pub(crate) fn may_forward_from(&self, inbound: Route) -> bool {
         let of_link = self.forwarded.get(&inbound).map_or(0, BTreeMap::len);
-        of_link < FORWARDED_BY_LINK_MAX && self.forwarded_count < FORWARDED_MAX
+        of_link < LINK_FORWARDED_REQUESTS && self.forwarded_count < FORWARDED_REQUESTS
     }
 
     /// The id under which a request that arrived on `inbound` was forwarded.

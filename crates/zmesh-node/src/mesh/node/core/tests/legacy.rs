@@ -1,9 +1,11 @@
 //! Tests of forwarding without tunnels: `b` has dialed `a` and `c`, which are not linked to each other.
 
+use zmesh_base::limit::HOPS;
+
 use super::*;
 use crate::error::{Effect, ErrorCode};
 use crate::node::core::legacy::wire::{FORWARD_SUBJECT, Header};
-use crate::node::peers::{HOPS_MAX, Remote};
+use crate::node::peers::Remote;
 
 fn chain() -> World {
     let mut world = World::default();
@@ -106,10 +108,10 @@ fn invalid_forwarded_messages_are_refused() {
     let messages = [
         (Bytes::new(), ErrorCode::InvalidPayload),
         (header(0, incarnation, &c), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, Incarnation(99), &c), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, incarnation, &ghost), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, incarnation, &a), ErrorCode::NodeNotFound),
-        (header(HOPS_MAX, incarnation, &name(1)), ErrorCode::ProtocolNotReady),
+        (header(HOPS, Incarnation(99), &c), ErrorCode::NodeNotFound),
+        (header(HOPS, incarnation, &ghost), ErrorCode::NodeNotFound),
+        (header(HOPS, incarnation, &a), ErrorCode::NodeNotFound),
+        (header(HOPS, incarnation, &name(1)), ErrorCode::ProtocolNotReady),
     ];
     for (payload, code) in messages {
         let message = Message::of_system(FORWARD_SUBJECT, &payload);

@@ -16,13 +16,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use zmesh_base::limit::TUNNEL_WINDOW_BYTES;
 
 use super::wire::WindowCounts;
 
 /// The range of the bytes in flight. The largest window fills 300 Mbit/s at a round trip of 100 ms.
 const BYTES_MIN: usize = 32 << 10;
 const BYTES_FIRST: usize = 256 << 10;
-const BYTES_MAX: usize = 4 << 20;
 /// Acknowledgements come at least this often, so that a slow path is not taken for a hung one.
 const UNASKED_MAX: usize = 64 << 10;
 /// What a segment counts in addition to its size, because a relay also limits their number.
@@ -158,7 +158,7 @@ impl Window {
             self.go_back();
             self.size /= 4;
         }
-        self.size = self.size.min(share).clamp(BYTES_MIN, BYTES_MAX);
+        self.size = self.size.min(share).clamp(BYTES_MIN, TUNNEL_WINDOW_BYTES);
         self.unasked = self.unasked.min(self.in_flight);
         self.first > before
     }

@@ -3,10 +3,10 @@
 //! Pure.
 
 use bytes::{Buf, BufMut, Bytes};
+use zmesh_base::limit::HOPS;
 
 use crate::codec::{Malformed, Reader};
 use crate::id::{Incarnation, NodeId};
-use crate::node::peers::HOPS_MAX;
 
 /// The size of a packet without its path and its data.
 const FIXED_BYTES: usize = 72;
@@ -45,7 +45,7 @@ impl Path {
     /// `None` unless `node` is on the path exactly once, so no packet can circle.
     pub(crate) fn position(&self, node: &NodeId, is_to_dialer: bool) -> Option<PathPosition<'_>> {
         let text = str::from_utf8(&self.0).ok()?;
-        let mut names = [""; HOPS_MAX as usize + 2];
+        let mut names = [""; HOPS as usize + 2];
         let mut count = 0;
         let mut start = 0;
         for name in self.0.split(|byte| *byte == b' ') {
