@@ -39,6 +39,11 @@ def test_quick_start_runs(cluster: Cluster) -> None:
     assert len([line for line in PROGRAMS[0].splitlines() if line.strip()]) <= 20
 
 
+def test_service_of_the_front_page_runs(cluster: Cluster) -> None:
+    [program] = blocks(Path(__file__).parents[2] / "README.md")
+    assert run(program, cluster) == "receipt for 12\n"
+
+
 def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     """These examples use the `node` that the quick start introduces."""
     node.store.set("colour", "green")

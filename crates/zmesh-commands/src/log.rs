@@ -6,7 +6,6 @@ pub mod command;
 pub mod consumers;
 mod error;
 mod group_error;
-#[doc(hidden)]
 pub mod health;
 pub mod jobs;
 pub mod name;

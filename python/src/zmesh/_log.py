@@ -268,7 +268,7 @@ class Log(SubjectLog):
         )
 
     async def cancel(self, topic: str, id: int, *, timeout: Duration | None = None) -> bool:
-        """Cancels a scheduled record. Returns whether it was still pending.
+        """Cancels a scheduled record. Returns whether it was still scheduled.
 
         >>> await log.cancel("jobs", await log.schedule("jobs", "remind", after=3600))
         True
@@ -278,7 +278,7 @@ class Log(SubjectLog):
     async def scheduled(
         self, topic: str, *, after: int = 0, limit: int = 100, timeout: Duration | None = None
     ) -> list[ScheduledRecord]:
-        """Lists a page of the pending records by id, starting after the id ``after``.
+        """Lists a page of the scheduled records by id, starting after the id ``after``.
 
         >>> [record.value for record in await log.scheduled("jobs")]
         [b'remind']

@@ -374,7 +374,12 @@ class TopicJobs:
         supervisor: Supervisor | None,
     ) -> Operation[Worker]: ...
     def enqueue(
-        self, records: Sequence[object], keep: Duration, once: _Once | None, after: Duration | None, at: float | None
+        self,
+        records: Sequence[object],
+        keep: Duration,
+        once: _Once | None,
+        after: Duration | None,
+        at: float | None,
     ) -> Operation[list[str]]: ...
     def status(self, id: str) -> Operation[_JobRow]: ...
     def cancel(self, id: str) -> Operation[bool]: ...

@@ -180,7 +180,7 @@ CODES: dict[str, _Code] = {
     "NO_REPLICA": _Code(39, "none", False, "connect to a cluster member"),
     "PROPOSALS_FULL": _Code(40, "none", True, _LATER),
     "SESSION_EXPIRED": _Code(41, "unknown", False, _LOOK),
-    "SERIAL_MISMATCH": _Code(42, "none", False, "report this: a client reused a sequence number"),
+    "SERIAL_MISMATCH": _Code(42, "none", False, "use a new idempotency key for other content"),
     "STALE_SERIAL": _Code(43, "unknown", False, _LOOK),
     "SESSION_FULL": _Code(44, "none", True, _LATER),
     "INSUFFICIENT_ISR": _Code(45, "none", True, "wait until more members are in sync"),

@@ -34,7 +34,7 @@ impl Resolver {
             let Some(text) = text else { continue };
             let address = self.nats_address(key, text, port)?;
             if let Some(risk) = exposure(&address, node).filter(|_| !needs_token) {
-                return Err(self.origins.refuse(key, with_remedy(&risk)));
+                return Err(self.origins.refuse(key, with_remedy(risk)));
             }
             if !address.is_local() && (given.nats_cert.is_none() || is_optional) {
                 self.warnings

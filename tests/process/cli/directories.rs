@@ -385,6 +385,17 @@ fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
 }
 
 #[test]
+fn plan_of_a_restore_counts_the_records_that_are_still_scheduled() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    let run = |command: &str| served.run(&Vec::from_iter(command.split(' ')));
+    for command in ["log append t a b", "log append t c --deliver-after 1h", "dump all.dump"] {
+        assert_eq!(run(command).exit, 0, "{command}");
+    }
+    let plan = run("restore all.dump --topic t --dry-run").stdout;
+    assert_eq!(plan, "dry run:\ntopic t: exists, and gets 0 of 3 records\n");
+}
+
+#[test]
 fn restore_of_a_part_changes_nothing_else() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     let run = |command: &str| served.run(&Vec::from_iter(command.split(' ')));

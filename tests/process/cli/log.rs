@@ -182,6 +182,7 @@ fn cursor_resumes_where_it_stopped() {
 #[test]
 fn tail_prints_records_until_its_count_or_an_interrupt() {
     let served = serve();
+    served.run(&["log", "create", "jobs"]);
     let tail = spawn(&served, &["log", "tail", "jobs", "--from", "first", "--count", "2"]);
     assert_eq!(served.run(&["log", "append", "jobs", "wash"]), done("OK offset 0\n"));
     assert_eq!(served.run(&["log", "append", "jobs", "dry"]), done("OK offset 1\n"));

@@ -7,19 +7,14 @@ import shutil
 from pathlib import Path
 
 import pytest
-from roots import AARCH64, VERSION, X86_64, Root, manual
+from roots import AARCH64, CHECKOUT, VERSION, X86_64, Root, manual
 
 # In the summary of a demo that ran to its end.
 DEMO = re.compile(r"writes lost +0$", re.M)
 
 only_native = pytest.mark.parametrize("platform", [X86_64], ids=["x86_64"], indirect=True)
 
-PROGRAM = """
-import zmesh
-with zmesh.Node() as node:
-    node.store.set("colour", "green")
-    print("read", node.store.get("colour").decode(), "from Python")
-"""
+(PROGRAM,) = re.findall(r"```python\n(.*?)```", (CHECKOUT / "README.md").read_text(), re.S)
 
 
 def test_binary_runs_the_demo_with_only_the_oldest_glibc(oldest_glibc: Root) -> None:
@@ -70,7 +65,7 @@ def test_manual_installs_the_wheels_and_a_program_uses_their_cluster(debian: Roo
     (debian.path / "root/program.py").write_text(PROGRAM)
     options = "" if debian.platform == X86_64 else "--nodes 1 --timeout 2m"
     script = f". .venv/bin/activate; zmesh cluster start {options}; python program.py; zmesh cluster stop"
-    assert "read green from Python" in debian.shell(script)
+    assert "receipt for 12" in debian.shell(script)
     metadata = debian.shell("cat .venv/lib/*/site-packages/zmesh-*.dist-info/METADATA")
     assert re.search(rf"Requires-Dist: zmesh-server ?== ?{VERSION} ?; extra == .server.", metadata)
 

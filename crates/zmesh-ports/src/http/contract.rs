@@ -300,8 +300,10 @@ mod tests {
                 let operation = &methods[contract.method.as_str().to_lowercase()];
                 let parameters = [contract.parameters, contract.stream_parameters];
                 let parameters = parameters.map(Option::unwrap_or_default).concat();
+                // A route that accepts any parameter may describe those that it reads.
+                let query = contract.parameters.map(|_| described(&document, operation, "query"));
                 let found = (
-                    described(&document, operation, "query"),
+                    query.unwrap_or_default(),
                     described(&document, operation, "header"),
                     operation["requestBody"].is_object(),
                 );

@@ -254,7 +254,7 @@ impl Numbers {
             bytes.with(&[("topic", topic)], view.bytes);
         }
         let mut pending =
-            text.gauge("zmesh_topic_scheduled_records", "Scheduled records that are pending.");
+            text.gauge("zmesh_topic_scheduled_records", "Records that are scheduled for later.");
         for (topic, _) in topics {
             pending.with(&[("topic", topic)], scheduled.get(topic).copied().unwrap_or(0));
         }

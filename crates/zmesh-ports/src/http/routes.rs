@@ -65,6 +65,7 @@ pub(super) enum HttpRoute<'a> {
 
 impl<'a> HttpRoute<'a> {
     /// Returns the route that matches `path`.
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each route")]
     pub(super) fn of(path: &'a str) -> Result<Self, HttpProblem> {
         // Keys and lock names may contain slashes, which need not be encoded.
         if let Some(key) = path.strip_prefix("/v1/keys/").filter(|key| !key.is_empty()) {

@@ -321,11 +321,14 @@ async fn request_slowly(
     let client = &client.clone().with_timeout(SLOW_TIMEOUT.max(leader_timeout));
     let began = Instant::now();
     loop {
+        let had_leader = has_leader(client);
         let applied = attempt_slowly(client, batch, is_write).await;
         let may_pass = |code: ErrorCode| code.is_retryable() || code == ErrorCode::NoReplica;
         let is_unsent =
             |it: &Problem| !is_write || (it.effect == Effect::None && may_pass(it.code));
-        let awaits_leader = applied.as_ref().is_err_and(is_unsent) && !has_leader(client);
+        // A leader may have appeared after the attempt's last try.
+        let lacked_leader = !had_leader || !has_leader(client);
+        let awaits_leader = lacked_leader && applied.as_ref().is_err_and(is_unsent);
         if !awaits_leader || has_caller_left() || began.elapsed() + USUAL_TIMEOUT > leader_timeout {
             return applied;
         }

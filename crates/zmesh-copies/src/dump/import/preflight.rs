@@ -181,9 +181,7 @@ impl Preflight<'_> {
                 planned.next().into_iter().for_each(|it| it.records += u64::from(parcel.count));
                 return Ok(());
             }
-            (Piece::Scheduled(item), Some(topic)) => {
-                topic.check_scheduled(item.base).await.map(|()| false)?
-            }
+            (Piece::Scheduled(item), Some(topic)) => topic.has_scheduled(item.base).await?,
             (Piece::Indexed(stored), topic) => {
                 is_expired = stored.timestamp < topics.expiry;
                 match topic {

@@ -93,6 +93,8 @@ pub(super) struct Restored {
     appended_to: u64,
     /// The ids of scheduled records that the topic has passed without ever having them.
     skipped: Option<Range<u64>>,
+    /// The highest id of the records that the topic has scheduled, once it is read.
+    last_scheduled: Option<u64>,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
     /// Whether an earlier run has restored those, so that they are not omitted.
@@ -153,6 +155,7 @@ impl Restored {
             appended: BTreeSet::new(),
             appended_to: 0,
             skipped: None,
+            last_scheduled: None,
             removed: 0,
             is_resumed: false,
             index: None,
@@ -272,7 +275,7 @@ impl Restored {
     }
 
     /// Fails if a scheduled record would be mistaken for one that the topic has delivered. Writes nothing.
-    pub(super) async fn check_scheduled(&mut self, id: u64) -> Result<(), ImportError> {
+    async fn check_scheduled(&mut self, id: u64) -> Result<(), ImportError> {
         let skipped = match self.skipped.take() {
             Some(skipped) => skipped,
             None => skipped_ids(&self.topic).await?,
@@ -281,6 +284,20 @@ impl Restored {
             return Err(ImportError::ScheduleDiffers { topic: self.topic.name().to_owned() });
         }
         Ok(())
+    }
+
+    /// Whether the topic is known to have had a scheduled record. Ids ascend, so it has had all
+    /// up to the last one that is still scheduled.
+    pub(super) async fn has_scheduled(&mut self, id: u64) -> Result<bool, ImportError> {
+        self.check_scheduled(id).await?;
+        if self.last_scheduled.is_none() {
+            let mut after = 0;
+            while let Some(last) = self.topic.scheduled(after, u16::MAX).await?.last() {
+                after = last.id;
+            }
+            self.last_scheduled = Some(after);
+        }
+        Ok(Some(id) <= self.last_scheduled)
     }
 
     /// Fails if the topic has a different record at this offset. A missing record is not a
