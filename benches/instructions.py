@@ -2,7 +2,8 @@
 """Compares a binary with the record: its machine code, and one member's instructions per operation.
 
 Times on a shared machine vary by a factor of two, whereas these counts repeat within a few percent.
-They cover all threads in user space. Needs valgrind, redis-benchmark and binutils.
+They cover all threads in user space. With --python, the instructions of a Python client are counted too.
+Needs valgrind, redis-benchmark and binutils.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 RECORD = Path(__file__).with_suffix(".json")
 RISE_MAX = 0.15
@@ -45,6 +47,29 @@ NATIVE = ["request", "set", "get", "append"]
 SHORT, LONG = 1, 4
 # A SET costs less until the history has 100,000 changes, and more until those of Redis have left it.
 STEADY_SETS = 300_000
+PYTHON = {
+    "python publish": 'node.publish("news", VALUE)',
+    "python call": 'node.call("echo", VALUE)',
+    "python get": 'node.kv.get("key")',
+}
+PYTHON_PEER = """
+import sys, zmesh
+with zmesh.Node("peer", connect=sys.argv[1], listen=True, timeout=60) as node, node.subscribe("news") as news:
+    node.kv.set("key", bytes(128))
+    node.serve("echo")(lambda sender, payload: payload)
+    print("ready", flush=True)
+    for _ in news:
+        pass
+"""
+PYTHON_CLIENT = """
+import sys, zmesh
+VALUE = bytes(128)
+with zmesh.Node(connect=sys.argv[1], timeout=60) as node:
+    node.wait_for("peer")
+    for _ in range({count}):
+        {operation}
+"""
+CALLGRIND = ["valgrind", "--quiet", "--tool=callgrind", "--fair-sched=yes"]
 
 
 def output_of(*command: object) -> str:
@@ -57,6 +82,13 @@ def output_of(*command: object) -> str:
 def code_bytes(binary: Path) -> int:
     sections = (line.split() for line in output_of("size", "-A", binary).splitlines())
     return next(int(fields[1]) for fields in sections if fields[:1] == [".text"])
+
+
+def total_of(profile: Path) -> int:
+    total = re.search(r"^(?:summary|totals): (\d+)", profile.read_text(), re.MULTILINE)
+    if total is None:
+        sys.exit(f"{profile} has no total")
+    return int(total[1])
 
 
 def free_ports(count: int) -> list[int]:
@@ -104,11 +136,7 @@ class Member:
         operations = self.load(case, length)
         output_of("callgrind_control", "--dump", self.process.pid)
         (dump,) = self.directory.glob("callgrind.*")
-        total = re.search(r"^(?:summary|totals): (\d+)", dump.read_text(), re.MULTILINE)
-        if total is None:
-            sys.exit(f"{case}: the profile has no total")
-        dump.replace(self.directory / "profile")
-        return operations, int(total[1])
+        return operations, total_of(dump.replace(self.directory / "profile"))
 
     def instructions(self, case: str) -> int:
         """A native case runs for a time, so its result must not depend on how far the machine gets.
@@ -130,10 +158,15 @@ def running(binary: Path) -> Iterator[Member]:
     with tempfile.TemporaryDirectory() as name:
         directory, (mesh_port, redis_port) = Path(name), free_ports(2)
         address = f"tcp://127.0.0.1:{mesh_port}"
-        valgrind = "valgrind --quiet --tool=callgrind --fair-sched=yes --callgrind-out-file=callgrind"
         serve = f"serve --id a --data-dir a --bind {address} --redis 127.0.0.1:{redis_port}"
         settings = "--log-groups 1 --busy-poll 0s --election-timeout 10s"
-        command = [*valgrind.split(), str(binary), *serve.split(), *settings.split()]
+        command = [
+            *CALLGRIND,
+            "--callgrind-out-file=callgrind",
+            str(binary),
+            *serve.split(),
+            *settings.split(),
+        ]
         with (directory / "log").open("w") as log:
             process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
         try:
@@ -149,10 +182,40 @@ def running(binary: Path) -> Iterator[Member]:
             process.wait()
 
 
+@contextmanager
+def ready(*command: object) -> Iterator[str]:
+    """Runs a command, and yields the line in which it reports that it is ready."""
+    streams: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(list(map(str, command)), text=True, **streams) as process:
+        try:
+            yield next(line for line in process.stdout or () if line.startswith("ready"))
+        finally:
+            process.kill()
+
+
+def python_instructions(binary: Path, python: Path) -> Iterator[tuple[str, int]]:
+    """Counts a blocking client. callgrind slows it so much that its publications are not batched."""
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        serve = ["serve", "--id=a", "--bind=tcp://127.0.0.1:0", "--data-dir", directory / "a"]
+        address = stack.enter_context(ready(binary, *serve)).split("address=")[1].strip()
+        stack.enter_context(ready(python, "-c", PYTHON_PEER, address))
+
+        def run(operation: str, count: int) -> int:
+            program = PYTHON_CLIENT.format(count=count, operation=operation)
+            output_of(*CALLGRIND, f"--callgrind-out-file={directory}/profile", python, "-c", program, address)
+            return total_of(directory / "profile")
+
+        short, long = 2_000 * SHORT, 2_000 * LONG
+        for case, operation in PYTHON.items():
+            yield case, round((run(operation, long) - run(operation, short)) / (long - short))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="zmesh, built with the dist profile")
     parser.add_argument("--record", action="store_true", help=f"write the counts to {RECORD.name}")
+    parser.add_argument("--python", type=Path, help="an interpreter with a release build of the package")
     parser.add_argument("--profiles", type=Path, help="directory for a callgrind file per case")
     arguments = parser.parse_args()
     recorded: dict[str, int] = {} if arguments.record else json.loads(RECORD.read_text())
@@ -161,7 +224,7 @@ def main() -> None:
     def report(case: str, count: int) -> None:
         counts[case] = count
         change = f"{count / recorded[case] - 1:+6.0%}" if case in recorded else ""
-        print(f"{case:12}{count:11,} {change}", flush=True)
+        print(f"{case:15}{count:11,} {change}", flush=True)
 
     report(CODE, code_bytes(arguments.binary))
     with running(arguments.binary.resolve()) as member:
@@ -171,9 +234,12 @@ def main() -> None:
                 arguments.profiles.mkdir(parents=True, exist_ok=True)
                 copy = arguments.profiles / case.replace(" ", "-")
                 shutil.copy(member.directory / "profile", copy)
+    if arguments.python:
+        for case, count in python_instructions(arguments.binary, arguments.python):
+            report(case, count)
     if arguments.record:
-        RECORD.write_text(json.dumps(counts, indent=2) + "\n")
-    limits = {case: CODE_RISE_MAX if case == CODE else RISE_MAX for case in recorded}
+        RECORD.write_text(json.dumps(json.loads(RECORD.read_text()) | counts, indent=2) + "\n")
+    limits = {case: CODE_RISE_MAX if case == CODE else RISE_MAX for case in recorded if case in counts}
     risen = [case for case, limit in limits.items() if counts[case] >= recorded[case] * (1 + limit)]
     if risen:
         listed = ", ".join(f"{case} by {limits[case]:.0%} or more" for case in risen)

@@ -3,6 +3,8 @@
 //! This process is the client of all systems, which take turns for short rounds. Each has a
 //! responder process, which echoes requests and counts publications. No publication may be dropped.
 
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
+
 mod grpc;
 mod measure;
 mod mesh;

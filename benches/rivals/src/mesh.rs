@@ -75,7 +75,7 @@ impl System for Mesh {
                 }
                 batches += 1;
             }
-            self.node.flush(WAIT).await.unwrap();
+            assert!(self.node.flush(WAIT).await.is_empty());
         });
         self.responder.await_lines(batches);
         Some(Sample::new(batches * BATCH, began, Vec::new()))

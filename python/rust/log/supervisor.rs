@@ -59,6 +59,7 @@ impl Supervisor {
             }
             orders.give(SupervisorOrder::Exit(0));
             // The worker may not have started.
+            #[expect(clippy::disallowed_methods, reason = "the process ends during the wait")]
             std::thread::sleep(RETURN_TIMEOUT + EXIT_TIMEOUT);
             orders.exit(0)
         })?;
@@ -97,7 +98,8 @@ impl Supervision {
         self.orders.send_modify(|it| *it = order.max(*it));
     }
 
-    #[expect(clippy::exit, reason = "Python cannot exit while a handler holds the GIL")]
+    /// Ends the process, which Python cannot do while a handler holds the GIL.
+    #[expect(clippy::disallowed_methods, reason = "the process ends during the wait")]
     fn exit(&self, status: i32) -> ! {
         self.end_if_orphaned();
         drop(std::thread::Builder::new().spawn(|| {
