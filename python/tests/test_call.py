@@ -214,6 +214,28 @@ def test_unread_streams_need_no_worker_and_are_limited(shop: zmesh.Node, web: zm
     assert (refused.code, refused.effect) == ("BUSY", "none")
 
 
+def test_generator_that_reads_a_backlog_is_closed(shop: zmesh.Node, web: zmesh.Node) -> None:
+    counts: queue.SimpleQueue[int] = queue.SimpleQueue()
+
+    @shop.serve("follow")
+    def follow(sender: zmesh.Peer, value: None) -> Iterator[str]:
+        read = []
+        try:
+            with shop.subscribe("events", echo=True) as events:
+                for _ in range(1_000):
+                    shop.publish("events", 0)
+                yield "ready"
+                wait_until(lambda: sender.cancelled)
+                for event in events:
+                    read.append(event)
+        finally:
+            counts.put(len(read))
+
+    with web.stream("follow") as replies:
+        assert next(replies) == "ready"
+    assert counts.get(timeout=30) <= 1
+
+
 def test_generator_that_waits_for_an_iterator_is_closed(shop: zmesh.Node, web: zmesh.Node) -> None:
     cancelled: queue.SimpleQueue[bool] = queue.SimpleQueue()
 

@@ -50,8 +50,7 @@ pub(crate) fn respond(system: &str, address: &str) {
         node.serve("echo", async |_from, payload: Bytes| Ok::<_, HandlerError>(payload)).unwrap();
         let mut news = node.subscribe("news").on_slow(OnSlow::Block(WAIT)).await.unwrap();
         report_ready();
-        while let Some(publication) = news.next().await {
-            publication.unwrap();
+        while news.next().await.unwrap().is_some() {
             count_publication();
         }
     });

@@ -70,11 +70,12 @@ class Queue:
     ) -> list[Job]:
         """Adds a job for each payload, in order, with one write: either all are enqueued or none.
 
-        Together they must fit into one message. The other arguments are those of :meth:`enqueue`.
+        At most 65,536 are allowed, which must fit into one message. The other arguments are
+        those of :meth:`enqueue`.
 
         >>> jobs = await node.queue("thumbnails").enqueue_many(["cat.png", "dog.png"])
         """
-        if isinstance(payloads, (str, bytes, Mapping)):
+        if isinstance(payloads, (str, bytes, bytearray, memoryview, Mapping)):
             raise TypeError(f"payloads must be a list of payloads, not {type(payloads).__name__}")
         if after is not None and at is not None:
             raise TypeError("give either `after` or `at`")

@@ -9,7 +9,7 @@ from typing import Any, Callable, Literal, get_args
 
 from . import _native
 from ._connection import Owner
-from ._stream import Stream
+from ._stream import Stream, streaming
 from ._time import Duration
 
 OnSlow = Literal["drop_oldest", "keep_latest", "fail", "block"]
@@ -110,7 +110,9 @@ class Subscription(Stream[Publication]):
 
     def _ready(self) -> Publication | None:
         """Returns the next message without a wait, if it has arrived and follows no loss."""
-        return self._source.ready() if self._source and not self._is_closed else None
+        # Only a wait notices that the caller of a streaming generator has left.
+        is_open = not self._is_closed and streaming.get() is None
+        return self._source.ready() if self._source and is_open else None
 
     async def _open(self) -> _native.Source[Any]:
         await self._node._started()

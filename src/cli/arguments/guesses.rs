@@ -8,18 +8,30 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, Error};
 
-/// Words that users take for each other.
-const SYNONYMS: [&[&str]; 10] = [
+/// Words that users take for each other. They apply only among the subcommands of the typed
+/// command, because elsewhere a synonym may remove something else.
+const SYNONYMS: [&[&str]; 8] = [
     &["list", "ls", "keys", "topics"],
     &["set", "put", "write", "append", "produce", "push"],
-    &["get", "read", "show", "cat", "describe", "info", "status"],
-    &["delete", "del", "rm", "remove", "clear"],
-    &["create", "add", "new", "enqueue", "submit"],
-    &["job", "queue", "queues", "task", "tasks", "worker", "workers"],
-    &["periodic", "cron", "schedule"],
+    &["get", "read", "show", "cat", "describe", "info"],
+    &["delete", "del", "rm", "remove", "clear", "cancel", "revoke"],
+    &["create", "add", "incr", "new", "enqueue", "submit"],
+    &["job", "queue", "queues", "task", "tasks"],
     &["log", "topic", "stream", "streams"],
-    &["serve", "server", "run", "start"],
     &["requeue", "retry"],
+];
+
+/// A command, words that may follow it, and the next step.
+const OTHER_WAYS: [(&str, &[&str], &str); 9] = [
+    ("zmesh", &["consumer", "consumers"], "see `zmesh log groups`"),
+    ("zmesh", &["cron", "schedule"], "see `zmesh log periodic`"),
+    ("zmesh", &["del", "rm"], "see `zmesh kv clear` for a key, or `zmesh log delete` for a topic"),
+    ("zmesh", &["health", "info", "ping"], "see `zmesh status`"),
+    ("zmesh", &["reply"], "serve a subject from a program, and try it with `zmesh call`"),
+    ("zmesh", &["snapshot"], "see `zmesh dump`, `zmesh backup` and `zmesh restore`"),
+    ("zmesh", &["worker"], "run `zmesh-worker MODULE` for Python, or see `zmesh log consume`"),
+    ("zmesh cluster", &["delete", "remove", "rm"], "stop the cluster, then delete its directory"),
+    ("zmesh job", &["purge"], "see `zmesh job cancel`, or `zmesh log delete` for a whole queue"),
 ];
 
 /// Flags with which other tools take an address.
@@ -45,30 +57,30 @@ pub(crate) fn hint(zmesh: &Command, args: &[OsString], error: &Error) -> Option<
     if word == "help" {
         return Some(format!("see `{path} -h`"));
     }
-    let synonyms = SYNONYMS.iter().find(|words| words.contains(&word.as_str()));
-    let is_meant = |name: &str| name == word || synonyms.is_some_and(|it| it.contains(&name));
-    let mut found = nearest_commands(command, &path, &is_meant);
-    if found.is_empty() {
-        // A synonym would also find unrelated commands, such as `doc delete` for `job rm`.
-        found = nearest_commands(zmesh, zmesh.get_name(), &|name| name == word);
+    let is_it = |it: &&(&str, &[&str], &str)| it.0 == path && it.1.contains(&word.as_str());
+    if let Some((_, _, step)) = OTHER_WAYS.iter().find(is_it) {
+        return Some((*step).to_owned());
     }
-    let is_exact = |path: &String| path.rsplit(' ').next() == Some(&word);
-    if found.iter().any(is_exact) {
-        found.retain(is_exact);
+    let synonyms = SYNONYMS.iter().find(|words| words.contains(&word.as_str()));
+    let names = command.get_subcommands().map(Command::get_name);
+    let meant = names.filter(|name| synonyms.is_some_and(|words| words.contains(name)));
+    let mut found = Vec::from_iter(meant.map(|name| format!("{path} {name}")));
+    if found.is_empty() {
+        found = nearest_commands(command, &path, &word);
     }
     found.truncate(SUGGESTIONS_MAX);
     (!found.is_empty()).then(|| format!("did you mean `{}`?", found.join("` or `")))
 }
 
-/// Returns the paths of the meant commands below `root`, on the first level that has one.
-fn nearest_commands(root: &Command, path: &str, is_meant: &dyn Fn(&str) -> bool) -> Vec<String> {
+/// Returns the paths of the commands with this name below `root`, on the first level that has one.
+fn nearest_commands(root: &Command, path: &str, name: &str) -> Vec<String> {
     let mut level = vec![(root, path.to_owned())];
     while !level.is_empty() {
         let below = level.iter().flat_map(|(command, path)| {
             command.get_subcommands().map(move |it| (it, format!("{path} {}", it.get_name())))
         });
         level = below.collect();
-        let meant = level.iter().filter(|(command, _)| is_meant(command.get_name()));
+        let meant = level.iter().filter(|(command, _)| command.get_name() == name);
         let found = Vec::from_iter(meant.map(|(_, path)| path.clone()));
         if !found.is_empty() {
             return found;
@@ -100,11 +112,12 @@ mod tests {
             ("log list", Some("did you mean `zmesh log topics`?")),
             ("--json kv write a b", Some("did you mean `zmesh kv set`?")),
             ("KV get a", Some("did you mean `zmesh kv`?")),
-            ("cron", Some("did you mean `zmesh log periodic`?")),
-            ("job periodic", Some("did you mean `zmesh log periodic`?")),
+            ("cron", Some("see `zmesh log periodic`")),
+            ("get a", Some("did you mean `zmesh kv get` or `zmesh doc get`?")),
+            ("job revoke", Some("did you mean `zmesh job cancel`?")),
             ("kv help", Some("see `zmesh kv -h`")),
             ("kv get a --port 7700", Some("use --connect tcp://HOST:PORT")),
-            ("job rm", None),
+            ("backup remove", None),
             ("statsu", None),
             ("version --port 1", None),
         ] {

@@ -500,7 +500,7 @@ impl From<RequestError> for Failure {
             // `Failure` already prints the code in front of the message.
             let failure = Self::coded(Exit::of(code, effect), code, format!("{peer}: {message}"));
             return if code == ErrorCode::NoHandler {
-                failure.next("check the subject, or select a node that handles it with --to NAME")
+                failure.next("check the subject; use `zmesh call`, or select a node with --to NAME")
             } else {
                 failure
             };

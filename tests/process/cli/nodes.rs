@@ -256,7 +256,7 @@ fn requests_are_answered_or_fail_with_a_reason() {
     let nobody = failed(
         1,
         "error: NO_HANDLER: a: no handler for math.sum\n  \
-         next: check the subject, or select a node that handles it with --to NAME\n",
+         next: check the subject; use `zmesh call`, or select a node with --to NAME\n",
     );
     assert_eq!(run(&["request", "math.sum", "[1]"]), nobody);
     let invalid = run(&["request", "zmesh.echo", "{a:1}"]);

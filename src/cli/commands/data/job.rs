@@ -14,7 +14,7 @@ use zmesh::log::{PAGE_ROWS_MAX, RECORD_BYTES_MAX, Record};
 use zmesh::{Effect, ErrorCode};
 use zmesh_base::timestamp::parse_due;
 
-use super::log::{LogFailure, LogSession};
+use super::log::{LogFailure, LogSession, mistyped};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -142,6 +142,7 @@ async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
         Record { key: args.key.clone().map(Into::into), value: payload(&args.payload)?.into() };
     let record = record.with_headers(args.headers.headers()?);
     let session = LogSession::open(&args.connect).await?;
+    mistyped::warn_if_mistyped(&session, &args.queue, context).await;
     let job = session.jobs(&args.queue).into_queue().enqueue_record(record);
     let job = match (args.after, args.at) {
         (Some(Period(delay)), _) => job.after(delay),

@@ -83,6 +83,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let headers = args.headers.headers()?;
     let session = LogSession::open(&args.connect).await?;
+    super::mistyped::warn_if_mistyped(&session, &args.topic, context).await;
     // The command's timeout does not limit how long standard input stays open.
     let log = if is_stdin { session.long_running() } else { session.log.clone() };
     let topic = log.topic(args.topic.clone());

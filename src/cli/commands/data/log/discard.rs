@@ -100,6 +100,7 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
 /// Deletes a topic.
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
+    super::mistyped::warn_if_mistyped(&session, &args.topic, context).await;
     let topic = discarding(session.log.topic(args.topic.clone()));
     let (session, found) = session.check(find(&topic)).await?;
     let mut parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();

@@ -26,6 +26,26 @@ pub(super) async fn warn_if_missing(log: &Log, topic: &str, outcome: &str) -> Re
     Ok(())
 }
 
+/// Warns a user at a terminal if `topic` is missing and a similar one exists, for a command that
+/// succeeds anyway. A script does not wait for the check.
+pub(in crate::cli::commands::data) async fn warn_if_mistyped(
+    session: &LogSession,
+    topic: &str,
+    context: &Context,
+) {
+    if context.out.is_terminal()
+        && session
+            .log
+            .topic(topic)
+            .view()
+            .await
+            .is_err_and(|it| it.code() == ErrorCode::TopicUnknown)
+        && let Some(name) = similar(&session.log, topic).await
+    {
+        tracing::warn!("topic {topic} does not exist; did you mean {name}?");
+    }
+}
+
 /// Runs a command, and names a similar topic if it fails because its topic or queue is missing.
 pub(crate) async fn with_topic_hint(
     command: impl Future<Output = Result<(), Failure>>,
