@@ -10,9 +10,10 @@ use zmesh_testkit::generated::assert_current;
 
 const INTRODUCTION: &str = "# Limits
 
-This page has all limits. [Common limits](common-limits.md) has the twenty that users meet, for three sizes of member.
+This page has all limits but those that are [settings](configuration.md) of a node. [Common limits](common-limits.md) has the twenty that users meet, for three sizes of member.
 
 Parentheses after a value name the resource, format or setting from which it follows. A value with a setting is a default.
+\"Time per turn\" means that the work is done in one piece, during which its Raft group does nothing else.
 At most limits, new work is refused or waits; rows say where something is dropped.
 ";
 

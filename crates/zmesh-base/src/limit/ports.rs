@@ -104,7 +104,7 @@ limits! {
             => "Further figures have no graph.";
     }
     "Redis" {
-        "key": "1 to 4,000 bytes; 3,987 outside the first of the 16 databases";
+        "key": "that of the [store](#store); 12 or 13 bytes less outside the first of the 16 databases";
         "command": "{}, as in Redis; {} if blocking, {} inline, {} before authentication",
             REDIS_COMMAND_BYTES: usize = Bytes(512 * MIB),
             /// The outcome of a blocking command includes the command and its keys.
@@ -134,8 +134,9 @@ limits! {
             "two fifths of the store's limit, and at least a value" ("`--memory-max`")
             => "As for work. At its port, it must also fit into the [budget](#memory).";
         "replies to writes that members keep until their ports have them":
-            "those that no session [pins](#memory); together a quarter of the store's limit or \
-             two values, and one more; three sizes of small replies have a reserve of {} each"
+            "together a quarter of the store's limit or the size of two values, plus one reply. \
+             [Pinned](#memory) ones do not count, and three classes of small ones have a reserve \
+             of {} each"
             ("`--memory-max`"),
             SPOOL_RESERVE_BYTES: usize = Bytes(MIB)
             => "A command with such a reply waits, and changes nothing meanwhile. Those that a \
@@ -149,8 +150,8 @@ limits! {
             PACK_BYTES: usize = Bytes(2 * KIB)
             => "It gets a row for each element, and keeps those if it shrinks.";
         "time until a command fails": "60 s"
-            => "With `--redis-explicit-errors`, 5 s; for the kinds in the next row, 5 s in a row \
-             without a leader.";
+            => "With `--redis-explicit-errors` it is 5 s. A pop, script, transaction or write to a \
+             whole collection then fails only after 5 s without a leader.";
         "outage through which a port waits for a pop, script, transaction or write to a whole \
              collection that may have been applied": "{}" ("a cluster may never return"),
             OUTAGE_MAX: Duration = Time(MINUTE.saturating_mul(60))
@@ -184,7 +185,8 @@ limits! {
             /// Without the line break, as in `nats-server`.
             NATS_LINE_BYTES: usize = Bytes(4_096)
             => "Disconnected.";
-        "subscriptions without inboxes, and their percent-encoded subjects":
+        "subject, after percent-encoding; queue group": "255 bytes each" => "Refused.";
+        "subscriptions, not counting inboxes":
             "as for [one node](#publishsubscribe)" => "Refused.";
         "percent-encoded headers and reply subject of a message that leaves the port":
             "8 KiB, unless it goes to an inbox"

@@ -56,7 +56,7 @@ limits! {
             SESSION_RESPONSE_BYTES: usize = Bytes(256 * KIB)
             => "The client's writes run oldest first, and fail with `SESSION_FULL` at their \
              deadline.";
-        "operations waiting for a leader; reads waiting for a quorum": "{} and {}; as many"
+        "operations waiting for a leader; reads waiting for a quorum": "{} and {}, for each of the two"
             ("`--memory-max`, `replica::Options`"),
             WAITING_OPERATIONS: usize = Count(65_536),
             WAITING_BYTES: usize = Bytes(64 * MIB)

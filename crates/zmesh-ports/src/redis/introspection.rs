@@ -134,7 +134,7 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
             }
             _ => require(
                 LAYOUT.iter().any(|part| name.contains(part)),
-                failed("it cannot be set here: `zmesh config print` shows the settings"),
+                failed("it cannot be set here: see `zmesh kv limits` and `zmesh config print`"),
             )?,
         }
     }
