@@ -158,6 +158,19 @@ def test_pull_without_waiting_from_a_paused_consumer(both: Comparison, stored: i
     assert both.oracle.run(pull) == both.candidate.run(pull)
 
 
+def test_pull_without_waiting_ends_instead_of_a_heartbeat(both: Comparison) -> None:
+    stream = api("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]})
+    for step in stream, define_consumer("A", {"max_ack_pending": 1}), *[Step("s", "data")] * 2:
+        assert not both.run(step), step
+
+    def pull(client: Connection) -> list[object]:
+        request = {"batch": 5, "no_wait": True, "expires": HOUR, "idle_heartbeat": 100_000_000}
+        client.publish("$JS.API.CONSUMER.MSG.NEXT.S.A", client.subscribe(), request)
+        return [content(client.receive()) for _ in range(2)]
+
+    assert pull(both.candidate.connection) == pull(both.oracle.connection)
+
+
 def test_pull_without_waiting_behind_another_at_max_ack_pending(both: Comparison) -> None:
     """It ends if the waiting requests already ask for all remaining messages."""
     stream = api("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]})

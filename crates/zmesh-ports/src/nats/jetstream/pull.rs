@@ -77,9 +77,13 @@ impl PullRequest {
         self.last_heartbeat = now;
     }
 
+    pub(super) fn needs_heartbeat(&self, now: Time) -> bool {
+        self.heartbeat.is_some_and(|it| self.last_heartbeat + it <= now)
+    }
+
     /// Returns whether a heartbeat is to be sent now.
     pub(super) fn take_heartbeat(&mut self, now: Time) -> bool {
-        let is_due = self.heartbeat.is_some_and(|it| self.last_heartbeat + it <= now);
+        let is_due = self.needs_heartbeat(now);
         if is_due {
             self.last_heartbeat = now;
         }

@@ -78,6 +78,10 @@ impl ApiCall<'_> {
         };
         let mut info = self.describer.stream(&topic, &status).await;
         info["did_create"] = true.into();
+        // A single nats-server omits it here, and a test of nats.py expects that.
+        if info["cluster"]["replicas"].is_null() {
+            info["cluster"].take();
+        }
         Ok(info)
     }
 

@@ -181,6 +181,11 @@ impl ConsumerOutlet {
             self.is_congested |= state == RecipientState::Congested;
             pull.absent_since.is_none_or(|it| now < it + RECONNECT_TIMEOUT)
         });
+        // nats.py relies on this when `max_ack_pending` holds back the rest of a batch.
+        self.end_pulls(|it| {
+            let is_over = it.request.ends_when_drained() && it.request.needs_heartbeat(now);
+            is_over.then(|| status(404, "No Messages", &[]))
+        });
         for at in 0..self.pulls.len() {
             if self.pulls[at].request.take_heartbeat(now) {
                 self.pulls[at].requester.send_status(&self.heartbeat());
