@@ -35,6 +35,13 @@ def url(node: Node, scheme: str = "ws") -> str:
     return f"{scheme}://{node.ready['nats_websocket']}"
 
 
+def tls_context(cert: Path) -> ssl.SSLContext:
+    """The client reads and writes on two threads, which fails in `ssl` while TLS 1.3 tickets arrive."""
+    context = ssl.create_default_context(cafile=cert)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
 def read_until(client: ClientConnection, end: bytes) -> bytes:
     received = b""
     while end not in received:
@@ -137,7 +144,7 @@ async def test_streams_and_buckets(start: Start, tmp_path: Path) -> None:
 def test_tls_precedes_the_handshake_in_every_mode(start: Start, tmp_path: Path, mode: str) -> None:
     cert, key = certificate(tmp_path)
     node = start(WEBSOCKET, f"--nats-cert={cert}", f"--nats-key={key}", f"--nats-tls={mode}")
-    with session(url(node, "wss"), ssl=ssl.create_default_context(cafile=cert)) as client:
+    with session(url(node, "wss"), ssl=tls_context(cert)) as client:
         client.send(b"SUB a 1\r\nPUB a %d\r\n%s!\r\n" % (MIB, bytes(MIB - 1)))
         assert read_until(client, b"!\r\n").count(0) == MIB - 1
     with ExitStack() as stack:
@@ -150,7 +157,7 @@ def test_a_client_needs_its_certificate_and_a_valid_token(start: Start, tmp_path
     (cert, key), tokens = certificate(tmp_path), token_file(tmp_path)
     flags = [f"--nats-cert={cert}", f"--nats-key={key}", f"--nats-client-ca={cert}"]
     address = url(start(WEBSOCKET, f"--nats-token-file={tokens}", *flags), "wss")
-    tls = ssl.create_default_context(cafile=cert)
+    tls = tls_context(cert)
     with pytest.raises((OSError, InvalidHandshake, ConnectionClosed)), session(address, TOKEN, ssl=tls):
         pass
     tls.load_cert_chain(cert, key)
