@@ -10,8 +10,8 @@
 //! about 59 MiB in the same call. The last MiB follows when the disk has free space again.
 //!
 //! ZFS does not preallocate, and zeros take no space where files are compressed. So only allocated
-//! blocks count: the reserve is then filled with random bytes, and what other files were granted
-//! but have not written yet is subtracted from the free space.
+//! blocks count: the reserve is then filled with random bytes. It also holds what other files were
+//! granted but have not written yet, and that part is subtracted from the free space.
 
 use std::fmt;
 use std::io;
@@ -120,10 +120,10 @@ impl ReserveFile {
     /// Resizes the file as far as the free space allows, or by what was freed since `free_before`.
     /// Returns the space that the replicas can use.
     fn replenish(&self, dir: &Path, free_before: Option<u64>) -> io::Result<Option<u64>> {
-        let needed = (self.needed)();
+        let unbacked = self.unbacked_bytes.load(Ordering::Relaxed);
+        let needed = (self.needed)().saturating_add(unbacked);
         let path = self.path.lock();
         let Some(free) = self.disk.free_bytes(dir)? else { return Ok(None) };
-        let unbacked = self.unbacked_bytes.load(Ordering::Relaxed);
         let opened = self
             .disk
             .open(&path, OpenMode::Existing)

@@ -70,11 +70,23 @@ fn reserve_and_segments_take_their_space_without_preallocation() {
     assert_eq!((free(&plain), free(&disk)), (12 * MIB, 20 * MIB));
     let segment = create(&disk, "segment");
     segment.allocate(5 * MIB).unwrap();
-    assert_eq!((free(&plain), free(&disk)), (12 * MIB, 15 * MIB));
+    assert_eq!((free(&disk), free(&plain)), (15 * MIB, 7 * MIB));
     segment.write_at(&vec![1; 1 << 20], 0).unwrap();
-    assert_eq!((free(&plain), free(&disk)), (11 * MIB, 15 * MIB));
+    assert_eq!((free(&plain), free(&disk)), (6 * MIB, 15 * MIB));
     segment.deallocate(MIB..5 * MIB);
     assert_eq!(free(&disk), 19 * MIB);
+}
+
+/// Otherwise the unwritten part of a segment would cancel the reserve.
+#[test]
+fn other_program_cannot_take_the_space_of_a_sparse_segment() {
+    let plain = plain();
+    let disk = reserving(SparseDisk(plain.clone()));
+    let segment = create(&disk, "segment");
+    segment.allocate(9 * MIB).unwrap();
+    assert_eq!(free(&disk), 11 * MIB);
+    create(&plain, "other").allocate(free(&plain)).unwrap();
+    assert_eq!(free(&disk), 8 * MIB);
 }
 
 /// A disk on which only writes take space.
