@@ -89,7 +89,7 @@ fn files(folder: &str, suffix: &str) -> Vec<(String, String)> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
-            if path.is_dir() {
+            if path.is_dir() && !path.ends_with("target") {
                 folders.push(path);
             } else if path.to_string_lossy().ends_with(suffix) {
                 let name = path.strip_prefix(root()).unwrap().to_string_lossy().into_owned();
