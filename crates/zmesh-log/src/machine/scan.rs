@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::iter::once;
 
 use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
@@ -113,6 +114,9 @@ pub(crate) fn read(
             }
         }
     }
+    // A first round of compaction that was aborted leaves gaps, of which the state has no note.
+    let starts = once(Some(read.from)).chain(page.batches.iter().map(Batch::end));
+    page.gaps |= starts.zip(&page.batches).any(|(start, batch)| start < Some(batch.base));
     Ok(page)
 }
 

@@ -99,6 +99,22 @@ fn topic_has_the_size_of_its_keys() {
     assert_eq!(world.view("t").next, 30_000);
 }
 
+#[test]
+fn topic_is_readable_after_its_first_round_is_aborted() {
+    let mut world = World::new();
+    create(&mut world, "t", EAGER);
+    let value = "v".repeat(20_000);
+    (0..400).for_each(|at| set(&mut world, "t", if at % 2 == 0 { at } else { 1 }, &value));
+    let before = world.view("t").bytes;
+    let mut cleaner = cleaner(&world, "", 1_000).unwrap();
+    while world.view("t").bytes == before {
+        assert!(step(&mut world, &mut cleaner).unwrap());
+    }
+    world.apply(&Command::Configure { topic: name("t"), options: TopicOptions::default() });
+    let kept = all(&world, "t", 1 << 20).len();
+    assert!((202..400).contains(&kept), "{kept}");
+}
+
 /// Exceeding the per-round key limit takes more rounds but gives the same result.
 #[test]
 fn small_key_limit_gives_the_same_result() {
