@@ -44,19 +44,21 @@ pub async fn discarded_by(
 }
 
 impl Topic {
+    /// Returns a handle for the command, with the rest of the timeout.
+    ///
     /// Fails only if the log is unreachable, so that the command does not wait for it again.
     #[erased]
-    pub(crate) async fn warn_of(&self, command: Discarding) -> Result<(), Error> {
-        if self.may_discard || !self.has(Feature::JobQueues).await? {
-            return Ok(());
+    pub(crate) async fn warn_of(&self, command: Discarding) -> Result<Self, Error> {
+        let began = self.clock().now();
+        if !self.may_discard && self.has(Feature::JobQueues).await? {
+            let counted = self.with_time_left(began).await?.count_discards(command).await;
+            for jobs in
+                counted.or_else(|it| if it.is_retryable() { Err(it) } else { Ok(Vec::new()) })?
+            {
+                tracing::warn!(topic = self.name(), "discarding {jobs}");
+            }
         }
-        let counted = self.count_discards(command).await;
-        for jobs in
-            counted.or_else(|it| if it.is_retryable() { Err(it) } else { Ok(Vec::new()) })?
-        {
-            tracing::warn!(topic = self.name(), "discarding {jobs}");
-        }
-        Ok(())
+        self.with_time_left(began).await
     }
 
     async fn count_discards(&self, command: Discarding) -> Result<Vec<DiscardedJobs>, Error> {

@@ -59,6 +59,17 @@ impl Topic {
         Ok(client.with_timeout(self.log.timeout.saturating_sub(waited)))
     }
 
+    /// Returns a handle that shares the timeout of an operation that started at `began`.
+    #[erased]
+    pub(super) async fn with_time_left(&self, began: Time) -> Result<Self, Error> {
+        let client = self.client().await?.into_owned();
+        let mut rest = self.clone();
+        rest.log.timeout =
+            self.log.timeout.saturating_sub(self.clock().now().saturating_since(began));
+        rest.client = Arc::new(OnceCell::from(client.with_timeout(rest.log.timeout)));
+        Ok(rest)
+    }
+
     /// Returns a handle pinned to the current cluster.
     pub(in crate::client::log) async fn pinned(&self) -> Result<Self, Error> {
         self.pinned_to(None).await

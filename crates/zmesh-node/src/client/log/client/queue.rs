@@ -31,10 +31,10 @@ impl Topic {
         if !options.rejects_when_full && self.exceeds_limit().await? {
             return Err(Refusal::TopicFull.into());
         }
-        self.warn_of(Discarding::ConfigureQueue(options)).await?;
+        let timed = self.warn_of(Discarding::ConfigureQueue(options)).await?;
         let topic = self.valid_name()?;
         let must_exist = self.must_exist;
-        self.command(None, ConfigureQueue { topic, must_exist, options }).await
+        timed.command(None, ConfigureQueue { topic, must_exist, options }).await
     }
 
     /// Whether it is a queue that has more than plain retention would keep.

@@ -470,8 +470,8 @@ impl Topic {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn configure(&self, options: TopicOptions) -> Result<TopicView, Error> {
         let options = options.normalized();
-        self.warn_of(Discarding::Configure(options)).await?;
-        self.command(None, ConfigureTopic { topic: self.valid_name()?, options }).await
+        let timed = self.warn_of(Discarding::Configure(options)).await?;
+        timed.command(None, ConfigureTopic { topic: self.valid_name()?, options }).await
     }
 
     /// Deletes the topic with its records, scheduled records, cursors and consumer groups. Succeeds
@@ -485,8 +485,8 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.warn_of(Discarding::Delete).await?;
-        self.command(None, DeleteTopic { topic: self.valid_name()? }).await?;
+        let timed = self.warn_of(Discarding::Delete).await?;
+        timed.command(None, DeleteTopic { topic: self.valid_name()? }).await?;
         self.known_topic.set(None);
         Ok(())
     }
@@ -502,9 +502,9 @@ impl Topic {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn trim(&self, before: u64) -> Result<u64, Error> {
-        self.warn_of(Discarding::Trim(before)).await?;
+        let timed = self.warn_of(Discarding::Trim(before)).await?;
         let trim = TrimTopic { topic: self.valid_name()?, before };
-        self.command(self.known_topic.of(before), trim).await
+        timed.command(self.known_topic.of(before), trim).await
     }
 
     /// Returns the options and current state of the topic.

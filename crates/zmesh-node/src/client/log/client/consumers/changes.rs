@@ -84,8 +84,9 @@ impl Group {
 
     /// The part of [`move_to`](Self::move_to) that concerns the log.
     pub(crate) async fn move_in_log(&self, start: Start) -> Result<(), GroupError> {
-        self.topic().warn_of(Discarding::MoveGroup(self.name().to_owned(), start)).await?;
-        self.change(MoveGroup { group: self.name().to_owned(), start }).await
+        let timed =
+            self.topic().warn_of(Discarding::MoveGroup(self.name().to_owned(), start)).await?;
+        timed.group(self.name()).change(MoveGroup { group: self.name().to_owned(), start }).await
     }
 
     /// Whether all members support these changes.

@@ -133,8 +133,8 @@ impl Group {
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn delete(&self) -> Result<(), GroupError> {
-        self.topic.warn_of(Discarding::DeleteGroup(self.name.clone())).await?;
-        self.command(DeleteGroup { group: self.name.clone() }).await
+        let timed = self.topic.warn_of(Discarding::DeleteGroup(self.name.clone())).await?;
+        timed.group(self.name()).command(DeleteGroup { group: self.name.clone() }).await
     }
 
     /// Returns the status of the consumer group.
