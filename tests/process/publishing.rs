@@ -31,6 +31,8 @@ fn node(name: &str) -> Builder {
 async fn subscribe(name: &str, relay: &str) {
     let node = node(name).listen(name == "direct").connect(relay).start().unwrap();
     let mut events = node.subscribe("event").await.unwrap();
+    node.serve(&format!("ready.{name}"), async |_, (): ()| Ok::<_, zmesh::HandlerError>(()))
+        .unwrap();
     let mut seen = Vec::new();
     while !seen.iter().any(|it| matches!(it, Seen::Missed(..) | Seen::Message(_, MESSAGES))) {
         seen.push(Seen::of(events.next().await.transpose().unwrap()));
@@ -74,6 +76,10 @@ async fn paused_subscribers_miss_nothing() {
         }
     };
     have_linked(2).await;
+    // A subscription that has not begun reports no gap.
+    for subject in ["ready.direct", "ready.relayed"] {
+        until("a subscription", async || publisher.call::<(), ()>(subject, &()).await.ok()).await;
+    }
     signal(Signal::STOP);
     publish(0..MESSAGES - 100).await;
     have_linked(0).await;

@@ -92,6 +92,20 @@ impl Member {
         Self::start(self.kill(), flags)
     }
 
+    /// Waits until the reserve covers this many bytes of records. It follows a burst by a second.
+    async fn await_reserve(&self, record_bytes: u64) {
+        const UNRESERVED_BYTES: u64 = 4 << 20;
+        until("the reserve", async || {
+            let status = self.served.json(&["status"]);
+            let figure = |name: &str| status["resources"][name].as_u64();
+            let disk = rustix::fs::statvfs(self.served.dir().join("data")).unwrap();
+            let unreserved = figure("disk_spare_bytes")? + UNRESERVED_BYTES;
+            let is_held = disk.f_bavail * disk.f_frsize <= unreserved;
+            (figure("topic_bytes")? >= record_bytes && is_held).then_some(())
+        })
+        .await;
+    }
+
     /// Appends to these topics in turn until the disk is full. Returns the number of rounds.
     async fn fill_disk(&self, topics: &[&str]) -> u64 {
         let log = self.log().with_timeout(REFUSAL_TIMEOUT);
@@ -273,6 +287,7 @@ async fn tenth_of_the_topics_makes_room_on_a_disk_that_another_program_has_fille
     for topic in topics.iter().cycle().take(700) {
         append(&member, topic).await;
     }
+    member.await_reserve(700 * 200_000).await;
     disk.fill();
     member.fill_disk(&topics).await;
 
@@ -298,6 +313,7 @@ async fn one_of_many_topics_makes_room_on_a_disk_that_another_program_has_filled
             topic.append(Record::new(vec![round; bytes])).await.unwrap();
         }
     }
+    member.await_reserve(40 * (200_000 + 29 * 30_000)).await;
     disk.fill();
     member.fill_disk(&["7"]).await;
     topics[7].delete().await.unwrap();

@@ -7,17 +7,22 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use zmesh::jobs::Jobs;
 use zmesh::log::Topic;
+use zmesh_node::log::request;
+use zmesh_node::log::table::ListJobNotes;
 
 use super::*;
 
 const SIMULATION: Simulation<usize> = Simulation { module: "cluster::standby::restores", run };
 
 /// A standby copies any state, but a dump interprets it. Forged, these give a collection a length that
-/// its elements do not have, a topic records of a future revision, and a restore's own cursor.
-static OMITTED: LazyLock<Vec<&str>> =
-    LazyLock::new(|| [UPKEEP, &["shape", "RelayedAppend", "_restoring"]].concat());
+/// its elements do not have, a topic records of a future revision, a dead letter a cancellation, and
+/// a restore's own cursor.
+static OMITTED: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    [UPKEEP, &["shape", "RelayedAppend", "RestoreJobNotes", "_restoring"]].concat()
+});
 
 pub(super) type Parts = BTreeMap<String, String>;
 
@@ -96,6 +101,14 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
     for (name, offset) in topic.cursors("", 100).await? {
         add(&format!("cursor {name}"), &offset);
     }
+    // A consumer group passes a cancelled job when it is restored, or else at its next fetch.
+    let list = ListJobNotes {
+        topic: Bytes::from(topic.name().to_owned()).try_into()?,
+        group: Bytes::new().try_into()?,
+        from: Default::default(),
+    };
+    let cancelled = request::query(&*topic.client().await?, list).await?.notes;
+    offsets.retain(|offset| !cancelled.iter().any(|it| !it.is_scheduled && it.offset == *offset));
     for status in topic.groups().await? {
         let group = topic.group(&status.name);
         let name = format!("group {}", status.name);

@@ -13,7 +13,7 @@ pub const ERROR_BYTES_MAX: usize = 512;
 /// How much of a traceback is kept.
 pub const TRACEBACK_BYTES_MAX: usize = zmesh_base::limit::TRACEBACK_BYTES;
 
-/// The cause of a [`QueueStop`].
+/// Why a queue has stopped.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Wire)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

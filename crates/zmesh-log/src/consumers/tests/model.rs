@@ -157,6 +157,8 @@ impl World {
             Step::NewLeader => self.step_clock(),
             Step::Upgrade => {
                 self.topic.has_queues = self.topic.now.is_some();
+                // As at the next renewal of a consumer, before which a query sees the old level.
+                self.topic.groups.take_notes(&g(), 0, self.topic.has_queues);
                 self.step_clock();
             }
         }
