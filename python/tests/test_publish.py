@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import signal
@@ -161,7 +162,8 @@ def test_loss_is_reported_without_a_later_message(shop: zmesh.Node, office: zmes
 @pytest.mark.parametrize("listen", [False, True])
 def test_subscriber_that_pauses_beyond_the_ghost_timeout_misses_nothing(listen: bool) -> None:
     program = """
-import sys, zmesh
+import signal, sys, zmesh
+signal.alarm(120)  # Ends the test's wait for a line that never comes.
 node = zmesh.Node(connect=sys.argv[1], listen=sys.argv[2] == "True", preset="low-latency")
 for it in node.subscribe("n", on_loss=lambda loss: print("lost", loss.count, flush=True)):
     print(it.payload[0], flush=True)
@@ -183,7 +185,10 @@ for it in node.subscribe("n", on_loss=lambda loss: print("lost", loss.count, flu
                 assert relay.flush(30) == []
                 shop.publish("n", ["end"])
                 assert reader.stdout
-                lines = list(iter(reader.stdout.readline, "end\n"))
+                lines = list(itertools.takewhile(lambda it: it != "end\n", reader.stdout))
+                # The gap concerns unknown publishers, so it is not ordered with the messages of these two.
+                if "lost None\n" not in lines:
+                    lines.append(reader.stdout.readline())
             finally:
                 reader.kill()
     assert [int(it) for it in lines if it[0].isdigit()] == list(range(100))
