@@ -30,7 +30,9 @@ TYPES: dict[str, tuple[str, Callable[[int], list[object]], str, list[str]]] = {
         "ZRANGE k 0 -1 WITHSCORES",
         ["ZUNIONSTORE y 1 k", "ZUNION 1 k", "ZRANDMEMBER k -2000000", "ZPOPMIN k 300000"],
     ),
-    "hash": ("HSET", lambda it: [f"field:{it}", it], "HGETALL k", ["HRANDFIELD k 500000 WITHVALUES"]),
+    # The store's ceiling sinks once a second, so the count varies. With longer fields, the reply can
+    # exceed 30 MB, which is the largest with this memory.
+    "hash": ("HSET", lambda it: [f"f:{it}", it], "HGETALL k", ["HRANDFIELD k 500000 WITHVALUES"]),
     "set": ("SADD", lambda it: [f"member:{it}"], "SMEMBERS k", ["SORT k ALPHA", "SPOP k 900000"]),
     "list": ("RPUSH", lambda it: [it % 2], "LRANGE k 0 -1", ["SORT k", "LREM k 0 1", "LPOP k 500000"]),
 }
