@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use zmesh::dump::{DumpSelection, Import, Reader};
 use zmesh::kv::Error;
 use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Record, Start};
@@ -58,6 +59,33 @@ async fn restore_applies_each_job_once() {
     merge(&target, &dump).await;
     assert_eq!(target.work().await, (vec![1, 3, 4], vec![1, 4]));
     assert_eq!(target.count().await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_part_pauses_the_consumer_groups_that_would_repeat_transactions() {
+    let site = Site::start().await;
+    let group = site.jobs(&["a"; 3]).await;
+    group.topic().group("readers").create(Start::First, GroupOptions::default()).await.unwrap();
+    site.process(&join(&group, "ada").await.next().await.unwrap()).await.unwrap();
+    site.drained().await;
+    let (text, counts) = dump(&site).await;
+    site.work().await;
+    group.topic().delete().await.unwrap();
+
+    for name in ["jobs", "copy"] {
+        let mut import =
+            Import::new(&site.node).select(DumpSelection::default().topic("jobs", name));
+        import.check(|| Reader::new(&text[..])).await.unwrap();
+        import.run(Reader::new(&text[..]).unwrap(), counts, &mut |_, _, _| {}).await.unwrap();
+        let topic = site.log.topic(name);
+        let mut worker = join(&topic.group("workers"), "bob").await;
+        let repeated = tokio::time::timeout(Duration::from_secs(60), worker.next()).await;
+        assert!(repeated.is_err(), "the keys already have the effects of this job");
+        assert_eq!(import.plan().topics[0].paused_groups, ["workers"]);
+        assert_eq!(join(&topic.group("readers"), "eve").await.next().await.unwrap().offset, 0);
+        topic.group("workers").resume().await.unwrap();
+        assert_eq!(worker.next().await.unwrap().offset, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a reader sees each key either as it was, or whole as it is in the dump.
 
+use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::time::Duration;
 
@@ -90,6 +91,8 @@ pub struct Import {
     has_restored_policy: Option<bool>,
     revived: Vec<RevivedCredentials>,
     kept_groups: Vec<(String, String)>,
+    /// The selected consumer groups that use transactions. Only the first of their lines may show that.
+    paused_groups: BTreeSet<(String, String)>,
     /// Empty unless the dump was checked.
     ahead: DumpPreview,
     /// The subject indexes whose options wait for the consumer groups.
@@ -117,6 +120,7 @@ impl Import {
             has_restored_policy: None,
             revived: Vec::new(),
             kept_groups: Vec::new(),
+            paused_groups: BTreeSet::new(),
             ahead: DumpPreview::default(),
             indexes: Vec::new(),
         }
@@ -141,6 +145,9 @@ impl Import {
 
     /// Imports only some topics and keys, and changes nothing else in the cluster. Unless another
     /// method says otherwise, they are [merged](Self::merge).
+    ///
+    /// The other keys keep the effects of the jobs that were processed since the dump. So a consumer
+    /// group that acknowledges in transactions is restored paused, or it would apply those again.
     pub fn select(self, selection: DumpSelection) -> Self {
         let mode = if self.mode == ImportMode::Empty { ImportMode::Merge } else { self.mode };
         Self { mode, selection: Some(selection), ..self }
@@ -437,9 +444,14 @@ impl Import {
         Ok(())
     }
 
-    async fn restore_part(&mut self, part: OutboxPart) -> Result<(), ImportError> {
-        if let OutboxPart::Group(group) = &part {
+    async fn restore_part(&mut self, mut part: OutboxPart) -> Result<(), ImportError> {
+        if let OutboxPart::Group(group) = &mut part {
             self.release_at_end(&group.topic);
+            let name = (group.topic.clone(), group.position.name.clone());
+            if self.selection.is_some() && !group.processed.is_empty() {
+                self.paused_groups.insert(name.clone());
+            }
+            group.is_paused |= self.paused_groups.contains(&name);
         } else if matches!(
             part,
             OutboxPart::Feed(_) | OutboxPart::Pending(..) | OutboxPart::Periodic(_)

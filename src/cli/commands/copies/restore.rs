@@ -170,6 +170,7 @@ fn announce(
             "{records} records of {name} are older than its age limit, which removes them again"
         );
     }
+    plan.topics.iter().for_each(warn_of_pauses);
     let source = backup.filter(|_| args.backup.is_none()).map(|name| {
         format!(
             "from {name}, the newest; if that was taken after the loss, choose one with --backup"
@@ -191,6 +192,17 @@ fn announce(
         review::confirm(&format!("replaces {} keys", plan.existing_keys))?;
     }
     Ok(())
+}
+
+fn warn_of_pauses(PlannedTopic { name, paused_groups, .. }: &PlannedTopic) {
+    for group in paused_groups {
+        tracing::warn!(
+            "the consumer group {group} of {name} is restored paused, unless it is in use, because it \
+             would repeat the jobs and transactions since the dump. If that is harmful, first skip \
+             them with `zmesh log groups move {name} {group} --to OFFSET`. To continue, run `zmesh \
+             log groups resume {name} {group}`"
+        );
+    }
 }
 
 /// Prints what was restored, and fails if something was not.
@@ -354,7 +366,7 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::ScheduleDiffers { topic } = error {
         return failure.next(format!(
-            "restore into an empty cluster; or stop the producers, note the scheduled records with \
+            "{RENAMED}; or stop the producers, note the scheduled records with \
              `zmesh log scheduled list {topic} --records`, process the others, delete the topic, run \
              the command with --resume, and schedule them again"
         ));

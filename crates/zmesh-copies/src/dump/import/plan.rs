@@ -30,6 +30,8 @@ pub struct PlannedTopic {
     pub existing_records: u64,
     /// How many of the others are older than its age limit, which removes them again.
     pub expired_records: u64,
+    /// Its consumer groups that a [selection](super::Import::select) restores paused.
+    pub paused_groups: Vec<String>,
 }
 
 /// What a restore does about the data that the cluster has.

@@ -181,6 +181,16 @@ impl Preflight<'_> {
                 planned.next().into_iter().for_each(|it| it.records += u64::from(parcel.count));
                 return Ok(());
             }
+            (Piece::Outbox(OutboxPart::Group(group)), _)
+                if self.is_selection && !group.processed.is_empty() =>
+            {
+                if let Some(planned) = topics.planned.iter_mut().find(|it| it.name == group.topic)
+                    && !planned.paused_groups.contains(&group.position.name)
+                {
+                    planned.paused_groups.push(group.position.name);
+                }
+                return Ok(());
+            }
             (Piece::Scheduled(item), Some(topic)) => topic.has_scheduled(item.base).await?,
             (Piece::Indexed(stored), topic) => {
                 is_expired = stored.timestamp < topics.expiry;
