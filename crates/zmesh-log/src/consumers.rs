@@ -42,6 +42,7 @@ mod snapshot;
 mod summary;
 mod takeover;
 mod timing;
+mod turns;
 mod unfinished;
 mod wheel;
 

@@ -25,6 +25,8 @@ pub(super) struct QueueNotes {
     pub(super) bytes: usize,
     /// The ids of consumers, with what they have reported.
     pub(super) stops: BTreeSet<(u64, StopReason)>,
+    /// While redeliveries take [turns](super::turns): the offset from which the next one is chosen.
+    pub(super) turn: Option<u64>,
 }
 
 impl QueueNotes {

@@ -71,6 +71,9 @@ impl GroupState {
         for (released, _) in deliveries.iter().zip(&outcomes).filter(|it| *it.1 == Outcome::Done) {
             if let Some(tried) = self.available.remove(&released.offset) {
                 self.put_back(released.offset, tried, after);
+                if after.is_zero() {
+                    self.start_turns();
+                }
             }
         }
         outcomes

@@ -209,7 +209,7 @@ impl GroupState {
         Ok(())
     }
 
-    /// Assigns records to a consumer: redeliveries first, then new records.
+    /// Assigns records to a consumer, in the order of their [turns](super::turns).
     pub(super) fn fetch(
         &mut self,
         member: u64,
@@ -224,23 +224,24 @@ impl GroupState {
         rows.into_iter().for_each(|rows| self.read_keys(rows, bounds.next));
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
         let mut delivered = Vec::new();
-        let mut from = 0;
+        let mut search = self.start_search();
         for _ in 0..FETCH_VISITS {
             if delivered.len() == limit.min(BATCH_MAX) {
                 break;
             }
-            let again = self.next_available(member, from);
-            from = again.unwrap_or(u64::MAX);
-            self.revocations
-                .contested
-                .extend(again.filter(|_| counts_revocations && self.order.is_some()));
-            let Some(offset) = again.or_else(|| self.take_new(bounds, rows)) else { break };
+            let Some((offset, is_again)) = self.take_next(member, &mut search, bounds, rows) else {
+                break;
+            };
+            if is_again && counts_revocations && self.order.is_some() {
+                self.revocations.contested.insert(offset);
+            }
             if cancellations.contains(offset) {
                 self.drop_cancelled(offset);
             } else {
                 delivered.push(self.deliver(member, offset));
             }
         }
+        self.end_turns();
         self.stop_idle_wheels();
         Ok(delivered)
     }
@@ -383,18 +384,6 @@ impl GroupState {
         self.order.is_none() && self.selection.is_none() || self.pending() < PENDING_MAX.into()
     }
 
-    /// The first record from offset `from` on that may be redelivered to this consumer.
-    fn next_available(&self, member: u64, from: u64) -> Option<u64> {
-        self.available.first()?;
-        let mut available = self.available.range(from..);
-        let (offset, tried) = available.next()?;
-        let is_held = |record: &InFlightRecord| record.member == member && record.tried.is_suspect;
-        if tried.is_suspect && self.in_flight.values().any(is_held) {
-            return available.find(|(_, tried)| !tried.is_suspect).map(|(offset, _)| *offset);
-        }
-        Some(*offset)
-    }
-
     pub(super) fn has_new(&self, bounds: Bounds) -> bool {
         self.has_unread(bounds) && self.has_room()
     }
@@ -413,7 +402,7 @@ impl GroupState {
     }
 
     /// Takes the next record that was never delivered, if one may be.
-    fn take_new(&mut self, bounds: Bounds, rows: Option<&IndexRows>) -> Option<u64> {
+    pub(super) fn take_new(&mut self, bounds: Bounds, rows: Option<&IndexRows>) -> Option<u64> {
         if !self.has_new(bounds) {
             return None;
         }

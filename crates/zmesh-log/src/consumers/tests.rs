@@ -1,5 +1,6 @@
 //! Tests of the consumer group guarantees, one per test.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,11 @@ impl Topic {
     }
 
     fn apply(&mut self, command: GroupCommand) -> GroupResponse {
+        let response = self.apply_row(&command::row_of(command));
+        response.map(|response| GroupResponse::decode(&response).unwrap()).into()
+    }
+
+    fn apply_row(&mut self, command: &table::ConsumerCommand) -> Result<bytes::Bytes, Refusal> {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
         let context = GroupContext {
@@ -49,12 +55,10 @@ impl Topic {
             has_queues: self.has_queues,
             rows: None,
         };
-        let command = command::row_of(command);
         if self.has_queues {
             self.groups.take_notes(&g(), 0, true);
         }
-        let response = self.groups.apply_in(context, &command, &mut self.changes);
-        response.map(|response| GroupResponse::decode(&response).unwrap()).into()
+        self.groups.apply_in(context, command, &mut self.changes)
     }
 
     fn join(&mut self, name: &str) -> u64 {
@@ -141,6 +145,45 @@ fn departed_consumers_records_are_redelivered_first_and_in_order() {
     assert_eq!(topic.apply(fetch), GroupResponse::Refused(Refusal::NotMember));
 }
 
+/// Retries that are due sooner than they can be processed must starve neither new records nor each other.
+#[test]
+fn retries_take_turns_with_new_records() {
+    for after in [Duration::ZERO, Duration::from_secs(1)] {
+        let mut topic = Topic::new(30, options());
+        let member = topic.join("a");
+        // Each job takes 100 ms, and the first 30 are always postponed.
+        let work = |topic: &mut Topic, jobs: usize| {
+            let mut offsets = Vec::new();
+            for _ in 0..jobs {
+                let record = topic.fetch(member, 1)[0];
+                let Delivered { offset, delivery, .. } = record;
+                offsets.push(offset);
+                topic.now = topic.now.map(|now| now + 100);
+                topic.groups.run_timers(topic.now.unwrap(), 0);
+                if offset < 30 {
+                    let deliveries = vec![Settlement { offset, delivery }];
+                    let postpone = table::PostponeRecords { group: g(), member, after, deliveries };
+                    topic.apply_row(&table::ConsumerCommand::PostponeRecords(postpone)).unwrap();
+                } else {
+                    topic.settle(member, Verdict::Ack, record);
+                }
+                assert_eq!(Groups::decode(&topic.groups.encode()).unwrap(), topic.groups);
+            }
+            offsets
+        };
+        work(&mut topic, 60);
+        let mut round = work(&mut topic, 30);
+        round.sort_unstable();
+        assert_eq!(round, Vec::from_iter(0..30));
+
+        topic.bounds.next += 1_000;
+        let (retried, new): (Vec<_>, Vec<_>) =
+            work(&mut topic, 160).iter().partition(|it| **it < 30);
+        assert_eq!(new, Vec::<u64>::from_iter(30..180));
+        assert_eq!(BTreeSet::<u64>::from_iter(retried).len(), 10);
+    }
+}
+
 /// A worker that restarts quickly must not count as two consumers.
 #[test]
 fn rejoin_replaces_previous_incarnation() {
@@ -222,9 +265,9 @@ fn poison_record_takes_no_prefetched_record_with_it() {
         let b = topic.join("b");
         topic.bounds.next += 2;
         let held = topic.fetch(a, 99);
-        assert_eq!(tries(&held), [(1, 3), (12, 1), (13, 1)], "other records flow as usual");
+        assert_eq!(tries(&held), [(12, 1), (13, 1), (1, 3)], "other records flow as usual");
         assert_eq!(tries(&topic.fetch(b, 99)), [(2, 3)]);
-        topic.settle(a, Verdict::Ack, held[0]);
+        topic.settle(a, Verdict::Ack, held[2]);
         assert_eq!(tries(&topic.fetch(a, 99)), [(3, 3)]);
     }
 }

@@ -124,6 +124,7 @@ impl GroupState {
             GroupTimer::Delay(offset) => {
                 let Some(tried) = self.take_delayed(offset) else { return };
                 self.available.insert(offset, tried);
+                self.start_turns();
             }
             GroupTimer::Session(member) => {
                 self.counts.lost += 1;

@@ -212,6 +212,7 @@ impl World {
         let Some(member) = self.member(which) else { return };
         let ready = GroupQuery::Ready { group: g(), member };
         let was_ready = self.topic.groups.query(self.topic.bounds, &ready);
+        let takes_turns = self.group().notes.as_ref().is_some_and(|it| it.turn.is_some());
         let response = self.apply(GroupCommand::Fetch { group: g(), member, max });
         let GroupResponse::Fetched(records) = response else { panic!("{response:?}") };
         let is_ready = was_ready == GroupResponse::Ready(true);
@@ -220,7 +221,7 @@ impl World {
         self.members.insert(member, self.now);
         let state = |record: &Delivered| self.records[usize::try_from(record.offset).unwrap()];
         let is_new = |record: &Delivered| state(record) == GroupState::Fresh;
-        assert!(records.is_sorted_by_key(|record| (is_new(record), record.offset)));
+        assert!(takes_turns || records.is_sorted_by_key(|record| (is_new(record), record.offset)));
         for record in records {
             let state = &mut self.records[usize::try_from(record.offset).unwrap()];
             let tries = match *state {
