@@ -409,7 +409,7 @@ fn restore_of_a_part_changes_nothing_else() {
     assert_eq!(
         plan,
         "dry run:\nkeys: 0 new, 1 replaced\ntopic orders: is new, and gets 2 of 2 records\n\
-         jobs that were finished or cancelled after the dump run again\n"
+         consumers repeat the jobs and transactions since the dump, and cancelled jobs return\n"
     );
     assert_eq!(run("restore all.dump --topic orders").exit, 0);
     assert_eq!(run("restore all.dump --prefix app/ --as old/").exit, 0);

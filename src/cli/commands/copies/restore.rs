@@ -197,10 +197,10 @@ fn announce(
 fn warn_of_pauses(PlannedTopic { name, paused_groups, .. }: &PlannedTopic) {
     for group in paused_groups {
         tracing::warn!(
-            "the consumer group {group} of {name} is restored paused, unless it is in use, because it \
-             would repeat the jobs and transactions since the dump. If that is harmful, first skip \
-             them with `zmesh log groups move {name} {group} --to OFFSET`. To continue, run `zmesh \
-             log groups resume {name} {group}`"
+            "the consumer group {group} of {name} is restored paused, because it would repeat the \
+             jobs and transactions since the dump. If that is harmful, first skip them with `zmesh \
+             log groups move {name} {group} --to OFFSET --yes`. To continue, run `zmesh log groups \
+             resume {name} {group}`"
         );
     }
 }

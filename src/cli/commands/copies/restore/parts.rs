@@ -9,7 +9,8 @@ use crate::cli::output::failure::{Exit, Failure};
 const BUCKETS: [&str; 2] = ["KV_", "OBJ_"];
 /// More topics would push the rest of a plan off the screen.
 const LISTED_TOPICS: usize = 20;
-const REPEATS: &str = "jobs that were finished or cancelled after the dump run again";
+const REPEATS: &str =
+    "consumers repeat the jobs and transactions since the dump, and cancelled jobs return";
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Parts")]
@@ -99,7 +100,8 @@ pub(super) fn describe(plan: &ImportPlan, is_resumed: bool) -> Vec<String> {
     };
     let rest = topics.len().saturating_sub(LISTED_TOPICS);
     let rest = (rest > 0).then(|| format!("and {rest} more topics"));
-    let repeats = topics.iter().any(|it| !it.exists && it.records > 0).then(|| REPEATS.to_owned());
+    let repeats =
+        topics.iter().any(|it| it.records > it.existing_records).then(|| REPEATS.to_owned());
     let topics = topics.iter().take(LISTED_TOPICS).map(topic);
     keys.into_iter().chain(topics).chain(rest).chain(repeats).collect()
 }
