@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::offset_map::OffsetMap;
+use super::turns::Round;
 use crate::log::jobs::{FailedAttempt, StopReason};
 
 /// The memory for the failed attempts of one consumer group: some thousand tracebacks.
@@ -25,8 +26,8 @@ pub(super) struct QueueNotes {
     pub(super) bytes: usize,
     /// The ids of consumers, with what they have reported.
     pub(super) stops: BTreeSet<(u64, StopReason)>,
-    /// While redeliveries take [turns](super::turns): the offset from which the next one is chosen.
-    pub(super) turn: Option<u64>,
+    /// Present while redeliveries take [turns](super::turns).
+    pub(super) round: Option<Round>,
 }
 
 impl QueueNotes {

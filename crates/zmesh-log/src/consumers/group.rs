@@ -306,16 +306,12 @@ impl GroupState {
 
     /// The status reported to clients.
     pub(super) fn status(&self, name: &str, bounds: Bounds) -> GroupStatus {
-        let queued = self.order.as_ref().map_or(0, KeyOrder::undelivered);
-        let unread = queued + bounds.next.saturating_sub(self.next);
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
             floor: self.low_water_mark(bounds.next),
             next: self.unread(bounds.next),
-            lag: self
-                .pending()
-                .saturating_add(self.selection.as_ref().map_or(unread, |it| it.waiting)),
+            lag: self.pending().saturating_add(self.new_records(bounds)),
             in_flight: self.in_flight.len() as u64,
             available: self.available.len() as u64,
             delayed: self.delayed.len() as u64,
@@ -323,6 +319,13 @@ impl GroupState {
             members: self.members.len() as u64,
             counts: self.counts,
         }
+    }
+
+    /// The number of records that were never delivered.
+    pub(super) fn new_records(&self, bounds: Bounds) -> u64 {
+        let queued = self.order.as_ref().map_or(0, KeyOrder::undelivered);
+        let unread = queued + bounds.next.saturating_sub(self.next);
+        self.selection.as_ref().map_or(unread, |it| it.waiting)
     }
 
     pub(super) fn policy_status(&self) -> PolicyStatus {

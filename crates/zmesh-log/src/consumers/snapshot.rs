@@ -4,7 +4,7 @@
 //! queued     6 u8 | ancestor list | cancellations | queue notes list, by name | the rest   if any has items
 //! cancellations  sweep, optional | list of key u64 and cancellation | list of id u64 and offset u64
 //! queue notes    name text | start u64 | list of offset u64 and attempt | list of member u64 and reason
-//!                | turn u64, optional
+//!                | round, optional: new records u64 | from u64
 //! selected   5 u8 | selection list, by name | noted, marked or groups              with a subject index
 //! noted      4 u8 | notes list | marked or groups                                  if the list has items
 //! notes      name text | ahead u64 | list of each delivery's start u64 | list of offset u64 and failure
@@ -104,7 +104,7 @@ pub(super) fn with_queues(all: &Groups, rest: Bytes) -> Bytes {
         notes.start.write(out);
         put_map(out, notes.attempts.iter().map(|(offset, it)| (offset, &**it)));
         put_map(out, notes.stops.iter().map(|(member, reason)| (member, reason)));
-        notes.turn.write(out);
+        notes.round.write(out);
     });
     out.extend_from_slice(&rest);
     out.freeze()
@@ -150,7 +150,7 @@ fn read_queue_notes(input: &mut Bytes) -> Result<QueueNotes, Malformed> {
         return Err(Malformed);
     }
     let stops = stops.into_iter().collect();
-    let mut notes = QueueNotes { start, attempts, bytes: 0, stops, turn: Wire::read(input)? };
+    let mut notes = QueueNotes { start, attempts, bytes: 0, stops, round: Wire::read(input)? };
     notes.recount();
     Ok(notes)
 }

@@ -184,6 +184,25 @@ fn retries_take_turns_with_new_records() {
     }
 }
 
+/// A queue that is never empty must not leave its retries behind.
+#[test]
+fn retries_keep_up_with_a_steady_backlog() {
+    for (failing, failures) in [(4, 1), (1, 3)] {
+        let mut topic = Topic::new(10, GroupOptions { tries_max: 9, ..options() });
+        let member = topic.join("a");
+        for _ in 0..2_000 {
+            let record = topic.fetch(member, 1)[0];
+            topic.bounds.next += u64::from(record.tries == 1);
+            topic.now = topic.now.map(|now| now + 100);
+            topic.groups.run_timers(topic.now.unwrap(), 0);
+            let fails = record.offset.is_multiple_of(failing) && record.tries <= failures;
+            let again = Verdict::Again { after: Duration::from_secs(1) };
+            topic.settle(member, if fails { again } else { Verdict::Ack }, record);
+            assert!(topic.status().available < 50, "one in {failing} fails {failures} times");
+        }
+    }
+}
+
 /// A worker that restarts quickly must not count as two consumers.
 #[test]
 fn rejoin_replaces_previous_incarnation() {
@@ -265,9 +284,9 @@ fn poison_record_takes_no_prefetched_record_with_it() {
         let b = topic.join("b");
         topic.bounds.next += 2;
         let held = topic.fetch(a, 99);
-        assert_eq!(tries(&held), [(12, 1), (13, 1), (1, 3)], "other records flow as usual");
+        assert_eq!(tries(&held), [(1, 3), (12, 1), (13, 1)], "other records flow as usual");
         assert_eq!(tries(&topic.fetch(b, 99)), [(2, 3)]);
-        topic.settle(a, Verdict::Ack, held[2]);
+        topic.settle(a, Verdict::Ack, held[0]);
         assert_eq!(tries(&topic.fetch(a, 99)), [(3, 3)]);
     }
 }

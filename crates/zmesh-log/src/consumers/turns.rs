@@ -3,17 +3,33 @@
 //! Redeliveries normally come first and by offset, so that a restarted consumer resumes in order.
 //! But records that fail or are postponed again and again can be due sooner than they are processed,
 //! and the lowest of them would starve all others. So from the end of a delay until nothing waits for
-//! a redelivery, those records take turns with each other and with new ones.
+//! a redelivery, records are delivered in rounds: first as many new ones as waited at its start, and
+//! then each redelivery once. That is nearly the order in which they became ready.
 //!
 //! Pure and deterministic.
 
+use std::iter::from_fn;
+
 use super::group::{GroupState, InFlightRecord};
 use super::options::Bounds;
+use crate::codec::Wire;
 use crate::subjects::IndexRows;
 
-/// While new records wait too, one delivery in this many is a redelivery. A failing job often takes
-/// its whole time limit, so an equal share of the deliveries would be nearly all of the time.
-const DELIVERIES_PER_TURN: u64 = 16;
+/// One delivery in this many is out of turn, because either part of a round can have millions of
+/// records. A failing job often takes its whole time limit, so a larger share would be most of the time.
+const OUT_OF_TURN: u64 = 16;
+
+/// What is left of a round.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub(super) struct Round {
+    new_records: u64,
+    /// The lowest offset that has not been redelivered in this round.
+    from: u64,
+}
+
+impl Round {
+    const ENDED: Self = Self { new_records: 0, from: u64::MAX };
+}
 
 /// The offsets from which one fetch has yet to look for redeliveries, the next one last.
 pub(super) struct RedeliverySearch(Vec<u64>);
@@ -21,14 +37,14 @@ pub(super) struct RedeliverySearch(Vec<u64>);
 impl GroupState {
     pub(super) fn start_turns(&mut self) {
         if self.parks_records() {
-            self.notes.iter_mut().for_each(|notes| _ = notes.turn.get_or_insert(0));
+            self.notes.iter_mut().for_each(|notes| _ = notes.round.get_or_insert(Round::ENDED));
         }
     }
 
     /// Returns to the normal order if nothing waits for a redelivery.
     pub(super) fn end_turns(&mut self) {
         if self.available.is_empty() {
-            self.notes.iter_mut().for_each(|notes| notes.turn = None);
+            self.notes.iter_mut().for_each(|notes| notes.round = None);
         }
     }
 
@@ -36,7 +52,7 @@ impl GroupState {
         if self.available.is_empty() {
             return RedeliverySearch(Vec::new());
         }
-        RedeliverySearch([0].into_iter().chain(self.turn()).collect())
+        RedeliverySearch([0].into_iter().chain(self.round().map(|it| it.from)).collect())
     }
 
     /// Chooses the next record for a consumer, and returns whether it was delivered before.
@@ -47,19 +63,34 @@ impl GroupState {
         bounds: Bounds,
         rows: Option<&IndexRows>,
     ) -> Option<(u64, bool)> {
-        if self.turn().is_some()
-            && !self.deliveries.is_multiple_of(DELIVERIES_PER_TURN)
-            && let Some(offset) = self.take_new(bounds, rows)
-        {
-            return Some((offset, false));
+        let prefers_new = self.current_round(bounds).is_some_and(|round| {
+            (round.new_records > 0) != self.deliveries.is_multiple_of(OUT_OF_TURN)
+        });
+        let new = if prefers_new { self.take_new(bounds, rows) } else { None };
+        let again = if new.is_none() { self.search(member, search) } else { None };
+        let offset = new.or(again).or_else(|| self.take_new(bounds, rows))?;
+        if let Some(round) = self.notes.as_mut().and_then(|notes| notes.round.as_mut()) {
+            match again {
+                Some(_) => round.from = offset + 1,
+                None => round.new_records = round.new_records.saturating_sub(1),
+            }
         }
-        while let Some(from) = search.0.pop() {
-            let Some(offset) = self.next_available(member, from) else { continue };
-            search.0.push(offset);
-            self.notes.iter_mut().for_each(|notes| notes.turn = notes.turn.map(|_| offset + 1));
-            return Some((offset, true));
+        Some((offset, again.is_some()))
+    }
+
+    /// Starts the next round once every redelivery has had its turn.
+    fn current_round(&mut self, bounds: Bounds) -> Option<Round> {
+        if self.available.range(self.round()?.from..).next().is_none() {
+            let round = Round { new_records: self.new_records(bounds), from: 0 };
+            self.notes.as_mut()?.round = Some(round);
         }
-        self.take_new(bounds, rows).map(|offset| (offset, false))
+        self.round()
+    }
+
+    fn search(&self, member: u64, RedeliverySearch(starts): &mut RedeliverySearch) -> Option<u64> {
+        let offset = from_fn(|| starts.pop()).find_map(|from| self.next_available(member, from))?;
+        starts.push(offset);
+        Some(offset)
     }
 
     /// The first record from offset `from` on that may be redelivered to this consumer.
@@ -74,7 +105,7 @@ impl GroupState {
         Some(*offset)
     }
 
-    fn turn(&self) -> Option<u64> {
-        self.notes.as_ref()?.turn
+    fn round(&self) -> Option<Round> {
+        self.notes.as_ref()?.round
     }
 }

@@ -212,7 +212,7 @@ impl World {
         let Some(member) = self.member(which) else { return };
         let ready = GroupQuery::Ready { group: g(), member };
         let was_ready = self.topic.groups.query(self.topic.bounds, &ready);
-        let takes_turns = self.group().notes.as_ref().is_some_and(|it| it.turn.is_some());
+        let takes_turns = self.group().notes.as_ref().is_some_and(|it| it.round.is_some());
         let response = self.apply(GroupCommand::Fetch { group: g(), member, max });
         let GroupResponse::Fetched(records) = response else { panic!("{response:?}") };
         let is_ready = was_ready == GroupResponse::Ready(true);
