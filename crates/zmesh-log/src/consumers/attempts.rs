@@ -1,5 +1,5 @@
-//! What a consumer group notes from feature level 7: why the attempts of its jobs have failed, and
-//! which of its consumers have stopped.
+//! What a consumer group notes from feature level 7: why the attempts of its jobs have failed,
+//! which of its consumers have stopped, and whose turn it is.
 //!
 //! When a dependency is down, a million jobs may fail with a traceback each. So the attempts have a
 //! budget, beyond which those of the oldest jobs are forgotten. A dead letter keeps its error anyway.
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::offset_map::OffsetMap;
-use super::turns::Round;
+use crate::codec::Wire;
 use crate::log::jobs::{FailedAttempt, StopReason};
 
 /// The memory for the failed attempts of one consumer group: some thousand tracebacks.
@@ -28,6 +28,15 @@ pub(super) struct QueueNotes {
     pub(super) stops: BTreeSet<(u64, StopReason)>,
     /// Present while redeliveries take [turns](super::turns).
     pub(super) round: Option<Round>,
+}
+
+/// What is left of a round of [turns](super::turns).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
+pub(super) struct Round {
+    pub(super) new_records: u64,
+    /// The offsets that are yet to be redelivered, without `end`.
+    pub(super) from: u64,
+    pub(super) end: u64,
 }
 
 impl QueueNotes {

@@ -4,7 +4,7 @@
 //! queued     6 u8 | ancestor list | cancellations | queue notes list, by name | the rest   if any has items
 //! cancellations  sweep, optional | list of key u64 and cancellation | list of id u64 and offset u64
 //! queue notes    name text | start u64 | list of offset u64 and attempt | list of member u64 and reason
-//!                | round, optional: new records u64 | from u64
+//!                | round, optional: new records, from, end u64
 //! selected   5 u8 | selection list, by name | noted, marked or groups              with a subject index
 //! noted      4 u8 | notes list | marked or groups                                  if the list has items
 //! notes      name text | ahead u64 | list of each delivery's start u64 | list of offset u64 and failure

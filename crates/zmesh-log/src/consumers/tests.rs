@@ -177,11 +177,31 @@ fn retries_take_turns_with_new_records() {
         assert_eq!(round, Vec::from_iter(0..30));
 
         topic.bounds.next += 1_000;
+        // The rest of the current round.
+        work(&mut topic, 32);
         let (retried, new): (Vec<_>, Vec<_>) =
             work(&mut topic, 160).iter().partition(|it| **it < 30);
-        assert_eq!(new, Vec::<u64>::from_iter(30..180));
-        assert_eq!(BTreeSet::<u64>::from_iter(retried).len(), 10);
+        assert_eq!((new.len(), BTreeSet::<u64>::from_iter(retried).len()), (150, 10));
     }
+}
+
+#[test]
+fn new_records_do_not_wait_for_the_retries_of_later_attempts() {
+    let mut topic = Topic::new(40, GroupOptions { tries_max: 9, ..options() });
+    let member = topic.join("a");
+    // Each of these 40 hangs for 10 s. Twenty healthy ones are appended when half have started.
+    for attempt in 0..80 {
+        let record = topic.fetch(member, 1)[0];
+        topic.bounds.next += if attempt == 20 { 20 } else { 0 };
+        if record.offset >= 40 {
+            topic.settle(member, Verdict::Ack, record);
+            continue;
+        }
+        topic.now = topic.now.map(|now| now + 10_000);
+        topic.groups.run_timers(topic.now.unwrap(), 0);
+        topic.settle(member, Verdict::Again { after: Duration::from_secs(1) }, record);
+    }
+    assert_eq!(topic.status().counts.acked, 20, "40 first attempts and 20 retries precede them");
 }
 
 /// A queue that is never empty must not leave its retries behind.

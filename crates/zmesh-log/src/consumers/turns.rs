@@ -3,33 +3,21 @@
 //! Redeliveries normally come first and by offset, so that a restarted consumer resumes in order.
 //! But records that fail or are postponed again and again can be due sooner than they are processed,
 //! and the lowest of them would starve all others. So from the end of a delay until nothing waits for
-//! a redelivery, records are delivered in rounds: first as many new ones as waited at its start, and
-//! then each redelivery once. That is nearly the order in which they became ready.
+//! a redelivery, records are delivered in rounds: first the new ones that waited at its start, and then
+//! the redeliveries that did. That is nearly the order in which they became ready.
 //!
 //! Pure and deterministic.
 
 use std::iter::from_fn;
 
+use super::attempts::Round;
 use super::group::{GroupState, InFlightRecord};
 use super::options::Bounds;
-use crate::codec::Wire;
 use crate::subjects::IndexRows;
 
 /// One delivery in this many is out of turn, because either part of a round can have millions of
 /// records. A failing job often takes its whole time limit, so a larger share would be most of the time.
 const OUT_OF_TURN: u64 = 16;
-
-/// What is left of a round.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
-pub(super) struct Round {
-    new_records: u64,
-    /// The lowest offset that has not been redelivered in this round.
-    from: u64,
-}
-
-impl Round {
-    const ENDED: Self = Self { new_records: 0, from: u64::MAX };
-}
 
 /// The offsets from which one fetch has yet to look for redeliveries, the next one last.
 pub(super) struct RedeliverySearch(Vec<u64>);
@@ -37,7 +25,7 @@ pub(super) struct RedeliverySearch(Vec<u64>);
 impl GroupState {
     pub(super) fn start_turns(&mut self) {
         if self.parks_records() {
-            self.notes.iter_mut().for_each(|notes| _ = notes.round.get_or_insert(Round::ENDED));
+            self.notes.iter_mut().for_each(|notes| _ = notes.round.get_or_insert_default());
         }
     }
 
@@ -63,7 +51,7 @@ impl GroupState {
         bounds: Bounds,
         rows: Option<&IndexRows>,
     ) -> Option<(u64, bool)> {
-        let prefers_new = self.current_round(bounds).is_some_and(|round| {
+        let prefers_new = self.current_round(search, bounds).is_some_and(|round| {
             (round.new_records > 0) != self.deliveries.is_multiple_of(OUT_OF_TURN)
         });
         let new = if prefers_new { self.take_new(bounds, rows) } else { None };
@@ -79,10 +67,13 @@ impl GroupState {
     }
 
     /// Starts the next round once every redelivery has had its turn.
-    fn current_round(&mut self, bounds: Bounds) -> Option<Round> {
-        if self.available.range(self.round()?.from..).next().is_none() {
-            let round = Round { new_records: self.new_records(bounds), from: 0 };
+    fn current_round(&mut self, search: &mut RedeliverySearch, bounds: Bounds) -> Option<Round> {
+        let Round { from, end, .. } = self.round()?;
+        if self.available.range(from..).next().is_none_or(|(offset, _)| *offset >= end) {
+            let end = self.available.keys().next_back().map_or(0, |last| last + 1);
+            let round = Round { new_records: self.new_records(bounds), from: 0, end };
             self.notes.as_mut()?.round = Some(round);
+            *search = self.start_search();
         }
         self.round()
     }
