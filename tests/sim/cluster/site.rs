@@ -1,6 +1,7 @@
 //! A cluster of three members on a network of its own, in virtual time.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,8 +9,8 @@ use zmesh::host::Host;
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::wal::MemoryDisk;
-use zmesh::{Address, Node, NodeId, Wall};
+use zmesh::wal::{Disk, MemoryDisk};
+use zmesh::{Address, Node, NodeId, Wall, log};
 
 pub(super) const MEMBERS: usize = 3;
 
@@ -95,6 +96,16 @@ impl Site {
     pub(super) fn client(&self, rng: &mut fastrand::Rng) -> Node {
         let node = self.node(format!("c{}", rng.u32(..)), rng);
         (0..MEMBERS).fold(node, |node, member| node.connect(address(member))).start().unwrap()
+    }
+
+    /// Whether a file of any member's log contains `text`.
+    pub(super) fn stores(&self, text: &[u8]) -> bool {
+        self.disks.iter().any(|disk| {
+            let folders = (0..self.groups).map(|it| Path::new("/data").join(log::service(it)));
+            let paths = folders.flat_map(|folder| disk.list(&folder).unwrap());
+            let mut files = paths.filter_map(|path| disk.contents(&path));
+            files.any(|bytes| bytes.windows(text.len()).any(|it| it == text))
+        })
     }
 
     /// The links end first, so the member hands nothing over.

@@ -21,6 +21,7 @@ use zmesh::access::{Account, Change};
 use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::keys::Role;
 use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
+use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{self, Compaction, Log, LogMachine, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, State, What};
 use zmesh::replica::session::IdempotencyKey;
@@ -426,6 +427,32 @@ async fn comparison_covers_every_earlier_write() {
         mirror::compare(&source, &standby).await.unwrap().differing,
         ["keys", "credentials"]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_comparison_does_not_block_an_erasure() {
+    let mut story = Story::new(0, Trace::default());
+    let mut mirror = story.mirror(false);
+    let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    let topic = Log::new(&source).with_timeout(TIMEOUT).topic("people");
+    topic.configure_subjects(SubjectOptions::default()).await.unwrap();
+    topic.append(Record::with_key("first", "confidential")).await.unwrap();
+    story.compare(&mut mirror).await.unwrap();
+
+    // The comparison asks the mirror's member to keep its next cuts, and never uses them.
+    timeout(ms(300), mirror::compare(&source, &standby)).await.unwrap_err();
+    write_some(&source, "kept").await;
+    sleep(Duration::from_secs(3)).await;
+    mirror.kill().await.unwrap();
+
+    let site = &story.sites[0];
+    assert!(site.stores(b"confidential"));
+    topic.purge(SubjectFilter::default(), PurgeRange::Erase(0)).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(300);
+    while site.stores(b"confidential") {
+        assert!(Instant::now() < deadline, "the record is still in a file");
+        sleep(Duration::from_secs(5)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,8 +39,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request waits for a page. It is short, because a stopping member waits for the
 /// request.
 const PAGE_WAIT: Duration = Duration::from_secs(1);
-/// How long [`CopyRequest::KeepCuts`] lasts, in milliseconds.
-const KEEP_MS: u64 = 10_000;
+/// How long [`CopyRequest::KeepCuts`] lasts.
+const KEEP_TIME: Duration = Duration::from_secs(10);
 
 /// The service of one member. Dropping it ends its sessions.
 #[derive(Debug)]
@@ -48,7 +48,8 @@ pub struct CopyService {
     cutter: Arc<Cutter>,
     sessions: Mutex<BTreeMap<u64, (Arc<CopySession>, AbortHandle)>>,
     tasks: Mutex<JoinSet<()>>,
-    expecting: Mutex<JoinSet<()>>,
+    /// The tasks that own the cuts which no session holds. Each ends after a fixed time.
+    timers: Mutex<JoinSet<()>>,
     kept: Arc<Mutex<KeptCuts>>,
 }
 
@@ -63,12 +64,10 @@ struct CopySession {
     failure: OnceLock<HandlerError>,
 }
 
-/// The recent cuts that are kept for a comparison, and the time until which new cuts are added.
+/// The recent cuts that are kept for a comparison. The timers of its requests own them, so they are
+/// dropped even if the comparison or the mirror has gone.
 #[derive(Debug, Default)]
-struct KeptCuts {
-    until: u64,
-    cuts: Vec<ClusterCut>,
-}
+struct KeptCuts(Weak<Mutex<Vec<ClusterCut>>>);
 
 impl CopyService {
     /// Serves the cuts of these replicas on `node`.
@@ -77,12 +76,12 @@ impl CopyService {
     ///
     /// [`RegisterError::Taken`]: the node already serves cuts.
     pub fn start(node: &Node, replicas: &[(Service, Replica)]) -> Result<Arc<Self>, RegisterError> {
-        let (sessions, tasks, expecting, kept) = Default::default();
+        let (sessions, tasks, timers, kept) = Default::default();
         let service = Arc::new(Self {
             cutter: Arc::new(Cutter::new(node, replicas)),
             sessions,
             tasks,
-            expecting,
+            timers,
             kept,
         });
         let weak = Arc::downgrade(&service);
@@ -111,7 +110,7 @@ impl CopyService {
                     Some(id) => cutter.find(id).ok_or_else(|| gone("cut"))?,
                     None => cutter.take(Duration::ZERO).await?,
                 };
-                *self.kept.lock() = KeptCuts::default();
+                self.kept.lock().end();
                 self.open(cut, !wants_digests, |cut, mut out| async move {
                     if wants_digests
                         && let Err(error) = digests::send(&cutter, &cut, &mut out).await
@@ -126,16 +125,15 @@ impl CopyService {
                 if cutter.lacks_space().await {
                     return Err(HandlerError::new(ErrorCode::NoSpace, "the member's disk is full"));
                 }
-                let mut expecting = self.expecting.lock();
-                while expecting.try_join_next().is_some() {}
-                expecting.spawn(boxed(cutter.expect(name)));
+                self.spawn_timer(cutter.expect(name));
                 Ok(Bytes::new())
             }
             CopyRequest::Take { name } => {
                 self.open(cutter.take_named(name, Duration::ZERO).await?, true, hold)
             }
             CopyRequest::KeepCuts {} => {
-                self.kept.lock().until = cutter.now() + KEEP_MS;
+                let timer = self.kept.lock().extend();
+                self.spawn_timer(timer);
                 Ok(cutter.now().to_bytes())
             }
             CopyRequest::NextPage { session } => self.next_page(&*self.session(session)?).await,
@@ -152,6 +150,12 @@ impl CopyService {
                 Ok(Bytes::new())
             }
         }
+    }
+
+    fn spawn_timer(&self, timer: impl Future<Output = ()> + Send + 'static) {
+        let mut timers = self.timers.lock();
+        while timers.try_join_next().is_some() {}
+        timers.spawn(boxed(timer));
     }
 
     async fn follow(
@@ -276,11 +280,25 @@ impl CopySession {
 }
 
 impl KeptCuts {
-    fn add(&mut self, cut: &ClusterCut) {
-        if cut.info.taken < self.until {
-            self.cuts.push(cut.clone());
-        } else {
-            self.cuts.clear();
+    /// Keeps the cuts so far, and those that are added, until the returned future ends.
+    fn extend(&mut self) -> impl Future<Output = ()> + use<> {
+        let cuts = self.0.upgrade().unwrap_or_default();
+        self.0 = Arc::downgrade(&cuts);
+        async move {
+            tokio::time::sleep(KEEP_TIME).await;
+            drop(cuts);
+        }
+    }
+
+    fn add(&self, cut: &ClusterCut) {
+        if let Some(cuts) = self.0.upgrade() {
+            cuts.lock().push(cut.clone());
+        }
+    }
+
+    fn end(&mut self) {
+        if let Some(cuts) = std::mem::take(&mut self.0).upgrade() {
+            cuts.lock().clear();
         }
     }
 }

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use zmesh::dump::DumpSelection;
 use zmesh::jobs::Jobs;
-use zmesh::log::subjects::SubjectOptions;
 use zmesh::replica::Admin;
 use zmesh::wal::{Disk, MemoryDisk};
 
