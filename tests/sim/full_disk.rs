@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use zmesh::host::Host;
 use zmesh::kv::{Kv, Operation};
+use zmesh::log::{Log, Record};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
 use zmesh::transport::{Address, Options};
@@ -18,8 +19,8 @@ fn fill(disk: &MemoryDisk) {
     disk.open(Path::new("/data/ballast"), OpenMode::CreateNew).unwrap().allocate(free).unwrap();
 }
 
-/// No time passes during the burst, so the account is not measured. Deleting long keys takes as much
-/// log as it frees, and only succeeds if the burst has left the whole reserve.
+/// No time passes during the burst. Deleting long keys takes as much log as it frees, and only
+/// succeeds if the burst has left the whole reserve.
 #[tokio::test(start_paused = true)]
 async fn burst_that_fills_the_disk_leaves_the_reserve() {
     let sizes = [(24, 4), (20, 1), (29, 2), (33, 8), (47, 8)];
@@ -29,18 +30,23 @@ async fn burst_that_fills_the_disk_leaves_the_reserve() {
     }
 }
 
-async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
+/// Starts a member on `disk`, and a client of it.
+fn start(disk: &MemoryDisk, segment_bytes: u64, log_groups: u16) -> (Host, Node) {
     let network = Network::new(0);
-    let disk = MemoryDisk::new();
-    disk.set_capacity(Some(disk_bytes));
     let node = |name| Node::builder(name).transport(network.transport(Options::default()));
     let member = node("a").bind(Address::tcp("memory", 1)).start().unwrap();
     let settings = ReplicaSettings {
         wal: wal::Options { segment_bytes, ..Default::default() },
         ..ReplicaSettings::new("/data", vec![member.id().clone()])
     };
-    let _host = Host::start_on(Arc::new(disk.clone()), &member, &settings, 0).unwrap();
-    let client = node("client").connect(Address::tcp("memory", 1)).start().unwrap();
+    let host = Host::start_on(Arc::new(disk.clone()), &member, &settings, log_groups).unwrap();
+    (host, node("client").connect(Address::tcp("memory", 1)).start().unwrap())
+}
+
+async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
+    let disk = MemoryDisk::new();
+    disk.set_capacity(Some(disk_bytes));
+    let (_host, client) = start(&disk, segment_bytes, 0);
     let kv = Kv::new(&client).with_timeout(Duration::from_secs(20));
     kv.require_level().await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -62,4 +68,28 @@ async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
         apply(batch, Operation::clear).await.unwrap();
     }
     kv.set("large", vec![7; 2_000_000]).await.unwrap();
+}
+
+/// The space of a deleted topic returns only if the reserve suffices to relocate the other records.
+/// This disk keeps the unused end of each segment, so relocated records take more of it than before.
+#[tokio::test(start_paused = true)]
+async fn burst_of_records_leaves_the_reserve_for_their_relocation() {
+    let disk = MemoryDisk::new();
+    disk.set_capacity(Some(80 << 20));
+    let (_host, client) = start(&disk, 8 << 20, 1);
+    let log = Log::new(&client).with_timeout(Duration::from_secs(20));
+    let append = async |topic| log.topic(topic).append(Record::new(vec![7; 200_000])).await;
+    let mut records = 0;
+    for topic in ["keep", "drop", "drop"].into_iter().cycle() {
+        match append(topic).await {
+            Err(error) if error.code() == ErrorCode::NoSpace => break,
+            appended => drop(appended.unwrap()),
+        }
+        records += 1;
+    }
+    assert!(records > 150, "{records}");
+    log.topic("drop").delete().await.unwrap();
+    for _ in 0..records / 6 {
+        append("new").await.unwrap();
+    }
 }

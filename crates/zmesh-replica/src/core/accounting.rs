@@ -18,8 +18,9 @@ use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::time::Time;
+use crate::wal::Entry;
 
-/// The least time between two measurements.
+/// The least time between two measurements, except during a burst that could fill the disk.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Measuring a large state takes at most the inverse of this of the time.
 const INTERVAL_FACTOR: u32 = 50;
@@ -36,6 +37,8 @@ pub(super) struct Accounting {
     /// The applied index of the footprint.
     measured: u64,
     due: Time,
+    /// The size of the entries that were applied since the last measurement.
+    unmeasured_bytes: u64,
     /// The feature level at the last measurement. A new one may change what expires.
     level: u32,
     /// Whether a refusal has already caused a measurement in this interval.
@@ -60,6 +63,10 @@ impl Accounting {
 
     pub(super) fn footprint(&self) -> &Footprint {
         &self.footprint
+    }
+
+    pub(super) fn applied(&mut self, entry: &Entry) {
+        self.unmeasured_bytes += entry.data.len() as u64;
     }
 }
 
@@ -113,7 +120,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Updates the account if that is due. A leader then proposes to expire what is old.
     pub(super) fn keep_account(&mut self) {
-        let is_due = self.accounting.due <= self.now || self.accounting.level != self.level();
+        let is_due = self.accounting.due <= self.now
+            || self.accounting.level != self.level()
+            || self.space.is_outrun_by(self.accounting.unmeasured_bytes);
         if !is_due || !self.accounting.is_enabled() {
             return;
         }
@@ -140,6 +149,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn measure(&mut self) -> Horizon {
         let now = self.now;
         let applied = self.applier.index();
+        self.accounting.unmeasured_bytes = 0;
         if std::mem::replace(&mut self.accounting.measured, applied) != applied {
             self.accounting.footprint = self.machine.footprint();
         }

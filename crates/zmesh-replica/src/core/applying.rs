@@ -307,6 +307,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let point = wal::Point { index: entry.index, term: entry.term };
         self.applier.applied = point;
         self.snapshots.applied(entry, std::mem::take(&mut self.applier.effects.work));
+        self.accounting.applied(entry);
         self.timers.take(self.now, &mut self.applier.effects);
         if std::mem::take(&mut self.applier.effects.marked) {
             self.mark(point);

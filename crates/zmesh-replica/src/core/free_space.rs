@@ -51,6 +51,8 @@ const UNALLOCATED_BYTES: u64 = 2 << 20;
 const STRIPE_PARTS: u64 = 128;
 /// A follower counts on one of this many parts of the spare space, which all Raft groups share.
 const SHARED_PARTS: u64 = 8;
+/// The reserve is computed anew once entries have taken one of this many parts of the free space.
+const BURST_PARTS: u64 = 16;
 /// How often the free space is measured while records are kept on the disk or space is short, and
 /// otherwise.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,6 +110,12 @@ impl FreeSpace {
     /// Whether the last segment still accepts entries, so that no write waits for space.
     pub(super) fn takes_entries(&self) -> bool {
         self.wal.remainder > 0
+    }
+
+    /// Whether entries of this size take so much of the disk that the reserve may be too small by now.
+    /// The reserve holds a snapshot, so measuring the state costs little beside writing these entries.
+    pub(super) fn is_outrun_by(&self, bytes: u64) -> bool {
+        self.wal.free.is_some_and(|free| bytes > free.max(self.reserve) / BURST_PARTS)
     }
 
     /// The space beyond the reserve, if it is known.
