@@ -68,6 +68,7 @@ fn start_fresh(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
         computer.restart_at = Some(world.now + ms(world.rng.u64(10..1_500)));
     }
     let Some(dump) = dump else { return Ok(()) };
+    advance_clocks(world);
     let found = world.operate(0, "the dump is restored", move |node, kv| async move {
         while let Err(error) = restore(&node, &dump).await {
             tracing::warn!(%error, "retrying the restore");
@@ -77,6 +78,15 @@ fn start_fresh(world: &mut World, dump: Option<Vec<u8>>) -> Result<(), String> {
     world.site.oracle.set_initial_state(&found);
     world.site.oracle.keeps_deliveries();
     Ok(())
+}
+
+/// A dump has the due times of retries by the old cluster's clock. Most clocks may be wrong by hours,
+/// so all are set to the latest. Otherwise, those retries could outlast the run.
+fn advance_clocks(world: &mut World) {
+    let latest = world.computers.iter().map(|it| it.clock_peak_ms).max().unwrap_or(0);
+    for computer in &mut world.computers {
+        computer.jump_clock(latest - computer.clock_offset_ms);
+    }
 }
 
 /// Dumps all data. Returns `None` if the dump fails or times out.

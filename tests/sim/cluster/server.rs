@@ -127,6 +127,8 @@ pub(crate) struct Computer {
     pub(crate) restart_at: Option<Time>,
     /// The sum of all jumps of its wall clock, in milliseconds.
     pub(crate) clock_offset_ms: i64,
+    /// The largest value that this sum has had.
+    pub(crate) clock_peak_ms: i64,
     rate: f64,
 }
 
@@ -177,6 +179,7 @@ impl Computer {
             frozen_until: Time::ZERO,
             restart_at: None,
             clock_offset_ms: 0,
+            clock_peak_ms: 0,
             rate,
         }
     }
@@ -290,6 +293,7 @@ impl Computer {
     /// Steps the wall clock.
     pub(crate) fn jump_clock(&mut self, by_ms: i64) {
         self.clock_offset_ms += by_ms;
+        self.clock_peak_ms = self.clock_peak_ms.max(self.clock_offset_ms);
         self.process.iter().for_each(|process| process.wall.jump(by_ms));
     }
 
