@@ -110,6 +110,18 @@ impl Failure {
         self
     }
 
+    /// Appends what earlier steps of the command have changed. Neither the message nor the exit
+    /// code may then claim that nothing was changed.
+    pub(crate) fn after_changes(mut self, changes: &str) -> Self {
+        if self.exit == Exit::Unreachable {
+            self.exit = Exit::Unknown;
+        }
+        if let Some(reason) = self.message.strip_suffix("; nothing was changed") {
+            self.message.truncate(reason.len());
+        }
+        self.adding(changes)
+    }
+
     /// Sets the suggested next step.
     pub(crate) fn next(mut self, step: impl Into<String>) -> Self {
         self.next = Some(step.into());

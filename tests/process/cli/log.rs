@@ -1,7 +1,7 @@
 //! `zmesh log` against a running node: output and exit codes.
 
 use std::io::Write;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,7 +24,10 @@ fn lines(served: &Served, args: &[&str]) -> Vec<Value> {
 }
 
 fn spawn(served: &Served, args: &[&str]) -> Child {
-    let mut command = served.command(args);
+    spawn_piped(served.command(args))
+}
+
+fn spawn_piped(mut command: Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -350,6 +353,20 @@ fn interrupted_commands_exit_and_report_incomplete_work() {
     let message =
         "error: interrupted before the end of standard input; 1 earlier records were appended\n";
     assert_eq!(wait(writer), failed(1, message));
+}
+
+/// A script may repeat a command that exits with 3, which would append the first line twice.
+#[test]
+fn append_that_fails_midway_does_not_claim_that_nothing_changed() {
+    let served = serve();
+    let mut writer = spawn_piped(served.command_within("5s", &["log", "append", "jobs", "-"]));
+    let mut input = writer.stdin.take().unwrap();
+    input.write_all(b"a\n").unwrap();
+    while served.run(&["log", "read", "jobs"]).stdout != "a\n" {}
+    let _stopped = served.stop();
+    input.write_all(b"b\n").unwrap();
+    let Run { exit, stderr, .. } = wait(writer);
+    assert!(exit == 4 && !stderr.contains("nothing was changed"), "{exit}: {stderr}");
 }
 
 /// `read --json | append --json-lines` copies a topic, including binary records.

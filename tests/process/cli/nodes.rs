@@ -65,7 +65,7 @@ impl Served {
         self.command_within("20s", args)
     }
 
-    fn command_within(&self, timeout: &str, args: &[&str]) -> Command {
+    pub(crate) fn command_within(&self, timeout: &str, args: &[&str]) -> Command {
         let mut command = zmesh(self.dir.path());
         command.args(args).args(["--connect", "ipc://socket", "--timeout", timeout]);
         command

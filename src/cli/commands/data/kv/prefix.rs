@@ -163,10 +163,7 @@ fn overlap<'a>(one: &'a Bytes, other: &'a Bytes) -> Option<&'a Bytes> {
 
 /// Reports a failure after earlier steps have deleted keys, the first of them at `revision`.
 fn incomplete(failure: Failure, keys: u64, revision: u64) -> Failure {
-    // The exit code of a timeout would claim that nothing was changed.
-    let is_timeout = failure.exit() == Exit::Unreachable;
-    let failure = if is_timeout { failure.with_status(Exit::Unknown as u8) } else { failure };
-    failure.adding(&format!("earlier steps had already deleted {keys} keys")).next(format!(
+    failure.after_changes(&format!("earlier steps had already deleted {keys} keys")).next(format!(
         "repeat the command to delete the rest, or read the deleted keys with `zmesh dump \
          --revision {}`",
         revision.saturating_sub(1)

@@ -103,7 +103,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Ok(()) => print(args, count, ends, context),
         Err(failure) if count > 0 => {
             let done = if ends.is_some() { "appended" } else { "scheduled" };
-            Err(failure.adding(&format!("{count} earlier records were {done}")))
+            Err(failure.after_changes(&format!("{count} earlier records were {done}")))
         }
         Err(failure) => Err(failure),
     }
