@@ -43,8 +43,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--processes", type=_count, default=1, metavar="N", help="number of processes [default: 1]")
     add("--concurrency", type=_count, default=1, metavar="N", help="jobs per process at a time [default: 1]")
     add("--queues", type=_names, metavar="A,B", help="serve only these queues, in this order of priority")
-    add("--time-limit", type=_seconds, metavar="SECONDS", help="for handlers without one [default: 0, none]")
-    add("--grace", type=_seconds, metavar="SECONDS", help="how long a shutdown waits [default: no limit]")
+    add("--time-limit", type=_seconds, metavar="DURATION", help="for handlers without one [default: none]")
+    add("--grace", type=_seconds, metavar="DURATION", help="how long a shutdown waits [default: no limit]")
     add("--connect", metavar="ADDRESS", help="nodes to connect to [default: ZMESH_CONNECT, or localhost]")
     add("--supervised", help=argparse.SUPPRESS)
     return parser

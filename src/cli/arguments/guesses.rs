@@ -22,7 +22,7 @@ const SYNONYMS: [&[&str]; 8] = [
 ];
 
 /// A command, words that may follow it, and the next step.
-const OTHER_WAYS: [(&str, &[&str], &str); 9] = [
+const OTHER_WAYS: [(&str, &[&str], &str); 10] = [
     ("zmesh", &["consumer", "consumers"], "see `zmesh log groups`"),
     ("zmesh", &["cron", "schedule"], "see `zmesh log periodic`"),
     ("zmesh", &["del", "rm"], "see `zmesh kv clear` for a key, or `zmesh log delete` for a topic"),
@@ -32,6 +32,7 @@ const OTHER_WAYS: [(&str, &[&str], &str); 9] = [
     ("zmesh", &["worker"], "run `zmesh-worker MODULE` for Python, or see `zmesh log consume`"),
     ("zmesh cluster", &["delete", "remove", "rm"], "stop the cluster, then delete its directory"),
     ("zmesh job", &["purge"], "see `zmesh job cancel`, or `zmesh log delete` for a whole queue"),
+    ("zmesh job", &["result", "status", "wait"], "see `zmesh job show`, and its --wait"),
 ];
 
 /// Flags with which other tools take an address.
@@ -115,6 +116,7 @@ mod tests {
             ("cron", Some("see `zmesh log periodic`")),
             ("get a", Some("did you mean `zmesh kv get` or `zmesh doc get`?")),
             ("job revoke", Some("did you mean `zmesh job cancel`?")),
+            ("job status mails 1", Some("see `zmesh job show`, and its --wait")),
             ("kv help", Some("see `zmesh kv -h`")),
             ("kv get a --port 7700", Some("use --connect tcp://HOST:PORT")),
             ("backup remove", None),

@@ -39,9 +39,7 @@ pub enum Error {
     #[error("the job was cancelled")]
     Cancelled,
     /// Neither the queue nor the store has the job.
-    #[error(
-        "there is no such job: it was finished and its result has expired, or it was discarded"
-    )]
+    #[error("there is no such job: the id is wrong, its result has expired, or it was discarded")]
     Unknown,
 }
 

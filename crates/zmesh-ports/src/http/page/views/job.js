@@ -24,7 +24,7 @@ export function actions(app, base, { id, state }, may) {
 }
 
 export function details(job) {
-  if (!job) return empty("There is no such job: it was finished and its result has expired, or it was discarded.");
+  if (!job) return empty("There is no such job: the id is wrong, its result has expired, or it was discarded.");
   if (!drawn.has(job)) drawn.set(job, describe(job));
   return drawn.get(job);
 }
