@@ -135,6 +135,12 @@ fn copy_of_a_running_cluster_is_a_cluster_of_its_own() {
 }
 
 #[test]
+fn cluster_with_a_name_of_its_own_says_what_programs_need() {
+    let machine = Machine::new();
+    assert_says(&machine.start("a", "--nodes 1 --cluster shop"), "export ZMESH_CLUSTER=shop");
+}
+
+#[test]
 fn child_of_a_command_keeps_its_cluster_in_any_directory() {
     let machine = Machine::new();
     let _other = machine.occupy(7_702);

@@ -200,6 +200,9 @@ fn warn_of_addresses(cluster: &LocalCluster) {
             joined(&running_addresses(cluster.nodes()))
         );
     }
+    if cluster.name() != "zmesh" {
+        tracing::warn!("programs need: export ZMESH_CLUSTER={}", cluster.name());
+    }
 }
 
 fn addresses(args: &DirArgs, context: &Context) -> Result<(), Failure> {
