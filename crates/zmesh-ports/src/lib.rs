@@ -7,6 +7,7 @@
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "tcp")]
+#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP reads its monitoring"))]
 mod nats;
 #[cfg_attr(
     not(all(feature = "http", feature = "tcp")),
