@@ -48,7 +48,8 @@ SHORT, LONG = 1, 4
 # A SET costs less until the history has 100,000 changes, and more until those of Redis have left it.
 STEADY_SETS = 300_000
 PYTHON = {
-    "python publish": 'node.publish("news", VALUE)',
+    # Without the pause, the load of the machine decides how many share a wake-up of the I/O thread.
+    "python publish": 'node.publish("news", VALUE); time.sleep(0.001)',
     "python call": 'node.call("echo", VALUE)',
     "python get": 'node.kv.get("key")',
 }
@@ -62,7 +63,7 @@ with zmesh.Node("peer", connect=sys.argv[1], listen=True, timeout=60) as node, n
         pass
 """
 PYTHON_CLIENT = """
-import sys, zmesh
+import sys, time, zmesh
 VALUE = bytes(128)
 with zmesh.Node(connect=sys.argv[1], timeout=60) as node:
     node.wait_for("peer")
@@ -194,7 +195,7 @@ def ready(*command: object) -> Iterator[str]:
 
 
 def python_instructions(binary: Path, python: Path) -> Iterator[tuple[str, int]]:
-    """Counts a blocking client. callgrind slows it so much that its publications are not batched."""
+    """Counts all threads of a blocking client."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         serve = ["serve", "--id=a", "--bind=tcp://127.0.0.1:0", "--data-dir", directory / "a"]
