@@ -2,7 +2,7 @@
 name: zmesh
 
 x-member: &member
-  image: zmesh:0.4.0
+  image: zmesh:0.5.0
   pull_policy: never
   environment:
     ZMESH_CLUSTER_SECRET: ${ZMESH_CLUSTER_SECRET:?generate it into deploy/.env, see docs/operating/install.md}

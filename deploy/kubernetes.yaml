@@ -85,7 +85,7 @@ spec:
                   matchLabels: {app: zmesh}
       containers:
         - name: zmesh
-          image: zmesh:0.4.0
+          image: zmesh:0.5.0
           command: [/bin/sh, -ec]
           args:
             - |

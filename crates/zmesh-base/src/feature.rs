@@ -10,7 +10,7 @@
 pub const LEVEL_MIN: u32 = 1;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 7;
+pub const LEVEL_MAX: u32 = 8;
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal,)*) => {
@@ -123,6 +123,13 @@ features! {
 
     /// Jobs that can be described and cancelled, and that take no place in the window while they wait.
     JobQueues = 7,
+
+    /// Revocations of a token that also revoke the keys that it admitted.
+    RevokedAdmissions = 8,
+    /// Redis flushes that delete only what Redis clients wrote.
+    SparingFlush = 8,
+    /// Restored topics that no consumer group reads until the operator resumes them.
+    HeldTopics = 8,
 }
 
 impl Feature {

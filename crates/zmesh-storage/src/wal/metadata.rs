@@ -37,7 +37,7 @@ use crate::id::{NODE_ID_BYTES_MAX, NodeId};
 /// that writes something earlier builds do not support [raises the
 /// version](super::Wal::require_format).
 #[doc(hidden)]
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
 const FORMAT_VERSION_MIN: u32 = 1;
 
 /// Maximum size of the bootstrap blob.
