@@ -9,17 +9,31 @@
 //! that. Colours are added after escaping, by [`styled_stderr`].
 
 use std::fmt::{self, Write as _};
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::LazyLock;
 
 use anstream::{AutoStream, ColorChoice};
 use tokio::net::unix::pipe;
+use zmesh_base::platform::permissions;
 
 /// Standard output.
 pub(crate) fn stdout() -> EscapingStream<io::Stdout> {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     EscapingStream::new(io::stdout(), *IS_TERMINAL)
+}
+
+/// Call before printing a secret. If the shell has redirected standard output to a file, it has
+/// created that file under the umask, which usually lets every user read it.
+pub(crate) fn make_stdout_private() {
+    let protect = || {
+        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        if file.metadata()?.is_file() { permissions::make_private(&file) } else { Ok(()) }
+    };
+    if let Err(error) = protect() {
+        tracing::warn!(%error, "other users may be able to read the file of standard output");
+    }
 }
 
 /// Standard error.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::platform::permissions::private_file;
 use zmesh_base::watch;
 use zmesh_protocol::access::Definition;
 use zmesh_protocol::access::sessions::{SessionPatch, for_dialers};
@@ -161,7 +162,7 @@ pub(super) async fn save(
 fn replace(path: &Path, writer: Incarnation, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension(format!("{writer}.new"));
     let write = || {
-        let mut file = File::create(&draft)?;
+        let mut file = private_file().write(true).create(true).truncate(true).open(&draft)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&draft, path)

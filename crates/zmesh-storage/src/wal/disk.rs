@@ -6,12 +6,12 @@
 //! Shell: [`RealDisk`] is the only part of `wal` that makes system calls. Both implementations pass
 //! one conformance suite (`tests/api/storage/conformance.rs`).
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use zmesh_base::platform;
+use zmesh_base::platform::{self, permissions};
 
 use super::uptime::Uptime;
 
@@ -40,6 +40,15 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     ///
     /// Any I/O error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// Withdraws the access of other users to a directory that this disk may not have created.
+    ///
+    /// # Errors
+    ///
+    /// Any I/O error.
+    fn make_private(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Paths of the files in `dir`, sorted; directories are left out.
     ///
@@ -195,7 +204,7 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// The local file system.
+/// The local file system. Only their owner can use the directories and files that it creates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -203,7 +212,7 @@ impl Disk for RealDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).collect();
-        retry_on_intr(|| fs::create_dir_all(dir))?;
+        retry_on_intr(|| permissions::create_private_dir(dir))?;
         // A directory is durable once its parent is synced. Sync from the outermost new one
         // inwards.
         for created in missing.iter().rev() {
@@ -211,6 +220,10 @@ impl Disk for RealDisk {
             self.sync_dir(parent(created))?;
         }
         Ok(())
+    }
+
+    fn make_private(&self, dir: &Path) -> io::Result<()> {
+        retry_on_intr(|| permissions::make_private(&File::open(dir)?))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -228,7 +241,7 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
+        let mut options = permissions::private_file();
         options.read(true).write(mode != OpenMode::Reading);
         match mode {
             OpenMode::Existing | OpenMode::Reading => {}
@@ -270,7 +283,7 @@ impl Disk for RealDisk {
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {
-        let mut options = OpenOptions::new();
+        let mut options = permissions::private_file();
         options.read(true).write(true).create(true).truncate(false);
         let file = retry_on_intr(|| options.open(path))?;
         lock(Some(file), parent(path), File::try_lock)

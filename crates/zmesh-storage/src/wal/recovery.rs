@@ -45,6 +45,10 @@ pub(super) fn open(
 ) -> Result<(Wal, Recovered), WalError> {
     disk.create_dir(dir).map_err(WalError::io("create", dir))?;
     let lock = DirectoryLock::take(&*disk, dir)?;
+    // Some file systems have no permissions, and the data must still open there.
+    if let Err(error) = disk.make_private(dir) {
+        tracing::warn!(dir = %dir.display(), %error, "other users may be able to read this directory");
+    }
     let all = list(&*disk, dir)?;
     let files = segment_files(&all);
     let (mut metadata, created) = load_or_create(&*disk, dir, identity, &files)?;

@@ -191,6 +191,10 @@ impl Disk for ReservingDisk {
         self.0.spend(0, || self.0.disk.create_dir(dir))
     }
 
+    fn make_private(&self, dir: &Path) -> io::Result<()> {
+        self.0.disk.make_private(dir)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         self.0.disk.list(dir)
     }

@@ -3,11 +3,12 @@
 //! A file is replaced atomically: written under another name, synced, renamed, and its directory
 //! synced.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
 use zeroize::Zeroizing;
+use zmesh_base::platform::permissions::create_private_dir;
 
 use super::file::{KeyFileError, read_allow_list_text};
 use super::{AllowList, Allowed, KeyPair, PublicKey, Role};
@@ -52,7 +53,7 @@ pub fn put_in_allow_list(
 ) -> Result<(), KeyFileError> {
     let io = |source| KeyFileError::io(path, source);
     let directory = directory(path);
-    fs::create_dir_all(directory).map_err(io)?;
+    create_private_dir(directory).map_err(io)?;
     // Serialize concurrent edits; otherwise one of them would be lost.
     let directory = File::open(directory).map_err(io)?;
     directory.lock().map_err(io)?;
@@ -90,7 +91,7 @@ fn with_line(text: &str, key: &PublicKey, new: &str) -> String {
 fn replace(path: &Path, bytes: &[u8], overwrite: bool) -> Result<(), KeyFileError> {
     let write = || {
         let directory = directory(path);
-        fs::create_dir_all(directory)?;
+        create_private_dir(directory)?;
         // A temporary file is created with owner-only permissions.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(bytes)?;
