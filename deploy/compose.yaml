@@ -8,7 +8,8 @@ x-member: &member
     ZMESH_CLUSTER_SECRET: ${ZMESH_CLUSTER_SECRET:?generate it into deploy/.env, see docs/operating/install.md}
     # Each member's name is its host name.
     ZMESH_PEERS: n1@tcp://n1:7700,n2@tcp://n2:7700,n3@tcp://n3:7700
-  command: [serve, --http, "*:7780", --http-without-tls, --redis, "*:6379", --require-tokens]
+  # The ports are published only on the host's loopback interface. Add certificates before you change that.
+  command: [serve, --http, "*:7780", --redis, "*:6379", --require-tokens, --allow-plaintext]
   healthcheck:
     # The image has no HTTP client.
     test:

@@ -8,6 +8,8 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, Error};
 
+use crate::cli::connect::secrets::{CLUSTER_SECRET, JOIN_TOKEN};
+
 /// Words that users take for each other. They apply only among the subcommands of the typed
 /// command, because elsewhere a synonym may remove something else.
 const SYNONYMS: [&[&str]; 8] = [
@@ -52,7 +54,8 @@ pub(crate) fn hint(zmesh: &Command, args: &[OsString], error: &Error) -> Option<
         }
     }
     if let Some(flag) = error.get(ContextKind::InvalidArg) {
-        return address_hint(command, &flag.to_string()).map(str::to_owned);
+        let flag = flag.to_string();
+        return secret_hint(&flag).or_else(|| address_hint(command, &flag).map(str::to_owned));
     }
     let word = error.get(ContextKind::InvalidSubcommand)?.to_string().to_lowercase();
     if word == "help" {
@@ -88,6 +91,15 @@ fn nearest_commands(root: &Command, path: &str, name: &str) -> Vec<String> {
         }
     }
     Vec::new()
+}
+
+fn secret_hint(flag: &str) -> Option<String> {
+    let variable = match flag {
+        "--cluster-secret" => CLUSTER_SECRET,
+        "--join-token" => JOIN_TOKEN,
+        _ => return None,
+    };
+    Some(format!("other users can see arguments, so set {variable}, or use {flag}-file FILE"))
 }
 
 fn address_hint(command: &Command, flag: &str) -> Option<&'static str> {

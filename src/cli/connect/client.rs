@@ -405,7 +405,7 @@ fn refused(refusals: &SmallMap<Address, String>, connect: &Connect) -> Failure {
         }
         (None, None) => {
             "set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and \
-             --key-file, or --join-token"
+             --key-file, or --join-token-file"
         }
     };
     // A node that has not responded might accept the connection.

@@ -1,8 +1,9 @@
-//! The flags that carry join tokens and cluster secrets.
+//! Where join tokens and cluster secrets come from: a variable or a file.
 //!
-//! They are no settings, so that `zmesh config` cannot print them. The argument parser accepts any
-//! text for them, because its errors would quote the value.
+//! Every user of the machine can see a command line, so no flag takes them. They are no settings
+//! either, so that `zmesh config` cannot print them.
 
+use std::env::{self, VarError};
 use std::fmt;
 use std::path::PathBuf;
 
@@ -14,6 +15,9 @@ use zmesh::keys::read_secret_text;
 use zmesh::serve::ServerBuilder;
 
 use crate::cli::output::failure::{Exit, Failure};
+
+pub(crate) const JOIN_TOKEN: &str = "ZMESH_JOIN_TOKEN";
+pub(crate) const CLUSTER_SECRET: &str = "ZMESH_CLUSTER_SECRET";
 
 /// Text that `Debug` does not show.
 #[derive(Clone)]
@@ -33,12 +37,7 @@ impl fmt::Debug for Hidden {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct TokenArgs {
-    /// Join token from `zmesh init` or `zmesh token create`.
-    ///
-    /// Other users of this machine can see a command line, so prefer the variable or a file.
-    #[arg(long, env = "ZMESH_JOIN_TOKEN", value_name = "TOKEN")]
-    join_token: Option<Hidden>,
-    /// File with a join token.
+    /// File with a join token; ZMESH_JOIN_TOKEN can hold the token itself.
     #[arg(long, env = "ZMESH_JOIN_TOKEN_FILE", value_name = "FILE")]
     join_token_file: Option<PathBuf>,
 }
@@ -46,7 +45,7 @@ pub(crate) struct TokenArgs {
 impl TokenArgs {
     /// Reads the token.
     pub(crate) fn read(&self, matches: &ArgMatches) -> Result<Option<Token>, String> {
-        match (self.text(matches), &self.join_token_file) {
+        match (token_text(matches), &self.join_token_file) {
             (Some(text), _) => text.parse().map(Some).map_err(|it: InvalidToken| it.to_string()),
             (None, file) => file.as_deref().map(read_join_token).transpose(),
         }
@@ -54,49 +53,53 @@ impl TokenArgs {
 
     /// The file from which [`read`](Self::read) takes the token, if any.
     pub(crate) fn file(&self, matches: &ArgMatches) -> Option<PathBuf> {
-        self.join_token_file.clone().filter(|_| self.text(matches).is_none())
+        self.join_token_file.clone().filter(|_| token_text(matches).is_none())
     }
 
     /// Passes the token on unread, because a server that has joined does not need it.
     pub(crate) fn add_to(&self, server: ServerBuilder, matches: &ArgMatches) -> ServerBuilder {
-        match (self.text(matches), &self.join_token_file) {
-            (Some(text), _) => server.join_token(text),
+        match (token_text(matches), &self.join_token_file) {
+            (Some(text), _) => server.join_token(&text),
             (None, Some(file)) => server.join_token_file(file),
             (None, None) => server,
         }
     }
+}
 
-    /// The token's text, unless the flag of the file overrides it.
-    fn text(&self, matches: &ArgMatches) -> Option<&str> {
-        let is_file = matches.value_source("join_token_file") == Some(ValueSource::CommandLine);
-        self.join_token.as_ref().map(|it| it.0.trim()).filter(|text| !text.is_empty() && !is_file)
+/// The token in the variable, unless the flag of the file overrides it.
+fn token_text(matches: &ArgMatches) -> Option<String> {
+    if matches.value_source("join_token_file") == Some(ValueSource::CommandLine) {
+        return None;
     }
+    let text = env::var_os(JOIN_TOKEN)?.to_string_lossy().trim().to_owned();
+    (!text.is_empty()).then_some(text)
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SecretArgs {
-    /// Secret from which the members that --peer names derive their keys; prefer the file.
-    #[arg(long, env = "ZMESH_CLUSTER_SECRET", value_name = "SECRET")]
-    cluster_secret: Option<Hidden>,
-    /// File with that secret: random text of at least 32 characters, the same on all members.
+    /// File with the secret from which the members that --peer names derive their keys;
+    /// ZMESH_CLUSTER_SECRET can hold the secret itself.
     ///
-    /// List every member, including this one, as --peer NAME@ADDRESS without a key. They form a
-    /// cluster without `zmesh init`, and one that has lost its disk rejoins by itself.
+    /// It is random text of at least 32 characters, the same on all members. List every member,
+    /// including this one, as --peer NAME@ADDRESS without a key. They form a cluster without
+    /// `zmesh init`, and one that has lost its disk rejoins by itself.
     #[arg(long, env = "ZMESH_CLUSTER_SECRET_FILE", value_name = "FILE")]
-    #[arg(conflicts_with = "cluster_secret")]
     cluster_secret_file: Option<PathBuf>,
 }
 
 impl SecretArgs {
     /// Reads the secret, if there is one, and passes it on.
     pub(crate) fn add_to(&self, server: ServerBuilder) -> Result<ServerBuilder, Failure> {
-        Ok(match (&self.cluster_secret, &self.cluster_secret_file) {
-            (Some(text), _) => server.cluster_secret(&text.0),
-            (None, Some(file)) => {
-                server.cluster_secret(&read_secret_text(file).map_err(|_| unreadable())?)
+        let refuse = |reason| Err(Failure::new(Exit::Usage, format!("{CLUSTER_SECRET} {reason}")));
+        match (env::var(CLUSTER_SECRET), &self.cluster_secret_file) {
+            (Ok(text), None) => Ok(server.cluster_secret(text.trim())),
+            (Ok(_), Some(_)) => refuse("cannot be used with --cluster-secret-file"),
+            (Err(VarError::NotPresent), Some(file)) => {
+                Ok(server.cluster_secret(&read_secret_text(file).map_err(|_| unreadable())?))
             }
-            (None, None) => server,
-        })
+            (Err(VarError::NotPresent), None) => Ok(server),
+            (Err(VarError::NotUnicode(_)), _) => refuse("is not valid UTF-8"),
+        }
     }
 }
 

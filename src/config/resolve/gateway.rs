@@ -56,23 +56,14 @@ impl Resolver {
             }
         };
         let GatewaySettings { token_file, .. } = given.clone();
-        let without_tls = given.without_tls();
+        let without_tls = given.without_tls() || ports.allow_plaintext();
         if token_file.is_none() && !ports.require_tokens() {
             self.open_gateway(&http, &address, ports, node)?;
         }
-        if !address.is_local() && tls.is_none() && !without_tls {
-            let reason = format!(
-                "other machines can reach {http}, so it needs TLS: set gateway.tls_cert and \
-                 gateway.tls_key (--http-cert, --http-key), or allow plain HTTP with \
-                 gateway.without_tls (--http-without-tls)"
-            );
-            return Err(self.origins.refuse("gateway.http", reason));
-        }
         if !address.is_local() && tls.is_none() {
-            self.warnings.push(format!(
-                "HTTP at {http} is not encrypted: tokens can be intercepted on the network \
-                 (gateway.without_tls)"
-            ));
+            let remedy = "set gateway.tls_cert and gateway.tls_key (--http-cert, --http-key), or \
+                          gateway.without_tls (--http-without-tls) behind a proxy";
+            self.plaintext("gateway.http", &http, remedy, without_tls)?;
         }
         Ok(Some(GatewayConfig { address, token_file, tls, without_tls }))
     }

@@ -27,6 +27,7 @@ impl Resolver {
         let needs_token = given.nats_token_file.is_some() || given.require_tokens();
         let is_optional =
             given.nats_tls.as_ref().is_some_and(|it| it.eq_ignore_ascii_case("optional"));
+        let allows_plaintext = given.allow_plaintext();
         for (key, text, port) in [
             ("ports.nats", &mut given.nats, PORT),
             ("ports.nats_websocket", &mut given.nats_websocket, WEBSOCKET_PORT),
@@ -37,8 +38,12 @@ impl Resolver {
                 return Err(self.origins.refuse(key, with_remedy(risk)));
             }
             if !address.is_local() && (given.nats_cert.is_none() || is_optional) {
-                self.warnings
-                    .push(format!("tokens and data may be sent to {text} unencrypted ({key})"));
+                let remedy = if is_optional {
+                    "remove ports.nats_tls (--nats-tls), because optional admits clients without it"
+                } else {
+                    "set ports.nats_cert and ports.nats_key (--nats-cert, --nats-key)"
+                };
+                self.plaintext(key, text, remedy, allows_plaintext)?;
             }
         }
         if is_optional && given.nats_client_ca.is_some() {

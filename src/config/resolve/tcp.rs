@@ -171,11 +171,31 @@ impl Resolver {
             );
             return Err(self.origins.refuse("tcp.redis", reason));
         }
-        if !address.is_local() && ports.redis_cert.is_none() {
-            self.warnings
-                .push(format!("passwords and data are sent to {text} unencrypted (tcp.redis)"));
-        }
         *text = address.to_string().trim_start_matches("tcp://").to_owned();
+        if !address.is_local() && ports.redis_cert.is_none() {
+            let remedy = "set ports.redis_cert and ports.redis_key (--redis-cert, --redis-key)";
+            self.plaintext("tcp.redis", text, remedy, ports.allow_plaintext())?;
+        }
+        Ok(())
+    }
+
+    /// Refuses the port of the setting `key`, at which other machines would send their tokens
+    /// unencrypted, unless the operator has allowed that. `remedy` says how to encrypt it.
+    pub(super) fn plaintext(
+        &mut self,
+        key: &'static str,
+        address: &str,
+        remedy: &str,
+        is_allowed: bool,
+    ) -> Result<()> {
+        if !is_allowed {
+            let reason = format!(
+                "other machines can reach {address}, so it needs TLS: {remedy}; on a network that \
+                 you trust, set ports.allow_plaintext (--allow-plaintext)"
+            );
+            return Err(self.origins.refuse(key, reason));
+        }
+        self.warnings.push(format!("tokens and data are sent to {address} unencrypted ({key})"));
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ settings! {
         /// Allow other machines to use HTTP without TLS [default: false].
         ///
         /// All traffic, including tokens, can then be intercepted. Intended for use behind a
-        /// TLS-terminating proxy or on an encrypted network.
+        /// TLS-terminating proxy. The other ports still need TLS.
         #[arg(long = "http-without-tls", env = "ZMESH_HTTP_WITHOUT_TLS", value_name = "BOOL")]
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         without_tls: bool = false;

@@ -29,8 +29,8 @@ settings! {
         /// Address to serve NATS clients on, such as 127.0.0.1:4222 [default: none; the port
         /// defaults to 4222].
         ///
-        /// An address that other machines can reach requires a token. On a node with keys, every
-        /// address does.
+        /// An address that other machines can reach requires a token and TLS. On a node with keys,
+        /// every address requires a token.
         #[arg(long, env = "ZMESH_NATS", value_name = "ADDRESS")]
         #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1")]
         nats: String;
@@ -158,6 +158,14 @@ settings! {
         #[arg(long, env = "ZMESH_REQUIRE_TOKENS", value_name = "BOOL")]
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         require_tokens: bool = false;
+
+        /// Allow other machines to use the HTTP, Redis and NATS ports without TLS [default: false].
+        ///
+        /// All traffic, including tokens, can then be intercepted. Intended for an encrypted or
+        /// isolated network.
+        #[arg(long, env = "ZMESH_ALLOW_PLAINTEXT", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        allow_plaintext: bool = false;
 
         /// URL at which clients reach the HTTP gateway through a proxy, such as
         /// `https://ops.example/zmesh/` [default: none].

@@ -13,8 +13,8 @@ settings! {
         /// Address to serve the Redis protocol on, such as 127.0.0.1:6379 [default: none; the port
         /// defaults to 6379].
         ///
-        /// An address that other machines can reach requires a password. On a node with keys, every
-        /// address does.
+        /// An address that other machines can reach requires a password and TLS. On a node with
+        /// keys, every address requires a password.
         #[arg(long, env = "ZMESH_REDIS", value_name = "ADDRESS")]
         #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1")]
         redis: String;

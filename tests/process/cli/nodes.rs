@@ -333,7 +333,7 @@ fn unreachable_node_is_reported_in_time() {
 fn refusal_by_another_mesh_is_reported() {
     let served = Served::start(&[]);
     let stderr = "error: ipc://socket refused: the node belongs to another cluster\n  \
-        next: set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and --key-file, or --join-token\n";
+        next: set the mesh name with --cluster; if the mesh uses keys, use HOST:PORT#KEY and --key-file, or --join-token-file\n";
     for args in [["kv", "get", "k"].as_slice(), &["bench", "get"]] {
         let other = served.run(&[args, &["--cluster", "other"]].concat());
         assert_eq!(other, failed(1, stderr), "{args:?}");

@@ -116,6 +116,7 @@ class IsolatedCluster(Hosts):
         command = [ZMESH, "serve", "--exit-with-parent", "--log-level=error", "--insecure", "--log-groups=1"]
         command += [f"--id=n{member}", f"--data-dir=n{member}", "--members=n1,n2,n3"]
         command += [f"--bind=tcp://10.0.1.{member}:7700", "--redis=0.0.0.0", "--redis-password-file=password"]
+        command += ["--allow-plaintext"]
         command += [f"--peer=tcp://10.0.1.{peer}:7700" for peer in MEMBERS if peer != member]
         process = self.start_server(member, *command, stdin=PIPE, stdout=PIPE)
         assert process.stdout and process.stdout.readline().startswith(b"ready")

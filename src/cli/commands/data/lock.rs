@@ -21,6 +21,7 @@ use zmesh::kv::{Error, Guard, Kv};
 use zmesh::{Address, Clock, ErrorCode};
 
 use super::kv::{StoreSession, write_failed};
+use crate::cli::connect::secrets::JOIN_TOKEN;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::signals::{Signals, is_terminating};
 use crate::cli::{Connect, Context, period_above_zero};
@@ -303,7 +304,7 @@ fn set_connection_env(command: &mut Command, connect: &Connect) {
     command.env("ZMESH_CLUSTER", &connect.cluster);
     command.env("ZMESH_INSECURE", connect.access.insecure.to_string());
     if let Some(token) = &connect.access.token {
-        command.env("ZMESH_JOIN_TOKEN", token.reveal());
+        command.env(JOIN_TOKEN, token.reveal());
     }
     if let Some(file) = &connect.access.key_file {
         command.env("ZMESH_KEY_FILE", std::path::absolute(file).unwrap_or_else(|_| file.clone()));

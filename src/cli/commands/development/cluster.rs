@@ -18,6 +18,7 @@ use super::local::{ClusterPlan, LocalCluster, LocalError};
 use crate::cli::commands::node::serve;
 use crate::cli::commands::operations::status::{ReplicaCells, print_groups};
 use crate::cli::connect::cluster_file::{LocalNode, running_addresses};
+use crate::cli::connect::secrets::{CLUSTER_SECRET, JOIN_TOKEN};
 use crate::cli::connect::{client, development};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::{TableRow, terminal};
@@ -172,6 +173,7 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
 fn warn_of_ignored_variables() {
     let serve = <serve::Args as clap::Args>::augment_args(clap::Command::new("serve"));
     let names = serve.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    let names = names.chain([CLUSTER_SECRET, JOIN_TOKEN]);
     let ignored = names.filter(|name| *name != "ZMESH_CLUSTER" && !name.starts_with("ZMESH_LOG"));
     for name in ignored.filter(|name| std::env::var_os(name).is_some_and(|it| !it.is_empty())) {
         let remedy = match name {

@@ -46,7 +46,7 @@ impl Founding {
         if !self.serve {
             text += &format!("  start it:                 zmesh serve --data-dir {dir}\n");
         }
-        text += "  on each other machine:    zmesh serve --join-token TOKEN\n";
+        text += "  on each other machine:    zmesh serve, with the token in ZMESH_JOIN_TOKEN\n";
         text += &format!("  to administer it here:    export ZMESH_DATA_DIR={dir}\n");
         if node.address().is_some_and(zmesh::Address::is_local) {
             text += "  only this machine can join; for others, choose an address with --bind\n";
