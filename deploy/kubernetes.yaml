@@ -92,7 +92,11 @@ spec:
               # One entry for each replica. The headless Service resolves these names.
               domain=zmesh.$NAMESPACE.svc:7700
               peers=zmesh-0@tcp://zmesh-0.$domain,zmesh-1@tcp://zmesh-1.$domain,zmesh-2@tcp://zmesh-2.$domain
-              set -- --cluster-secret-file /secret/cluster.secret --peer "$peers" --require-tokens --redis '*:6379'
+              set -- --cluster-secret-file /secret/cluster.secret --peer "$peers" --require-tokens
+              # Redis clients send their tokens, so the port opens once the Secret has a certificate.
+              if [ -e /secret/tls.crt ]; then
+                set -- "$@" --redis '*:6379' --redis-cert /secret/tls.crt --redis-key /secret/tls.key
+              fi
               # A cluster whose Secret has a key file for each pod keeps those keys.
               if [ -e "/secret/$POD.key" ]; then
                 # zmesh refuses a key file that others can read, and fsGroup makes every file group-readable.
