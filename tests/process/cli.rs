@@ -35,6 +35,7 @@ mod memory;
 mod nats;
 mod nodes;
 mod permissions;
+mod privacy;
 mod publish;
 mod sites;
 mod store;

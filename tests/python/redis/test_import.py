@@ -219,8 +219,12 @@ def test_import_follows_the_databases_of_the_urls(urls: tuple[str, str]) -> None
 
 
 def test_import_uses_passwords_and_never_shows_them(
-    source: Redis, urls: tuple[str, str], tmp_path: Path
+    source: Redis, urls: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    def use(source: str, target: str) -> None:
+        monkeypatch.setenv("SOURCE_REDIS_URL", source)
+        monkeypatch.setenv("TARGET_REDIS_URL", target)
+
     password, file = "secret/with@every:sign?#%", tmp_path / "password"
     file.touch(0o600)
     file.write_text(password)
@@ -232,9 +236,11 @@ def test_import_uses_passwords_and_never_shows_them(
             old, new = (it.replace("//", f"//:{quote(password, safe='')}@") + "/0" for it in bare)
             for right in (old, new):
                 for wrong in (right.replace("with", "wrong"), right.replace("%2F", "/"), bare[right == new]):
-                    ran = run(ZMESH, "import", *(wrong if it == right else it for it in (old, new)))
+                    use(*(wrong if it == right else it for it in (old, new)))
+                    ran = run(ZMESH, "import")
                     assert ran.returncode and "secret" not in ran.stdout + ran.stderr, ran
-            assert imported(old, new) == {"copied": 1, "equal": 1}
+            use(old, new)
+            assert imported() == {"copied": 1, "equal": 1}
     finally:
         source.config_set("requirepass", "")
 

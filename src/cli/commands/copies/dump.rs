@@ -232,7 +232,10 @@ enum DumpDestination {
 
 impl DumpDestination {
     fn open(file: Option<&Path>) -> Result<Self, Failure> {
-        let Some(file) = file else { return Ok(Self::Stdout(terminal::stdout())) };
+        let Some(file) = file else {
+            terminal::make_stdout_private();
+            return Ok(Self::Stdout(terminal::stdout()));
+        };
         let refused = |error: io::Error| {
             Failure::new(Exit::Refused, format!("cannot create {}: {error}", file.display()))
         };

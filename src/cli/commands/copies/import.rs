@@ -8,6 +8,7 @@ mod contents;
 mod pages;
 mod parts;
 mod server;
+mod url;
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -17,6 +18,7 @@ use serde::Serialize;
 use zmesh::config::Period;
 
 use self::server::{KeyError, RedisServer, SourceKey};
+use self::url::ServerUrl;
 use crate::cli::Context;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
@@ -36,8 +38,8 @@ const DATABASES: i64 = 16;
 /// Arguments of `zmesh import`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// URL of the running Redis, such as `redis://:PASSWORD@old-host:6379`. If it names a database,
-    /// only that one is copied.
+    /// URL of the running Redis, such as `redis://old-host:6379`. If it names a database, only that
+    /// one is copied. Pass a URL with a password in the variable.
     #[arg(env = "SOURCE_REDIS_URL", hide_env_values = true)]
     source: String,
     /// URL of a Redis port of zmesh. If it names a database, the one source database is copied there.
@@ -49,6 +51,9 @@ pub(crate) struct Args {
     /// Only compare; change nothing.
     #[arg(long, conflicts_with = "replace")]
     check: bool,
+    /// Send passwords to other machines without TLS.
+    #[arg(long)]
+    allow_plaintext: bool,
     /// How long to wait for each response.
     #[arg(long, default_value = "2m")]
     timeout: Period,
@@ -88,8 +93,13 @@ struct RedisImport {
 
 /// Runs `zmesh import`.
 pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let mut source = RedisServer::connect("source", &args.source, args.timeout.0)?;
-    let mut target = RedisServer::connect("target", &args.target, args.timeout.0)?;
+    let source = ServerUrl::parse("source", &args.source)?;
+    let target = ServerUrl::parse("target", &args.target)?;
+    for url in [&source, &target] {
+        url.check_password(context.command_matches(), args.allow_plaintext)?;
+    }
+    let mut source = RedisServer::connect(source, args.timeout.0)?;
+    let mut target = RedisServer::connect(target, args.timeout.0)?;
     let filled = source.databases()?;
     let info = target.info("server")?;
     if !info.contains("server_name:zmesh") {

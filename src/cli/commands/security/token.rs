@@ -12,7 +12,7 @@ use super::ttl::{Ttl, ttl};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::{Output, TableRow};
+use crate::cli::output::{Output, TableRow, terminal};
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh token`.
@@ -121,6 +121,7 @@ pub(crate) fn print(token: &Token, record: &JoinToken, out: Output) -> Result<()
         #[serde(flatten)]
         row: Row,
     }
+    terminal::make_stdout_private();
     if out.is_json() {
         out.json(&Created { token: token.reveal(), row: Row::of(record) })
     } else {

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use redis::{
-    Cmd, Connection, FromRedisValue, IntoConnectionInfo, ProtocolVersion, RedisError, Value, cmd,
-};
+use redis::{Cmd, Connection, FromRedisValue, ProtocolVersion, RedisError, Value, cmd};
 
+use super::url::ServerUrl;
 use crate::cli::output::failure::{Exit, Failure};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,13 +52,8 @@ impl SourceKey {
 }
 
 impl RedisServer {
-    pub(super) fn connect(part: &str, url: &str, timeout: Duration) -> Result<Self, Failure> {
-        let invalid = || {
-            let failure = Failure::new(Exit::Usage, format!("the URL of the {part} is not valid"));
-            failure.next("write redis://[USER][:PASSWORD]@HOST:PORT[/DATABASE], rediss://... or unix://PATH, and percent-encode the password")
-        };
-        let (url, database) = split_database(url).ok_or_else(invalid)?;
-        let info = url.into_connection_info().map_err(|_| invalid())?;
+    pub(super) fn connect(url: ServerUrl, timeout: Duration) -> Result<Self, Failure> {
+        let ServerUrl { part, info, database } = url;
         let name = format!("the {part} {}", info.addr());
         let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2);
         let failed = |error| failure(&name, &error);
@@ -211,49 +205,4 @@ fn open(client: &redis::Client, timeout: Duration) -> Result<Connection, RedisEr
 fn failure(server: &str, error: &RedisError) -> Failure {
     let exit = if error.is_io_error() { Exit::Unreachable } else { Exit::Refused };
     Failure::new(exit, format!("{server}: {error}"))
-}
-
-/// Splits a URL, as client libraries or Celery read it, into its server and its database.
-fn split_database(text: &str) -> Option<(String, Option<i64>)> {
-    let text = match text.trim().split_once("://") {
-        Some(("redis+socket", rest)) => format!("unix://{rest}"),
-        Some((scheme, rest)) => format!("{scheme}://{rest}"),
-        None => format!("redis://{}", text.trim()),
-    };
-    let mut url = redis::parse_redis_url(&text)?;
-    let (named, others): (Vec<_>, Vec<_>) = url
-        .query_pairs()
-        .into_owned()
-        .partition(|(name, _)| name == "db" || name == "virtual_host");
-    url.query_pairs_mut().clear().extend_pairs(others);
-    let mut database = named.into_iter().next().map(|(_, number)| number);
-    if !url.scheme().ends_with("unix") {
-        database = database.or_else(|| Some(url.path().trim_matches('/').to_owned()));
-        url.set_path("");
-    }
-    let database = database.filter(|it| !it.is_empty()).map(|it| it.parse()).transpose().ok()?;
-    Some((url.into(), database))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn database_is_read_from_the_forms_that_applications_use() {
-        for (url, database) in [
-            ("host:6379", None),
-            ("redis://host/", None),
-            (" rediss://:p%40ss@host:6380/0?ssl_cert_reqs=required\n", Some(0)),
-            ("valkey://user:pass@[::1]/3/", Some(3)),
-            ("redis://host/1?db=2", Some(2)),
-            ("unix:///run/redis.sock", None),
-            ("redis+socket:///run/redis.sock?virtual_host=4", Some(4)),
-        ] {
-            let (server, found) = split_database(url).unwrap();
-            let info = server.into_connection_info().unwrap();
-            assert_eq!((found, info.redis_settings().db()), (database, 0), "{url}");
-        }
-        assert_eq!(["http://host", "redis://host/cache"].map(split_database), [None, None]);
-    }
 }

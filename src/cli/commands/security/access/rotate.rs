@@ -9,6 +9,7 @@ use zmesh::keys::PublicKey;
 use super::{Force, PolicySession, failed};
 use crate::cli::commands::security::ttl::{Ttl, ttl};
 use crate::cli::output::failure::Failure;
+use crate::cli::output::terminal;
 
 /// Arguments of `zmesh access rotate`.
 #[derive(Debug, clap::Args)]
@@ -51,6 +52,9 @@ pub(super) async fn run(args: &RotateArgs, session: &PolicySession<'_>) -> Resul
         );
     }
     let join_token = join_token.map(|(token, _)| token.reveal());
+    if join_token.is_some() || bearer_token.is_some() {
+        terminal::make_stdout_private();
+    }
     if out.is_json() {
         let rotated = json!({
             "name": name, "revision": revision, "join_token": join_token, "bearer_token": bearer_token,

@@ -9,6 +9,7 @@ use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
+use crate::cli::output::terminal;
 
 /// Subcommands of `zmesh access token`.
 #[derive(Debug, clap::Subcommand)]
@@ -67,6 +68,7 @@ async fn issue(args: &Issue, session: &PolicySession<'_>) -> Result<(), Failure>
     let token = issued.map_err(|error| failed(&error))?;
     let out = session.context.out;
     let id = TokenHash::of(token.as_bytes()).id();
+    terminal::make_stdout_private();
     if out.is_json() {
         out.json(&json!({ "id": id, "name": args.name, "token": token }))
     } else {
