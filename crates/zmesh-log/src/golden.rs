@@ -1,5 +1,6 @@
 //! Digests of what the releases answer to a seeded [`corpus`] of valid, truncated and mutated
-//! commands and queries: a3273874 up to feature level 4, 4536904f at level 5, and 25d9e096 at 6.
+//! commands and queries: a3273874 up to feature level 4, 4536904f at level 5, 25d9e096 at 6, and
+//! 3ed17070 at 7.
 //!
 //! Members of different releases apply the same Raft log, so the digest of a released level must
 //! never change. This file uses only the released API, so that it compiles against a release.
@@ -18,7 +19,7 @@ use crate::log::{Answer, Command, Query};
 use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine, Stamp};
 use corpus::Corpus;
 
-const RELEASED_LEVEL: u32 = 6;
+const RELEASED_LEVEL: u32 = 7;
 const STEPS: usize = 1_500;
 
 /// Every command that was ever submitted, from log index 1.
@@ -152,6 +153,7 @@ fn each_level_answers_as_released() {
     let digests = (1..=RELEASED_LEVEL).map(|level| {
         let mut replay = CorpusRun::default();
         replay.corpus.has_level_5 = level >= 5;
+        replay.corpus.has_level_7 = level >= 7;
         replay.run(level, level >= 5, STEPS);
         (replay.applied, replay.decoded)
     });
@@ -162,6 +164,7 @@ fn each_level_answers_as_released() {
         (310_436_579, 2_140_575_137),
         (2_783_958_469, 587_100_031),
         (843_477_075, 1_733_032_537),
+        (3_122_747_153, 2_627_379_909),
     ];
     assert_eq!(Vec::from_iter(digests), released);
 }

@@ -62,6 +62,8 @@ struct SeenTopic {
 pub(super) struct Corpus {
     /// Whether it includes the commands and queries that feature level 5 has added.
     pub(super) has_level_5: bool,
+    /// Whether it includes those of feature level 7.
+    pub(super) has_level_7: bool,
     state: u64,
     elapsed: u64,
     revision: u64,
@@ -71,6 +73,9 @@ pub(super) struct Corpus {
 impl Corpus {
     pub(super) fn command(&mut self) -> Bytes {
         let (topic, known) = self.topic();
+        if self.has_level_7 && self.below(6) == 0 {
+            return self.since_level_7(topic, known).into();
+        }
         if self.has_level_5 && self.below(4) == 0 {
             return self.since_level_5(topic, known).into();
         }
@@ -156,6 +161,49 @@ impl Corpus {
         ])
     }
 
+    fn since_level_7(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
+        let SeenTopic { id, member, offset, delivery, .. } = known;
+        let flag = self.pick(&[0_u8, 1]);
+        let place = self.job_place(known);
+        let texts = fields![1_u16, b'e', 1_u32, 1_u16, b't'];
+        let failure = fields!["g", member, flag, 1_u32, offset, delivery, texts];
+        let state = self.pick(&[1_u8, 3, 4]);
+        let note = fields![offset, 0_u8, state, 2_u32, START, START * 2, 0_u8];
+        let group = self.pick(&["", "g"]);
+        let stop_reason = self.pick(&[1_u8, 2]);
+        match self.below(10) {
+            0 => fields![34_u8, 0_u8, topic],
+            1..=3 => fields![34_u8, 1_u8, topic, id, place, 0_u64, 9_000_u64, flag],
+            4 => fields![34_u8, 2_u8, topic, id, group, 0_u64, 1_u32, note],
+            5 => fields![34_u8, 3_u8, topic, id, 1_u32, 9_u128, 3_u64, offset],
+            6 => fields![9_u8, topic, 30_u8, "g", member, stop_reason, flag],
+            _ => fields![9_u8, topic, 29_u8, failure],
+        }
+    }
+
+    fn query_since_level_7(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
+        let place = self.job_place(known);
+        let first = fields![0_u8, 0_u64];
+        let state = self.pick(&[0_u8, 1, 2, 3, 4]);
+        let group = self.pick(&["", "g"]);
+        self.pick(&[
+            fields![34_u8, 0_u8, topic, place, 0_u8, 1_u8],
+            fields![34_u8, 1_u8, topic, known.id, place, 0_u64],
+            fields![34_u8, 2_u8, topic, state, first, 9_u16],
+            fields![34_u8, 3_u8, ""],
+            fields![34_u8, 4_u8, topic, group, first],
+            fields![34_u8, 6_u8, topic, known.id],
+        ])
+    }
+
+    fn job_place(&mut self, known: SeenTopic) -> Vec<u8> {
+        self.pick(&[
+            fields![0_u8, known.offset],
+            fields![0_u8, known.next.saturating_sub(1)],
+            fields![1_u8, known.scheduled],
+        ])
+    }
+
     fn group_command(&mut self, known: SeenTopic) -> Vec<u8> {
         let SeenTopic { member, offset, delivery, .. } = known;
         let group = self.pick(&["g", "g", "g", "h"]);
@@ -204,6 +252,9 @@ impl Corpus {
 
     pub(super) fn query(&mut self) -> Bytes {
         let (topic, known) = self.topic();
+        if self.has_level_7 && self.below(4) == 0 {
+            return self.query_since_level_7(topic, known).into();
+        }
         if self.has_level_5 && self.below(4) == 0 {
             return self.query_since_level_5(topic, known).into();
         }
