@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Without the commits of the releases, the gate skips its checks of compatibility, and passes.
+          # Without the commit of the latest release, the gate skips its manual and its rolling upgrade, and passes.
           fetch-depth: 0
           persist-credentials: false
 
@@ -35,7 +35,7 @@ jobs:
           sudo apt-get install --yes g++ git iproute2 make python3-venv xz-utils
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
 
-      - name: Cache the binary of the last release
+      - name: Cache the binary of the latest release
         uses: actions/cache@v5
         with:
           path: ~/.cache/zmesh-ci

@@ -19,6 +19,5 @@ mod matrix;
 mod operations;
 mod otlp;
 mod publishing;
-mod released;
 mod security;
 mod threads;

@@ -19,7 +19,7 @@ use super::operations::{Evidence, OLD};
 use super::site::{Clients, Site};
 
 /// These raise the feature level even while the last release has the current one. The first release
-/// lacks most kinds of data, and has its own tests in `released.rs`.
+/// lacks most kinds of data, so only `tests/python/released` checks it.
 #[tokio::test]
 async fn upgrades_from_earlier_releases_keep_their_data() {
     let is_earlier = |it: &u32| *it < last_released_level() && Data::Hash.exists_at(*it);

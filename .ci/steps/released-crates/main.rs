@@ -1,3 +1,0 @@
-//! An empty program that makes Cargo build this package's dependencies for `.ci/steps/released`.
-
-fn main() {}

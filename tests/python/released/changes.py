@@ -1,0 +1,25 @@
+"""What this build breaks of the latest release, each with the words of the changelog that announce it."""
+
+from releases import LATEST, ROOT
+
+# Programs of the released manual that no longer work, as `PAGE:LINE` of their opening fence.
+PROGRAMS: dict[str, str] = {}
+
+# Parts of the released surface.txt that are gone: a line's first field, or a part of any line.
+# A flag includes its values and its variable.
+SURFACE = {
+    "--cluster-secret": "`--cluster-secret`",
+    "--join-token": "`--join-token`",
+}
+
+
+def is_announced(exceptions: dict[str, str], name: str) -> bool:
+    """Whether `name` is an exception. Fails for one that the changelog does not name."""
+    if name not in exceptions:
+        return False
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    unreleased, heading, _ = changelog.partition(f"\n## {LATEST.version}")
+    assert heading, f"CHANGELOG.md has no section for {LATEST.version}"
+    is_named = exceptions[name] in " ".join(unreleased.split())
+    assert is_named, f"{name} is an exception, but the changelog's new section lacks {exceptions[name]}"
+    return True
