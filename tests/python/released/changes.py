@@ -14,12 +14,10 @@ SURFACE = {
 
 
 def is_announced(exceptions: dict[str, str], name: str) -> bool:
-    """Whether `name` is an exception. Fails for one that the changelog does not name."""
+    """Whether `name` is an exception whose words are in the changelog, above the latest release."""
     if name not in exceptions:
         return False
     changelog = (ROOT / "CHANGELOG.md").read_text()
     unreleased, heading, _ = changelog.partition(f"\n## {LATEST.version}")
     assert heading, f"CHANGELOG.md has no section for {LATEST.version}"
-    is_named = exceptions[name] in " ".join(unreleased.split())
-    assert is_named, f"{name} is an exception, but the changelog's new section lacks {exceptions[name]}"
-    return True
+    return exceptions[name] in " ".join(unreleased.split())

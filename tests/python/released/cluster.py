@@ -23,8 +23,6 @@ from sandbox import DEADLINE, Command, Process, Sandbox, eventually, eventually_
 USAGE_ERROR = 2
 TIMED_OUT = 3
 UNAVAILABLE = 503
-# Members share the cores with other tests, which should cause no elections.
-BUSY_MACHINE = {"ZMESH_BUSY_POLL": "0s", "ZMESH_ELECTION_TIMEOUT": "1s", "ZMESH_REQUEST_TIMEOUT": "30s"}
 
 
 class HttpError(Exception):
@@ -96,7 +94,7 @@ class Cluster:
         for member in members:
             config = self.config(member)
             command: Command = [binary or self.sandbox.binary, "serve", "--config", config]
-            self.processes[member] = self.sandbox.start(command, config.parent, BUSY_MACHINE)
+            self.processes[member] = self.sandbox.start(command, config.parent)
         for member in members:
             self.processes[member].wait_for("ready ")
 

@@ -6,7 +6,6 @@ servers may listen. The network is that of `zmesh_testkit::PrivateNetwork`, and 
 
 import os
 import shlex
-import signal
 import socket
 import subprocess
 import sys
@@ -26,6 +25,13 @@ Variables = Mapping[str, str]
 DEADLINE = 120
 # The exit code with which the preloaded library proves that it was loaded.
 LOADED = 77
+# The processes share the cores with other tests, which should cause no elections and no timeouts.
+BUSY_MACHINE = {
+    "ZMESH_BUSY_POLL": "0s",
+    "ZMESH_ELECTION_TIMEOUT": "1s",
+    "ZMESH_REQUEST_TIMEOUT": "30s",
+    "ZMESH_TIMEOUT": "60s",
+}
 
 
 def eventually(check: Callable[[], T], seconds: float = DEADLINE) -> T:
@@ -87,9 +93,7 @@ class Process:
         self.wait()
 
     def kill(self) -> None:
-        """Also ends the processes that it has started."""
-        if self.child.poll() is None:
-            os.killpg(self.child.pid, signal.SIGKILL)
+        self.child.kill()
         self.child.wait()
 
 
@@ -138,7 +142,6 @@ class Sandbox:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                start_new_session=True,
             )
         process = Process(command, child, log)
         self.cleanup.callback(process.kill)
@@ -172,13 +175,12 @@ def isolated(folder: Path, binary: Path, network_library: Path) -> Iterator[Sand
         held = cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
         held_port = held.getsockname()[1]
         variables = {name: value for name, value in os.environ.items() if is_inherited(name)}
-        variables |= {
+        variables |= BUSY_MACHINE | {
             "LD_PRELOAD": str(network_library),
             "PATH": f"{binary.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PRIVATE_NETWORK": str(held_port),
             "PYTHONUNBUFFERED": "1",
             "ZMESH": str(binary),
-            "ZMESH_TIMEOUT": "60s",
         }
         sandbox = Sandbox(folder, binary, variables, held_port, cleanup)
         probe = sandbox.attempt([binary], variables={"PRIVATE_NETWORK_PROBE": "1"})

@@ -49,9 +49,8 @@ def zmesh(sandbox: Sandbox, line: str, *words: str) -> str:
 
 @contextmanager
 def development_cluster(sandbox: Sandbox) -> Iterator[Sandbox]:
-    sandbox.variables |= {"ZMESH_BUSY_POLL": "0s", "ZMESH_REQUEST_TIMEOUT": "30s"}
     try:
-        zmesh(sandbox, "cluster start --ports")
+        zmesh(sandbox, "cluster start --ports --preset balanced --timeout 60s")
         sandbox.variables["ZMESH_CONNECT"] = zmesh(sandbox, "cluster addresses")
         yield sandbox
     finally:
@@ -98,7 +97,7 @@ def draining(sandbox: Sandbox, command: Command) -> Iterator[Process]:
 def test_each_exception_is_a_program_that_the_changelog_names() -> None:
     blocks = {str(block): block for page in [*RUST_PAGES.values(), *PYTHON_PAGES.values()] for block in page}
     for name in changes.PROGRAMS:
-        assert blocks[name].has_changed
+        assert blocks[name].has_changed, f"the changelog lacks {changes.PROGRAMS[name]!r}"
 
 
 class Tutorial:
@@ -129,7 +128,7 @@ class Tutorial:
         with self.shop("1-call"):
             self.order(2)
             assert sandbox.run(self.program("1-call", 1)) == "3 tea for 12\n"
-        with self.shop("2-publish"), draining(sandbox, self.program("2-publish", 1)) as display:
+        with self.shop("2-publish"), sandbox.running(self.program("2-publish", 1)) as display:
             self.order(1)
             display.wait_for("waiting for orders")
             self.order(5)
