@@ -156,7 +156,9 @@ def extend_restored_queue(jobs: Jobs, phase: str) -> None:
     cluster.run_confirmed(f"job cancel {queue} {jobs.id(queue, 'failing')} {jobs.id(queue, 'postponed')}")
     cluster.run_confirmed(f"job requeue {queue} --all")
     assert jobs.payloads(queue, "waiting") == ["buried", "waiting", "after the dump", "delayed"]
+    # The release has paused the consumer group, and this build holds the topic.
     cluster.run(f"log groups resume {queue} workers")
+    cluster.run_confirmed(f"log cursors clear {queue} _restored")
     jobs.work(queue, 3)
     jobs.assert_done(queue, "buried", "waiting")
     assert jobs.payloads(queue, "waiting") == ["delayed"]
