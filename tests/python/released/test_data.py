@@ -6,7 +6,7 @@ import pytest
 from cluster import Cluster, Mirror
 from content import assert_holds, differences, stored_by
 from releases import RELEASES, Release
-from sandbox import Command, Sandbox, eventually_equal
+from sandbox import BUSY_MACHINE, Command, Sandbox, eventually_equal
 
 FULL = pytest.mark.full
 
@@ -134,6 +134,9 @@ def test_pending_erasures_end_in_the_source_and_its_standby(sandbox: Sandbox) ->
 
 def test_keys_allow_list_and_configuration_keep_their_meaning(sandbox: Sandbox) -> None:
     RELEASES[0].unpack(sandbox.folder)
+    # They would override the file.
+    for variable in BUSY_MACHINE:
+        del sandbox.variables[variable]
     files = Cluster(sandbox, "config", members=())
     for public in files.folder.glob("*.public"):
         assert public.read_text().strip() in files.run(f"key show {public.stem}.key")
