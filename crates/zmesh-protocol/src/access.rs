@@ -6,6 +6,7 @@
 //! Pure: time and randomness are passed in. Invariant: rules only allow, so adding a rule never
 //! takes a right away.
 
+mod admissions;
 pub mod amendment;
 mod change;
 mod compare;

@@ -63,9 +63,7 @@ impl KvMachine {
             C::ChangePolicy(it) => {
                 it.answer(|it| self.apply_to_policy(it.command, effects.level()))
             }
-            C::AmendPolicy(it) => {
-                it.answer(|it| Ok(self.amend_policy(it.amendment, effects.level())))
-            }
+            C::AmendPolicy(it) => it.answer(|it| self.amend_policy(it.amendment, effects.level())),
 
             C::RunBatch(it) => self.apply_batch(
                 revision,

@@ -33,7 +33,7 @@ impl KvMachine {
         level: u32,
     ) -> Result<Result<u64, Rejected>, Response> {
         // A build without the feature cannot decode the command.
-        if !command.feature().is_enabled_at(level) {
+        if !command.is_known_at(level) {
             return Err(Response::Refused(InvalidCommand::Unknown));
         }
         Ok(self.change_policy(|table, time| table.apply(command, time, level)))
@@ -43,8 +43,11 @@ impl KvMachine {
         &mut self,
         amendment: Amendment,
         level: u32,
-    ) -> Result<u64, Rejected> {
-        self.change_policy(|table, time| table.amend(amendment, time, level))
+    ) -> Result<Result<u64, Rejected>, Response> {
+        if !amendment.changes.iter().all(|change| change.is_known_at(level)) {
+            return Err(Response::Refused(InvalidCommand::Unknown));
+        }
+        Ok(self.change_policy(|table, time| table.amend(amendment, time, level)))
     }
 
     fn change_policy(

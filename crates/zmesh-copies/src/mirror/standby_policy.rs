@@ -133,7 +133,7 @@ async fn credential_of(node: &Node) -> Result<(Option<CredentialId>, Option<Node
     let account = policy.definition.identities.iter().find(|(_, it)| it.keys.contains(&key));
     Ok(match token {
         Some(token) => (Some((&token.key).into()), token.name.clone()),
-        None => (Some(policy.ledger.origin_of(&key)), account.map(|(name, _)| name.clone())),
+        None => (Some(policy.credential_of(&key)), account.map(|(name, _)| name.clone())),
     })
 }
 

@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use zmesh_base::SmallSet;
+use zmesh_base::feature::{Feature, LEVEL_MAX};
 
 use super::change::{Change, Redemption, Rejected, SessionLimit};
 use super::definition::{Account, Definition};
@@ -44,7 +45,7 @@ pub enum LedgerStep {
     EndSessions(BTreeSet<PublicKey>),
     /// Adds holders and tokens to a key of the cluster, unless that is gone.
     ExtendClusterKey(ClusterKey),
-    /// Adds the revocations of another cluster.
+    /// Adds the revocations of another cluster, and the origins of its keys.
     Inherit(Box<CredentialLedger>),
     /// Records that these keys derive from a cluster secret.
     MarkDerived(BTreeSet<PublicKey>),
@@ -60,17 +61,17 @@ pub enum LedgerStep {
 }
 
 impl StoredPolicy {
-    /// Returns the policy after an amendment.
+    /// Returns the policy after an amendment, at the highest feature level.
     ///
     /// # Errors
     ///
     /// [`Rejected`]: a part of it is not possible.
     pub fn amended(&self, amendment: &Amendment, now: SystemTime) -> Result<Self, Rejected> {
-        self.amended_keeping(amendment, now, now)
+        self.amended_keeping(amendment, now, now, LEVEL_MAX)
     }
 
-    /// Like [`amended`](Self::amended), but keeps the tokens that have expired after `horizon`, since
-    /// the clocks may be wrong. A policy that is half full keeps none.
+    /// Like [`amended`](Self::amended), at a feature level. It keeps the tokens that have expired after
+    /// `horizon`, since the clocks may be wrong. A policy that is half full keeps none.
     ///
     /// # Errors
     ///
@@ -80,17 +81,27 @@ impl StoredPolicy {
         amendment: &Amendment,
         now: SystemTime,
         horizon: SystemTime,
+        level: u32,
     ) -> Result<Self, Rejected> {
+        let traces = Feature::RevokedAdmissions.is_enabled_at(level);
         let Amendment { steps, changes, .. } = amendment;
         let before = &self.definition;
         let keeps = horizon < now && !(self.has_expired_tokens(now) && self.is_crowded());
         let horizon = if keeps { horizon } else { now };
         let mut next = self.clone();
         next.withdraw(now, horizon);
-        steps.iter().try_for_each(|step| next.take(step, now))?;
-        changes.iter().try_for_each(|change| next.apply(change, now, horizon))?;
+        steps.iter().try_for_each(|step| next.take(step, now, traces))?;
+        for change in changes {
+            if traces {
+                next.trace(change);
+            }
+            next.apply(change, now, horizon)?;
+        }
         keep_tokens_open(before, &mut next.definition, now);
         next.withdraw(now, horizon);
+        if traces {
+            next.revoke_orphans(before, now);
+        }
         next.record_revocations(before, now, horizon);
         next.prune();
         let Self { definition, ledger } = &mut next;
@@ -105,7 +116,7 @@ impl StoredPolicy {
         Ok(if next.definition.revision == 0 { Self::default() } else { next })
     }
 
-    fn take(&mut self, step: &LedgerStep, now: SystemTime) -> Result<(), Rejected> {
+    fn take(&mut self, step: &LedgerStep, now: SystemTime, traces: bool) -> Result<(), Rejected> {
         let keys = &mut self.ledger.cluster_keys;
         match step {
             LedgerStep::AddClusterKey(key) if keys.iter().all(|it| it.public != key.public) => {
@@ -122,7 +133,10 @@ impl StoredPolicy {
                     account.end_sessions(|key| ended.contains(key));
                 }
             }
-            LedgerStep::Inherit(other) => self.ledger.inherit(other),
+            LedgerStep::Inherit(other) => {
+                self.ledger.inherit(other);
+                self.ledger.origins.extend(other.origins.iter().filter(|_| traces));
+            }
             LedgerStep::MarkDerived(keys) => self.ledger.derived.extend(keys),
             LedgerStep::Retire { name, overlap, joins } => {
                 self.retire(name, millis(now).saturating_add(*overlap), *joins, now)?;
@@ -177,7 +191,7 @@ impl StoredPolicy {
             account.discoverable = true;
         }
         if *temporary {
-            ledger.sessions.insert(*key, token.into());
+            ledger.origins.insert(*key, token.into());
         }
         if let Some(at) = ledger.retiring.get(&token.into()).copied() {
             ledger.retiring.entry(key.into()).or_insert(at);
@@ -189,7 +203,11 @@ impl StoredPolicy {
         let Self { definition, ledger } = self;
         let accounts = definition.identities.values();
         let keys = SmallSet::from_iter(accounts.flat_map(|it| &it.keys));
-        ledger.sessions.retain(|key, _| keys.contains(key));
+        let token_keys = SmallSet::from_iter(definition.join_tokens.iter().map(|it| &it.key));
+        let is_token = |key: PublicKey, origin: &CredentialId| {
+            token_keys.contains(&key) && *origin == CredentialId::from(&key)
+        };
+        ledger.origins.retain(|key, origin| keys.contains(key) || is_token(*key, origin));
         ledger.derived.retain(|key| keys.contains(key));
         let tokens = definition.join_tokens.iter().map(|it| CredentialId::from(&it.key));
         let tokens = SmallSet::from_iter(tokens);

@@ -6,6 +6,7 @@
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::feature::Feature;
 use zmesh_base::limit::POLICY_RESERVE_BYTES;
 
 use super::definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token, has_expired};
@@ -66,9 +67,12 @@ pub enum Change {
     /// Replaces everything but the revision. From feature level 5 on, it undoes no revocation, leaves
     /// the temporary keys as they are, and revokes the tokens that it lacks.
     Replace(Definition),
+    /// Ends the join token with this key. The keys that it has admitted stay valid.
+    RetireJoinToken(#[serde(deserialize_with = "text::key")] PublicKey),
     /// Revokes an identity with its keys and tokens. No join token can claim its name.
     RevokeIdentity(NodeId),
-    /// Revokes the join token with this key. Identities that it has added remain.
+    /// Revokes the join token with this key, and the keys that it has admitted, except those of peers.
+    /// `Access::change` needs feature level 8 for it.
     RevokeJoinToken(#[serde(deserialize_with = "text::key")] PublicKey),
     /// Revokes a key, whether or not an identity has it.
     RevokeKey(#[serde(deserialize_with = "text::key")] PublicKey),
@@ -194,7 +198,7 @@ impl Definition {
             }
             Change::Replace(other) => *self = Self { revision: self.revision, ..other.clone() },
             Change::RevokeIdentity(name) => self.revoke(name)?,
-            Change::RevokeJoinToken(key) => {
+            Change::RetireJoinToken(key) | Change::RevokeJoinToken(key) => {
                 let at = self.join_token(key).ok_or(Rejected::TokenUnknown)?;
                 self.join_tokens.remove(at);
             }
@@ -358,6 +362,12 @@ impl Definition {
 }
 
 impl Change {
+    /// Whether the members of a store can decode it at this feature level.
+    #[doc(hidden)]
+    pub const fn is_known_at(&self, level: u32) -> bool {
+        !matches!(self, Self::RetireJoinToken(_)) || Feature::RevokedAdmissions.is_enabled_at(level)
+    }
+
     const fn may_use_reserve(&self) -> bool {
         !matches!(
             self,

@@ -34,8 +34,9 @@ pub struct StoredPolicy {
 pub struct CredentialLedger {
     /// The number of changes that have not raised the revision, such as the starts of programs.
     pub session_changes: u64,
-    /// The join token that has admitted each temporary key.
-    pub(super) sessions: BTreeMap<PublicKey, CredentialId>,
+    /// The join token that has [admitted](super::admissions) each key, or else the key itself.
+    #[serde(rename = "sessions")]
+    pub(super) origins: BTreeMap<PublicKey, CredentialId>,
     /// The revoked tokens, each until it would have expired.
     pub(super) revoked: BTreeMap<CredentialId, u64>,
     /// The entries of [`Definition::revoked_keys`] that the nodes need only until a time.
@@ -71,9 +72,21 @@ impl StoredPolicy {
     /// The part that a dump or a mirror copies: all but what belongs to running processes.
     #[must_use]
     pub fn portable(self) -> Self {
-        let (session_changes, sessions, derived) = Default::default();
-        let ledger = CredentialLedger { session_changes, sessions, derived, ..self.ledger };
+        let (session_changes, derived) = Default::default();
+        let mut ledger = CredentialLedger { session_changes, derived, ..self.ledger };
+        let sessions = self.definition.identities.values().flat_map(|it| &it.temporary_keys);
+        for key in sessions {
+            ledger.origins.remove(key);
+        }
         Self { definition: self.definition.without_sessions(|_| true), ledger }
+    }
+
+    /// The join token that has admitted a temporary key, or else the key itself.
+    pub fn credential_of(&self, key: &PublicKey) -> CredentialId {
+        let mut accounts = self.definition.identities.values();
+        let is_temporary = accounts.any(|it| it.temporary_keys.contains(key));
+        let token = self.ledger.origins.get(key).filter(|_| is_temporary);
+        token.copied().unwrap_or_else(|| key.into())
     }
 
     /// Each temporary key, and how long it may be unused. That is short if its program could get it
@@ -88,7 +101,7 @@ impl StoredPolicy {
         for (name, account) in &definition.identities {
             all.extend(account.temporary_keys.iter().map(|key| {
                 // Earlier releases have not recorded the token.
-                let token = ledger.sessions.get(key);
+                let token = ledger.origins.get(key);
                 let can_return = token.map_or_else(|| names.contains(name), |it| ids.contains(it));
                 (
                     *key,
@@ -115,11 +128,6 @@ impl CredentialLedger {
     pub fn spare(&mut self, credential: CredentialId) {
         self.retiring.remove(&credential);
         self.revoked.remove(&credential);
-    }
-
-    /// The join token that has admitted a temporary key, or else the key itself.
-    pub fn origin_of(&self, key: &PublicKey) -> CredentialId {
-        self.sessions.get(key).copied().unwrap_or_else(|| key.into())
     }
 
     /// When the next overlap ends.

@@ -30,6 +30,8 @@ struct ModelCredential {
     key: PublicKey,
     kind: CredentialKind,
     owner: NodeId,
+    /// The join token that has admitted it.
+    token: Option<PublicKey>,
     /// From when on it must not work.
     revoked_at: Option<SystemTime>,
     /// Whether a command about its owner, or a status, has said that it may stop working.
@@ -87,6 +89,7 @@ impl PolicyModel {
             key,
             kind,
             owner,
+            token: None,
             revoked_at: None,
             is_announced: false,
         });
@@ -188,6 +191,7 @@ impl PolicyModel {
             if kind == CredentialKind::Session {
                 assert!(self.is_released || has_due || self.stored.definition.revision == revision);
                 self.count("sessions");
+                self.issued.last_mut().unwrap().token = Some(earlier.key);
                 let retiring = self.stored.ledger.retiring.contains_key(&(&earlier.key).into());
                 self.issued.last_mut().unwrap().revoked_at =
                     earlier.revoked_at.filter(|_| retiring);
@@ -222,7 +226,7 @@ impl PolicyModel {
                     CredentialKind::Key | CredentialKind::Session => Change::RevokeKey(earlier.key),
                 };
                 if self.run(Vec::new(), vec![change]) {
-                    self.revoke(now, |it| it.key == earlier.key);
+                    self.revoke(now, |it| it.key == earlier.key || it.token == Some(earlier.key));
                 }
             }
             (2, _) if !MEMBERS.contains(&name.as_str()) => {

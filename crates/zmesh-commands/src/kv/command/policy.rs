@@ -36,11 +36,14 @@ pub enum PolicyCommand {
 }
 
 impl PolicyCommand {
-    /// The feature that introduces it.
-    pub const fn feature(&self) -> Feature {
+    /// Whether the members of a store can decode it at this feature level.
+    pub fn is_known_at(&self, level: u32) -> bool {
         match self {
-            Self::Audited(_) | Self::Change { .. } => Feature::AccessPolicy,
-            Self::ForgetExpired(_) | Self::RecordAddresses(_) => Feature::TokenUpkeep,
+            Self::Audited(_) => true,
+            Self::Change { changes, .. } => changes.iter().all(|it| it.is_known_at(level)),
+            Self::ForgetExpired(_) | Self::RecordAddresses(_) => {
+                Feature::TokenUpkeep.is_enabled_at(level)
+            }
         }
     }
 }
@@ -106,7 +109,7 @@ impl PolicyTable {
             PolicyCommand::ForgetExpired(horizon) => {
                 let steps = vec![LedgerStep::EndSessions(BTreeSet::new())];
                 let amendment = Amendment { steps, ..Amendment::default() };
-                return self.amend_keeping(amendment, time, horizon.min(time));
+                return self.amend_keeping(amendment, time, horizon.min(time), level);
             }
             PolicyCommand::RecordAddresses(members) => {
                 self.addresses.record(&self.definition, members);
@@ -118,7 +121,7 @@ impl PolicyTable {
     /// Like [`apply`](Self::apply), for an amendment.
     pub fn amend(&mut self, amendment: Amendment, time: u64, level: u32) -> Result<u64, Rejected> {
         let horizon = if Feature::TokenUpkeep.is_enabled_at(level) { 0 } else { time };
-        self.amend_keeping(amendment, time, horizon)
+        self.amend_keeping(amendment, time, horizon, level)
     }
 
     fn amend_keeping(
@@ -126,10 +129,11 @@ impl PolicyTable {
         amendment: Amendment,
         time: u64,
         horizon: u64,
+        level: u32,
     ) -> Result<u64, Rejected> {
         let [now, horizon] = [time, horizon].map(|it| UNIX_EPOCH + Duration::from_millis(it));
         let StoredPolicy { definition, ledger } =
-            self.stored().amended_keeping(&amendment, now, horizon)?;
+            self.stored().amended_keeping(&amendment, now, horizon, level)?;
         self.addresses.prune(&definition);
         let only_ends_sessions = definition.revision == self.definition.revision
             && matches!(amendment.steps[..], [LedgerStep::EndSessions(_)]);
