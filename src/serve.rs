@@ -48,6 +48,7 @@ use crate::log::Log;
 use ports::Ports;
 
 pub(crate) mod builder;
+mod enforcement;
 mod enrollment;
 mod error;
 pub(crate) mod files;

@@ -22,6 +22,8 @@ class Member:
         self.folder, self.token, self.admin = folder, folder / "shop.token", folder / "zmesh-data/admin.token"
         self.start("init --serve --id a --log-groups 1 --bind tcp://127.0.0.1:0")
         self.token.write_text(self.run("token create --name shop --discoverable"))
+        for rule in "serve echo", "read,write key", "append,consume,manage jobs*":
+            self.run(f"access grant shop {rule}")
 
     def start(self, words: str) -> None:
         command, pipe = [BINARY, *words.split(), "--exit-with-parent"], subprocess.PIPE

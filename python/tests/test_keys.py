@@ -62,7 +62,7 @@ def test_member_with_keys_is_reached_with_an_allowed_one(tmp_path: Path) -> None
     """Uses the setup from docs/operating/secure.md."""
     server, client = zmesh.Keys.new(), zmesh.Keys.new()
     server.save(tmp_path / "node.key")
-    (tmp_path / "node.allow").write_text(f"app client {client.public.hex()}\n")
+    (tmp_path / "node.allow").write_text(f"app admin {client.public.hex()}\n")
     words = [
         "serve",
         "--id",
@@ -127,8 +127,9 @@ def test_join_token_in_the_environment_is_enough(tmp_path: Path, monkeypatch: py
     pipe = subprocess.PIPE
     with subprocess.Popen(init, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as member:
         assert member.stdout
-        token = member.stdout.readline().strip()
-        assert member.stdout.readline().startswith("ready")
+        assert any(line.startswith("ready") for line in member.stdout)
+        create = [BINARY, "token", "create", "--name=shop", "--grant=write colour", "--timeout=30s"]
+        token = subprocess.check_output(create, cwd=tmp_path, text=True).strip()
         monkeypatch.setenv("ZMESH_JOIN_TOKEN", token)
         with zmesh.Node(timeout=30) as node:
             node.store.set("colour", b"green")

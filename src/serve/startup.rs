@@ -11,6 +11,7 @@ use zmesh_server::serve::allow_list::AllowListFile;
 use zmesh_server::serve::store_ceiling;
 use zmesh_server::serve::threads::RaftThreads;
 
+use super::enforcement::Enforcement;
 use super::enrollment::{Enrollment, RecordKeeper};
 use super::error::{Error, ErrorKind};
 use super::files::read_or_generate_keys;
@@ -55,6 +56,7 @@ impl Startup {
         let (keys, mut keeper) = self.load_keys()?;
         let memory = ProcessMemory::of(&self.config);
         let node = self.start_node(keys.as_ref(), memory)?;
+        let enforcement = self.prepare_enforcement(&node)?;
         let mut watchers = JoinSet::new();
         match keys {
             Some(keys) => watchers.spawn(boxed(keys.allow_list.follow(node.clone()))),
@@ -70,6 +72,9 @@ impl Startup {
         }
         let threads = self.start_threads(&node)?;
         let host = self.start_host(&node, keeper.is_some())?;
+        if let Some(enforcement) = enforcement {
+            watchers.spawn(boxed(enforcement.run()));
+        }
         // Replicas open their directories when their tasks first run. Yield so that a node whose
         // directory is rejected never reports ready.
         tokio::task::yield_now().await;
@@ -145,6 +150,12 @@ impl Startup {
         let node = builder.start()?;
         memory.iter().for_each(|memory| memory.report(&node, &self.config));
         Ok(node)
+    }
+
+    /// Without keys every node is a peer, which no rule limits.
+    fn prepare_enforcement(&self, node: &Node) -> Result<Option<Enforcement>, Error> {
+        let replica = self.config.replica.as_ref().filter(|_| node.keys().is_some());
+        replica.map(|replica| Enforcement::prepare(node, replica, self.is_founding)).transpose()
     }
 
     fn start_threads(&self, node: &Node) -> Result<RaftThreads, Error> {

@@ -84,12 +84,12 @@ fn invalid_token_is_not_quoted() {
 }
 
 #[tokio::test]
-async fn admitted_key_outlives_its_token_but_not_its_identity() {
+async fn admitted_key_outlives_its_retired_token_but_not_its_identity() {
     let member = Member::start(Kind::Native, AllowList::default()).await;
     let (token, record) = member.token("orders", |_| {}).await;
     let keys = KeyPair::generate().unwrap();
     apply(&token, &keys).await.unwrap();
-    member.change(Change::RevokeJoinToken(record.key)).await;
+    member.change(Change::RetireJoinToken(record.key)).await;
 
     let newcomer = Node::builder("new").join_token(token.clone()).start().unwrap();
     let restarted = Node::builder("old").join_token(token).keys(keys).start().unwrap();

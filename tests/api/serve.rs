@@ -4,9 +4,10 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use zmesh::access::Change;
 use zmesh::config::{MemorySettings, Settings, Written};
 use zmesh::host::HostError;
-use zmesh::keys::{KeyPair, Role};
+use zmesh::keys::{KeyPair, Role, write_key_pair};
 use zmesh::kv::Limits;
 use zmesh::serve::{ErrorKind, Server};
 use zmesh::transport::Kind;
@@ -46,6 +47,39 @@ async fn member_joins_with_a_token_and_lowers_the_store_to_its_memory() {
     assert!(!fits(&Limits::default()));
     let limits = async || Some(kv.usage().await.ok()?.state.limits).filter(fits);
     until("the store fits into the smaller member", limits).await;
+    second.stop().await;
+    first.stop().await;
+}
+
+/// The other initial member is missing at first, so the cluster cannot have a policy. A change that
+/// is submitted meanwhile competes with the first one.
+#[tokio::test]
+async fn new_cluster_with_keys_is_never_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |name: &str, peer: Option<&Server>| {
+        let mut settings = member(name, dir.path());
+        settings.node.key_file = Some(dir.path().join(format!("{name}.key")));
+        settings.node.allow_list = Some(dir.path().join("node.allow"));
+        settings.node.peers =
+            peer.map(|it| vec![it.node().address().unwrap().to_string().parse().unwrap()]);
+        settings.replica.members = Some(vec!["a".parse().unwrap(), "b".parse().unwrap()]);
+        Server::builder(settings).start().await.unwrap()
+    };
+    let lines = ["a", "b"].map(|name| {
+        let keys = KeyPair::generate().unwrap();
+        write_key_pair(&dir.path().join(format!("{name}.key")), &keys).unwrap();
+        format!("{name} peer {}\n", keys.public())
+    });
+    std::fs::write(dir.path().join("node.allow"), lines.concat()).unwrap();
+    start("a", None).await.stop().await;
+    let first = start("a", None).await;
+    let access = first.node().access().with_timeout(DEADLINE);
+    assert!(access.policy().is_pending());
+
+    let grant = access.change([Change::Grant("app read app/".parse().unwrap())]);
+    let (revision, second) = tokio::join!(grant, start("b", Some(&first)));
+    assert_eq!(revision.unwrap(), 2);
+    assert!(access.read().await.unwrap().enforced);
     second.stop().await;
     first.stop().await;
 }

@@ -19,6 +19,7 @@ mod destructive;
 mod development;
 mod directories;
 mod documents;
+mod enforcement;
 #[cfg(target_os = "linux")]
 mod escapes;
 mod exhaustion;

@@ -46,8 +46,8 @@ pub struct RevivedCredentials {
 }
 
 /// Adds the policy of a dump to that of the cluster, and returns the credentials that it has added.
-/// A merge leaves a policy with rules or enforcement unchanged, and returns `None`, because the
-/// dump would bring back rights that were withdrawn since.
+/// A merge leaves a policy that has rules or limits clients unchanged, and returns `None`, because
+/// the dump would bring back rights that were withdrawn since.
 pub(crate) async fn restore(
     access: &Access,
     backup: StoredPolicy,
@@ -62,11 +62,16 @@ pub(crate) async fn restore(
     backup.join_tokens.retain(|_| !is_merge);
     let mut before = Definition::default();
     let merge = |own: &Definition| {
-        if is_merge && (own.enforced || !own.rules.is_empty()) {
+        let is_in_use = !own.rules.is_empty() || (own.enforced && has_clients(own));
+        if is_merge && is_in_use {
             return Ok(None);
         }
         before.clone_from(own);
-        Ok(Some((merged(own, &backup), sealed_for(own, &cluster_keys)?)))
+        let mut next = merged(own, &backup);
+        if !is_merge && !is_in_use && has_unlimited_services(&backup) {
+            next.enforced = false;
+        }
+        Ok(Some((next, sealed_for(own, &cluster_keys)?)))
     };
     if !rewrite(access, &ledger, merge).await? {
         return Ok(None);
@@ -79,6 +84,17 @@ pub(crate) async fn restore(
         );
     }
     let after = access.read().await.unwrap_or_else(|_| merged(&before, &backup));
+    if before.enforced && !after.enforced {
+        tracing::warn!(
+            "enforcement is now OFF, as in the dump, so that its services keep their access: grant \
+             each its rights, and then run `zmesh access enforce on`"
+        );
+    } else if after.enforced && !backup.enforced && has_clients(&backup) {
+        tracing::warn!(
+            "this cluster enforces its policy, unlike that of the dump, so the restored clients may \
+             do only what `zmesh access rules` lists"
+        );
+    }
     for identity in left_out(&backup, &after) {
         tracing::warn!(
             "credentials of {identity} are not restored, because they have expired or are revoked, or \
@@ -86,6 +102,22 @@ pub(crate) async fn restore(
         );
     }
     Ok(Some(revived(&before, &after)))
+}
+
+/// Whether a policy has a client, or a join token for one.
+fn has_clients(policy: &Definition) -> bool {
+    policy.identities.values().any(|it| it.role == Role::Client)
+        || policy.join_tokens.iter().any(|it| it.role == Role::Client)
+}
+
+/// Whether enforcement would lock out clients that a dump has the credentials of. The policy of a
+/// cluster without keys does not count, because it never had the choice to limit its services.
+fn has_unlimited_services(backup: &Definition) -> bool {
+    let is_secure = backup.identities.values().any(|it| !it.keys.is_empty());
+    let mut clients = backup.identities.values().filter(|it| it.role == Role::Client);
+    let has_credentials = clients.any(|it| !it.keys.is_empty() || !it.tokens.is_empty())
+        || backup.join_tokens.iter().any(|it| it.role == Role::Client);
+    !backup.enforced && is_secure && has_credentials
 }
 
 /// The ledger steps that add another cluster's keys to this one, so that holders of that cluster's

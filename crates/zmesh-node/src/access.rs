@@ -165,6 +165,13 @@ impl Access {
         PolicyFollower::of(&self.node).keep_in(&self.node, file);
     }
 
+    /// On an initial member of a new cluster: refuses clients until the cluster has a policy, and
+    /// delays every change that would make its first revision one that is not enforced.
+    #[doc(hidden)]
+    pub fn expect_first_policy(&self) {
+        PolicyFollower::of(&self.node).expect_first_policy(&self.node);
+    }
+
     /// Records a denial in the metrics, the log output and the audit topic.
     #[doc(hidden)]
     pub fn denied(&self, denied: &Denied) {
@@ -201,7 +208,7 @@ impl Access {
     ///
     /// - [`Error::Rejected`]: a change does not fit the policy. Nothing was changed.
     /// - [`Error::Store`]: see [`Error::effect`]. The code is `REFUSED` for a change that must be
-    ///   [forced](Self::force).
+    ///   [forced](Self::force), and `OUTDATED` for one that needs a higher feature level.
     ///
     /// # Cancel safety
     ///
@@ -216,11 +223,14 @@ impl Access {
     pub(crate) async fn amend(
         &self,
         steps: Vec<LedgerStep>,
-        changes: Vec<Change>,
+        mut changes: Vec<Change>,
     ) -> Result<u64, Error> {
         let clock = self.node.clock();
         let forced = self.forced.clone();
         let deadline = clock.now() + self.timeout;
+        for change in &mut changes {
+            self.fit_to_level(change).await?;
+        }
         let is_plain =
             steps.is_empty() && (forced.is_empty() || !self.has(Feature::FinalRevocations).await?);
         let by = self.author().await;
@@ -230,6 +240,19 @@ impl Access {
         } else {
             kv.amend_policy(Amendment { by, steps, changes, forced }).await??
         })
+    }
+
+    /// Below [`Feature::RevokedAdmissions`], the store only retires a join token that it is asked to
+    /// revoke. So a revocation fails there, and a retirement is sent as one.
+    async fn fit_to_level(&self, change: &mut Change) -> Result<(), kv::Error> {
+        if matches!(change, Change::RevokeJoinToken(_)) {
+            self.kv().require(Feature::RevokedAdmissions).await?;
+        } else if let Change::RetireJoinToken(key) = *change
+            && !self.has(Feature::RevokedAdmissions).await?
+        {
+            *change = Change::RevokeJoinToken(key);
+        }
+        Ok(())
     }
 
     /// Like [`read`](Self::read), with the ledger.
@@ -282,8 +305,28 @@ impl Access {
         name: NodeId,
         until: Option<SystemTime>,
     ) -> Result<String, Error> {
+        self.issue_token_with(name, until, Vec::new()).await
+    }
+
+    /// Like [`issue_token`](Self::issue_token), in one step with changes that come first, such as the
+    /// identity and its rules.
+    ///
+    /// # Errors
+    ///
+    /// As [`change`](Self::change).
+    ///
+    /// # Cancel safety
+    ///
+    /// As `issue_token`.
+    pub async fn issue_token_with(
+        &self,
+        name: NodeId,
+        until: Option<SystemTime>,
+        mut changes: Vec<Change>,
+    ) -> Result<String, Error> {
         let (token, change) = draft_bearer(name, until)?;
-        self.change([change]).await?;
+        changes.push(change);
+        self.change(changes).await?;
         Ok(token)
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, StoredPolicy, key_holders};
-use zmesh_protocol::access::{Change, JoinToken};
+use zmesh_protocol::access::{Change, JoinToken, Rule};
 #[doc(hidden)]
 pub use zmesh_protocol::join::{Admission, Contact};
 pub use zmesh_protocol::join::{InvalidToken, Token};
@@ -50,12 +50,14 @@ pub struct Terms {
     pub single_use: bool,
     /// Whether other nodes dial those who join, although they are no peers [default: no].
     pub discoverable: bool,
+    /// The rules that are added together with the token [default: none]. They outlast it.
+    pub grants: Vec<Rule>,
 }
 
 impl Terms {
     /// The terms of a token for any number of newcomers.
     pub const fn new(role: Role, ttl: Option<Duration>) -> Self {
-        Self { role, name: None, ttl, single_use: false, discoverable: false }
+        Self { role, name: None, ttl, single_use: false, discoverable: false, grants: Vec::new() }
     }
 }
 
@@ -139,7 +141,9 @@ impl TokenDraft {
         let enrolled = members.iter().filter_map(|Contact { node, address }| {
             Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
         });
-        let changes = enrolled.chain([Change::AddJoinToken(record.clone())]).collect();
+        let grants = terms.grants.iter().cloned().map(Change::Grant);
+        let changes =
+            enrolled.chain([Change::AddJoinToken(record.clone())]).chain(grants).collect();
         Ok(Self { issued: (token.with_members(&members), record), steps, changes })
     }
 }

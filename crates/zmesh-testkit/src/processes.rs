@@ -11,12 +11,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
+use zmesh::access::{Change, Rule, Verb};
 use zmesh::keys::{Allowed, KeyPair, PublicKey, Role, put_in_allow_list, write_key_pair};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
 use zmesh::{Address, Builder, Node};
 
 use crate::isolation::{ReservedPort, async_command};
+use crate::waiting::until;
 
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(30);
@@ -36,6 +38,8 @@ pub struct Processes {
     flags: Vec<String>,
     /// The key pair of clients, if the members use keys.
     client_key: Option<KeyPair>,
+    /// The key pair of an administrator, until it has granted the clients their rights.
+    operator_key: Option<KeyPair>,
     /// The proxy address through which one member dials another. If any is set, members do not
     /// advertise their real addresses.
     proxies: BTreeMap<(usize, usize), Address>,
@@ -107,17 +111,44 @@ impl Processes {
     }
 
     /// Gives keys to members that have not started yet. They learn each other's keys from their
-    /// addresses, and the key of [`client`](Self::client) from their allow-lists.
+    /// addresses, and the key of [`client`](Self::client) from their allow-lists. Once all have
+    /// started, every client is granted everything.
     pub fn generate_keys(&mut self) {
         let client = KeyPair::generate().unwrap();
+        let operator = KeyPair::generate().unwrap();
         for number in 0..self.count() {
             let pair = KeyPair::generate().unwrap();
             write_key_pair(&self.key_file(number), &pair).unwrap();
             let node = &mut self.nodes[number];
             node.address = node.address.clone().with_key(Some(pair.public()));
             self.allow(number, "client", Role::Client, client.public());
+            self.allow(number, "operator", Role::Admin, operator.public());
         }
         self.client_key = Some(client);
+        self.operator_key = Some(operator);
+    }
+
+    /// Grants every client everything, and waits until all members apply that.
+    async fn grant_everything(&self, operator: KeyPair) {
+        let node = self.client_builder("operator", 0).keys(operator).start().unwrap();
+        let grant = |verb| {
+            let is_of_subjects =
+                matches!(verb, Verb::Call | Verb::Serve | Verb::Publish | Verb::Subscribe);
+            let everything = if is_of_subjects { ">" } else { "*" };
+            Change::Grant(Rule::new("*".parse().unwrap(), verb, everything).unwrap())
+        };
+        let access = node.access().with_timeout(DEADLINE);
+        let granted = async || access.change(Verb::ALL.map(grant)).await.ok();
+        let revision = until("the rights are granted", granted).await;
+        for member in &self.nodes {
+            let member = member.id.parse().unwrap();
+            until("the member has the policy", async || {
+                let overview = zmesh::status::overview(&node, &member, DEADLINE).await.ok()?;
+                overview.policy.filter(|policy| policy.revision >= revision)
+            })
+            .await;
+        }
+        node.stop().await;
     }
 
     /// Grants a role to a key in one member's allow-list.
@@ -200,6 +231,7 @@ impl Processes {
             nodes,
             flags,
             client_key: None,
+            operator_key: None,
             proxies: BTreeMap::new(),
             environment: BTreeMap::new(),
             joining: BTreeSet::new(),
@@ -258,6 +290,10 @@ impl Processes {
         assert!(line.starts_with("ready "), "{} printed {line:?}: {}", self.id(number), log());
         self.nodes[number].child = Some(child);
         self.nodes[number].ready = line;
+        let have_all_started = self.nodes.iter().all(|node| node.child.is_some());
+        if let Some(operator) = self.operator_key.take_if(|_| have_all_started) {
+            self.grant_everything(operator).await;
+        }
         Ok(())
     }
 

@@ -13,8 +13,9 @@ impl Machines {
         fs::write(self.dir.path().join(file), text).unwrap();
     }
 
+    /// Whether the cluster accepts a token. Reading the rules needs none.
     fn works(&self, token: &str) -> bool {
-        self.run(&format!("kv get colour --join-token {token} --timeout 10s")).exit == 0
+        self.run(&format!("access rules --join-token {token} --timeout 10s")).exit == 0
     }
 
     async fn stops_working(&self, token: &str) {
@@ -109,6 +110,7 @@ async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
     let token = machines.ok("token create --name orders");
     machines.ok("access grant orders read colour");
     machines.ok("access quota --identity orders --rate 100");
+    machines.ok("access enforce off");
     let rules = machines.ok("access show --rules");
     machines.ok("access add later");
     machines.ok("access grant later read other/");
@@ -116,7 +118,8 @@ async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
     let applied = machines.ok("access apply rules.json");
     assert!(applied.starts_with("enforce on\nwithdraw later read other/*\nOK"), "{applied}");
     assert_eq!(machines.ok("access apply rules.json --dry-run"), "");
-    assert!(machines.works(&token) && machines.ok("access list").contains("later"));
+    machines.ok(&format!("kv get colour --join-token {token}"));
+    assert!(machines.ok("access list").contains("later"));
 }
 
 #[tokio::test]
@@ -125,7 +128,6 @@ async fn rotation_keeps_the_rules_and_ends_old_credentials_after_the_overlap() {
     let first = machines.ok("token create --name orders --ttl never");
     machines.ok("access token issue orders");
     machines.ok("access grant orders read colour");
-    machines.ok("access enforce on");
     let rotate = |more: &str| {
         let rotated: Value =
             serde_json::from_str(&machines.ok(&format!("access rotate orders --json {more}")))
@@ -143,7 +145,7 @@ async fn rotation_keeps_the_rules_and_ends_old_credentials_after_the_overlap() {
     for old in [first, second, with_key_file] {
         machines.stops_working(&old).await;
     }
-    assert!(machines.works(&third));
+    machines.ok(&format!("kv get colour --join-token {third}"));
     assert_eq!(machines.ok("access token list --json").lines().count(), 1);
 }
 
@@ -282,7 +284,8 @@ async fn rules_file_changes_only_what_it_mentions() {
     let granted = apply("# The shop\n{\"rules\": [\"orders read,write o/\"]}").stdout;
     assert!(granted.starts_with("grant orders read o/*\ngrant orders write o/*\nOK"), "{granted}");
     assert_eq!(apply("{}").exit, 2);
-    assert!(apply(r#"{"enforced": true}"#).stdout.starts_with("enforce on\nOK"));
+    let opened = apply(r#"{"enforced": false}"#).stdout;
+    assert!(opened.starts_with("enforce off\nOK") && opened.contains("NOT ENFORCED"), "{opened}");
 }
 
 #[tokio::test]
@@ -320,7 +323,6 @@ async fn denied_commands_say_so_and_have_no_effect() {
     let token = machines.ok("token create --name shop");
     machines.ok("access grant shop* publish,subscribe shop.>");
     machines.ok("access grant shop* append events");
-    machines.ok("access enforce on");
     let node = machines.ok("key show a/node.key");
     let key = machines.ok("key new shop.key");
     machines.ok(&format!("key allow shop2 {key} --allow-list a/node.allow"));
@@ -341,6 +343,7 @@ async fn tokens_outlive_all_members_and_a_restore() {
     let mut machines = Machines::new();
     machines.start(&["b", "c"]).await;
     let token = machines.ok("token create --name orders --ttl 90d");
+    machines.ok("access grant orders read colour");
     let with_key_file = format!("{token} --key-file orders.key");
     let old_admin = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
     machines.write("old.token", &old_admin);
@@ -451,6 +454,8 @@ async fn random_commands_keep_the_quorum_and_every_promise() {
     let mut rng = fastrand::Rng::with_seed(seed);
     machines.start(&["b", "c"]).await;
     machines.kill("c");
+    // A merge leaves an enforced policy with clients alone.
+    machines.ok("access enforce off");
     machines.write("saved.json", &machines.ok("access show"));
     machines.ok("dump all.dump");
     let mut valid = Vec::<(&str, String)>::new();

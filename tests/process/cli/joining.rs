@@ -141,6 +141,7 @@ async fn commands_with_a_token_add_nothing_to_the_policy() {
     let mut machines = Machines::new();
     machines.init();
     let token = machines.ok("token create --name deploy");
+    machines.ok("access grant * read,write colour");
     let before = machines.ok("access show");
     machines.ok(&format!("kv set colour green --join-token {token}"));
     machines.refused(&format!("token create --join-token {token}"), "REFUSED");
@@ -150,7 +151,7 @@ async fn commands_with_a_token_add_nothing_to_the_policy() {
     machines.ok(&format!("kv get colour --join-token {once} --key-file one.key"));
     machines.refused(&format!("kv get colour --join-token {once} --key-file two.key"), "been used");
     assert!(machines.ok("token list").ends_with("used"));
-    machines.ok(&format!("token revoke {once}"));
+    machines.ok(&format!("token revoke {once} --keep-admitted"));
     machines.ok(&format!("kv get colour --join-token {once} --key-file one.key"));
     machines.ok(&format!("token revoke {token}"));
     machines.refused(&format!("kv get colour --join-token {token}"), "revoked");
@@ -227,6 +228,7 @@ async fn members_with_one_secret_form_a_cluster_and_replace_lost_disks() {
     machines.voters(3).await;
     machines.ok("kv set colour green");
     let token = machines.ok("token create");
+    machines.ok("access grant * read colour");
     for (name, times) in [("a", 1), ("b", 1), ("c", 1), ("a", 2)] {
         machines.wipe(name);
         machines.serve(name, &flags(name, "x"));
@@ -255,6 +257,7 @@ async fn new_cluster_stays_usable_after_the_restore_of_an_old_one() {
     machines.join("b", &token, "");
     machines.voters(2).await;
     machines.ok("kv set colour green");
+    machines.ok("access grant * read colour");
     machines.ok("dump all.dump");
     ["a", "b"].into_iter().for_each(|name| machines.wipe(name));
 
@@ -274,7 +277,6 @@ fn with_tenant(machines: &mut Machines) -> String {
     machines.ok(&format!("access add red --key {key}"));
     machines.ok("access grant red read,write red/");
     machines.ok("access grant red subscribe red.>");
-    machines.ok("access enforce on");
     format!("--connect {}#{node} --key-file red.key", machines.address("a"))
 }
 

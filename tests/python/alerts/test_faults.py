@@ -461,6 +461,7 @@ def moved_member(lab: Lab) -> None:
     member.start()
     member.await_ready()
     member.zmesh("token create --name billing --ttl never")
+    member.zmesh("access grant billing read kept")
     write(member)
     prometheus = Prometheus(lab, member)
     member.port += 10

@@ -168,6 +168,8 @@ def test_kubernetes_cluster_with_a_key_for_each_pod_keeps_its_keys(kubelet: Kube
         key = run(ZMESH, "key", "new", f"{pod}.key", cwd=files).strip()
         run(ZMESH, "key", "allow", pod, key, "--role=peer", "--allow-list=node.allow", cwd=files)
         peers.append(f"{pod}@tcp://{pod}.zmesh:7700#{key}\n")
+    key = run(ZMESH, "key", "new", "ops.key").strip()
+    run(ZMESH, "key", "allow", "ops", key, "--role=admin", "--allow-list=node.allow", cwd=files)
     (files / "peers").write_text("".join(peers))
     (files / "http.tokens").write_text("a-token-for-this-test\n")
     kubectl("create", "secret", "generic", "zmesh", f"--from-file={files}")
@@ -178,6 +180,9 @@ def test_kubernetes_cluster_with_a_key_for_each_pod_keeps_its_keys(kubelet: Kube
         return run("curl", "-fsS", "--oauth2-bearer", "a-token-for-this-test", *options, url)
 
     roll_out(kubelet)
+    member = f"tcp://{kubelet.containers['zmesh-0'].machine.address}:7700#{peers[0].split('#')[1].strip()}"
+    grant = ["access", "grant", "token-file-http", "read,write", "colour"]
+    run(ZMESH, *grant, "--connect", member, "--key-file=ops.key", "--timeout=60s")
     request("-X", "PUT", "-H", "Content-Type: text/plain", "--data", "green")
     kubectl("delete", "pods", "--all")
     roll_out(kubelet)

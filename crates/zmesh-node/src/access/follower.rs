@@ -66,6 +66,8 @@ pub(super) struct PolicyFollower {
     /// recovered without the revocation, and a member repeats it.
     pub(super) revived: watch::Sender<Vec<PublicKey>>,
     has_file: AtomicBool,
+    /// Whether this node is an initial member of a cluster whose first policy must be enforced.
+    is_founder: AtomicBool,
     wake: Notify,
 }
 
@@ -136,6 +138,19 @@ impl PolicyFollower {
         }
         node.spawn_task(copy::save(path, node.incarnation(), copies));
         self.wake.notify_one();
+    }
+
+    /// Refuses clients until the node has a policy.
+    pub(super) fn expect_first_policy(&self, node: &Node) {
+        self.is_founder.store(true, Ordering::Relaxed);
+        let mut selector = self.selector.lock();
+        selector.expect();
+        self.install(node, &selector);
+    }
+
+    #[cfg(feature = "replica")]
+    pub(super) fn is_founder(&self) -> bool {
+        self.is_founder.load(Ordering::Relaxed)
     }
 
     /// Changes what is known about the replicas on this node.

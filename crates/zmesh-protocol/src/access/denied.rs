@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use zmesh_base::ErrorCode;
 
 use super::identity::Identity;
-use super::rule::Verb;
+use super::rule::{RuleObject, Verb};
 
 /// How much of a name an error repeats.
 const WHAT_BYTES_MAX: usize = 256;
@@ -62,20 +62,63 @@ impl Denied {
             Cause::Pending | Cause::Rate => ErrorCode::Busy,
         }
     }
+
+    /// The command that allows the operation. The client has chosen `what`, so a placeholder stands
+    /// for one that a shell would interpret, for a range, and for everything.
+    fn grant(&self) -> String {
+        let Self { who, verb, what, .. } = self;
+        let name = who.name();
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-/:*>".contains(it);
+        let is_named = what.starts_with(|it: char| it.is_ascii_alphanumeric() || "_/".contains(it));
+        let what = match verb.object() {
+            _ if is_named && what.chars().all(is_plain) && !what.contains("..") => {
+                if what.contains(['*', '>']) { format!("'{what}'") } else { what.clone() }
+            }
+            RuleObject::Key => "PREFIX".to_owned(),
+            RuleObject::Subject => "SUBJECT".to_owned(),
+            RuleObject::Topic => "TOPIC".to_owned(),
+        };
+        format!("zmesh access grant {name} {verb} {what}")
+    }
 }
 
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} may not {} \"{}\": ", self.who.name(), self.verb, self.what)?;
         let reason = match self.cause {
             Cause::Bytes => "its quota of bytes is used up; delete keys, or ask for a larger quota",
-            Cause::NoRule => "no rule allows it; an administrator can `zmesh access grant` it",
+            Cause::NoRule => {
+                let grant = self.grant();
+                return write!(f, "no rule allows it; an administrator can run `{grant}`");
+            }
             Cause::Pending => "this node has not received the access policy yet; try again",
             Cause::Rate => "its rate quota is used up; try again more slowly",
             Cause::Reserved => "only an administrator may",
             Cause::Revoked => "the identity is revoked or has expired",
         };
-        write!(f, "{} may not {} \"{}\": {reason}", self.who.name(), self.verb, self.what)
+        f.write_str(reason)
     }
 }
 
 impl std::error::Error for Denied {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_names_a_grant_that_is_safe_to_paste() {
+        for (verb, what, expected) in [
+            (Verb::Read, "payroll/ada", "read payroll/ada"),
+            (Verb::Subscribe, "shop.>", "subscribe 'shop.>'"),
+            (Verb::Write, "a' b", "write PREFIX"),
+            (Verb::Write, "*", "write PREFIX"),
+            (Verb::Read, "a..c", "read PREFIX"),
+            (Verb::Consume, "", "consume TOPIC"),
+        ] {
+            let denied = Denied::new(Identity::anonymous(), verb, what.as_bytes(), Cause::NoRule);
+            let expected = format!("`zmesh access grant anonymous {expected}`");
+            assert!(denied.to_string().ends_with(&expected), "{denied}");
+        }
+    }
+}

@@ -155,6 +155,17 @@ impl PolicySession<'_> {
         self.change_by_force(changes, &Force { force: Vec::new() }).await
     }
 
+    /// Like [`change`](Self::change), for rules and quotas, which have no effect unless `policy` is
+    /// enforced.
+    async fn change_rules(&self, policy: &Definition, changes: Vec<Change>) -> Result<(), Failure> {
+        let revision = self.access().change(changes).await.map_err(|error| failed(&error))?;
+        if self.context.out.is_json() {
+            self.context.out.json(&json!({ "revision": revision, "enforced": policy.enforced }))
+        } else {
+            self.context.out.text(&confirmation(revision, policy.enforced))
+        }
+    }
+
     async fn change_by_force(&self, changes: Vec<Change>, force: &Force) -> Result<(), Failure> {
         let revision =
             force.apply(self.access()).change(changes).await.map_err(|error| failed(&error))?;
@@ -164,6 +175,13 @@ impl PolicySession<'_> {
             self.context.out.text(&format!("OK policy revision {revision}"))
         }
     }
+}
+
+/// The answer to a change of rules or quotas.
+fn confirmation(revision: u64, is_enforced: bool) -> String {
+    let caveat =
+        ", but NOT ENFORCED: every client may do everything until `zmesh access enforce on`";
+    format!("OK policy revision {revision}{}", if is_enforced { "" } else { caveat })
 }
 
 /// Names the join tokens that have the addresses of too few members.

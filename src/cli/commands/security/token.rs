@@ -1,13 +1,14 @@
 //! `zmesh token`: creates, lists and revokes join tokens.
 
 use serde::Serialize;
-use zmesh::access::{Change, Error, JoinToken, Rejected};
+use zmesh::access::{Change, Definition, Error, JoinToken, Rejected};
 use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
 use zmesh::{ErrorCode, NodeId};
 use zmesh_node::__private::cluster_time;
 
 use super::access::{Force, failed, unread, warn_of_stale_tokens};
+use super::grants::{Grants, require_client, warn_of_rights};
 use super::ttl::{Ttl, ttl};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
@@ -22,7 +23,7 @@ pub(crate) enum Command {
     Create(CreateArgs),
     /// List the join tokens that have not expired.
     List(ListArgs),
-    /// Revoke a join token; the keys that it has admitted stay valid.
+    /// Revoke a join token and the keys that it has admitted; members keep theirs.
     Revoke(RevokeArgs),
 }
 
@@ -35,6 +36,8 @@ pub(crate) struct CreateArgs {
     /// Identity of those who join, to which rules refer [default: token-ID; for a peer, its --id].
     #[arg(long, value_name = "NAME")]
     name: Option<NodeId>,
+    #[command(flatten)]
+    grants: Grants,
     #[command(flatten)]
     lifetime: Lifetime,
     /// Admit only one key.
@@ -67,6 +70,9 @@ pub(crate) struct RevokeArgs {
     /// The token's id, as `zmesh token list` shows it, or the token itself.
     #[arg(value_name = "ID|TOKEN")]
     which: Hidden,
+    /// Only retire the token: whoever it has admitted keeps access.
+    #[arg(long)]
+    keep_admitted: bool,
     #[command(flatten)]
     force: Force,
     #[command(flatten)]
@@ -102,6 +108,11 @@ async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), F
     terms.name.clone_from(&args.name);
     terms.single_use = args.single_use;
     terms.discoverable = args.discoverable;
+    if let Some(name) = &args.name {
+        terms.grants = args.grants.rules(name)?;
+    }
+    require_client(&terms.grants, args.role)?;
+    let policy = read(client).await?;
     let issued = join::issue(&client.node, &terms, client.time_left()).await;
     let (token, record) = issued.map_err(|error| {
         let Error::Rejected(Rejected::Name(name)) = &error else { return failed(&error) };
@@ -110,6 +121,9 @@ async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), F
              the name of a lost member with `zmesh access remove {name}`"
         ))
     })?;
+    if args.role == Role::Client {
+        warn_of_rights(&policy, &record.program().0, &terms.grants);
+    }
     print(&token, &record, out)
 }
 
@@ -130,7 +144,7 @@ pub(crate) fn print(token: &Token, record: &JoinToken, out: Output) -> Result<()
 }
 
 async fn list(client: &Client, out: Output) -> Result<(), Failure> {
-    let tokens = read(client).await?;
+    let tokens = read(client).await?.join_tokens;
     let now = cluster_time(&client.node.access().with_timeout(client.time_left())).await;
     warn_of_stale_tokens(client).await;
     let rows = tokens.iter().filter(|token| !token.has_expired(now)).map(Row::of);
@@ -141,24 +155,49 @@ async fn revoke(args: &RevokeArgs, client: &Client, out: Output) -> Result<(), F
     let which = args.which.0.trim();
     let key = which.parse::<Token>().ok().map(|token| token.applicant().public());
     let is_meant = |it: &JoinToken| Some(it.key) == key || it.id().eq_ignore_ascii_case(which);
-    let Some(token) = read(client).await?.into_iter().find(is_meant) else {
+    let Some(token) = read(client).await?.join_tokens.into_iter().find(is_meant) else {
         let message = "the cluster has no such join token; it may have expired";
-        return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
-            .next("see `zmesh token list`"));
+        return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message).next(
+            "see `zmesh token list`; `zmesh access rotate NAME` shuts out whoever it has admitted",
+        ));
     };
     let access = args.force.apply(client.node.access().with_timeout(client.time_left()));
-    let revision = access.change([Change::RevokeJoinToken(token.key)]).await;
-    let revision = revision.map_err(|error| failed(&error))?;
+    let change = if args.keep_admitted { Change::RetireJoinToken } else { Change::RevokeJoinToken };
+    let revision = access.change([change(token.key)]).await;
+    let revision = revision.map_err(|error| not_revoked(&error, &token))?;
+    let id = token.id();
     if out.is_json() {
-        out.json(&serde_json::json!({ "id": token.id(), "revision": revision }))
-    } else {
-        out.text(&format!("revoked {}; the keys that it admitted stay valid", token.id()))
+        return out.json(&serde_json::json!({ "id": id, "revision": revision }));
     }
+    out.text(&match token.role {
+        _ if args.keep_admitted => format!("revoked {id}; the keys that it admitted stay valid"),
+        Role::Admin => format!(
+            "revoked {id} and the keys that it admitted; credentials that its holder has issued stay \
+             valid: see `zmesh access audit`"
+        ),
+        Role::Peer => format!(
+            "revoked {id} and the clients that it admitted; peers keep their keys: see `zmesh access list`"
+        ),
+        Role::Client | Role::Revoked => format!("revoked {id} and the keys that it admitted"),
+    })
 }
 
-async fn read(client: &Client) -> Result<Vec<JoinToken>, Failure> {
+fn not_revoked(error: &Error, token: &JoinToken) -> Failure {
+    if error.code() != ErrorCode::Outdated {
+        return failed(error);
+    }
+    let (name, _) = token.program();
+    let message =
+        "below feature level 8, the cluster cannot revoke the keys that a token has admitted";
+    Failure::coded(Exit::Refused, ErrorCode::Outdated, message).adding("nothing was changed").next(format!(
+        "upgrade every member; until then, `zmesh access revoke {name}` shuts out the whole identity, \
+         and --keep-admitted ends only the token"
+    ))
+}
+
+async fn read(client: &Client) -> Result<Definition, Failure> {
     let policy = client.node.access().with_timeout(client.time_left()).read().await;
-    Ok(policy.map_err(|error| unread(&error))?.join_tokens)
+    policy.map_err(|error| unread(&error))
 }
 
 /// What the cluster knows about a token.

@@ -14,7 +14,7 @@ use zmesh_protocol::access::amendment::Amendment;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::lockout::{self, LeaderView};
 
-use crate::access::follower::now;
+use crate::access::follower::{PolicyFollower, now};
 use crate::codec::{Encoding, Feature, Row};
 use crate::error::ErrorCode;
 use crate::keys::KeyPair;
@@ -44,8 +44,9 @@ impl PolicyGate {
     ) -> Result<Option<OwnedMutexGuard<()>>, HandlerError> {
         let failed = |error: ReplicaError| HandlerError::new(error.code(), error.to_string());
         let store = self.replicas[0].upgrade().ok_or(ReplicaError::Stopped).map_err(failed)?;
+        let level = store.agreed_level();
         // Below this level, a change cannot be forced.
-        let is_guarded = Feature::FinalRevocations.is_enabled_at(store.agreed_level());
+        let is_guarded = Feature::FinalRevocations.is_enabled_at(level);
         let Some(amendment) = decode(&command).filter(|it| is_guarded && it.is_edit()) else {
             return Ok(None);
         };
@@ -54,9 +55,17 @@ impl PolicyGate {
         let stored = store.read(query, timeout).await.map_err(failed)?.response;
         let before: StoredPolicy = <GetStoredPolicy as Row>::Reply::decode(stored)
             .map_err(|it| HandlerError::caused(&it))?;
+        let time = now(&self.node);
         // The state machine gives the reason for a change that is not possible.
-        let Ok(next) = before.amended(&amendment, now(&self.node)) else { return Ok(Some(turn)) };
-        let lockouts = self.view().await.lockouts(&before, &next, now(&self.node));
+        let Ok(next) = before.amended_keeping(&amendment, time, time, level) else {
+            return Ok(Some(turn));
+        };
+        let would_start_open = before.definition.revision == 0 && !next.definition.enforced;
+        if would_start_open && PolicyFollower::of(&self.node).is_founder() {
+            let message = "the new cluster does not have its first policy yet; try again";
+            return Err(HandlerError::new(ErrorCode::Busy, message));
+        }
+        let lockouts = self.view().await.lockouts(&before, &next, time);
         match lockouts.iter().find(|it| !amendment.forced.contains(it.name())) {
             Some(lockout) => Err(refusal(lockout)),
             None => Ok(Some(turn)),

@@ -12,7 +12,7 @@ use zmesh_protocol::access::amendment::Amendment;
 
 use super::rules::may_exist;
 use super::status::outdated;
-use super::{PolicySession, failed, unread};
+use super::{PolicySession, confirmation, failed, unread};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -122,8 +122,9 @@ pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(
     if !args.dry_run {
         let revision =
             session.access().change(amendment.changes).await.map_err(|it| failed(&it))?;
-        printed = json!({ "revision": revision, "differences": differences });
-        lines.push(format!("OK policy revision {revision}"));
+        printed =
+            json!({ "revision": revision, "enforced": next.enforced, "differences": differences });
+        lines.push(confirmation(revision, next.enforced));
     }
     if out.is_json() {
         out.json(&printed)

@@ -15,6 +15,9 @@ use super::{Force, PolicySession};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
+/// The prefixes of the names that ports give to the clients without an identity in the store.
+const PORT_IDENTITIES: [&str; 2] = ["anonymous-", "token-file-"];
+
 /// Arguments of `zmesh access grant`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GrantArgs {
@@ -106,19 +109,17 @@ impl TableRow for Quota {
 
 impl Rules {
     fn changes(&self, change: fn(Rule) -> Change) -> Result<Vec<Change>, Failure> {
-        let pairs =
-            self.verbs.split(',').flat_map(|verb| self.what.iter().map(move |it| (verb, it)));
-        let rules = pairs.map(|(verb, what)| Rule::new(self.who.clone(), verb.parse()?, what));
-        let changes = rules.map(|rule| rule.map(change)).collect::<Result<Vec<_>, _>>();
-        changes.map_err(|error| Failure::from_error(Exit::Usage, &error))
+        let rules = super::super::grants::rules(&self.who, &self.verbs, &self.what)?;
+        Ok(rules.into_iter().map(change).collect())
     }
 }
 
 pub(super) async fn grant(args: &GrantArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
     let changes = args.rules.changes(Change::Grant)?;
     let who = &args.rules.who;
-    args.force.require_known(who.as_str(), may_exist(&session.read().await?, who))?;
-    session.change(changes).await
+    let policy = session.read().await?;
+    args.force.require_known(who.as_str(), may_exist(&policy, who))?;
+    session.change_rules(&policy, changes).await
 }
 
 /// Whether a name is more than a typo. Without identities in the policy, they are all in files.
@@ -129,6 +130,7 @@ pub(super) fn may_exist(policy: &Definition, who: &Who) -> bool {
         || policy.join_tokens.iter().filter(|it| it.role != Role::Peer).map(|it| it.program().0);
     name.ends_with('*')
         || name == Identity::anonymous().name().as_str()
+        || PORT_IDENTITIES.iter().any(|prefix| name.starts_with(prefix))
         || policy.identities.contains_key(name)
         || programs().any(|program| program.as_str() == name)
         || policy.rules.iter().any(|rule| rule.who() == who)
@@ -137,7 +139,8 @@ pub(super) fn may_exist(policy: &Definition, who: &Who) -> bool {
 }
 
 pub(super) async fn withdraw(args: &Rules, session: &PolicySession<'_>) -> Result<(), Failure> {
-    session.change(args.changes(Change::Withdraw)?).await
+    let changes = args.changes(Change::Withdraw)?;
+    session.change_rules(&session.read().await?, changes).await
 }
 
 pub(super) async fn list(args: &ListRulesArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
@@ -168,7 +171,7 @@ pub(super) async fn quota(args: &SetQuota, session: &PolicySession<'_>) -> Resul
     } else {
         Quota::new(scope, args.bytes.map(|bytes| bytes.0), args.rate)
     };
-    session.change(vec![Change::SetQuota(quota)]).await
+    session.change_rules(&policy, vec![Change::SetQuota(quota)]).await
 }
 
 pub(super) async fn check(

@@ -18,6 +18,14 @@ pub(crate) fn remark(node: &NodeId, policy: PolicyStatus, newest: u64) -> Option
         .then(|| format!("{node} policy: revision {revision}, {enforced}, {denied} denied{behind}"))
 }
 
+/// Returns a warning if a node is a member with keys, and does not limit its clients.
+pub(crate) fn open_remark(status: &Status, policy: PolicyStatus) -> Option<String> {
+    let warning = "warning: the access policy is NOT ENFORCED, so every client may read and change all \
+                   data: grant each service its rights, and then run `zmesh access enforce on`";
+    let is_secure_member = status.encrypted && status.running().is_some();
+    (is_secure_member && !policy.enforced).then(|| warning.to_owned())
+}
+
 /// The names of the nodes that ignore the policy, among these and those that they know.
 pub(crate) fn outdated<'a>(
     nodes: impl Iterator<Item = (&'a Status, &'a [RemoteNode])>,

@@ -3,10 +3,12 @@
 use serde::Serialize;
 use serde_json::json;
 use zmesh::NodeId;
-use zmesh::access::{Change, TokenHash};
+use zmesh::access::{Account, Change, JoinToken, TokenHash};
+use zmesh::keys::Role;
 
 use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
+use crate::cli::commands::security::grants::{Grants, require_client, warn_of_rights};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal;
@@ -25,8 +27,10 @@ pub(crate) enum Command {
 /// Arguments of `zmesh access token issue`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Issue {
-    /// Name of the identity.
+    /// Name of the identity. With --grant, it is added as a client if it is new.
     name: NodeId,
+    #[command(flatten)]
+    grants: Grants,
     #[command(flatten)]
     expiry: ExpiryArgs,
 }
@@ -64,8 +68,23 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 async fn issue(args: &Issue, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let issued = session.access().issue_token(args.name.clone(), args.expiry.until(session)).await;
+    let name = &args.name;
+    let rules = args.grants.rules(name)?;
+    let policy = session.read().await?;
+    let mut programs = policy.join_tokens.iter().map(JoinToken::program);
+    let joining = programs.find(|(program, _)| program == name).map(|(_, role)| role);
+    let role = policy.identities.get(name).map(|account| account.role).or(joining);
+    require_client(&rules, role.unwrap_or(Role::Client))?;
+    let mut changes = Vec::from_iter(rules.iter().cloned().map(Change::Grant));
+    if role.is_none() && !rules.is_empty() {
+        changes.push(Change::AddIdentity(name.clone(), Account::new(Role::Client)));
+    }
+    let until = args.expiry.until(session);
+    let issued = session.access().issue_token_with(name.clone(), until, changes).await;
     let token = issued.map_err(|error| failed(&error))?;
+    if role.is_none_or(|role| role == Role::Client) {
+        warn_of_rights(&policy, name, &rules);
+    }
     let out = session.context.out;
     let id = TokenHash::of(token.as_bytes()).id();
     terminal::make_stdout_private();
