@@ -53,7 +53,7 @@ async fn neither_readmission_nor_a_file_nor_a_merge_revives_a_token() {
     assert!(machines.works(&new) && !machines.works(&leaked));
 
     machines.ok("access remove reports");
-    machines.ok("restore all.dump --merge");
+    machines.ok("restore all.dump --merge --yes");
     assert_eq!(machines.ok("access token list --json"), "");
     assert!(!machines.works(&leaked));
 }
@@ -469,7 +469,7 @@ async fn random_commands_keep_the_quorum_and_every_promise() {
             4 | 5 => (format!("access {} {name}", rng.choice(["revoke", "remove"]).unwrap()), name),
             6 | 7 => (format!("access add {service}"), ""),
             8 => ("access apply saved.json --force".to_owned(), ""),
-            9 => ("restore all.dump --merge".to_owned(), ""),
+            9 => ("restore all.dump --merge --yes".to_owned(), ""),
             10 => {
                 machines.write("saved.json", &machines.ok("access show"));
                 fs::remove_file(machines.dir.path().join("all.dump")).unwrap();
