@@ -61,7 +61,7 @@ async fn new_cluster_with_keys_is_never_open() {
         settings.node.key_file = Some(dir.path().join(format!("{name}.key")));
         settings.node.allow_list = Some(dir.path().join("node.allow"));
         settings.node.peers =
-            peer.map(|it| vec![it.node().address().unwrap().to_string().parse().unwrap()]);
+            peer.map(|it| vec![format!("a@{}", it.node().address().unwrap()).parse().unwrap()]);
         settings.replica.members = Some(vec!["a".parse().unwrap(), "b".parse().unwrap()]);
         Server::builder(settings).start().await.unwrap()
     };

@@ -166,8 +166,8 @@ impl Access {
     }
 
     /// On an initial member of a new cluster: refuses clients until the cluster has a policy, and
-    /// delays every change that would make its first revision one that is not enforced.
-    #[doc(hidden)]
+    /// delays every change that would make its first revision one that is not enforced. A `Server`
+    /// calls this, and then submits [`Change::Enforce`]; a program that starts a `Host` may do the same.
     pub fn expect_first_policy(&self) {
         PolicyFollower::of(&self.node).expect_first_policy(&self.node);
     }

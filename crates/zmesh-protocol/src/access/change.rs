@@ -363,7 +363,6 @@ impl Definition {
 
 impl Change {
     /// Whether the members of a store can decode it at this feature level.
-    #[doc(hidden)]
     pub const fn is_known_at(&self, level: u32) -> bool {
         !matches!(self, Self::RetireJoinToken(_)) || Feature::RevokedAdmissions.is_enabled_at(level)
     }

@@ -8,13 +8,13 @@ use crate::cli::output::failure::{Exit, Failure};
 
 /// The rules for the identity of a new token.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Grants {
+pub(crate) struct GrantFlags {
     /// Also allow the identity this, as `access grant` does, such as 'read,write orders/'; repeatable.
     #[arg(long, value_name = "'VERBS WHAT'", requires = "name")]
     grant: Vec<String>,
 }
 
-impl Grants {
+impl GrantFlags {
     pub(super) fn rules(&self, name: &NodeId) -> Result<Vec<Rule>, Failure> {
         let who = Who::from(name);
         let mut all = Vec::new();

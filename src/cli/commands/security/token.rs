@@ -8,7 +8,7 @@ use zmesh::{ErrorCode, NodeId};
 use zmesh_node::__private::cluster_time;
 
 use super::access::{Force, failed, unread, warn_of_stale_tokens};
-use super::grants::{Grants, require_client, warn_of_rights};
+use super::grants::{GrantFlags, require_client, warn_of_rights};
 use super::ttl::{Ttl, ttl};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
@@ -37,7 +37,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<NodeId>,
     #[command(flatten)]
-    grants: Grants,
+    grants: GrantFlags,
     #[command(flatten)]
     lifetime: Lifetime,
     /// Admit only one key.

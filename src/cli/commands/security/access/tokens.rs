@@ -8,7 +8,7 @@ use zmesh::keys::Role;
 
 use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
-use crate::cli::commands::security::grants::{Grants, require_client, warn_of_rights};
+use crate::cli::commands::security::grants::{GrantFlags, require_client, warn_of_rights};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal;
@@ -30,7 +30,7 @@ pub(crate) struct Issue {
     /// Name of the identity. With --grant, it is added as a client if it is new.
     name: NodeId,
     #[command(flatten)]
-    grants: Grants,
+    grants: GrantFlags,
     #[command(flatten)]
     expiry: ExpiryArgs,
 }
