@@ -14,3 +14,10 @@ pub mod requests;
 pub mod stored;
 pub mod system;
 pub mod value;
+
+/// What jobs and the Python binding need. This is no API: any release may change it.
+#[doc(hidden)]
+pub mod __private {
+    pub use super::json::marks::{find_typed_text, mark_json};
+    pub use super::payload::typed_text::TypedText;
+}

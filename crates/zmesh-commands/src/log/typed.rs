@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::log::record::Record;
+use crate::protocol::__private::mark_json;
 use crate::protocol::envelope::Format;
 use crate::protocol::payload::{self, PayloadError};
 use crate::protocol::{stored, value};
@@ -24,7 +25,10 @@ const PACKED: u8 = 0xc1;
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, PayloadError> {
     let packed = payload::encode(value)?;
     let json = payload::decode::<serde_json::Value>(&packed).and_then(|_| stored::encode(value));
-    Ok(json.unwrap_or_else(|_| [&[PACKED], &packed[..]].concat().into()))
+    Ok(match json {
+        Ok(json) => mark_json(json, &packed),
+        Err(_) => [&[PACKED], &packed[..]].concat().into(),
+    })
 }
 
 /// Decodes what [`encode`] returns.
@@ -50,5 +54,39 @@ impl Record {
     /// [`PayloadError`]: the value is not JSON, or not a `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         decode(&self.value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[derive(Debug, serde::Deserialize, PartialEq, Serialize)]
+    struct Order {
+        id: Uuid,
+        from: IpAddr,
+    }
+
+    fn order() -> Order {
+        let id = "67e55044-10b1-426f-9247-bb680e5fe0c8".parse().unwrap();
+        Order { id, from: [10, 0, 0, 7].into() }
+    }
+
+    #[test]
+    fn job_with_an_id_is_stored_as_json() {
+        assert_eq!(encode(&order()).unwrap(), serde_json::to_vec(&order()).unwrap());
+    }
+
+    /// These are the bytes that version 0.4.0 stores.
+    #[test]
+    fn job_in_the_compact_form_is_decoded() {
+        let id = order().id.into_bytes();
+        let from = b"\xa4from\x81\xa2V4\x94\x0a\x00\x00\x07";
+        let stored = [&b"\xc1\x82\xa2id\xc4\x10"[..], &id[..], &from[..]].concat();
+        assert_eq!(decode(&stored), Ok(order()));
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! Pure. Invariant: a value is converted exactly or refused; no part is rounded or dropped.
 
+pub(super) mod marks;
 mod parse;
 mod render;
 mod shape;

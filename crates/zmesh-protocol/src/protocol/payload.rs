@@ -7,10 +7,15 @@
 //! name, so sender and receiver may order them differently or have more or fewer fields. Structs
 //! encoded as arrays in field order are decoded as well.
 //!
+//! To serde, the format is human-readable, like JSON. So a `Uuid` or an `IpAddr` is text, which
+//! every language and port can read and send back.
+//!
 //! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
 mod encoder;
+pub(super) mod typed_text;
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
@@ -25,9 +30,8 @@ pub const ELEMENTS_MAX: u64 = zmesh_base::limit::PAYLOAD_ELEMENTS;
 /// Encodes a value as MessagePack, structs as maps.
 ///
 /// A value that would not round-trip is an error here, whenever that can be detected from the value
-/// alone. Some cases depend on the receiver's type and fail at decoding instead: in tagged and
-/// untagged enums, serde cannot read 128-bit numbers, and expects the text form of types that have
-/// a compact form, such as `IpAddr`.
+/// alone. One case depends on the receiver's type and fails at decoding instead: in tagged and
+/// untagged enums, serde cannot read 128-bit numbers.
 ///
 /// # Errors
 ///
@@ -62,13 +66,32 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, PayloadError>
 
 /// Decodes one MessagePack value, which may borrow strings and byte strings from `bytes`.
 ///
+/// It also reads serde's compact forms, such as the 16 bytes of a `Uuid`, which stored jobs and
+/// results may have.
+///
 /// # Errors
 ///
 /// The errors of [`check`], and [`PayloadError::Decode`] when the bytes are well-formed but are not
 /// a value of this type.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError> {
     check(bytes)?;
-    rmp_serde::from_slice(bytes).map_err(|error| PayloadError::Decode(error.to_string()))
+    decode_checked(bytes)
+}
+
+/// Decodes a value that has passed [`check`].
+pub(super) fn decode_checked<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError> {
+    let mut readable = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+    T::deserialize(&mut readable).or_else(|error| {
+        // Senders write the readable forms, so the first error is the one that explains.
+        rmp_serde::from_slice(bytes).map_err(|_| PayloadError::Decode(error.to_string()))
+    })
+}
+
+/// Like [`check`], and returns the value without the zones of its [typed text](typed_text).
+pub(super) fn checked_without_zones(bytes: &[u8]) -> Result<Cow<'_, [u8]>, PayloadError> {
+    let mut scan = Scan::new(bytes);
+    scan.finish()?;
+    Ok(if scan.may_have_zones { typed_text::without_zones(bytes)?.into() } else { bytes.into() })
 }
 
 /// Checks that `bytes` are exactly one well-formed MessagePack value within [`DEPTH_MAX`] and
@@ -80,17 +103,7 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, PayloadError
 ///
 /// [`PayloadError`] names the violated rule.
 pub fn check(bytes: &[u8]) -> Result<(), PayloadError> {
-    let mut scan = Scan { rest: bytes, elements: 0, open: [0; DEPTH_MAX], depth: 0 };
-    loop {
-        scan.value()?;
-        if !scan.close() {
-            break;
-        }
-    }
-    match scan.rest.len() {
-        0 => Ok(()),
-        bytes => Err(PayloadError::Trailing { bytes }),
-    }
+    Scan::new(bytes).finish()
 }
 
 /// Why a payload cannot be decoded or encoded.
@@ -155,10 +168,31 @@ struct Scan<'a> {
     elements: u64,
     open: [u32; DEPTH_MAX],
     depth: usize,
+    /// Whether a string had the format of typed text, and the end of a zone.
+    may_have_zones: bool,
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
+    const fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, elements: 0, open: [0; DEPTH_MAX], depth: 0, may_have_zones: false }
+    }
+
+    /// Reads the whole value, which must end the input.
+    fn finish(&mut self) -> Result<(), PayloadError> {
+        loop {
+            self.value()?;
+            if !self.close() {
+                break;
+            }
+        }
+        match self.rest.len() {
+            0 => Ok(()),
+            bytes => Err(PayloadError::Trailing { bytes }),
+        }
+    }
+
     /// Reads one scalar or one container header.
+    #[inline]
     fn value(&mut self) -> Result<(), PayloadError> {
         let marker = self.take::<1>()?[0];
         match marker {
@@ -171,7 +205,8 @@ impl Scan<'_> {
             // Byte strings and strings with a length field of 1, 2 or 4 bytes.
             0xc4 | 0xd9 => self.length8().and_then(|bytes| self.skip(bytes)),
             0xc5 | 0xda => self.length16().and_then(|bytes| self.skip(bytes)),
-            0xc6 | 0xdb => self.length32().and_then(|bytes| self.skip(bytes)),
+            0xc6 => self.length32().and_then(|bytes| self.skip(bytes)),
+            0xdb => self.string32(),
             // Extensions: a type byte, then data of the declared length.
             0xc7 => self.length8().and_then(|bytes| self.skip(1 + bytes)),
             0xc8 => self.length16().and_then(|bytes| self.skip(1 + bytes)),
@@ -187,6 +222,14 @@ impl Scan<'_> {
             0xde => self.length16().and_then(|count| self.open(2 * count)),
             0xdf => self.length32().and_then(|count| self.open(2 * count)),
         }
+    }
+
+    fn string32(&mut self) -> Result<(), PayloadError> {
+        let bytes = self.length32()?;
+        let before = self.rest;
+        self.skip(bytes)?;
+        self.may_have_zones |= before[..before.len() - self.rest.len()].ends_with(b"]");
+        Ok(())
     }
 
     /// Opens a container of `elements` values. Every element takes at least one byte, so a count

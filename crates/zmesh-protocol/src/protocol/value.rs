@@ -5,7 +5,9 @@
 //!
 //! Pure.
 
-use serde::de::DeserializeOwned;
+use std::marker::PhantomData;
+
+use serde::de::{DeserializeOwned, DeserializeSeed};
 
 use super::envelope::Format;
 use super::json::{self, Shape};
@@ -27,16 +29,41 @@ use super::payload::{self, ELEMENTS_MAX, PayloadError};
 /// ```
 pub fn decode<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, PayloadError> {
     match format {
-        Format::MessagePack => payload::decode(bytes),
-        Format::Raw if bytes.is_empty() => decode_json(b"null"),
-        Format::Raw => decode_json(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)),
+        Format::MessagePack => payload::decode_checked(&payload::checked_without_zones(bytes)?),
+        Format::Raw => decode_json(PhantomData, bytes),
     }
 }
 
-fn decode_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, PayloadError> {
+/// Like [`decode`], for a reader that has state, or borrows from `bytes`. It gets each string as it
+/// was sent, so a time from Python may end with its zone.
+///
+/// # Errors
+///
+/// As [`decode`].
+pub fn decode_with<'de, R: DeserializeSeed<'de>>(
+    reader: R,
+    format: Format,
+    bytes: &'de [u8],
+) -> Result<R::Value, PayloadError> {
+    match format {
+        Format::MessagePack => {
+            payload::check(bytes)?;
+            let mut from = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+            reader.deserialize(&mut from).map_err(|error| PayloadError::Decode(error.to_string()))
+        }
+        Format::Raw => decode_json(reader, bytes),
+    }
+}
+
+fn decode_json<'de, R: DeserializeSeed<'de>>(
+    reader: R,
+    bytes: &'de [u8],
+) -> Result<R::Value, PayloadError> {
+    let text: &[u8] = if bytes.is_empty() { b"null" } else { bytes };
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let elements_max = usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX);
     Shape::of(text, elements_max).ok_or(PayloadError::Elements)?;
-    json::parse(text).map_err(|error| {
+    json::parse_with(reader, text).map_err(|error| {
         let resembles_json = matches!(text.trim_ascii_start(), [b'{' | b'[' | b'"', ..])
             || error.is_inexact()
             || json::Checked::new(text).is_ok();

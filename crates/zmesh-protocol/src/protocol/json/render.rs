@@ -18,7 +18,7 @@ use serde::ser::{self, Serialize, SerializeMap, SerializeSeq, Serializer};
 
 use super::excerpt;
 use crate::protocol::envelope::Format;
-use crate::protocol::payload;
+use crate::protocol::payload::{self, typed_text};
 
 /// The maximum size of the JSON text of a map key that is not a string.
 const KEY_TEXT_BYTES_MAX: usize = 64 << 10;
@@ -42,7 +42,12 @@ pub(super) fn render<S: Serializer>(
     let refusal = RefCell::new(None);
     let rendered = match format {
         Format::MessagePack if payload::check(bytes).is_ok() => {
-            let place = RenderPlace { refusal: &refusal, is_in_key: false, checks_keys: true };
+            let place = RenderPlace {
+                refusal: &refusal,
+                packed: bytes,
+                is_in_key: false,
+                checks_keys: true,
+            };
             place.next(&mut rmp_serde::Deserializer::from_read_ref(bytes)).serialize(to)
         }
         Format::MessagePack => Base64Object { bytes, extension: None }.serialize(to),
@@ -54,7 +59,8 @@ pub(super) fn render<S: Serializer>(
 /// Converts JSON text that has passed [`parse`](super::parse()).
 pub(super) fn transcode<S: Serializer>(text: &[u8], to: S) -> Result<S::Ok, S::Error> {
     let refusal = RefCell::new(None);
-    let place = RenderPlace { refusal: &refusal, is_in_key: false, checks_keys: false };
+    let place =
+        RenderPlace { refusal: &refusal, packed: &[], is_in_key: false, checks_keys: false };
     place.next(&mut serde_json::Deserializer::from_slice(text)).serialize(to)
 }
 
@@ -63,6 +69,8 @@ pub(super) fn transcode<S: Serializer>(text: &[u8], to: S) -> Result<S::Ok, S::E
 struct RenderPlace<'a> {
     /// Holds the refusal while the conversion unwinds, because serde's errors are only text.
     refusal: &'a RefCell<Option<NoJsonForm>>,
+    /// The whole input, if it is MessagePack.
+    packed: &'a [u8],
     /// Whether the value is a map key, or a part of one.
     is_in_key: bool,
     /// Whether two keys of a map may have the same text.
@@ -138,7 +146,7 @@ impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<S::Ok, E> {
-        self.to.serialize_str(value).map_err(E::custom)
+        self.to.serialize_str(typed_text::without_zone(self.place.packed, value)).map_err(E::custom)
     }
 
     fn visit_bytes<E: de::Error>(self, value: &[u8]) -> Result<S::Ok, E> {
@@ -276,7 +284,7 @@ impl<'de> Visitor<'de> for Key<'_> {
     }
 
     fn visit_borrowed_str<E>(self, value: &'de str) -> Result<Self::Value, E> {
-        Ok(value.into())
+        Ok(typed_text::without_zone(self.0.packed, value).into())
     }
 
     fn visit_borrowed_bytes<E: de::Error>(self, value: &'de [u8]) -> Result<Self::Value, E> {

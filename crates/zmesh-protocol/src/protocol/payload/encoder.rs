@@ -14,7 +14,7 @@ use rmp::Marker;
 use rmp::encode::{self, ByteBuf, ValueWriteError};
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{DEPTH_MAX, ELEMENTS_MAX, PayloadError};
+use super::{DEPTH_MAX, ELEMENTS_MAX, PayloadError, typed_text};
 
 /// The minimum length at which a sequence of `u8` is packed into a byte string.
 const PACKED_MIN: usize = 4 * 1024;
@@ -54,14 +54,31 @@ impl Encoder {
         Ok(self.out.into_vec())
     }
 
-    /// MessagePack has no 128-bit integers, so they are encoded as byte strings.
-    fn wide(&mut self, bytes: [u8; 16]) -> Result<(), PayloadError> {
+    /// Writes a 128-bit number. Beyond MessagePack's integers of 64 bits, it is a byte string.
+    fn wide<N>(&mut self, number: N, bytes: [u8; 16]) -> Result<(), PayloadError>
+    where
+        N: Copy + TryInto<i64> + TryInto<u64>,
+    {
         if self.is_flattened {
             return Err(ser::Error::custom(
                 "serde cannot read a 128-bit number of a flattened field",
             ));
         }
-        self.serialize_bytes(&bytes)
+        if let Ok(unsigned) = TryInto::<u64>::try_into(number) {
+            self.serialize_u64(unsigned)
+        } else if let Ok(signed) = TryInto::<i64>::try_into(number) {
+            self.serialize_i64(signed)
+        } else {
+            self.serialize_bytes(&bytes)
+        }
+    }
+
+    /// Marks the string that was just written at `start` as typed text.
+    fn mark(&mut self, start: usize) -> Result<(), PayloadError> {
+        let plain = self.out.as_mut_vec().split_off(start);
+        let (text, _) = rmp::decode::read_str_from_slice(&plain)
+            .map_err(|_| PayloadError::Encode("typed text must be a string".to_owned()))?;
+        typed_text::write(text, self.out.as_mut_vec())
     }
 
     /// Writes the value inside a transparent wrapper.
@@ -220,9 +237,8 @@ impl<'a> Serializer for &'a mut Encoder {
     type SerializeTupleStruct = OpenContainer<'a>;
     type SerializeTupleVariant = OpenContainer<'a>;
 
-    /// Serde buffers flattened fields, and deserializes buffered values as human-readable.
     fn is_human_readable(&self) -> bool {
-        self.is_flattened
+        true
     }
 
     fn serialize_bool(self, value: bool) -> Result<(), PayloadError> {
@@ -247,7 +263,7 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_i128(self, value: i128) -> Result<(), PayloadError> {
-        self.wide(value.to_be_bytes())
+        self.wide(value, value.to_be_bytes())
     }
 
     fn serialize_u8(self, value: u8) -> Result<(), PayloadError> {
@@ -268,7 +284,7 @@ impl<'a> Serializer for &'a mut Encoder {
     }
 
     fn serialize_u128(self, value: u128) -> Result<(), PayloadError> {
-        self.wide(value.to_be_bytes())
+        self.wide(value, value.to_be_bytes())
     }
 
     fn serialize_f32(self, value: f32) -> Result<(), PayloadError> {
@@ -330,10 +346,12 @@ impl<'a> Serializer for &'a mut Encoder {
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
+        name: &'static str,
         value: &T,
     ) -> Result<(), PayloadError> {
-        self.wrapped(value)
+        let start = self.out.as_slice().len();
+        self.wrapped(value)?;
+        if name == typed_text::SERDE_NAME { self.mark(start) } else { Ok(()) }
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(

@@ -9,8 +9,11 @@ use std::time::Duration;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{ELEMENTS_MAX, PayloadError, check, decode, encode};
+use crate::protocol::envelope::Format;
+use crate::protocol::json;
 
 /// Asserts that a value passes `check` and round-trips.
 fn round_trip<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
@@ -145,6 +148,35 @@ struct Known {
     small: f32,
     large: f64,
     letter: char,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Origin {
+    id: Uuid,
+    host: IpAddr,
+    at: SocketAddr,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    From(Origin),
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(untagged)]
+enum Either {
+    Id(Uuid),
+    Host(IpAddr),
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Located {
+    tagged: Tagged,
+    either: Either,
+    by_id: BTreeMap<Uuid, IpAddr>,
+    #[serde(flatten)]
+    origin: Origin,
 }
 
 prop_compose! {
@@ -284,6 +316,29 @@ proptest! {
         round_trip_both(&Known { lasts, host, wide, wider, small, large, letter });
     }
 
+    #[test]
+    fn wide_numbers_are_integers_where_they_fit(signed: i64, unsigned: u64) {
+        let wide = (i128::from(signed), i128::from(unsigned), u128::from(unsigned));
+        round_trip(&wide);
+        prop_assert_eq!(encode(&wide), encode(&(signed, unsigned, unsigned)));
+    }
+
+    /// What a client of JSON receives is what `serde_json` writes, and it can be sent back.
+    #[test]
+    fn ids_and_addresses_are_text_in_every_shape(id: u128, host: IpAddr, port: u16) {
+        let origin = Origin { id: Uuid::from_u128(id), host, at: SocketAddr::new(host, port) };
+        let located = Located {
+            tagged: Tagged::From(origin.clone()),
+            either: Either::Host(host),
+            by_id: [(origin.id, host)].into(),
+            origin,
+        };
+        round_trip(&located);
+        let text = serde_json::to_value(&located).unwrap();
+        prop_assert_eq!(&json::to_json(Format::MessagePack, &encode(&located).unwrap()), &text);
+        prop_assert_eq!(decode(&encode(&text).unwrap()), Ok(located));
+    }
+
     /// Other languages and payload hashes depend on a single encoding for each value.
     #[test]
     fn values_are_written_as_rmp_serde_writes_them(value in collections(), number: i64) {
@@ -370,19 +425,6 @@ fn wide_numbers_of_flattened_fields_are_refused_by_the_sender() {
     let rest: BTreeMap<String, i128> = [("a".to_owned(), 1)].into();
     refused(&Order { price, items: items.clone(), rest }, "128-bit number");
     round_trip(&Order { price, items, rest: Plain::default() });
-}
-
-/// serde decodes buffered fields as human-readable, regardless of the format.
-#[test]
-fn types_with_a_human_readable_form_can_be_flattened() {
-    let rest: BTreeMap<String, SocketAddr> = [("at".into(), "[::1]:7700".parse().unwrap())].into();
-    #[derive(Debug, Deserialize, PartialEq, Serialize)]
-    struct Service {
-        host: IpAddr,
-        #[serde(flatten)]
-        rest: BTreeMap<String, SocketAddr>,
-    }
-    round_trip(&Service { host: "127.0.0.1".parse().unwrap(), rest });
 }
 
 /// A `u8` costs the receiver one byte, so it does not count as an element. Wider types still do.
