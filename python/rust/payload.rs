@@ -1,7 +1,8 @@
 //! Python values as serde values, and back.
 //!
 //! The library encodes and checks payloads, so its limits and its rule for raw bytes apply. Types
-//! that serde's model lacks are first simplified by `zmesh._payload.plain`.
+//! that serde's model lacks are first simplified by `zmesh._payload.plain`. Those that travel as
+//! typed text are restored by `zmesh._typed_text.restored`.
 
 use std::fmt;
 
@@ -13,7 +14,8 @@ use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType,
 };
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
+use serde::{Deserializer, Serialize, Serializer, ser};
+use zmesh::protocol::__private::{TypedText, find_typed_text};
 use zmesh::protocol::envelope::Format;
 use zmesh::protocol::payload::{self, DEPTH_MAX, PayloadError};
 use zmesh::protocol::value;
@@ -24,6 +26,8 @@ use crate::error::Failure;
 
 static PLAIN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static RAW: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+static RESTORED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static TYPED_TEXT: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 
 /// A Python value that any serde format can write.
 pub(crate) struct Value<'a, 'py> {
@@ -75,7 +79,12 @@ impl Serialize for Value<'_, '_> {
         } else if object.is_none() {
             to.serialize_unit()
         } else if let Ok(text) = object.cast::<PyString>() {
-            to.serialize_str(&text.to_cow().map_err(failed)?)
+            let content = text.to_cow().map_err(failed)?;
+            if is_typed_text(object).map_err(failed)? {
+                TypedText(&content).serialize(to)
+            } else {
+                to.serialize_str(&content)
+            }
         } else if let Ok(truth) = object.cast::<PyBool>() {
             to.serialize_bool(truth.is_true())
         } else if object.is_instance_of::<PyInt>() {
@@ -140,32 +149,27 @@ impl<'py> IntoPyObject<'py> for Received {
         if self.format == Format::Raw && !self.is_value {
             return raw_type(py)?.call1((PyBytes::new(py, &self.bytes),));
         }
-        match value::decode(self.format, &self.bytes) {
-            Ok(Decoded(value)) => Ok(value.into_bound(py)),
-            Err(error) => Err(invalid(error).effect(self.effect).into()),
-        }
+        let reader = Reader { py, payload: &self };
+        // Python code restores typed text, and hashes it if it is a key.
+        callback::run(py, || value::decode_with(reader, self.format, &self.bytes))
+            .map_err(|error| invalid(error).effect(self.effect).into())
     }
 }
 
-/// A Python value that any self-describing serde format can read. Needs the GIL.
-pub(crate) struct Decoded(pub(crate) Py<PyAny>);
-
-impl<'de> Deserialize<'de> for Decoded {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Python::attach(|py| Reader(py).deserialize(from).map(|value| Self(value.unbind())))
-    }
-}
-
+/// Reads the next value of a payload.
 #[derive(Clone, Copy)]
-struct Reader<'py>(Python<'py>);
+struct Reader<'a, 'py> {
+    py: Python<'py>,
+    payload: &'a Received,
+}
 
-impl<'py> Reader<'py> {
+impl<'py> Reader<'_, 'py> {
     fn value<E: de::Error>(self, value: impl IntoPyObject<'py>) -> Result<Bound<'py, PyAny>, E> {
-        value.into_bound_py_any(self.0).map_err(E::custom)
+        value.into_bound_py_any(self.py).map_err(E::custom)
     }
 }
 
-impl<'de, 'py> DeserializeSeed<'de> for Reader<'py> {
+impl<'de, 'py> DeserializeSeed<'de> for Reader<'_, 'py> {
     type Value = Bound<'py, PyAny>;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
@@ -173,7 +177,7 @@ impl<'de, 'py> DeserializeSeed<'de> for Reader<'py> {
     }
 }
 
-impl<'de, 'py> Visitor<'de> for Reader<'py> {
+impl<'de, 'py> Visitor<'de> for Reader<'_, 'py> {
     type Value = Bound<'py, PyAny>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -181,7 +185,7 @@ impl<'de, 'py> Visitor<'de> for Reader<'py> {
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
-        self.value(self.0.None())
+        self.value(self.py.None())
     }
 
     fn visit_bool<E: de::Error>(self, value: bool) -> Result<Self::Value, E> {
@@ -204,18 +208,26 @@ impl<'de, 'py> Visitor<'de> for Reader<'py> {
         self.value(value)
     }
 
+    fn visit_borrowed_str<E: de::Error>(self, value: &'de str) -> Result<Self::Value, E> {
+        let Some(text) = find_typed_text(self.payload.format, &self.payload.bytes, value) else {
+            return self.value(value);
+        };
+        let restored = RESTORED.import(self.py, "zmesh._typed_text", "restored");
+        restored.and_then(|it| it.call1((&*text,))).map_err(E::custom)
+    }
+
     fn visit_bytes<E: de::Error>(self, value: &[u8]) -> Result<Self::Value, E> {
-        self.value(PyBytes::new(self.0, value))
+        self.value(PyBytes::new(self.py, value))
     }
 
     /// A MessagePack extension type becomes the tuple of its code and its data.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
         let parts = from.deserialize_any(self)?;
-        self.0.get_type::<PyTuple>().call1((parts,)).map_err(de::Error::custom)
+        self.py.get_type::<PyTuple>().call1((parts,)).map_err(de::Error::custom)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-        let list = PyList::empty(self.0);
+        let list = PyList::empty(self.py);
         while let Some(item) = items.next_element_seed(self)? {
             list.append(item).map_err(de::Error::custom)?;
         }
@@ -223,16 +235,27 @@ impl<'de, 'py> Visitor<'de> for Reader<'py> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let dict = PyDict::new(self.0);
+        let dict = PyDict::new(self.py);
         while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             // A list cannot be a key, so it was a tuple.
             let key = key
                 .cast::<PyList>()
                 .map_or_else(|_| key.clone(), |list| list.to_tuple().into_any());
+            let known = dict.len();
             dict.set_item(key, value).map_err(de::Error::custom)?;
+            if dict.len() == known {
+                return Err(de::Error::custom("two keys of a map are equal"));
+            }
         }
         Ok(dict.into_any())
     }
+}
+
+fn is_typed_text(text: &Bound<'_, PyAny>) -> PyResult<bool> {
+    if text.is_exact_instance_of::<PyString>() {
+        return Ok(false);
+    }
+    text.is_instance(TYPED_TEXT.import(text.py(), "zmesh._typed_text", "TypedText")?)
 }
 
 fn raw_type(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {

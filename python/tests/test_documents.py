@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import decimal
 import math
 from typing import Any
 
@@ -19,7 +20,7 @@ def test_copies_follow_each_other_and_the_binary(cluster: Cluster, node: zmesh.N
     ada, bob = node.documents.open("trip"), node.documents.open("trip")
     assert ada.view() == zmesh.View(0, None)
     own, others = ada.changes(timeout=0), bob.changes(timeout=0)
-    ada.set({"on": datetime.date(2030, 1, 2), "stops": []})
+    ada.set({"on": "2030-01-02", "stops": ()})
     version = ada.patch([{"op": "add", "path": "/stops/-", "value": "Köln"}])
     changes = list(others)
     assert len(changes) == 2 and list(own) == []
@@ -30,6 +31,14 @@ def test_copies_follow_each_other_and_the_binary(cluster: Cluster, node: zmesh.N
     assert node.documents.list("tr") == {"trip": version + 1}
     assert node.documents.delete("trip") and not node.documents.delete("trip")
     assert ada.refresh().value is None
+
+
+@pytest.mark.parametrize("value", [decimal.Decimal(4), [datetime.date(2030, 1, 2)], {1: "a"}, {None: "a"}])
+def test_value_that_would_be_read_back_as_text_is_refused(node: zmesh.Node, value: object) -> None:
+    document = node.documents.open("typed")
+    with pytest.raises(TypeError, match="read back as text"):
+        document.set({"a": value})
+    assert document.refresh().value is None
 
 
 def test_only_changes_of_the_same_part_conflict(node: zmesh.Node) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import enum
+import ipaddress
+import json
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -129,6 +131,10 @@ class StrictBox(Box[T], Generic[T], strict=True):
     pass
 
 
+class Frozen(pydantic.BaseModel, frozen=True):
+    day: date
+
+
 class Custom(pydantic.BaseModel):
     data: bytes
     day: Annotated[
@@ -159,13 +165,13 @@ def shop() -> Iterator[zmesh.Node]:
         yield node
 
 
-def test_types_are_sent_in_their_usual_json_form(shop: zmesh.Node) -> None:
+def test_record_without_an_annotation_is_a_map(shop: zmesh.Node) -> None:
     assert shop.call("echo", PART) == {
-        "id": "00000000-0000-0000-0000-000000000007",
-        "price": "0.10",
-        "at": "2026-01-02T12:00:00+00:00",
+        "id": PART.id,
+        "price": Decimal("0.10"),
+        "at": NOON,
         "colour": "red",
-        "customer": {"name": "Ada", "since": "2026-01-02"},
+        "customer": {"name": "Ada", "since": DAY},
         "parts": [],
     }
 
@@ -198,6 +204,10 @@ def test_handler_gets_the_annotated_type_or_is_not_run(shop: zmesh.Node) -> None
         (Union[datetime, date], DAY),
         (Union[date, datetime], NOON),
         (Union[date, str], "2026-01-02"),
+        (Union[str, date], DAY),
+        (Union[float, timedelta], timedelta(seconds=1)),
+        (Union[set[str], set[date]], {DAY, date.min, date.max}),
+        (Union[Page[str], Page[Decimal]], Page([Decimal(4)])),
         (Page[Created], Page([Created(1)])),
         (Days[Colour], Days([DAY], Colour.RED)),
         (Literal[Colour.RED], Colour.RED),
@@ -228,6 +238,9 @@ def test_values_round_trip_with_their_type(shop: zmesh.Node, kind: Any, value: o
         (Tag, {}),
         (tuple[int, int], [1]),
         (datetime, DAY),
+        (date, NOON),
+        (float, Decimal("0.1")),
+        (timedelta, "P1M"),
         (float, 2**53 + 1),
         (Size, [1, 3]),
         (Page[Created], Page(["a"])),
@@ -262,6 +275,9 @@ def test_value_of_another_type_is_refused(shop: zmesh.Node, kind: Any, value: ob
         Box[Literal[Colour.RED]](item=Colour.RED),
         Box[Any](item={1: float("inf")}),
         Box[Strict](item=STRICT),
+        Box[Any](item=[Decimal(4), {PART.id: NOON}, b"", timedelta(days=400)]),
+        Box[Union[str, Decimal]](item=Decimal(4)),
+        Box[frozenset[Frozen]](item=frozenset([Frozen(day=DAY)])),
         StrictBox[tuple[timedelta, bytes]](item=(timedelta(days=1), b"\xff")),
         StrictBox[Path](item=Path("a")),
         StrictBox[Created](item=Created(1)),
@@ -281,6 +297,31 @@ def test_model_keeps_its_own_serialized_form(shop: zmesh.Node) -> None:
         {"Sent": 1, "read": 2, "deep": 3},
     ]
     assert shop.call("echo", {"data": "a", "day": "2026-01-02"}, into=Custom).day == DAY
+    assert shop.call("echo", {"data": "a", "day": DAY}, into=Custom).day == DAY
+
+
+def test_other_languages_get_the_text_of_a_model() -> None:
+    model = Box[Any](item=[NOON, timedelta(days=1), Decimal("0.10")])
+    assert json.loads(zmesh.encode_job(model)) == model.model_dump(mode="json")
+
+
+def test_set_in_a_model_keeps_the_type_of_its_items(shop: zmesh.Node) -> None:
+    ids = {uuid.uuid4() for _ in range(20)}
+    assert set(shop.call("echo", Box[set[uuid.UUID]](item=ids))["item"]) == ids
+
+
+def test_text_field_of_a_model_takes_a_typed_value(shop: zmesh.Node) -> None:
+    assert shop.call("echo", {"item": PART.id}, into=StrictBox[str]).item == str(PART.id)
+
+
+def test_duration_is_read_as_other_languages_send_it(shop: zmesh.Node) -> None:
+    for sent in (1.5, "PT1.500000000S", {"secs": 1, "nanos": 500_000_000}):
+        assert shop.call("echo", sent, into=timedelta) == timedelta(seconds=1.5)
+
+
+def test_keys_that_would_collapse_are_refused(shop: zmesh.Node) -> None:
+    with pytest.raises(zmesh.Error, match="two keys of a map are equal"):
+        shop.call("echo", {Colour.RED: 1, "red": 2})
 
 
 def test_model_prefers_its_input_names(shop: zmesh.Node) -> None:
@@ -294,7 +335,7 @@ def test_field_outside_the_constructor_arrives(shop: zmesh.Node) -> None:
     assert shop.call("echo", counter, into=Counter) == counter
 
 
-def test_uuid_of_rust_is_read_from_its_16_bytes(shop: zmesh.Node) -> None:
+def test_uuid_is_read_from_its_16_bytes(shop: zmesh.Node) -> None:
     assert shop.call("echo", PART.id.bytes, into=uuid.UUID) == PART.id
     assert shop.call("echo", {**dict(STRICT), "id": PART.id.bytes}, into=Strict) == STRICT
 
@@ -308,7 +349,11 @@ def test_value_without_a_representation_is_not_sent(shop: zmesh.Node) -> None:
         1 << 64,
         "\ud800",
         endless,
-        timedelta(days=10**6, microseconds=1),
+        Path("a"),
+        ipaddress.ip_interface("10.0.0.7/8"),
+        ipaddress.ip_interface("10.0.0.0/8"),
+        numpy.arange(2),
+        numpy.timedelta64(5, "ns"),
         {"a": [print]},
     ):
         with pytest.raises(zmesh.Error) as caught:
@@ -350,14 +395,14 @@ def test_handler_knows_which_fields_were_set(shop: zmesh.Node) -> None:
         return [patch.model_dump(exclude_unset=True), patch.id, dict(sender.headers)]
 
     patch = Patch(note=None, address=Address(city="Oslo"))
-    expected = [{"note": None, "address": {"city": "Oslo"}}, str(patch.id), {}]
+    expected = [{"note": None, "address": {"city": "Oslo"}}, patch.id, {}]
     assert shop.call("patch", patch) == shop.request(shop.id, "patch", patch) == expected
-    assert shop.call("echo", patch) == patch.model_dump(mode="json")
+    assert shop.call("echo", patch) == patch.model_dump()
 
 
-def test_numbers_and_arrays_of_numpy_are_payloads(shop: zmesh.Node) -> None:
-    values = [numpy.int64(1), numpy.uint8(2), numpy.float32(0.5), numpy.bool_(True), numpy.arange(2)]
-    assert repr(shop.call("echo", values)) == "[1, 2, 0.5, True, [0, 1]]"
+def test_numbers_of_numpy_are_payloads(shop: zmesh.Node) -> None:
+    values = [numpy.int64(1), numpy.uint8(2), numpy.float32(0.5), numpy.bool_(True)]
+    assert repr(shop.call("echo", values)) == "[1, 2, 0.5, True]"
 
 
 def test_type_checkers_know_the_type_of_a_reply(shop: zmesh.Node) -> None:

@@ -8,6 +8,7 @@ import datetime
 import enum
 import functools
 import inspect
+import ipaddress
 import sys
 import types
 import typing
@@ -20,6 +21,7 @@ from ._limits import checked_fields, field_defaults, has_limits, is_field, limit
 from ._matching import closest, is_sent_as
 from ._models import Models, input_paths, parses
 from ._payload import Raw
+from ._typed_text import TYPES, parse_datetime, parse_duration, parse_time, usual_text
 
 Reader = Callable[[Any], Any]
 """Converts a value. Raises `ValueError` if it does not fit."""
@@ -128,8 +130,12 @@ def _class(kind: Any) -> Reader:
     parsers = _SCALARS[kind]
 
     def read(value: Any) -> Any:
+        if type(value) is kind:
+            return value
+        # A date or a UUID also fits wherever its text would.
+        sent = usual_text(value) if type(value) in TYPES and type(value) not in parsers else value
         try:
-            return parsers[type(value)](value)
+            return parsers[type(sent)](sent)
         except (KeyError, TypeError, ValueError, ArithmeticError):
             return _fitting(value, False, kind.__name__)
 
@@ -262,29 +268,35 @@ def _fitting(value: Any, fits: bool, expected: object) -> Any:
     return value
 
 
-def _iso(kind: Any) -> dict[type, Reader]:
-    return {str: lambda text: kind.fromisoformat(text.replace("Z", "+00:00"))}
-
-
-def _datetime(text: str) -> datetime.datetime:
-    _fitting(text, len(text) > len("2000-01-01"), "a time of day")
-    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00"))
+def _duration_of_rust(parts: dict[str, int]) -> datetime.timedelta:
+    return datetime.timedelta(seconds=parts["secs"], microseconds=parts["nanos"] // 1_000)
 
 
 _SCALARS: dict[type, dict[type, Reader]] = {
-    type(None): {type(None): lambda value: None},
-    bool: {bool: bool},
-    int: {int: int},
-    float: {float: float, int: lambda number: float(_fitting(number, float(number) == number, "float"))},
+    type(None): {},
+    bool: {},
+    int: {},
+    float: {
+        int: lambda number: float(_fitting(number, float(number) == number, "float")),
+        datetime.timedelta: datetime.timedelta.total_seconds,
+    },
     str: {str: str},
     # Rust sends a `Vec<u8>` as a list.
-    bytes: {bytes: bytes, Raw: bytes, list: bytes},
-    Raw: {bytes: Raw, Raw: Raw},
+    bytes: {Raw: bytes, list: bytes},
+    Raw: {bytes: Raw},
     Decimal: {str: Decimal, int: Decimal, float: lambda number: Decimal(str(number))},
     uuid.UUID: {str: uuid.UUID, bytes: lambda data: uuid.UUID(bytes=data)},
-    datetime.datetime: {str: _datetime},
-    datetime.date: _iso(datetime.date),
-    datetime.time: _iso(datetime.time),
-    datetime.timedelta: dict.fromkeys((int, float), lambda seconds: datetime.timedelta(seconds=seconds)),
+    datetime.datetime: {str: parse_datetime},
+    datetime.date: {str: datetime.date.fromisoformat},
+    datetime.time: {str: parse_time},
+    datetime.timedelta: {
+        str: parse_duration,
+        dict: _duration_of_rust,
+        **dict.fromkeys((int, float), lambda seconds: datetime.timedelta(seconds=seconds)),
+    },
+    ipaddress.IPv4Address: {str: ipaddress.IPv4Address},
+    ipaddress.IPv6Address: {str: ipaddress.IPv6Address},
+    ipaddress.IPv4Network: {str: ipaddress.IPv4Network},
+    ipaddress.IPv6Network: {str: ipaddress.IPv6Network},
 }
-"""For each type, how to make it from the types that it may arrive as."""
+"""For each type, how to make it from the other types that it may arrive as."""

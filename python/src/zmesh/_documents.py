@@ -13,6 +13,7 @@ from ._connection import Owner
 from ._payload import plain
 from ._stream import Stream
 from ._time import Duration, seconds
+from ._typed_text import TypedText
 from .errors import error_of
 
 if TYPE_CHECKING:
@@ -115,7 +116,7 @@ class Document:
     async def set(self, value: Any, *, on: int | None = None) -> int:
         """Replaces the whole document.
 
-        :param value: a JSON value; dataclasses, dates and the like are converted as in payloads
+        :param value: a JSON value, or a dataclass or a model that holds only such values
         :param on: the version that the document must still have; raises :class:`Conflict` otherwise
 
         >>> await plan.set({"title": "Plan A", "tasks": []})
@@ -190,7 +191,30 @@ class DocumentChanges(Stream[DocumentChange]):
 
 
 def _text(value: Any) -> str:
-    return json.dumps(value, allow_nan=False, default=plain, separators=(",", ":"))
+    return json.dumps(_json_value(value), allow_nan=False, separators=(",", ":"))
+
+
+def _json_value(value: Any) -> Any:
+    """Simplifies a value as a payload does. Raises `TypeError` for a part that would be read back as text."""
+    if isinstance(value, TypedText):
+        raise TypeError(
+            f"a document is JSON, so {value.value!r} would be read back as text: store its text, "
+            'or the `model_dump(mode="json")` of a model'
+        )
+    if value is None or isinstance(value, (str, int, float)):
+        return value
+    if isinstance(value, (list, tuple)):
+        return [_json_value(item) for item in value]
+    if isinstance(value, dict):
+        return {_json_key(key): _json_value(item) for key, item in value.items()}
+    return _json_value(plain(value))
+
+
+def _json_key(key: Any) -> str:
+    name = _json_value(key)
+    if not isinstance(name, str):
+        raise TypeError(f"a document is JSON, so the key {key!r} would be read back as text: use its text")
+    return name
 
 
 def _view(version: int, text: str) -> View:

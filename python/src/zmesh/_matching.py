@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Any
 
 from ._payload import plain
+from ._typed_text import TypedText
 
 
 def is_sent_as(candidate: Any, payload: Any) -> bool:
@@ -48,13 +49,19 @@ def _compare(reading: Any, payload: Any, counts: Counter[str]) -> None:
             _compare(*pair, counts)
     elif isinstance(reading, (set, frozenset)) and isinstance(payload, list):
         # A set is sent in any order.
-        _compare(sorted(map(_simple, reading), key=repr), sorted(payload, key=repr), counts)
+        _compare(
+            sorted(map(_simple, reading), key=repr), sorted(payload, key=lambda it: repr(_simple(it))), counts
+        )
     elif isinstance(reading, dict) and isinstance(payload, dict):
         fields = {_simple(key): item for key, item in reading.items()}
-        counts["dropped"] += len(payload.keys() - fields.keys())
-        counts["added"] += len(fields.keys() - payload.keys())
-        for key in fields.keys() & payload.keys():
-            _compare(fields[key], payload[key], counts)
+        sent = {_simple(key): item for key, item in payload.items()}
+        counts["dropped"] += len(sent.keys() - fields.keys())
+        counts["added"] += len(fields.keys() - sent.keys())
+        for key in fields.keys() & sent.keys():
+            _compare(fields[key], sent[key], counts)
+    elif isinstance(reading, TypedText):
+        # Other languages send the text.
+        counts["changed"] += not (reading == payload or _is_same(reading.value, payload))
     elif (simple := _simple(reading)) is not reading:
         _compare(simple, payload, counts)
     else:

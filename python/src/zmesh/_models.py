@@ -11,12 +11,12 @@ import collections.abc as abc
 import contextlib
 import functools
 from collections import deque
-from datetime import timedelta
 from typing import Any, Callable, NamedTuple, get_args, get_origin
 
 from ._hints import UNIONS, bare, field_types, is_record, metadata, unquoted
 from ._matching import closest
 from ._payload import beyond_json
+from ._typed_text import TYPES, usual_text, zone_of
 
 Path = tuple[Any, ...]
 """Keys and indexes."""
@@ -57,7 +57,8 @@ class Models:
 
     def _restored(self, annotation: Any, value: Any, converts: bool) -> Any:
         """Renames fields, and converts values if `converts`. Leaves what does not fit to pydantic."""
-        if value is None or annotation in (Any, bool, int, float, str):
+        is_typed = type(value) in TYPES
+        if value is None or annotation is Any or (annotation in (bool, int, float, str) and not is_typed):
             return value
         converts = converts and not parses(metadata(annotation))
         annotation = bare(annotation)
@@ -76,9 +77,11 @@ class Models:
             }
         if type(value) in (list, tuple) and _is_collection(kind):
             return self._collection(kind, arguments, value, converts)
+        if not converts:
+            # The model's own code parses text from any language. But that would lose a zone.
+            return usual_text(value) if is_typed and not zone_of(value) else value
         with contextlib.suppress(TypeError, ValueError):
-            read = _duration() if kind is timedelta and type(value) is str else self._reader(annotation)
-            return read(value) if converts else value
+            return self._reader(annotation)(value)
         return value
 
     def _member(self, members: tuple[Any, ...], value: Any, converts: bool) -> Any:
@@ -157,14 +160,6 @@ def _layout(annotation: Any) -> tuple[dict[str, _Field], set[str]]:
     }
     sent = {*fields, *(it.info.alias or name for name, it in decorators.computed_fields.items())}
     return fields, sent - {path[0] for field in fields.values() for path in field.paths}
-
-
-@functools.cache
-def _duration() -> Callable[[Any], Any]:
-    """Returns the reader of the ISO 8601 text that pydantic writes for a `timedelta`."""
-    from pydantic import TypeAdapter
-
-    return TypeAdapter(timedelta).validate_python
 
 
 def parses(items: abc.Iterable[Any]) -> bool:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
-import datetime
 import enum
 import math
 import numbers
-import uuid
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from decimal import Decimal
 from typing import Any
+
+from ._typed_text import TYPES, TypedText, typed_text
 
 UNSET_HEADER = "zmesh-unset"
 """Lists the unset fields of a pydantic model. The payload has their defaults, for any receiver."""
@@ -39,14 +38,8 @@ def plain(value: Any) -> Any:
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, enum.Enum):
         return value.value
-    if isinstance(value, (datetime.date, datetime.time)):
-        return value.isoformat()
-    if isinstance(value, datetime.timedelta):
-        if datetime.timedelta(seconds=value.total_seconds()) != value:
-            raise ValueError(f"{value!r} is too long to be sent exactly as seconds")
-        return value.total_seconds()
-    if isinstance(value, (Decimal, uuid.UUID)):
-        return str(value)
+    if isinstance(value, TYPES):
+        return typed_text(value)
     if isinstance(value, Mapping):
         return dict(value.items())
     if isinstance(value, (set, frozenset)):
@@ -55,11 +48,19 @@ def plain(value: Any) -> Any:
         return value.tobytes()
     if hasattr(type(value), "model_dump"):
         return _dumped(value)
+    if hasattr(value, "dtype"):
+        return _number_of_numpy(value)
     if isinstance(value, numbers.Integral):
         return int(value)
-    if getattr(getattr(value, "dtype", None), "kind", None) in ("b", "f", "i", "u"):
-        return value.tolist()  # A number or an array of numpy.
     raise TypeError(f"a value of type {type(value).__name__} cannot be a payload")
+
+
+def _number_of_numpy(value: Any) -> Any:
+    if getattr(value, "ndim", 0):
+        raise TypeError("an array would arrive as a list, whose `+` and `*` differ: send its `tolist()`")
+    if getattr(value.dtype, "kind", None) not in ("b", "f", "i", "u"):
+        raise TypeError(f"a value of type {value.dtype} cannot be a payload")
+    return value.tolist()
 
 
 def with_unset(headers: Mapping[str, str] | None, payload: Any) -> Mapping[str, str] | None:
@@ -99,12 +100,47 @@ def _unset(model: Any, depth: int) -> Iterator[str]:
 def _dumped(model: Any) -> Any:
     """Returns a pydantic model's JSON form, with the parts that JSON would alter in their Python form."""
     parts = beyond_json(model)
-    if not parts:
-        return model.model_dump(mode="json", by_alias=True)
-    exact = model.model_dump(by_alias=True)
     if parts is True:
-        return _revealed(exact)
-    return _merged(model.model_dump(mode="json", by_alias=True, exclude=parts), exact)
+        exact = model.model_dump(by_alias=True)
+        return _typed(_revealed(exact), exact)
+    json = model.model_dump(mode="json", by_alias=True, exclude=parts or None)
+    if parts:
+        exact = model.model_dump(by_alias=True)
+        return _typed(_merged(json, exact), exact)
+    try:
+        exact = model.model_dump(by_alias=True, warnings=False)
+    except TypeError:  # A set of models has no Python form.
+        return json
+    return json if json == exact else _typed(json, exact)
+
+
+def _typed(json: Any, exact: Any) -> Any:
+    """Marks each text of a JSON form from which a receiver restores the value of the Python form."""
+    if isinstance(json, str) and isinstance(exact, TYPES):
+        typed = TypedText.of(exact, json)
+        return typed if typed.is_exact() else json
+    if isinstance(json, dict) and isinstance(exact, Mapping):
+        if all(type(key) is str for key in exact):
+            return {key: _typed(item, exact.get(key)) for key, item in json.items()}
+        if len(json) == len(exact):
+            return dict(zip(map(_typed, json, exact), map(_typed, json.values(), exact.values())))
+    if isinstance(json, (list, tuple)) and isinstance(exact, (set, frozenset)):
+        # The two forms have different orders.
+        by_text = {_json_text(item): item for item in exact}
+        return type(json)(_typed(item, by_text.get(_json_text(item))) for item in json)
+    if (
+        isinstance(json, (list, tuple))
+        and isinstance(exact, (list, tuple, deque))
+        and len(json) == len(exact)
+    ):
+        return type(json)(map(_typed, json, exact))
+    return json
+
+
+def _json_text(value: Any) -> bytes:
+    from pydantic_core import to_json
+
+    return to_json(value, bytes_mode="base64", serialize_unknown=True)
 
 
 def beyond_json(value: Any) -> Any:
