@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import json
 import os
 import subprocess
 import sys
@@ -39,7 +40,7 @@ def test_job_and_result_keep_their_types(node: zmesh.Node) -> None:
             scan = Scan(pages, datetime.date(2027, 1, 2))
             first, again = (node.log.enqueue("typed", scan, idempotency_key=len(pages)) for _ in "12")
             assert (first.id, node.log.job("typed", again.id).result(into=Scan)) == (again.id, scan)
-    assert node.log.read("typed")[0].text == '{"pages":{},"day":"2027-01-02"}'
+    assert json.loads(node.log.read("typed")[0].text) == {"pages": {}, "day": "2027-01-02"}
 
 
 def test_result_commits_with_the_transaction_of_the_handler(node: zmesh.Node) -> None:
