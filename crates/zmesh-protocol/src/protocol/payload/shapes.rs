@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{ELEMENTS_MAX, PayloadError, check, decode, encode};
-use crate::protocol::envelope::Format;
-use crate::protocol::json;
 
 /// Asserts that a value passes `check` and round-trips.
 fn round_trip<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
@@ -335,7 +333,8 @@ proptest! {
         };
         round_trip(&located);
         let text = serde_json::to_value(&located).unwrap();
-        prop_assert_eq!(&json::to_json(Format::MessagePack, &encode(&located).unwrap()), &text);
+        let received: serde_json::Value = decode(&encode(&located).unwrap()).unwrap();
+        prop_assert_eq!(&received, &text);
         prop_assert_eq!(decode(&encode(&text).unwrap()), Ok(located));
     }
 
