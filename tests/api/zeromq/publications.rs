@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zmesh::Node;
+use zmesh::publish::OnSlow;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::Port;
@@ -83,6 +84,30 @@ async fn slow_sub_loses_its_oldest_messages_and_each_is_counted() {
     }
     assert!(received < 1_000);
     assert_eq!(received + port.node.publications().missed, 1_000);
+}
+
+/// Its own pings wait behind its messages, so without pongs it would disconnect.
+#[tokio::test(flavor = "multi_thread")]
+async fn push_with_heartbeats_gets_pongs_while_a_subscriber_blocks_it() {
+    let port = Port::start();
+    let subscribe =
+        port.node.subscribe("a").echo().queue(1, 1 << 20).on_slow(OnSlow::Block(DEADLINE));
+    let mut messages = subscribe.await.unwrap();
+    let mut push = TcpStream::connect(port.server.address()).await.unwrap();
+    let greeting = b"\xff\0\0\0\0\0\0\0\0\x7f\x03\x01NULL";
+    let ready = b"\x04\x1a\x05READY\x0bSocket-Type\0\0\0\x04PUSH";
+    push.write_all(&[&greeting[..], &[0; 48], ready].concat()).await.unwrap();
+    let mut head = [0; 66];
+    push.read_exact(&mut head).await.unwrap();
+    push.read_exact(&mut vec![0; head[65].into()]).await.unwrap();
+
+    push.write_all(b"\x04\x08\x04PING\0\0c").await.unwrap();
+    expect(&mut push, b"\x04\x06\x04PONGc").await;
+    push.write_all(&b"\x01\x01a\x00\x011".repeat(100)).await.unwrap();
+    expect(&mut push, &b"\x04\x05\x04PONG".repeat(2)).await;
+    for _ in 0..100 {
+        timeout(DEADLINE, messages.next()).await.unwrap().unwrap().unwrap();
+    }
 }
 
 /// Connects without libzmq, as a socket of this type that speaks ZMTP 3.0.

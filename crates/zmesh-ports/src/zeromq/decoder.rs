@@ -23,6 +23,8 @@ pub(super) struct Decoder {
     /// The frames of an incomplete message, and their size.
     frames: Vec<Bytes>,
     size: usize,
+    /// Whether the client has sent a ping.
+    pub(super) has_heartbeats: bool,
 }
 
 /// What a client has sent.
@@ -40,7 +42,8 @@ pub(super) enum ZmtpInput {
 
 impl Decoder {
     pub(super) fn new(keys: Option<KeyPair>) -> Result<Self, Problem> {
-        Ok(Self { codec: Codec::server(keys, ZEROMQ_MESSAGE_BYTES)?, frames: Vec::new(), size: 0 })
+        let codec = Codec::server(keys, ZEROMQ_MESSAGE_BYTES)?;
+        Ok(Self { codec, frames: Vec::new(), size: 0, has_heartbeats: false })
     }
 
     /// Consumes complete frames from `input`. After an error, the connection must be closed.
@@ -62,6 +65,7 @@ impl Decoder {
                 Item::Handshake(step) => ZmtpInput::Answer(step),
                 Item::Metadata(metadata) => ZmtpInput::Metadata(metadata),
                 Item::Ping(_, context) => {
+                    self.has_heartbeats = true;
                     let mut pong = BytesMut::new();
                     self.codec.put_pong(&context, &mut pong)?;
                     ZmtpInput::Answer(pong.freeze())

@@ -1,7 +1,10 @@
 //! Shell: The messages of one connection, within the memory budget.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
-use tokio::time::timeout_at;
+use tokio::time::{sleep_until, timeout_at};
 use zmesh_base::limit::PORT_REQUEST_TIMEOUT;
 
 use super::decoder::{Decoder, ZmtpInput};
@@ -18,6 +21,8 @@ use crate::transport::zmtp::{self, Codec, Metadata, WireError};
 
 /// How much output is buffered before it must be sent.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
+/// The interval of pongs that answer no ping. Any traffic satisfies a socket's heartbeat timeout.
+const PONG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connected ZeroMQ socket.
 pub(super) struct ZmqPeer<'a> {
@@ -32,6 +37,8 @@ pub(super) struct ZmqPeer<'a> {
     charge: Charge,
     /// The deadline for the remaining frames of a message.
     deadline: Option<Time>,
+    /// When the next [unasked pong](Self::send_pongs) is due.
+    next_pong: Option<Time>,
 }
 
 impl<'a> ZmqPeer<'a> {
@@ -44,7 +51,7 @@ impl<'a> ZmqPeer<'a> {
         let socket = Socket::new(stream, caller);
         let decoder = Decoder::new(keys)?;
         let (retained, charge, deadline) = Default::default();
-        Ok(Self { caller, address, socket, decoder, retained, charge, deadline })
+        Ok(Self { caller, address, socket, decoder, retained, charge, deadline, next_pong: None })
     }
 
     /// Runs the handshake up to the port's READY.
@@ -81,6 +88,24 @@ impl<'a> ZmqPeer<'a> {
             let ZmtpInput::Answer(answer) = decoded else { return Ok(decoded) };
             self.put_bytes(&answer)?;
         }
+    }
+
+    /// Sends what is buffered, and then pongs for as long as it is polled. That keeps a socket from
+    /// disconnecting while its pings are behind messages that are not read yet. Cancel safe.
+    pub(super) async fn send_pongs(&mut self) -> Result<Infallible, Ended> {
+        let clock = self.caller.clock();
+        loop {
+            self.flush().await?;
+            let due = *self.next_pong.get_or_insert_with(|| clock.now() + PONG_INTERVAL);
+            sleep_until(clock.instant(due)).await;
+            self.next_pong = None;
+            self.put_with(Codec::put_sign_of_life)?;
+        }
+    }
+
+    /// Returns whether the socket has sent a ping.
+    pub(super) fn has_heartbeats(&self) -> bool {
+        self.decoder.has_heartbeats
     }
 
     /// Sends what is buffered. Cancel safe.

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -25,10 +24,6 @@ use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::time::Time;
-use crate::transport::zmtp::Codec;
-
-/// The interval of those pongs. Any traffic satisfies a socket's heartbeat timeout.
-const PONG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pending requests of one socket.
 struct Requester<'a> {
@@ -79,11 +74,7 @@ pub(super) async fn serve(
             if may_read {
                 return peer.next().await;
             }
-            loop {
-                peer.flush().await?;
-                tokio::time::sleep(PONG_INTERVAL).await;
-                peer.put_with(Codec::put_sign_of_life)?;
-            }
+            match peer.send_pongs().await? {}
         };
         let is_idle = requester.running.is_empty();
         tokio::select! {
