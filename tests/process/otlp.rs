@@ -15,13 +15,16 @@ use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The fields of a span that place it in its trace.
+/// The fields of a span that place it in its trace, and describe it.
 #[derive(Debug)]
 struct Span {
     name: String,
     trace: Vec<u8>,
     id: Vec<u8>,
     parent: Vec<u8>,
+    /// The attributes with text, each as `name=value`.
+    attributes: Vec<String>,
+    has_error: bool,
 }
 
 /// Starts a collector that forwards the received spans to the test.
@@ -62,13 +65,31 @@ fn collect(mut stream: BufReader<TcpStream>, out: &Sender<Span>) {
         for span in scopes.flat_map(|scope| fields(&scope, 2)) {
             let field = |number| fields(&span, number).into_iter().next().unwrap_or_default();
             let name = String::from_utf8(field(5)).unwrap();
+            let attributes = fields(&span, 9).iter().filter_map(|it| attribute(it)).collect();
+            // The status ends with its code, which is 2 for an error.
+            let has_error = field(15).ends_with(&[3 << 3, 2]);
+            let span = Span {
+                name,
+                trace: field(1),
+                id: field(2),
+                parent: field(4),
+                attributes,
+                has_error,
+            };
             // The test may already have dropped the receiver.
-            let _gone = out.send(Span { name, trace: field(1), id: field(2), parent: field(4) });
+            let _gone = out.send(span);
         }
         let answer =
             b"HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
         stream.get_mut().write_all(answer).unwrap();
     }
+}
+
+/// Describes a KeyValue, if its value is text.
+fn attribute(pair: &[u8]) -> Option<String> {
+    let name = fields(pair, 1).pop()?;
+    let value = fields(&fields(pair, 2).pop()?, 1).pop()?;
+    Some(format!("{}={}", name.escape_ascii(), value.escape_ascii()))
 }
 
 /// Returns the bytes of every occurrence of a field.
@@ -139,6 +160,32 @@ fn trace_of_a_write_leads_from_http_to_the_commit() {
         names,
         ["PUT /v1/keys/{key}", "request _kv.command", "handle _kv.command", "commit"]
     );
+}
+
+#[test]
+fn spans_have_the_conventional_attributes_and_errors() {
+    let (collector, spans) = collector();
+    let args = ["--id", "gateway", "--bind", "tcp://127.0.0.1:0", "--http", "127.0.0.1:0"];
+    let gateway = Node::start(collector, &args);
+    for path in ["/v1/leases?ttl=5", "/v1/publications/news", "/v1/requests/sum?to=nobody"] {
+        let mut post = TcpStream::connect(gateway.ready["http"].as_str().unwrap()).unwrap();
+        write!(post, "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        post.read_to_end(&mut Vec::new()).unwrap();
+    }
+    let mut expected = vec![
+        ("POST /v1/leases", "http.request.method=POST", true),
+        ("POST /v1/requests/{subject}", "http.route=/v1/requests/{subject}", false),
+        ("publish news", "messaging.destination.name=news", false),
+        ("request sum", "rpc.method=sum", true),
+    ];
+    while !expected.is_empty() {
+        let span = spans.recv_timeout(DEADLINE).unwrap_or_else(|_| panic!("no {expected:?}"));
+        for (_, attribute, has_error) in expected.extract_if(.., |it| it.0 == span.name) {
+            assert!(span.attributes.iter().any(|it| it == attribute), "{span:?}");
+            assert_eq!(span.has_error, has_error, "{span:?}");
+        }
+    }
 }
 
 /// Returns the chain of spans that led to the commit, root first.

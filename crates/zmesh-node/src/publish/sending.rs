@@ -102,7 +102,8 @@ impl Publish {
         if topic.is_none() {
             admit(&content)?;
         }
-        span.run(Box::pin(publish(&node, node.id(), &content, path))).await
+        let sent = span.run(Box::pin(publish(&node, node.id(), &content, path))).await;
+        sent.inspect_err(|error| span.failed(error))
     }
 }
 

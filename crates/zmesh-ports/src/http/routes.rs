@@ -218,6 +218,12 @@ impl<'a> HttpRoute<'a> {
     }
 }
 
+/// Returns whether a path has the form of the monitoring routes of `nats-server`, such as `/connz`.
+pub(super) fn resembles_nats_monitoring(path: &str) -> bool {
+    let name = path.trim_matches('/');
+    name.ends_with('z') && !name.contains('/')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

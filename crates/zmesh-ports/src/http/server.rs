@@ -32,7 +32,7 @@ use super::mesh::{Mesh, RouteMetrics};
 use super::problem::HttpProblem;
 use super::request::{self, Request};
 use super::response::{self, Body, JSON};
-use super::routes::HttpRoute;
+use super::routes::{HttpRoute, resembles_nats_monitoring};
 use super::site::{PublicSite, UriTarget};
 use super::{cors, upload};
 use crate::error::{Effect, ErrorCode};
@@ -193,7 +193,10 @@ impl HttpServer {
         let source = EventSource::of(request.method(), request.headers());
         let pattern = route.as_ref().map_or("other", |route| route.pattern());
         let span = Span::http(method, pattern, || request::trace_headers(request.headers()));
-        let is_nats_monitoring = route.as_ref().is_ok_and(|route| route.is_nats_monitoring());
+        let is_nats_monitoring = match &route {
+            Ok(route) => route.is_nats_monitoring(),
+            Err(_) => resembles_nats_monitoring(&path),
+        };
         let response = match route {
             Ok(route) => tokio::select! {
                 biased;
@@ -206,6 +209,7 @@ impl HttpServer {
         };
         let response = response.map_err(|it| if is_read { it.of_read() } else { it });
         let status = response.as_ref().map_or_else(|problem| problem.status, Response::status);
+        span.responded(status.as_u16());
         let took = caller.clock().now().saturating_since(started);
         self.traffic.count((method, pattern, status.as_u16()), took);
         response.unwrap_or_else(|problem| {

@@ -5,13 +5,16 @@
 //! `traceparent` links the spans of all nodes: for `zmesh serve --otlp`, and for programs that add
 //! a `tracing-opentelemetry` layer themselves.
 //!
+//! Their attributes follow OpenTelemetry's conventions: a request is an RPC, and ticks, publications
+//! and jobs are messaging.
+//!
 //! System messages have spans only within an existing trace; otherwise heartbeats and elections
 //! would dominate.
 
 use std::fmt::Display;
 
 use tracing::Instrument;
-use tracing::field::Empty;
+use tracing::field::{Empty, display};
 
 use super::handler::{Call, HandlerFuture};
 use crate::protocol::handlers::Verb;
@@ -19,23 +22,55 @@ use crate::protocol::headers::Headers;
 
 /// The header that carries a message's trace context.
 const TRACEPARENT: &str = "traceparent";
+/// The value of `rpc.system` and `messaging.system`.
+const SYSTEM: &str = "zmesh";
 
 /// A span that ends when this is dropped; empty if the span is disabled.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Span(Option<Box<tracing::Span>>);
 
-/// Creates a span, formatting its name only if it is enabled.
+/// Creates a span. Its name and attributes are evaluated only if it is enabled.
 macro_rules! span {
-    ($name:literal, $kind:expr, $($shown:tt)+) => {
+    ($name:literal, $kind:expr, $shown:expr $(, $attribute:literal = $value:expr)* $(,)?) => {
         Span::of(tracing::trace_span!(
             target: "zmesh::span",
             $name,
-            otel.name = %format_args!($($shown)+),
+            otel.name = %$shown,
             otel.kind = $kind,
             otel.status_code = Empty,
             otel.status_description = Empty,
+            "error.type" = Empty,
+            $($attribute = $value,)*
         ))
+    };
+}
+
+/// Creates the span of one end of a request.
+macro_rules! rpc_span {
+    ($name:literal, $kind:literal, $subject:expr) => {
+        span!(
+            $name,
+            $kind,
+            format_args!("{} {}", $name, $subject),
+            "rpc.system" = SYSTEM,
+            "rpc.method" = display($subject),
+        )
+    };
+}
+
+/// Creates the span of sending or processing a message.
+macro_rules! messaging_span {
+    ($name:literal, $kind:literal, $operation:literal, $type:literal, $destination:expr) => {
+        span!(
+            $name,
+            $kind,
+            format_args!("{} {}", $operation, $destination),
+            "messaging.system" = SYSTEM,
+            "messaging.operation.name" = $operation,
+            "messaging.operation.type" = $type,
+            "messaging.destination.name" = display($destination),
+        )
     };
 }
 
@@ -47,7 +82,7 @@ impl Span {
     /// The span from a request to its reply. Injects the trace context into `headers`.
     pub(crate) fn request(subject: &str, headers: &mut Headers) -> Self {
         if is_traced(subject) {
-            span!("request", "client", "request {subject}").injected_into(headers)
+            rpc_span!("request", "client", subject).injected_into(headers)
         } else {
             Self::default()
         }
@@ -63,8 +98,12 @@ impl Span {
         if subject.starts_with('_') && !Self::is_wanted(headers) {
             return Self::default();
         }
-        let kind = if call.verb == Verb::Request { "server" } else { "consumer" };
-        span!("handle", kind, "handle {subject}").with_parent_from(|| headers.clone())
+        let span = if call.verb == Verb::Request {
+            rpc_span!("handle", "server", subject)
+        } else {
+            messaging_span!("handle", "consumer", "handle", "process", subject)
+        };
+        span.with_parent_from(|| headers.clone())
     }
 
     /// Whether the handler of a system message with these headers gets a span.
@@ -74,7 +113,7 @@ impl Span {
 
     /// The span of publishing a message.
     pub(crate) fn publication(subject: &str, headers: &mut Headers) -> Self {
-        span!("publish", "producer", "publish {subject}").injected_into(headers)
+        messaging_span!("publish", "producer", "publish", "send", subject).injected_into(headers)
     }
 
     /// Adds the current trace to the headers of a record. Unlike a message, a record starts none.
@@ -86,7 +125,8 @@ impl Span {
 
     /// The span of a worker's handler.
     pub(crate) fn job(topic: &str, headers: &Headers) -> Self {
-        span!("job", "consumer", "process {topic}").with_parent_from(|| headers.clone())
+        messaging_span!("job", "consumer", "process", "process", topic)
+            .with_parent_from(|| headers.clone())
     }
 
     /// The span from a command's proposal to its commit.
@@ -98,14 +138,34 @@ impl Span {
     /// The span of serving an HTTP request.
     #[doc(hidden)]
     pub fn http(method: &str, route: &str, headers: impl FnOnce() -> Headers) -> Self {
-        span!("http", "server", "{method} {route}").with_parent_from(headers)
+        let span = span!(
+            "http",
+            "server",
+            format_args!("{method} {route}"),
+            "http.request.method" = if method == "other" { "_OTHER" } else { method },
+            "http.route" = route.starts_with('/').then_some(route),
+            "http.response.status_code" = Empty,
+        );
+        span.with_parent_from(headers)
+    }
+
+    /// Records the status of an HTTP response. Only an error of the server fails the span.
+    #[doc(hidden)]
+    pub fn responded(&self, status: u16) {
+        let Some(span) = &self.0 else { return };
+        span.record("http.response.status_code", i64::from(status));
+        if status >= 500 {
+            span.record("otel.status_code", "ERROR");
+            span.record("error.type", display(status));
+        }
     }
 
     /// Marks the span as failed.
     pub(crate) fn failed(&self, error: &dyn Display) {
         if let Some(span) = &self.0 {
             span.record("otel.status_code", "ERROR");
-            span.record("otel.status_description", tracing::field::display(error));
+            span.record("otel.status_description", display(error));
+            span.record("error.type", "_OTHER");
         }
     }
 
@@ -119,19 +179,19 @@ impl Span {
 
     /// Runs a future within the span.
     #[doc(hidden)]
-    pub async fn run<F: Future>(self, future: F) -> F::Output {
-        match self.0 {
-            Some(span) => future.instrument(*span).await,
+    pub async fn run<F: Future>(&self, future: F) -> F::Output {
+        match &self.0 {
+            Some(span) => future.instrument(tracing::Span::clone(span)).await,
             None => future.await,
         }
     }
 
-    /// Like [`run`](Self::run), for a handler.
+    /// Like [`run`](Self::run), for a handler, whose error fails the span.
     pub(crate) fn around(self, future: HandlerFuture) -> HandlerFuture {
-        match self.0 {
-            Some(span) => Box::pin(future.instrument(*span)),
-            None => future,
+        if self.0.is_none() {
+            return future;
         }
+        Box::pin(async move { self.run(future).await.inspect_err(|error| self.failed(error)) })
     }
 
     /// Injects the trace context into the headers of a message.
