@@ -27,6 +27,7 @@ mod console;
 mod framing;
 mod jobs;
 mod keys;
+mod limits;
 mod memory;
 mod mirrors;
 mod policy;

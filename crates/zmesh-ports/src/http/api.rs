@@ -15,6 +15,7 @@ use super::routes::HttpRoute;
 
 mod conditional;
 mod dead_letters;
+mod dot_names;
 pub(super) mod events;
 mod groups;
 mod idempotency;
@@ -49,6 +50,7 @@ pub(super) async fn handle(
     request: &Request,
 ) -> Result<Response<Body>, HttpProblem> {
     contract::check(route, request)?;
+    dot_names::check(mesh, request).await?;
     let result = match route {
         HttpRoute::Access => policy::describe(mesh, request),
         HttpRoute::Call { subject } => messages::call(mesh, request, subject).await,

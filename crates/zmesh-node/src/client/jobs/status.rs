@@ -4,7 +4,6 @@
 //! the log is read first, and a result then decides.
 
 use bytes::Bytes;
-use serde::de::IgnoredAny;
 use serde_json::json;
 use zmesh_base::erased;
 
@@ -188,11 +187,11 @@ impl JobStatus {
 }
 
 /// Converts an [encoded](super::encode) payload or result to a line of JSON. Text that is not JSON
-/// becomes a string, and other bytes become an object with `base64`.
+/// within the limits of a payload becomes a string, and other bytes become an object with `base64`.
 pub fn payload_to_json(bytes: &[u8]) -> String {
     let (format, bytes) = typed::split(bytes);
     let is_json =
-        |text: &&str| format == Format::Raw && serde_json::from_str::<IgnoredAny>(text).is_ok();
+        |text: &&str| format == Format::Raw && json::Shape::check(text.as_bytes()).is_ok();
     match str::from_utf8(bytes).ok().filter(is_json) {
         // A tree would round large numbers. Valid JSON has line breaks only between its tokens.
         Some(text) => text.replace(['\n', '\r'], " "),

@@ -2,11 +2,16 @@
 //!
 //! A few bytes of JSON can be hundreds of bytes in memory: `{"a":1}` is a B-tree node.
 //!
-//! Pure. Allocates nothing. The text need not be valid: a parser stops at its first error, and the
+//! Pure. Measuring allocates nothing. The text need not be valid: a parser stops at its first error, and the
 //! counts are exact up to there.
 
-use super::parse::token_length;
+use serde::de::IgnoredAny;
 
+use super::parse::token_length;
+use crate::protocol::payload::ELEMENTS_MAX;
+
+/// The deepest nesting that `serde_json` reads.
+const DEPTH_MAX: usize = 127;
 /// The size of a `serde_json::Value` in an array that has grown by doubling, or of a map entry.
 const ELEMENT_BYTES: usize = 96;
 /// The size of the first node of a `serde_json::Map`.
@@ -26,6 +31,8 @@ pub struct Shape {
     pub keys: usize,
     /// The number of objects.
     pub objects: usize,
+    /// The deepest nesting of arrays and objects.
+    pub depth: usize,
 }
 
 impl Shape {
@@ -34,15 +41,19 @@ impl Shape {
         let mut shape = Self { bytes: text.len(), ..Self::default() };
         let mut at = 0;
         let mut values = 0;
+        let mut open = 0_usize;
         while let Some(first) = text.get(at) {
             match first {
                 b':' => shape.keys += 1,
+                b'}' | b']' => open = open.saturating_sub(1),
                 // `true`, `false` and `null` each contain exactly one of these letters.
                 b'{' | b'[' | b'"' | b'-' | b'0'..=b'9' | b't' | b'f' | b'n' => {
                     // The outermost value is not an element.
                     shape.elements = values;
                     values += 1;
                     shape.objects += usize::from(*first == b'{');
+                    open += usize::from(matches!(first, b'{' | b'['));
+                    shape.depth = shape.depth.max(open);
                     if shape.elements > elements_max {
                         return None;
                     }
@@ -53,6 +64,22 @@ impl Shape {
         }
         shape.keys = shape.keys.min(shape.elements);
         Some(shape)
+    }
+
+    /// Checks text that is passed on as it is, such as the payload of a job. Unlike a parser of
+    /// values, it leaves numbers and duplicate keys to the receiver.
+    ///
+    /// # Errors
+    ///
+    /// Why the text is not JSON within the limits of a payload.
+    pub fn check(text: &[u8]) -> Result<(), String> {
+        let shape = Self::of(text, usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX));
+        let shape = shape.ok_or_else(|| format!("it has more than {ELEMENTS_MAX} elements"))?;
+        if shape.depth > DEPTH_MAX {
+            return Err(format!("it is nested more than {DEPTH_MAX} deep"));
+        }
+        let text = str::from_utf8(text).map_err(|error| error.to_string())?;
+        serde_json::from_str(text).map(|IgnoredAny| ()).map_err(|error| error.to_string())
     }
 
     /// Returns the most memory that the parser itself needs: for unescaped strings, and for keys.
