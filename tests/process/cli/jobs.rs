@@ -1,5 +1,7 @@
 //! Periodic jobs, results, time limits, and what the commands say about unprocessed jobs.
 
+use std::io::{Seek, Write};
+
 use serde_json::json;
 
 use super::nodes::{Served, done};
@@ -96,6 +98,28 @@ fn terminal_is_asked_before_jobs_are_discarded() {
         terminal.wait_for("Continue?");
         terminal.press(answer);
         assert!(terminal.until_prompt().contains(outcome));
+    }
+}
+
+#[test]
+fn standard_input_is_decoded_and_never_mistaken_for_a_string() {
+    let served = serve();
+    let enqueue = |input: &[u8]| {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(input).unwrap();
+        file.rewind().unwrap();
+        finish(served.command(&["job", "enqueue", "q", "-"]).stdin(file))
+    };
+    assert_says(&enqueue(b"\n"), 2, "standard input is empty");
+    let deep = ["[".repeat(128), "]".repeat(128)].concat();
+    for input in ["# mail\n{\"a\": 1}", "// count\n7", "```json\n7\n```", "{a: 1}", &deep] {
+        assert_says(&enqueue(input.as_bytes()), 2, "provide one JSON value");
+    }
+    for (input, payload) in
+        [(&b"\xff\xfe[\x007\0]\0"[..], json!([7])), (b"#7 due\r\n", json!("#7 due"))]
+    {
+        let id = enqueue(input).stdout;
+        assert_eq!(served.json(&["job", "show", "q", id.trim()])["payload"], payload);
     }
 }
 

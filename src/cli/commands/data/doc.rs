@@ -203,7 +203,11 @@ fn input(given: &str, what: &str) -> Result<Value, Failure> {
         if let Unfit::Inexact { .. } = unfit {
             return failure.next(InvalidJson::ADVICE);
         }
-        let next = "JSON strings need double quotes inside the shell quotes: '\"text\"'";
+        let next = if given == "-" {
+            "provide one JSON value, without comments or a Markdown fence"
+        } else {
+            "JSON strings need double quotes inside the shell quotes: '\"text\"'"
+        };
         if let Unfit::NotJson { .. } = unfit { failure.next(next) } else { failure }
     })
 }

@@ -45,7 +45,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         value => value.unwrap_or_default().as_bytes().to_owned(),
     };
     let typed = if args.message_pack {
-        Some(parse_json(&value, "the message", "omit --message-pack")?)
+        Some(parse_json(&value, args.value.as_deref(), "the message", "omit --message-pack")?)
     } else {
         None
     };

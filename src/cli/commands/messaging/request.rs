@@ -66,11 +66,22 @@ pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Parses the JSON that `what` names. `alternative` says how to send something other than JSON.
-pub(crate) fn parse_json(text: &[u8], what: &str, alternative: &str) -> Result<Value, Failure> {
+/// Parses the JSON that `what` names, and that `argument` has given. `alternative` says how to send
+/// something other than JSON.
+pub(crate) fn parse_json(
+    text: &[u8],
+    argument: Option<&str>,
+    what: &str,
+    alternative: &str,
+) -> Result<Value, Failure> {
+    let hint = if argument == Some("-") {
+        "provide one JSON value"
+    } else {
+        r#"quote it for the shell, as in '{"a": 1}'"#
+    };
     let malformed = |reason: String| {
         Failure::new(Exit::Usage, format!("{what} is not valid JSON: {reason}"))
-            .next(format!("quote it for the shell, as in '{{\"a\": 1}}', or {alternative}"))
+            .next(format!("{hint}, or {alternative}"))
     };
     let text = text::decode(text).map_err(|error| malformed(error.to_string()))?;
     json::parse(text.as_bytes()).map_err(|error| {
@@ -102,7 +113,8 @@ impl MessageContent {
         if self.raw {
             return Ok(OutgoingPayload::Raw(text.into()));
         }
-        parse_json(&text, "the payload", "send bytes with --raw").map(OutgoingPayload::MessagePack)
+        parse_json(&text, self.payload.as_deref(), "the payload", "send bytes with --raw")
+            .map(OutgoingPayload::MessagePack)
     }
 
     /// Returns a node handle that attaches the headers to its messages.

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use crate::kv::command::replies::KvDone;
 use crate::kv::command::{Annotations, InvalidCommand, Response};
 use crate::kv::error::Error;
-use crate::kv::table::{AtLeast, Logical, StoreCommand, StoreQuery};
+use crate::kv::table::{AtLeast, ListKeys, Logical, StoreCommand, StoreQuery, WithWriters};
 use crate::replica::{Acknowledged, Acks, Applied, ClientError};
 
 /// The replica that answers a query.
@@ -76,7 +76,7 @@ impl Kv {
     }
 
     /// Sends a query of the first release about keys, or about rows if the handle sees those. For
-    /// the last parameters, see [`Logical`] and [`AtLeast`].
+    /// the last parameters, see [`Logical`] and [`AtLeast`]. Rows are listed [`WithWriters`].
     pub(super) async fn ask<R>(
         &self,
         respondent: Respondent<'_>,
@@ -91,11 +91,17 @@ impl Kv {
         if let Some(revision) = at_least {
             query = AtLeast { revision, query }.request()?;
         }
-        let (node, applied) = if self.sees_rows {
-            self.send(respondent, query).await?
+        let has_writers = || WithWriters::FEATURE.is_enabled_at(self.client.agreed_level());
+        let wrapped = if !self.sees_rows {
+            Some(Logical { as_of, query: query.clone() }.request()?)
+        } else if R::OPCODE == ListKeys::OPCODE && has_writers() {
+            Some(WithWriters { query: query.clone() }.request()?)
         } else {
-            let logical = Logical { as_of, query };
-            self.send_either(respondent, logical.request()?, logical.query).await?
+            None
+        };
+        let (node, applied) = match wrapped {
+            Some(wrapped) => self.send_either(respondent, wrapped, query).await?,
+            None => self.send(respondent, query).await?,
         };
         decode::<R>(node, applied)
     }
