@@ -2,6 +2,7 @@
 #![cfg(all(feature = "tcp", feature = "testing"))]
 
 mod dumps;
+mod flushes;
 mod mirrors;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,12 +53,18 @@ impl Store {
 
     /// Runs Redis commands, separated by semicolons, and returns their replies.
     async fn redis(&self, commands: &str) -> String {
+        let replies = self.try_redis(commands).await;
+        assert!(!replies.contains("-ERR") && !replies.contains("-WRONG"), "{replies}");
+        replies
+    }
+
+    /// Like [`redis`](Self::redis), for commands that may fail.
+    async fn try_redis(&self, commands: &str) -> String {
         let mut stream = TcpStream::connect(self.port.address()).await.unwrap();
         let request = format!("{}\r\nQUIT\r\n", commands.replace("; ", "\r\n"));
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut replies = String::new();
         stream.read_to_string(&mut replies).await.unwrap();
-        assert!(!replies.contains("-ERR") && !replies.contains("-WRONG"), "{replies}");
         replies
     }
 

@@ -50,9 +50,14 @@ const TYPED_VERSION: u32 = 2;
 const QUEUES_VERSION: u32 = 3;
 /// The version that adds cursors, periodic jobs and subject indexes. It needs feature level 6.
 const INDEXED_VERSION: u32 = 4;
-/// The newest format version that can be read. It adds the offsets and the ancestors of topics, and
-/// the states of jobs. [`Export`] writes the oldest version that has what it needs.
-pub const VERSION_MAX: u32 = 5;
+/// The version that adds the offsets and the ancestors of topics, and the states of jobs. It needs
+/// feature level 7.
+const PLACES_VERSION: u32 = 5;
+/// The version that says which kind of client wrote each string. It needs feature level 8.
+const WRITERS_VERSION: u32 = 6;
+/// The newest format version that can be read. [`Export`] writes the oldest version that has what it
+/// needs.
+pub const VERSION_MAX: u32 = WRITERS_VERSION;
 
 /// The first line of a dump.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -13,11 +13,12 @@ pub(crate) mod standby;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 pub use sending::{StoreBase, StoreChanges};
 
 use crate::codec::{Value, Wire};
-use crate::kv::command::VALUE_BYTES_MAX;
+use crate::kv::command::{VALUE_BYTES_MAX, ValueWriter};
 use crate::mvcc::KeyStore;
 use crate::rows::key::Key;
 use crate::rows::layout::{LONG_ROW_BYTES_MAX, is_score_row};
@@ -65,6 +66,7 @@ pub struct CopiedRow {
     value: Bytes,
     revision: u64,
     created: u64,
+    /// With the [`ValueWriter`].
     version: u64,
     lease: u64,
     /// Whether the row exists only in the [score index](crate::rows::score_index).
@@ -86,6 +88,29 @@ pub enum ListedRow {
 /// A current row: its name, and its version unless it is only in the score index.
 type StoredRow<'a> = (&'a [u8], Option<&'a Version>);
 
+impl StoreChange {
+    /// Removes what a standby of this feature level cannot store.
+    pub fn limit_to_level(&mut self, level: u32) {
+        if Feature::SparingFlush.is_enabled_at(level) {
+            return;
+        }
+        match self {
+            Self::Difference { row } | Self::Event { row } => row.forget_writer(),
+            Self::Listing { rows, .. } => {
+                for listed in rows {
+                    if let ListedRow::Whole { row } = listed {
+                        row.forget_writer();
+                    }
+                }
+            }
+            Self::Leap { .. }
+            | Self::Lease { .. }
+            | Self::NoLeases { .. }
+            | Self::Settings { .. } => {}
+        }
+    }
+}
+
 impl CopiedRow {
     fn of(version: &Version, is_unversioned: bool) -> Self {
         Self {
@@ -93,7 +118,7 @@ impl CopiedRow {
             value: Bytes::copy_from_slice(version.value()),
             revision: version.revision,
             created: version.created,
-            version: version.version,
+            version: version.marked_version,
             lease: version.lease,
             is_unversioned,
         }
@@ -108,6 +133,10 @@ impl CopiedRow {
         Self::of(&Version::cleared(Key::new(name), 1), false)
     }
 
+    fn forget_writer(&mut self) {
+        (_, self.version) = ValueWriter::split(self.version);
+    }
+
     fn to_version(&self) -> Version {
         let Self { revision, created, version, lease, .. } = *self;
         let numbers = VersionNumbers { revision, created, version, lease };
@@ -119,7 +148,7 @@ impl CopiedRow {
         let Self { revision, created, version, lease, .. } = *self;
         let has_numbers = match version {
             0 => (created, lease, self.value.len()) == (0, 0, 0) && revision > 0,
-            _ => (1..=revision).contains(&created) && version <= revision - created + 1,
+            _ => VersionNumbers { revision, created, version, lease }.are_of_value(),
         };
         has_numbers
             && revision < u64::MAX / 2

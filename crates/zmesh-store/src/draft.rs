@@ -42,7 +42,9 @@ use zmesh_commands::restriction::Restriction;
 use crate::cow::MapPath;
 use crate::features::StoreFeatures;
 use crate::index::{StoreIndex, is_garbage};
-use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
+use crate::kv::command::{
+    KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, ValueWriter, is_internal,
+};
 use crate::mirrors;
 use crate::mvcc::{KeyStore, NewValue};
 use crate::notifications::Notification;
@@ -61,6 +63,7 @@ mod folding;
 mod notices;
 mod positions;
 mod trims;
+mod writers;
 
 use budget::WorkBudget;
 #[cfg(test)]
@@ -138,7 +141,7 @@ pub(crate) enum DraftLimit {
 #[derive(Debug)]
 pub(crate) enum Purge {
     Range(KeyRange),
-    /// The keys of one Redis database or of all, except locks and mirrors.
+    /// The keys of one Redis database or of all, except those that a flush spares.
     Unprotected(Option<u8>),
 }
 
@@ -350,11 +353,11 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// Changes the value of a row. With a clock, the row keeps its lease.
+    /// Edits the value of a row. With a clock, the row keeps its lease.
     pub(crate) fn put(&mut self, row: &[u8], value: &[u8]) {
         let keeps_lease = self.supports(Feature::LogicalKeys) && !is_internal(row);
         let lease = if keeps_lease { self.lease(row) } else { 0 };
-        self.put_leased(row, value, lease);
+        self.put_as(row, value, lease, self.writer_after_edit(row));
     }
 
     /// Like [`put`](Self::put), but from feature level 5 on, it does not repeat the row's last change.
@@ -367,9 +370,15 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Sets the value and the lease of a row.
+    /// Replaces the value and the lease of a row.
     pub(crate) fn put_leased(&mut self, row: &[u8], value: &[u8], lease: u64) {
+        self.put_as(row, value, lease, self.own_writer());
+    }
+
+    /// Like [`put_leased`](Self::put_leased), for a value that another client may have written.
+    pub(crate) fn put_as(&mut self, row: &[u8], value: &[u8], lease: u64, writer: ValueWriter) {
         let row = &*self.scoped_slice(row);
+        let writer = if self.records_writer(row) { writer } else { ValueWriter::Unknown };
         if row.is_empty() || row == HEADERS || row.len() + value.len() > KEY_BYTES_MAX {
             self.check_size(row, value);
         }
@@ -380,7 +389,10 @@ impl<'a> Draft<'a> {
         }
         let is_new = self.ended.contains(row);
         let path = self.last_found.get().filter(|(last, _)| last.key() == row).map(|it| it.1);
-        self.change_stored(row, Some(NewValue { value, lease, is_new, path, is_bare: false }));
+        self.change_stored(
+            row,
+            Some(NewValue { value, lease, writer, is_new, path, is_bare: false }),
+        );
     }
 
     fn check_size(&self, row: &[u8], value: &[u8]) {

@@ -172,7 +172,10 @@ impl RowHistory {
         self.oldest().filter(|event| event.revision() <= revision)?;
         if self.forgotten.is_multiple_of(PREFETCHED as u64) {
             for event in self.events.range(0..PREFETCHED) {
-                black_box((event.revision(), event.before.as_ref().map(|before| before.version)));
+                black_box((
+                    event.revision(),
+                    event.before.as_ref().map(|before| before.marked_version),
+                ));
             }
         }
         self.forgotten += 1;

@@ -34,7 +34,10 @@ use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::policy::PolicyTable;
 use crate::kv::command::replies::KvDone;
-use crate::kv::command::{Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled};
+use crate::kv::command::{
+    Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled, ValueWriter,
+    is_internal,
+};
 use crate::kv::table::{StoreCommand, StoreQuery, TransactOutbox};
 
 #[cfg(feature = "lua")]
@@ -208,8 +211,10 @@ impl KvMachine {
         // The common case needs no draft.
         let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
         if is_plain && self.store.fits_quota(added, 0) {
-            let new =
-                value.as_deref().map(|it| NewValue { path, is_bare: true, ..NewValue::of(it) });
+            let has_writer = self.features().has(Feature::SparingFlush) && !is_internal(&key);
+            let writer = if has_writer { ValueWriter::Native } else { ValueWriter::Unknown };
+            let new = value.as_deref();
+            let new = new.map(|it| NewValue { writer, path, is_bare: true, ..NewValue::of(it) });
             if self.has_feeds() {
                 let mut changes = RowChanges::default();
                 changes.insert(&key, new);
@@ -253,6 +258,10 @@ impl KvMachine {
     ) -> Result<Settled, Response> {
         if !self.features().has(Feature::LargeRedis) && edit.steps().any(Step::has_long_part) {
             return Err(Response::Refused(InvalidCommand::Key));
+        }
+        let is_copy = |step: &Step| matches!(step, Step::SetCopy { .. });
+        if !self.features().has(Feature::SparingFlush) && edit.steps().any(is_copy) {
+            return Err(Response::Refused(InvalidCommand::Unknown));
         }
         self.check_attachments(edit)?;
         let reading = ClockReading::new(self.time, None);

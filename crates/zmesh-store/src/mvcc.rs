@@ -43,7 +43,7 @@ use crate::history::archive::Archive;
 use crate::history::key_spans::KeySpans;
 use crate::history::{ChangedRow, HistoryEvent, LatestChange, RowHistory};
 use crate::kv::command::ceiling::Ceiling;
-use crate::kv::command::{Failure, KeyRange, Limits, Position, State, is_internal};
+use crate::kv::command::{Failure, KeyRange, Limits, Position, State, ValueWriter, is_internal};
 use crate::rows::key::{Key, bounds};
 use crate::rows::layout::{HEADERS, Row, with_name};
 use crate::rows::merge::{directed, merged};
@@ -96,6 +96,7 @@ pub(crate) struct NewValue<'a> {
     pub(crate) value: &'a [u8],
     /// The lease to attach, or 0 for none.
     pub(crate) lease: u64,
+    pub(crate) writer: ValueWriter,
     /// Whether the key counts as created now, because its earlier value has expired.
     pub(crate) is_new: bool,
     /// Where the command has found the key.
@@ -646,9 +647,10 @@ impl KeyStore {
 /// Builds the version that follows `before`, or a key's first version.
 fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue<'_>) -> Version {
     let (key, created, version) = match before.filter(|_| !new.is_new) {
-        Some(before) => (before.key.clone(), before.created, before.version + 1),
+        Some(before) => (before.key.clone(), before.created, before.version() + 1),
         None => (Key::new(key), revision, 1),
     };
+    let version = new.writer.mark(version);
     Version::new(key, new.value, VersionNumbers { revision, created, version, lease: new.lease })
 }
 

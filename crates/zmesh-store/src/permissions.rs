@@ -211,7 +211,9 @@ impl RightsCheck<'_, '_> {
         edit.steps().try_for_each(|step| match step {
             Step::Operation(operation) => self.operation(operation),
             Step::ClearAll { range } => self.range(Write, range),
-            Step::Expire { key, .. } | Step::Patch { key, .. } => self.write(key),
+            Step::Expire { key, .. } | Step::Patch { key, .. } | Step::SetCopy { key, .. } => {
+                self.write(key)
+            }
             // Staged elements belong to no key yet, so no rule or quota covers them.
             Step::Discard { .. } | Step::Publish { .. } | Step::Stage { .. } => {
                 self.administrator(Write, "a staged key")

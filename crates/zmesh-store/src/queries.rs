@@ -44,6 +44,8 @@ pub(crate) struct Unwrapped {
     as_of: u64,
     /// The revision that the store must have reached.
     pub(crate) at_least: u64,
+    /// See [`WithWriters`](crate::kv::table::WithWriters).
+    shows_writers: bool,
 }
 
 impl Unwrapped {
@@ -59,6 +61,7 @@ impl Unwrapped {
         let mut read_mode = ReadMode::Rows;
         let mut as_of = 0;
         let mut at_least = 0;
+        let mut shows_writers = false;
         if let StoreQuery::Logical(logical) = query {
             query = inner(&logical.query)?;
             read_mode = ReadMode::Keys;
@@ -70,6 +73,9 @@ impl Unwrapped {
         } else if let StoreQuery::GetRowEvents(rows) = query {
             query = StoreQuery::GetEvents(GetEvents { query: rows.query });
             read_mode = ReadMode::RowsOfKeys;
+        } else if let StoreQuery::WithWriters(outer) = query {
+            query = inner(&outer.query)?;
+            shows_writers = true;
         }
         if let StoreQuery::AtLeast(outer) = query {
             if AtLeast::matches(&outer.query) {
@@ -81,7 +87,7 @@ impl Unwrapped {
                 return Err(InvalidCommand::Unknown);
             }
         }
-        Ok(Self { query, read_mode, as_of, at_least })
+        Ok(Self { query, read_mode, as_of, at_least, shows_writers })
     }
 
     /// The past revision at which it reads several keys, if any.
@@ -102,7 +108,8 @@ impl KvMachine {
     pub(crate) fn answer(&self, bytes: &Bytes, reading: &ClockReading) -> Result<Bytes, Response> {
         use StoreQuery as Q;
         let (restriction, query) = Unwrapped::restricted(bytes);
-        let Unwrapped { query, read_mode, as_of, at_least } = query.map_err(Response::Refused)?;
+        let Unwrapped { query, read_mode, as_of, at_least, shows_writers } =
+            query.map_err(Response::Refused)?;
         let restriction = restriction.as_ref();
         let revision = self.revision();
         if revision < at_least {
@@ -114,7 +121,7 @@ impl KvMachine {
             Q::GetValue(it) => reader.value(&it.key),
             Q::GetEntry(it) => reader.entry(&it.key, it.revision),
             Q::GetEntries(it) => reader.entries(&it),
-            Q::ListKeys(it) => reader.list(&it.selection),
+            Q::ListKeys(it) => reader.list(&it.selection, shows_writers),
             Q::GetHistory(it) => {
                 it.answer(|it| Ok(self.store.history(&it.key, it.after, it.limit, read_mode)))
             }
@@ -165,7 +172,8 @@ impl KvMachine {
             | Q::KillScript(_)
             | Q::Logical(_)
             | Q::MergedQueries(_)
-            | Q::RestrictedQuery(_) => {
+            | Q::RestrictedQuery(_)
+            | Q::WithWriters(_) => {
                 return Err(Response::Refused(InvalidCommand::Unknown));
             }
         };
@@ -298,9 +306,10 @@ impl KeyReader<'_> {
         Ok(self.encode::<GetEntries>(&page, annotations, page.next.is_some()))
     }
 
-    fn list(&self, selection: &Selection) -> Result<Bytes, Failure> {
+    fn list(&self, selection: &Selection, shows_writers: bool) -> Result<Bytes, Failure> {
         let then = self.then();
         let view = self.view(selection.revision, &then, || vec![selection.range.clone()])?;
+        let view = KeyView { shows_writers, ..view };
         let (page, annotations) = match self.restriction {
             Some(it) => view.page_of(selection, &listed(view, &it.readable, &selection.range)),
             None => view.page(selection),
@@ -386,10 +395,9 @@ impl KeyReader<'_> {
                 store = self.rewound.get_or_init(|| Box::new(rewound));
             }
             KeyView {
-                store,
                 revision: store.readable(revision)?,
                 reading: Some(then),
-                has_headers: true,
+                ..KeyView::rows(store)
             }
         };
         Ok(KeyView { reading: view.reading.filter(|_| self.read_mode == ReadMode::Keys), ..view })

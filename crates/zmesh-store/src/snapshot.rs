@@ -26,6 +26,7 @@
 //! Versions are sorted by key and revision. A key's last version is its current value, or a
 //! tombstone if its `version` is 0. The versions after `first` are the events, together with the
 //! changes of the scores, newest first. Those are the entries of the score index without versions.
+//! From feature level 8, the `version` of a string is [marked](crate::kv::command::ValueWriter).
 //!
 //! A store without a clock is written as version 2, so that its bytes are the same in every release.
 //! Version 4 is for a store with a ceiling, and 5 for a standby. The limits are the configured ones.
@@ -161,7 +162,7 @@ fn write_archive(out: &mut impl Write, archive: &Archive) -> io::Result<()> {
 }
 
 fn write_version(out: &mut impl Write, version: &Version) -> io::Result<()> {
-    let VersionMetadata { revision, created, version: number, lease, .. } = &**version;
+    let VersionMetadata { revision, created, marked_version: number, lease, .. } = &**version;
     let bytes = |slice: &[u8]| u32::try_from(slice.len()).expect("keys and values are checked");
     let mut head = [0; 40];
     head[..4].copy_from_slice(&bytes(version.key()).to_le_bytes());
@@ -401,14 +402,15 @@ fn read_version(input: &mut dyn Read, key_bytes_max: usize) -> Result<Version, I
     let created = number(input)?;
     let version = number(input)?;
     let lease = number(input)?;
+    let numbers = VersionNumbers { revision, created, version, lease };
     let is_valid = match version {
         0 => created == 0 && lease == 0 && value_bytes == 0 && revision > 0,
-        version => created > 0 && created <= revision && version <= revision - created + 1,
+        _ => numbers.are_of_value(),
     };
     ensure(is_valid, "invalid version metadata")?;
     let key = bytes(input, key_bytes)?;
     let value = bytes(input, value_bytes)?;
-    Ok(Version::new(Key::new(&key), &value, VersionNumbers { revision, created, version, lease }))
+    Ok(Version::new(Key::new(&key), &value, numbers))
 }
 
 fn number(input: &mut dyn Read) -> Result<u64, InvalidSnapshot> {

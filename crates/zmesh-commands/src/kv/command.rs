@@ -29,6 +29,7 @@ mod response;
 pub mod schedules;
 mod transaction;
 mod usage;
+mod writer;
 
 pub use attributes::{
     Annotation, Annotations, Attributes, DATABASES, LogTime, RESERVED, is_internal,
@@ -40,6 +41,7 @@ pub use range::KeyRange;
 pub use response::{Failure, InvalidResponse, Lease, Response, Settled, State, StepResult, Unmet};
 pub use transaction::{Comparison, Condition, Field, OPERATIONS_MAX, Operation, Transaction};
 pub use usage::{Eviction, Usage};
+pub use writer::ValueWriter;
 
 use crate::codec::{Malformed, Rest, Value, Wire};
 use encodings::CheckedOnRead;

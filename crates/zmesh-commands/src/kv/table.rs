@@ -242,7 +242,10 @@ zmesh_protocol::table! {
     /// [annotations](super::command::Annotations). Keys that expired before the log time `as_of`
     /// are absent from a past revision.
     [12] LogicalKeys => Logical { as_of: u64, query: Bytes as Rest } -> Bytes as Rest;
-    /// Gets the changes of the rows that store the keys in the query's range.
+    /// Runs a query of the first release on rows. The entries of a list have
+    /// [marked versions](super::command::ValueWriter).
+    [35] SparingFlush => WithWriters { query: Bytes as Rest } -> Bytes as Rest;
+    /// Gets the changes of the rows that store the keys in the query's range, with marked versions.
     #[wire(check = |it: &Self| it.query.range.check())]
     [13] LogicalKeys => GetRowEvents { query: EventQuery } -> Events as Tagged<6>;
     /// Gets how much of its capacity the store uses.

@@ -149,7 +149,8 @@ impl<'a> ChangeStream<'a> {
     async fn send_store(&mut self, cut: &ClusterCut, base: StoreBase<'_>) {
         let mut changes = BytesMut::new();
         for change in cut.store().changes_since(base) {
-            if let Some(change) = change {
+            if let Some(mut change) = change {
+                change.limit_to_level(self.level);
                 if changes.len() + change.size() > PIECE_BYTES && !changes.is_empty() {
                     self.out.put(&StreamPiece::Store { changes: changes.split().freeze() }).await;
                     self.send_break().await;

@@ -31,8 +31,8 @@ use super::leased::Leased;
 use super::line::{Line, TopicPlace};
 use super::piece::Piece;
 use super::{
-    Counts, Header, INDEXED_VERSION, QUEUES_VERSION, TYPED_VERSION, VERSION, VERSION_MAX, Writer,
-    jobs,
+    Counts, Header, INDEXED_VERSION, PLACES_VERSION, QUEUES_VERSION, TYPED_VERSION, VERSION,
+    WRITERS_VERSION, Writer, jobs,
 };
 use crate::cuts::held::HeldCut;
 use crate::error::ErrorCode;
@@ -301,8 +301,10 @@ impl Export {
         let has_jobs = outbox.as_ref().is_some_and(|it| it.has_schedules)
             || cut.is_some_and(|cut| cut.groups.has_failures());
         let has_indexes = cut.is_some_and(|cut| !cut.indexes.is_empty());
-        let version = if self.has_places(cut).await? {
-            VERSION_MAX
+        let version = if Feature::SparingFlush.is_enabled_at(self.kv.client().agreed_level()) {
+            WRITERS_VERSION
+        } else if self.has_places(cut).await? {
+            PLACES_VERSION
         } else if has_cursors || has_jobs || has_indexes {
             INDEXED_VERSION
         } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
@@ -430,7 +432,7 @@ async fn write_key<W: Write>(
 ) -> Result<(), ExportError> {
     let header = match &key.value {
         KeyContent::String(value) => {
-            return Ok(writer.write_string(&key.name, value, key.expires_at)?);
+            return Ok(writer.write_string(&key.name, value, key.writer, key.expires_at)?);
         }
         KeyContent::Collection { header, .. } => header,
     };
@@ -461,7 +463,8 @@ async fn write_rows<W: Write>(
     let id = writer.rows_id();
     let header = match &key.value {
         KeyContent::String(value) => {
-            let string = Piece::String { key: name, value: value.clone(), expires_at };
+            let string =
+                Piece::String { key: name, value: value.clone(), writer: key.writer, expires_at };
             return Ok(writer.write_rows([string], id)?);
         }
         KeyContent::Collection { header, .. } => header,
@@ -511,7 +514,7 @@ async fn topics<W: Write>(
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
         let index = cut.indexes.get(name, &view);
-        let has_place = writer.version() == VERSION_MAX && jobs::has_places(&topic).await?;
+        let has_place = writer.version() >= PLACES_VERSION && jobs::has_places(&topic).await?;
         let mut place = None;
         if has_place {
             let ancestry = jobs::ancestry(&topic, &view).await?;

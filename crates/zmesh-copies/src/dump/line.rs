@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Counts, Header};
+use crate::kv::command::ValueWriter;
 use crate::kv::command::schedules::{ScheduleProgress, Timing};
 use crate::kv::layout::{self, Row};
 use crate::log::subjects::details::GroupHistory;
@@ -259,6 +260,9 @@ pub(super) struct FeedLine {
 pub(super) struct Pair {
     pub(super) key: Blob,
     pub(super) value: Blob,
+    /// Only from version 6, where a string without one is native.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) writer: Option<ValueWriter>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_at: Option<u64>,
 }

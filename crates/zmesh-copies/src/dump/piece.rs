@@ -8,6 +8,7 @@ use super::line::TopicPlace;
 use super::subjects::DumpedIndex;
 use super::{Item, outbox};
 use crate::kv::Kind;
+use crate::kv::command::ValueWriter;
 use crate::kv::command::edit::CollectionShape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::StoredElement;
@@ -41,6 +42,7 @@ pub(super) enum Piece {
     String {
         key: Bytes,
         value: Bytes,
+        writer: ValueWriter,
         expires_at: Option<u64>,
     },
     Topic {
@@ -83,7 +85,7 @@ impl Piece {
             Self::Detail(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Indexed(Stored { record: Record { key, value }, .. })
             | Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
-            Self::String { key, value, expires_at } => {
+            Self::String { key, value, expires_at, .. } => {
                 let expiry =
                     expires_at.map(|expires_at| Self::Expiry { key: key.clone(), expires_at });
                 let expiry = expiry.into_iter().flat_map(|it| it.into_items(id));

@@ -22,10 +22,11 @@ use super::piece::Piece;
 use super::selection::DumpSelection;
 use super::subjects::DumpedIndex;
 use super::{
-    Counts, DumpError, Header, INDEXED_VERSION, Item, QUEUES_VERSION, TYPED_VERSION, VERSION_MAX,
+    Counts, DumpError, Header, INDEXED_VERSION, Item, PLACES_VERSION, QUEUES_VERSION,
+    TYPED_VERSION, VERSION_MAX, WRITERS_VERSION,
 };
 use crate::kv::InvalidCommand;
-use crate::kv::command::is_internal;
+use crate::kv::command::{ValueWriter, is_internal};
 use crate::kv::layout::mixed;
 use crate::log::schedule::NUMBER_MAX;
 use crate::log::{Batch, Compaction, Record, Stored, TopicOptions};
@@ -274,8 +275,8 @@ impl<R: BufRead> Reader<R> {
             Line::Cursor(_) | Line::Periodic(_) if self.header.version < INDEXED_VERSION => {
                 return Err(format!("cursors and periodic jobs need version {INDEXED_VERSION}"));
             }
-            Line::Jobs(_) if self.header.version < VERSION_MAX => {
-                return Err(format!("the states of jobs need version {VERSION_MAX}"));
+            Line::Jobs(_) if self.header.version < PLACES_VERSION => {
+                return Err(format!("the states of jobs need version {PLACES_VERSION}"));
             }
             Line::Jobs(mut line) => {
                 self.rename(&mut line.topic);
@@ -295,14 +296,7 @@ impl<R: BufRead> Reader<R> {
                 self.tally.counts.records += pending.records.len() as u64;
                 Piece::Outbox(outbox::OutboxPart::of_pending(pending)?)
             }
-            Line::Key(Pair { key, value, expires_at }) => {
-                let key = key.bytes()?;
-                let value = value.bytes()?;
-                Item::Key { key: key.clone(), value: value.clone() }.check()?;
-                let key = if expires_at.is_some() { self.typed_key(key)? } else { key };
-                self.tally.add_key(&key, &value);
-                Piece::String { key, value, expires_at }
-            }
+            Line::Key(pair) => self.string(pair)?,
             Line::Access(policy) => return self.set_policy(*policy, QUEUES_VERSION),
             Line::Policy(definition) => {
                 let policy = StoredPolicy { definition: *definition, ..StoredPolicy::default() };
@@ -317,6 +311,21 @@ impl<R: BufRead> Reader<R> {
         self.close_collection();
         self.pieces.extend(self.of_selected_topic(piece));
         Ok(())
+    }
+
+    fn string(&mut self, pair: Pair) -> Result<Piece, String> {
+        let Pair { key, value, writer, expires_at } = pair;
+        let key = key.bytes()?;
+        let value = value.bytes()?;
+        Item::Key { key: key.clone(), value: value.clone() }.check()?;
+        let key = if expires_at.is_some() { self.typed_key(key)? } else { key };
+        let writer = match writer {
+            _ if self.header.version >= WRITERS_VERSION => writer.unwrap_or(ValueWriter::Native),
+            Some(_) => return Err(format!("the writer of a key needs version {WRITERS_VERSION}")),
+            None => ValueWriter::Unknown,
+        };
+        self.tally.add_key(&key, &value);
+        Ok(Piece::String { key, value, writer, expires_at })
     }
 
     fn open_collection(&mut self, line: CollectionLine) -> Result<(), String> {
@@ -405,9 +414,9 @@ impl<R: BufRead> Reader<R> {
         let is_valid = |it: &TopicPlace| {
             !it.ancestry.is_empty() && (it.first..NUMBER_MAX).contains(&it.next())
         };
-        if place.as_ref().is_some_and(|it| self.header.version < VERSION_MAX || !is_valid(it)) {
+        if place.as_ref().is_some_and(|it| self.header.version < PLACES_VERSION || !is_valid(it)) {
             return Err(format!(
-                "a place needs version {VERSION_MAX}, and an ancestry that ends from `first` to 2^60"
+                "a place needs version {PLACES_VERSION}, and an ancestry that ends from `first` to 2^60"
             ));
         }
         self.implied = place.as_ref().map(|it| (it.first, 0));

@@ -15,6 +15,7 @@ use super::elements::{CollectionBuilder, line_of};
 use super::piece::Piece;
 use super::{DumpError, Reader};
 use crate::kv::KEY_BYTES_MAX;
+use crate::kv::command::ValueWriter;
 use crate::kv::layout::{Header, Row};
 use crate::kv::whole::{StoredElement, Trims};
 
@@ -48,8 +49,8 @@ impl<R: BufRead> WholeKeys<R> {
             }
             if self.after_keys.is_none() {
                 match self.reader.piece()? {
-                    Some(Piece::String { key, value, expires_at }) => {
-                        self.accept(key, value, expires_at)?;
+                    Some(Piece::String { key, value, writer, expires_at }) => {
+                        self.accept(key, value, writer, expires_at)?;
                     }
                     next @ (Some(Piece::Topic { .. }) | None) => self.after_keys = Some(next),
                     piece @ Some(_) => return Ok(piece),
@@ -67,6 +68,7 @@ impl<R: BufRead> WholeKeys<R> {
         &mut self,
         name: Bytes,
         value: Bytes,
+        writer: ValueWriter,
         expires_at: Option<u64>,
     ) -> Result<(), DumpError> {
         match Row::of(&name) {
@@ -79,7 +81,7 @@ impl<R: BufRead> WholeKeys<R> {
             Row::Header { .. } | Row::Other => {}
             Row::String { .. } => {
                 let key = self.reader.selected(name.clone())?;
-                self.ready.extend(key.map(|key| Piece::String { key, value, expires_at }));
+                self.ready.extend(key.map(|key| Piece::String { key, value, writer, expires_at }));
             }
             Row::Trim { id, start } => self.trims.insert(id, start, &value),
         }

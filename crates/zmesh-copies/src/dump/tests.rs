@@ -147,6 +147,7 @@ fn line_has_room_for_any_value() {
         assert!(read(&text).unwrap() == items, "{byte:?}");
     }
     let pair = |text: &str| Pair {
+        writer: None,
         key: Blob::Text("k".into()),
         value: Blob::Text(text.into()),
         expires_at: None,
@@ -179,9 +180,9 @@ fn what_no_cluster_takes_is_refused_by_line() {
 /// memory.
 #[test]
 fn newer_and_endless_dumps_are_refused() {
-    let newer = br#"{"zmesh":{"version":6,"cluster":"zmesh","revision":7}}"#;
+    let newer = br#"{"zmesh":{"version":7,"cluster":"zmesh","revision":7}}"#;
     let newer = [&newer[..], b"\n"].concat();
-    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 6 })));
+    assert!(matches!(read(&newer), Err(DumpError::Newer { version: 7 })));
     let mut endless = io::BufReader::new(io::repeat(b'x'));
     let error = Reader::new(&mut endless).unwrap_err();
     assert!(matches!(error, DumpError::Line { line: 1, .. }), "{error}");

@@ -10,8 +10,9 @@ use super::line::{
 };
 use super::piece::Piece;
 use super::subjects::DumpedIndex;
-use super::{Counts, Header, Item};
+use super::{Counts, Header, Item, WRITERS_VERSION};
 use crate::kv::Kind;
+use crate::kv::command::ValueWriter;
 use crate::kv::layout::mixed;
 use crate::log::{Record, Stored, TopicOptions, WithHeaders};
 use crate::protocol::headers::Headers;
@@ -64,7 +65,9 @@ impl<W: Write> Writer<W> {
     /// Returns any error from the underlying writer.
     pub fn write_with(&mut self, item: &Item, headers: &Headers) -> io::Result<()> {
         let line = match item {
-            Item::Key { key, value } => return self.write_string(key, value, None),
+            Item::Key { key, value } => {
+                return self.write_string(key, value, ValueWriter::Unknown, None);
+            }
             Item::Record { key, value } => {
                 self.tally.counts.records += 1;
                 Line::Record(RecordLine::of(
@@ -109,10 +112,18 @@ impl<W: Write> Writer<W> {
         &mut self,
         key: &[u8],
         value: &[u8],
+        writer: ValueWriter,
         expires_at: Option<u64>,
     ) -> io::Result<()> {
         self.tally.add_key(key, value);
-        self.line(&Line::Key(Pair { key: Blob::of(key), value: Blob::of(value), expires_at }))
+        let is_stated = self.version >= WRITERS_VERSION && writer != ValueWriter::Native;
+        let writer = is_stated.then_some(writer);
+        self.line(&Line::Key(Pair {
+            key: Blob::of(key),
+            value: Blob::of(value),
+            writer,
+            expires_at,
+        }))
     }
 
     /// Starts a collection, whose elements are the following [lines](Self::line). It needs

@@ -25,6 +25,7 @@ use crate::port::problem::Problem;
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 const NOTIFY: &str = "notify-keyspace-events";
 const WORK_LIMIT: &str = "work-limit";
+const KEEPS_OLDER_KEYS: &str = "flush-keeps-older-keys";
 const INVALID_FLAGS: &str = "ERR CONFIG SET failed (possibly related to argument \
     'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxetdnKE'.";
 /// Name fragments of settings that only affect how Redis lays out or frees memory.
@@ -127,6 +128,12 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
             WORK_LIMIT if !current.is_empty() => {
                 number(1, u32::MAX.into())?;
                 of_store.push(vec!["_work.set".into(), value.clone()]);
+            }
+            KEEPS_OLDER_KEYS => {
+                let is_flag = [&b"yes"[..], b"no"].iter().any(|it| value.eq_ignore_ascii_case(it));
+                require(is_flag, failed("argument must be 'yes' or 'no'"))?;
+                require(port.store.has(Feature::SparingFlush), failed("it needs feature level 8"))?;
+                of_store.push(vec!["_flush.keep".into(), value.clone()]);
             }
             slow_log::THRESHOLD => of_port.push((&port.slow_log.threshold, number(-1, i64::MAX)?)),
             slow_log::LENGTH => {

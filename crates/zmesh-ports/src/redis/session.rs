@@ -5,9 +5,10 @@
 //!
 //! This file reads commands, batches them and writes their replies. `unbatched` runs all other
 //! commands, with `multi` for transactions, `subscriber` for channels and `users` for passwords.
-//! `blocking` retries a command that waits for a key.
+//! `blocking` retries a command that waits for a key, and `flushing` guards the keys of other clients.
 
 mod blocking;
+mod flushing;
 mod multi;
 mod subscriber;
 mod unbatched;
@@ -237,7 +238,10 @@ impl Session<'_> {
         let is_queued = self.state.transaction.queued.is_some();
         let request = Request::new(&mut words, &self.port.store);
         let name = request.as_ref().ok().map(|it| it.name);
-        let request = request.and_then(|request| self.admit(request));
+        let mut request = request.and_then(|request| self.admit(request));
+        if request.as_ref().is_ok_and(|it| self.may_take_other_keys(it)) {
+            request = Box::pin(flushing::require_sparing(&self.port.store)).await.and(request);
+        }
         let is_batched =
             !is_queued && request.as_ref().is_ok_and(|it| it.executor == Executor::Store);
         if !is_batched || self.batch_bytes + bytes > BATCH_BYTES {

@@ -94,8 +94,10 @@ impl KvMachine {
             let part = PARTS.iter().find(|(prefix, _)| name.starts_with(prefix));
             let part = digests.part(part.map_or("keys", |(_, part)| part)).bytes(name);
             if let Some(row) = version {
-                let VersionMetadata { revision, created, version, lease, key: _ } = **row;
-                part.bytes(row.value()).numbers(&[revision, created, version, lease]);
+                // The writer is not hashed, because a standby lacks it for the rows that it has
+                // copied below feature level 8.
+                let VersionMetadata { revision, created, marked_version: _, lease, key: _ } = **row;
+                part.bytes(row.value()).numbers(&[revision, created, row.version(), lease]);
             }
         })
     }

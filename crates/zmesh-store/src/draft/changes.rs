@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 
 use crate::cow::MapPath;
+use crate::kv::command::ValueWriter;
 use crate::mvcc::NewValue;
 
 /// The sizes between which each block doubles that of the previous one.
@@ -73,6 +74,7 @@ struct LoggedChange {
     is_deletion: bool,
     is_new: bool,
     is_upkeep: bool,
+    writer: ValueWriter,
     lease: u64,
     path: Option<MapPath>,
 }
@@ -146,7 +148,7 @@ impl RowChanges {
     /// Adds a change, and returns whether it is the row's first.
     pub(super) fn push(&mut self, row: &[u8], new: Option<NewValue<'_>>, is_upkeep: bool) -> bool {
         let position = narrowed(self.log.len());
-        let NewValue { value, lease, is_new, mut path, .. } = new.unwrap_or_default();
+        let NewValue { value, lease, writer, is_new, mut path, .. } = new.unwrap_or_default();
         let head = NameHead::of(row);
         let previous = match self.search_by(&head, row) {
             Ok((run, at)) => {
@@ -161,8 +163,17 @@ impl RowChanges {
         };
         let (block, offsets) = self.copy(row, value);
         let is_deletion = new.is_none();
-        let change =
-            LoggedChange { block, offsets, previous, is_deletion, is_new, is_upkeep, lease, path };
+        let change = LoggedChange {
+            block,
+            offsets,
+            previous,
+            is_deletion,
+            is_new,
+            is_upkeep,
+            writer,
+            lease,
+            path,
+        };
         self.log.push(change);
         previous == position
     }
@@ -275,10 +286,17 @@ impl RowChanges {
     #[inline]
     fn value(&self, position: u32) -> Option<NewValue<'_>> {
         let LoggedChange {
-            block, offsets: [_, start, end], is_deletion, is_new, lease, path, ..
+            block,
+            offsets: [_, start, end],
+            is_deletion,
+            is_new,
+            writer,
+            lease,
+            path,
+            ..
         } = self.log[position as usize];
         let value = &self.blocks[block as usize][start as usize..end as usize];
-        (!is_deletion).then_some(NewValue { value, lease, is_new, path, is_bare: false })
+        (!is_deletion).then_some(NewValue { value, lease, writer, is_new, path, is_bare: false })
     }
 }
 

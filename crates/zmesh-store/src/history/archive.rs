@@ -45,8 +45,8 @@ impl Archive {
     }
 
     /// Stops archiving the key of a version that a Redis client wrote, or that has elements, and
-    /// returns whether it did. A deletion does not count, or one `FLUSHDB` would make all keys Redis
-    /// keys for good.
+    /// returns whether it did. A deletion does not count, or one `DEL` would make a native key a
+    /// Redis key for good.
     pub(crate) fn observe(&mut self, version: &Version, is_of_redis: bool) -> bool {
         let is_excluded = (is_of_redis || has_elements(version)) && !version.is_clear();
         if is_excluded && let Some(name) = name_of(version.key()) {

@@ -12,7 +12,7 @@ use zmesh_base::feature::Feature;
 
 use crate::clock::ClockReading;
 use crate::draft::{Draft, DraftAccess, DraftLimit};
-use crate::kv::command::{KeyRange, Kind, RESERVED};
+use crate::kv::command::{KeyRange, Kind, RESERVED, ValueWriter};
 use crate::notifications::{EXPIRED, Flags};
 use crate::rows::layout::{
     ELEMENTS, EXPIRIES, GARBAGE, HEADERS, Header, Pack, element_row_of, header_row, with_name,
@@ -141,6 +141,12 @@ impl<'a> Keyspace<'a> {
     pub(crate) fn set_leased(&mut self, key: &Bytes, value: &[u8], lease: u64) {
         self.header(key).inspect(|former| self.remove(former));
         self.draft.put_leased(key, value, lease);
+    }
+
+    /// Like [`set`](Self::set), for the copy of a string, without an expiry.
+    pub(crate) fn set_copy(&mut self, key: &Bytes, value: &[u8], writer: ValueWriter) {
+        self.header(key).inspect(|former| self.remove(former));
+        self.draft.put_as(key, value, 0, writer);
     }
 
     /// Saves an object with a new expiry.

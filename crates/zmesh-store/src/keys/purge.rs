@@ -7,10 +7,11 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use crate::clock::ClockReading;
 use crate::draft::{DraftAccess, Purge};
-use crate::kv::command::{KeyRange, RESERVED};
+use crate::kv::command::{KeyRange, RESERVED, ValueWriter};
 use crate::mvcc::KeyStore;
 use crate::rows::layout::stored_key;
 use crate::rows::mirror::is_of_system;
@@ -33,6 +34,7 @@ impl KvMachine {
                 (KeyRange::prefix(stored_key(database.unwrap_or(0), b"")), true)
             }
         };
+        let spares_others = self.features().has(Feature::SparingFlush);
         self.watched.carry(&self.store, self.time.now);
         self.watched.pass_purge(revision, &rest);
         let reading = ClockReading::new(self.time, None);
@@ -42,8 +44,13 @@ impl KvMachine {
             } else {
                 self.store.compact(revision);
             }
+            let is_of_others = |key: &[u8]| {
+                !key.starts_with(RESERVED)
+                    && self.store.get(key).is_some_and(|it| it.writer() != ValueWriter::Redis)
+            };
             let is_protected = |key: &[u8]| {
                 is_of_system(key)
+                    || (spares_others && is_of_others(key))
                     || (spares_databases && key.starts_with(RESERVED))
                     || (self.index.has_mirrors && mirrors::is_marked(&self.store, key))
             };

@@ -22,6 +22,8 @@ pub(crate) struct KeyView<'a> {
     pub(crate) reading: Option<&'a ClockReading>,
     /// False if no key has a header, which saves a lookup.
     pub(crate) has_headers: bool,
+    /// Whether the entries of a page have [marked versions](crate::kv::command::ValueWriter).
+    pub(crate) shows_writers: bool,
 }
 
 /// A key, with the row that holds its revision: its value, or the header of a collection.
@@ -35,7 +37,13 @@ pub(crate) struct FoundKey<'a> {
 impl<'a> KeyView<'a> {
     /// The current rows.
     pub(crate) fn rows(store: &'a KeyStore) -> Self {
-        Self { store, revision: store.revision, reading: None, has_headers: true }
+        Self {
+            store,
+            revision: store.revision,
+            reading: None,
+            has_headers: true,
+            shows_writers: false,
+        }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<FoundKey<'a>> {
@@ -156,7 +164,7 @@ impl<'a> FoundKey<'a> {
             value: Bytes::new(),
             revision: self.row.revision,
             created: self.row.created,
-            version: self.row.version,
+            version: self.row.version(),
             lease: Some(self.row.lease).filter(|lease| *lease != 0),
         }
     }

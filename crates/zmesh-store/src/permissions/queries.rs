@@ -79,7 +79,8 @@ impl RightsCheck<'_, '_> {
             | Q::KillFoundScript(_)
             | Q::KillScript(_)
             | Q::Logical(_)
-            | Q::RestrictedQuery(_) => self.unknown(Read),
+            | Q::RestrictedQuery(_)
+            | Q::WithWriters(_) => self.unknown(Read),
         };
         checked.map(|()| None)
     }

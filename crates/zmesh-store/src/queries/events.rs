@@ -110,10 +110,14 @@ impl KeyStore {
             return self.events_of_pack(id, event, query.wants_previous);
         }
         let is_recreated =
-            read_mode == ReadMode::Keys && event.now.version == 1 && event.replaced().is_some();
+            read_mode == ReadMode::Keys && event.now.version() == 1 && event.replaced().is_some();
         let mut before = before.filter(|_| query.wants_previous);
         let expiry = is_recreated.then(|| self.to_event(revision, key, None, before.take()));
-        expiry.into_iter().chain([self.to_event(revision, key, now, before)]).collect()
+        let mut shown = self.to_event(revision, key, now, before);
+        if let Some(entry) = shown.entry.as_mut().filter(|_| read_mode == ReadMode::RowsOfKeys) {
+            entry.version = event.now.marked_version;
+        }
+        expiry.into_iter().chain([shown]).collect()
     }
 
     /// The changes of the element rows that a pack stands for. The rows of a collection that is

@@ -137,11 +137,15 @@ impl PageBuilder<'_> {
         if !self.selection.count_only {
             self.bytes += size;
             self.annotations.extend(found.annotation(page.entries.len()));
-            page.entries.push(if self.selection.keys_only {
+            let mut entry = if self.selection.keys_only {
                 found.entry_without_value()
             } else {
                 self.view.entry(found)
-            });
+            };
+            if self.view.shows_writers {
+                entry.version = found.row.marked_version;
+            }
+            page.entries.push(entry);
         }
     }
 }

@@ -40,6 +40,7 @@ use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;
 pub(super) use command::WorkBound;
+pub use databases::{FLUSH_NEEDS_LEVEL, takes_database_0};
 pub use keys::database;
 pub use scripts::NO_LUA;
 pub(super) use scripts::RECORD;

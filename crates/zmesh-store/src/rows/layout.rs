@@ -19,6 +19,7 @@
 //! v | number u32      a part of the keyspace notifications of the last revision that had any
 //! w                   the setting `notify-keyspace-events`
 //! x                   the setting `work-limit`
+//! y                   present while the setting `flush-keeps-older-keys` is on
 //! ```
 //!
 //! The key `k` of the Redis database 1 is the key `\xffredis/~db1/k`, and so on. Those of database 0
@@ -55,6 +56,7 @@ pub const MESSAGES: &[u8] = b"\xffredis/u";
 pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
 pub const NOTIFIED: &[u8] = b"\xffredis/w";
 pub(crate) const WORK_LIMIT: &[u8] = b"\xffredis/x";
+pub(crate) const KEEPS_OLDER_KEYS: &[u8] = b"\xffredis/y";
 
 /// The size of a header's value.
 pub const HEADER_BYTES: usize = 1 + 4 * size_of::<u64>();

@@ -9,6 +9,7 @@ use triomphe::ThinArc;
 
 use super::key::Key;
 use super::layout::{Pack, SCRIPTS};
+use crate::kv::command::ValueWriter;
 
 /// The bytes charged per version in addition to its key and value; roughly its memory overhead.
 const OVERHEAD: u64 = 100;
@@ -26,17 +27,28 @@ pub(crate) struct VersionMetadata {
     pub(crate) revision: u64,
     /// The key's creation revision; 0 for a tombstone.
     pub(crate) created: u64,
-    /// The number of writes since creation; 0 for a tombstone.
-    pub(crate) version: u64,
+    /// The number of writes since creation, with the [`ValueWriter`]; 0 for a tombstone.
+    pub(crate) marked_version: u64,
     /// The lease; 0 for none.
     pub(crate) lease: u64,
     pub(crate) key: Key,
 }
 
+impl VersionMetadata {
+    /// The number of writes since creation.
+    pub(crate) fn version(&self) -> u64 {
+        ValueWriter::split(self.marked_version).1
+    }
+
+    pub(crate) fn writer(&self) -> ValueWriter {
+        ValueWriter::split(self.marked_version).0
+    }
+}
+
 impl Version {
     pub(crate) fn new(key: Key, value: &[u8], numbers: VersionNumbers) -> Self {
         let VersionNumbers { revision, created, version, lease } = numbers;
-        let change = VersionMetadata { revision, created, version, lease, key };
+        let change = VersionMetadata { revision, created, marked_version: version, lease, key };
         Self(ThinArc::from_header_and_slice(change, value))
     }
 
@@ -73,12 +85,12 @@ impl Version {
 
     /// Another row with the numbers of this version.
     pub(crate) fn renamed(&self, row: &[u8], value: &[u8]) -> Self {
-        let VersionMetadata { revision, created, version, lease, .. } = **self;
+        let VersionMetadata { revision, created, marked_version: version, lease, .. } = **self;
         Self::new(Key::new(row), value, VersionNumbers { revision, created, version, lease })
     }
 
     pub(crate) fn is_clear(&self) -> bool {
-        self.version == 0
+        self.marked_version == 0
     }
 
     /// Its [`charge`] while it is the latest version.
@@ -116,6 +128,16 @@ pub(crate) fn charge(row: &[u8], value_bytes: usize) -> u64 {
 pub(crate) struct VersionNumbers {
     pub(crate) revision: u64,
     pub(crate) created: u64,
+    /// See [`VersionMetadata::marked_version`].
     pub(crate) version: u64,
     pub(crate) lease: u64,
+}
+
+impl VersionNumbers {
+    /// Whether they can be those of a row that exists.
+    pub(crate) fn are_of_value(self) -> bool {
+        let (_, version) = ValueWriter::split(self.version);
+        (1..=self.revision).contains(&self.created)
+            && (1..=self.revision - self.created + 1).contains(&version)
+    }
 }

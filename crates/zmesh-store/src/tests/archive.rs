@@ -58,10 +58,10 @@ fn flush_of_another_database_leaves_it_too() {
 }
 
 #[test]
-fn key_that_a_flush_has_deleted_keeps_its_history() {
+fn key_that_a_redis_client_has_deleted_keeps_its_history() {
     let mut world = with_history(100);
     let old = put(&mut world, "config/a", "old");
-    world.redis("flushdb");
+    world.redis("del config/a");
     let flushed = world.index;
     put(&mut world, "config/a", "new");
     flood(&mut world, 100);

@@ -44,14 +44,25 @@ fn bytes_and_responses_are_those_of_level_6() {
     assert_recorded(&found, include_str!("recorded/level-6.txt"));
 }
 
+#[test]
+fn bytes_and_responses_are_those_of_level_8() {
+    let found = report([8], &samples::commands_of_level_8(), &samples::queries_of_level_8(), &[]);
+    assert_recorded(&found, include_str!("recorded/level-8.txt"));
+}
+
 /// The rows of a new feature level need samples, and a file of their own.
 #[test]
 fn every_command_and_query_has_a_sample() {
     let commands =
         [samples::commands(), samples::commands_of_level_5(), samples::commands_of_level_6()]
             .concat();
-    let queries =
-        [samples::queries(), samples::queries_of_level_5(), samples::queries_of_level_6()].concat();
+    let queries = [
+        samples::queries(),
+        samples::queries_of_level_5(),
+        samples::queries_of_level_6(),
+        samples::queries_of_level_8(),
+    ]
+    .concat();
     for (rows, samples) in [(StoreCommand::ROWS, commands), (StoreQuery::ROWS, queries)] {
         for (opcode, name, _) in rows {
             assert!(samples.iter().any(|it| it.starts_with(opcode)), "{name} has no sample");

@@ -14,7 +14,7 @@ use super::encodings::{CheckedOnRead, RowName};
 use super::kind::Kind;
 use super::{
     Condition, InvalidCommand, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
-    VALUE_BYTES_MAX, check_key, check_value,
+    VALUE_BYTES_MAX, ValueWriter, check_key, check_value,
 };
 use crate::codec::{Encoding, Key, List, Optional, Reader, Value, Wire};
 
@@ -99,6 +99,15 @@ pub enum Step {
         elements: Vec<Element>,
         #[wire(with = List<(RowName, RowName)>)]
         trims: Vec<(Bytes, Bytes)>,
+    },
+    /// Replaces a key with the copy of a string, which keeps its writer. It needs feature level 8.
+    #[wire(tag = 32)]
+    SetCopy {
+        #[wire(with = Key)]
+        key: Bytes,
+        #[wire(with = Value)]
+        value: Bytes,
+        writer: ValueWriter,
     },
 }
 
@@ -215,7 +224,8 @@ impl Step {
             )
             | Self::Expire { key, .. }
             | Self::Patch { key, .. }
-            | Self::Publish { key, .. } => Some(key),
+            | Self::Publish { key, .. }
+            | Self::SetCopy { key, .. } => Some(key),
             Self::Operation(Operation::ClearRange { .. } | Operation::List { .. })
             | Self::ClearAll { .. }
             | Self::Discard { .. }
@@ -248,6 +258,7 @@ impl Step {
                 elements.iter().try_for_each(|(part, value)| check_element(part, Some(value)))
             }
             Self::Publish { shape, .. } => shape.check_limits(),
+            Self::SetCopy { value, .. } => check_value(value),
             Self::Patch { shape, elements, trims, .. } => {
                 elements.iter().try_for_each(|(part, it)| check_element(part, it.as_ref()))?;
                 let mut bounds = trims.iter().flat_map(|(start, end)| [start, end]);

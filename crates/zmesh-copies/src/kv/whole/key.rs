@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use zmesh_base::limit::{PACK_BYTES, PACK_ELEMENTS};
 
-use crate::kv::command::LogTime;
+use crate::kv::command::{LogTime, ValueWriter};
 use crate::kv::layout::{
     HEADER_BYTES, HEADERS, Header, PART_START, Pack, SCORE_OVERHEAD, element_row, score_part,
 };
@@ -31,6 +31,8 @@ pub(crate) struct Key {
     pub(super) written: u64,
     pub(crate) created: u64,
     pub(crate) lease: Option<u64>,
+    /// Who wrote a string.
+    pub(crate) writer: ValueWriter,
 }
 
 /// The content of a key.
@@ -90,6 +92,7 @@ impl KeyRows {
             written: row.revision.max(of_header),
             created: row.created,
             lease: row.lease,
+            writer: ValueWriter::split(row.version).0,
         })
     }
 }

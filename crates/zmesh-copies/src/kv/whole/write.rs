@@ -16,6 +16,7 @@ use zmesh_base::feature::Feature;
 
 use super::key::{Key, KeyContent, StoredElement};
 use super::read::PinnedView;
+use crate::kv::command::ValueWriter;
 use crate::kv::command::edit::{
     CollectionShape, Expiry, KvEdit, LARGE_STEPS_MAX, LargeEdit, STEPS_MAX, Step,
 };
@@ -90,6 +91,9 @@ impl Writer {
 
     /// Like [`push`](Self::push), for a key that is already counted.
     pub(crate) async fn amend(&mut self, steps: Vec<Step>) -> Result<(), Error> {
+        let has_writers = Feature::SparingFlush.is_enabled_at(self.kv.client().agreed_level());
+        let steps =
+            if has_writers { steps } else { steps.into_iter().map(without_writer).collect() };
         let bytes: usize = steps.iter().map(size).sum();
         let count = self.steps.len() + steps.len() + MARK_STEPS;
         let total = self.bytes + bytes;
@@ -159,7 +163,9 @@ impl Writer {
         expires_at: Option<u64>,
     ) -> Result<Vec<Step>, Error> {
         let shape = match &key.value {
-            KeyContent::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
+            KeyContent::String(value) => {
+                return Ok(string_steps(name, value.clone(), key.writer, expires_at));
+            }
             KeyContent::Collection { header, .. } => self.shape_of(header).await?,
         };
         let mut elements = view.elements(key);
@@ -254,9 +260,27 @@ impl Staged {
 }
 
 /// The steps that replace a key with a string.
-pub(crate) fn string_steps(key: Bytes, value: Bytes, expires_at: Option<u64>) -> Vec<Step> {
+pub(crate) fn string_steps(
+    key: Bytes,
+    value: Bytes,
+    writer: ValueWriter,
+    expires_at: Option<u64>,
+) -> Vec<Step> {
     let expire = expires_at.map(|_| expire_step(key.clone(), expires_at));
-    [Step::Operation(Operation::set(key, value))].into_iter().chain(expire).collect()
+    let set = match writer {
+        ValueWriter::Native => Step::Operation(Operation::set(key, value)),
+        ValueWriter::Redis | ValueWriter::Unknown => Step::SetCopy { key, value, writer },
+    };
+    [set].into_iter().chain(expire).collect()
+}
+
+/// A step for a store that records no writers.
+fn without_writer(step: Step) -> Step {
+    if let Step::SetCopy { key, value, .. } = step {
+        Step::Operation(Operation::set(key, value))
+    } else {
+        step
+    }
 }
 
 /// The step that sets or removes the expiry of a key.
@@ -266,7 +290,7 @@ pub(crate) fn expire_step(key: Bytes, expires_at: Option<u64>) -> Step {
 
 fn size(step: &Step) -> usize {
     let content = match step {
-        Step::Operation(Operation::Set { value, .. }) => value.len(),
+        Step::Operation(Operation::Set { value, .. }) | Step::SetCopy { value, .. } => value.len(),
         Step::Stage { elements, .. } => {
             elements.iter().map(|(part, value)| element_size(part, Some(value))).sum()
         }

@@ -1,21 +1,26 @@
 //! Commands for whole databases, and between them.
 //!
+//! Database 0 is the store itself. A command that names no key must therefore leave what other
+//! clients wrote there, and tells that by the [`ValueWriter`].
+//!
 //! Pure.
 
+use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Verb;
 
-use super::super::args::Args;
+use super::super::args::{Args, parsed};
 use super::super::batch::BatchEnd;
 use super::super::db::Db;
-use super::super::reply::{Answer, OK, Reply, require};
-use super::command::{Command, EventRule, read, shrink, write};
+use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::command::{Command, EventRule, consume, read, shrink, write};
 use super::keys::{SAME_KEY, database, relocate, unprotected, visible};
 use super::legacy;
-use super::needs::{Fixed, LISTING, NOTHING, Need, UPDATE, Uses};
+use super::needs::{ADMINISTRATOR, Fixed, LISTING, NOTHING, Need, UPDATE, Uses};
 use crate::index::DatabaseTally;
 use crate::keys::purge;
-use crate::rows::layout::{DATABASE_COUNT, split_key};
+use crate::kv::command::ValueWriter;
+use crate::rows::layout::{DATABASE_COUNT, KEEPS_OLDER_KEYS, split_key};
 
 pub(super) const COMMANDS: &[Command] = &[
     read("select", 2, NOTHING, select).unbounded().extended(),
@@ -31,16 +36,40 @@ pub(super) const COMMANDS: &[Command] = &[
         .unbounded()
         .events(EventRule::None),
     read("_keyspace", 1, LISTING, describe).extended(),
+    consume("_flush.keep", 2, ADMINISTRATOR, keep_older_keys).extended(),
 ];
 
 const FLUSH: Uses = Fixed(&[Need::Prefix(Verb::Write, b"")]);
 const SWAP: Uses =
     Fixed(&[Need::Prefix(Verb::Write, b""), Need::Prefix(Verb::Read, b""), Need::Listing]);
 
-/// Selects a database for the rest of the batch.
 /// The memory of a key that `SWAPDB` has taken out, without its name and value.
 const TAKEN_BYTES: usize = 192;
 
+/// The refusal of a command that [would take other keys](takes_database_0) at an earlier level.
+pub const FLUSH_NEEDS_LEVEL: Error = Error::new(
+    "ERR below feature level 8, this command would also take the keys of other clients than Redis \
+     clients: finish the upgrade of all members, or delete keys by name",
+);
+const UNKNOWN_WRITER: Error = Error::new(
+    "ERR database 0 has strings from before feature level 8, which other clients than Redis clients \
+     may have written: delete those of Redis clients by name, as with `zmesh kv clear --prefix`, and \
+     then have the rest kept with `CONFIG SET flush-keeps-older-keys yes`",
+);
+const NAME_IN_USE: Error = Error::new(
+    "ERR a key would replace one in database 0 that no Redis client wrote: rename or delete either",
+);
+
+/// Whether a command flushes or swaps database 0, if it runs with this one selected.
+pub fn takes_database_0(words: &[Bytes], selected: u8) -> bool {
+    let Some((name, args)) = words.split_first() else { return false };
+    let is_zero = |word: &Bytes| parsed::<i64>(word) == Some(0);
+    name.eq_ignore_ascii_case(b"flushall")
+        || (name.eq_ignore_ascii_case(b"flushdb") && selected == 0)
+        || (name.eq_ignore_ascii_case(b"swapdb") && args.iter().any(is_zero))
+}
+
+/// Selects a database for the rest of the batch.
 fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     db.draft.database = database(args)?;
     Ok(OK)
@@ -64,11 +93,14 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     if first == second {
         return Ok(OK);
     }
+    if first == 0 || second == 0 {
+        require_known_writers(db)?;
+    }
     let taken = [first, second].map(|database| {
         db.within(database, |db| {
-            let keys = Vec::from_iter(
-                visible(db).take_while(|key| db.draft.hold(TAKEN_BYTES + key.len())),
-            );
+            let keys = visible(db).filter(|key| !is_spared(db, key));
+            let keys =
+                Vec::from_iter(keys.take_while(|key| db.draft.hold(TAKEN_BYTES + key.len())));
             Vec::from_iter(keys.iter().filter_map(|key| {
                 let object = db.find(key)?;
                 let string = db.draft.get(key).filter(|_| !object.is_collection());
@@ -80,16 +112,18 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         })
     });
     for (database, keys) in [second, first].into_iter().zip(taken) {
-        db.within(database, |db| {
+        db.within(database, |db| -> Answer<()> {
             for (object, string) in keys {
                 // This also deletes an expired key of the same name.
                 db.header(&object.key);
+                require(!is_spared(db, &object.key), NAME_IN_USE)?;
                 if let Some((value, lease)) = string {
                     db.draft.put_leased(&object.key, &value, lease);
                 }
                 db.save(&object);
             }
-        });
+            Ok(())
+        })?;
     }
     Ok(OK)
 }
@@ -103,10 +137,10 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     let has_more = if db.draft.supports(Feature::ExtendedRedis) {
         flush_whole(db, only)
     } else {
-        legacy::flush_step(db)
+        Ok(legacy::flush_step(db))
     };
     db.draft.restriction = restriction;
-    if has_more {
+    if has_more? {
         db.end = BatchEnd::Again;
         db.flushed = only;
     }
@@ -114,20 +148,52 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
 }
 
 /// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
-fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
+fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> Answer<bool> {
+    if only.is_none_or(|only| only == 0) {
+        require_known_writers(db)?;
+    }
     let threshold = purge::threshold(db.draft.store);
     let mut keys = Vec::new();
     for database in only.map_or(0..DATABASE_COUNT, |only| only..only + 1) {
         let most = (threshold - keys.len()).saturating_add(1);
-        db.within(database, |db| keys.extend(unprotected(db).take(most).map(|it| (database, it))));
+        db.within(database, |db| {
+            let flushed = unprotected(db).filter(|key| !is_spared(db, key));
+            keys.extend(flushed.take(most).map(|key| (database, key)));
+        });
         if keys.len() > threshold {
-            return true;
+            return Ok(true);
         }
     }
     for (database, key) in keys {
         db.within(database, |db| db.delete(&key));
     }
-    false
+    Ok(false)
+}
+
+/// Whether flushes and swaps leave a key of the selected database where it is.
+fn is_spared(db: &Db<'_>, key: &[u8]) -> bool {
+    db.draft.supports(Feature::SparingFlush) && db.draft.writer(key) != ValueWriter::Redis
+}
+
+/// Fails if database 0 has a key that it would be a guess both to take and to leave.
+fn require_known_writers(db: &mut Db<'_>) -> Answer<()> {
+    if !db.draft.supports(Feature::SparingFlush) || db.draft.peek(KEEPS_OLDER_KEYS).is_some() {
+        return Ok(());
+    }
+    let has_unknown =
+        db.within(0, |db| unprotected(db).any(|key| db.draft.writer(&key) == ValueWriter::Unknown));
+    require(!has_unknown, UNKNOWN_WRITER)
+}
+
+/// Changes the setting `flush-keeps-older-keys`.
+fn keep_older_keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    require(db.draft.supports(Feature::SparingFlush), super::unknown(args.all))?;
+    if args.option(&["YES", "NO"]).ok_or(Error::SYNTAX)? == "YES" {
+        db.draft.put(KEEPS_OLDER_KEYS, &[]);
+    } else {
+        db.draft.remove(KEEPS_OLDER_KEYS);
+    }
+    Ok(OK)
 }
 
 /// The lines of `INFO keyspace`.

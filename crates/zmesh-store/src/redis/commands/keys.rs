@@ -14,7 +14,7 @@ use super::needs::{
     ADMINISTRATOR, Keys, LISTING, MOVE, NOTHING, Next, READ, READ_ALL, Read, Rest, Second, Write,
 };
 use super::streams::admit_name;
-use crate::kv::command::KeyRange;
+use crate::kv::command::{KeyRange, ValueWriter};
 use crate::rows::layout::{DATABASE_COUNT, PART_START, WORK_LIMIT};
 use crate::rows::version::cost;
 
@@ -76,14 +76,18 @@ fn rename(db: &mut Db<'_>, args: &mut Args<'_>, replaces: bool) -> Answer {
     Ok(true.into())
 }
 
-/// Moves a key of the selected database to the key `to` of `database`, with its expiry and lease.
+/// Moves a key of the selected database to the key `to` of `database`, with its expiry, lease and
+/// writer.
 pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &Bytes) {
     if object.kind == Kind::String {
         duplicate(db, &object, database, to);
         let lease = db.draft.lease(&object.key);
-        if lease != 0 && db.draft.supports(Feature::LogicalKeys) {
+        let writer = db.draft.writer(&object.key);
+        let keeps_lease = lease != 0 && db.draft.supports(Feature::LogicalKeys);
+        let keeps_writer = writer != ValueWriter::Redis && db.draft.supports(Feature::SparingFlush);
+        if keeps_lease || keeps_writer {
             let value = db.copy(&db.value_of(&object.key));
-            db.within(database, |db| db.draft.put_leased(to, &value, lease));
+            db.within(database, |db| db.draft.put_as(to, &value, lease, writer));
         }
         db.delete(&object.key);
     } else {
@@ -193,7 +197,7 @@ fn set_work_limit(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// The keys that a flush deletes.
+/// The keys of the selected database, without those of mirrors.
 pub(super) fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
     visible(db).filter(|key| !db.draft.is_mirrored(key))
 }

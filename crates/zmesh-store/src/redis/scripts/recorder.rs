@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
+use zmesh_base::feature::Feature;
 use zmesh_base::limit::SCRIPT_TRIAL_TIME;
 
 use super::super::args::Args;
 use super::super::batch::{self, RedisBatch};
-use super::super::commands::{self, RECORD, TOPIC_PREFIX};
+use super::super::commands::{self, FLUSH_NEEDS_LEVEL, RECORD, TOPIC_PREFIX};
 use super::super::db::Db;
 use super::super::lua::{
     Compiled, INTERRUPTED, Interpreter, Invocation, ScriptLimits, Stopwatch, is_limit,
@@ -264,6 +265,10 @@ impl Recording<'_, '_> {
             check_call(restriction, words)?;
         }
         let reply = self.session.call(self.db, words)?;
+        // The script is undone and never replayed, so replicas of earlier releases agree.
+        let has_taken_other_keys = !self.db.draft.supports(Feature::SparingFlush)
+            && commands::takes_database_0(words, self.db.draft.database);
+        require(!has_taken_other_keys, FLUSH_NEEDS_LEVEL)?;
         let digest = digest(&reply);
         self.spend(batch::size(words) + size_of::<u32>() + digest.len())?;
         self.record.count += 1;

@@ -175,7 +175,7 @@ fn describe_rows(before: &KeyStore, after: &KeyStore) -> Option<String> {
     };
     let digest = rows.iter().fold(0, |digest, row| {
         let value = after.value(row);
-        let numbers = after.get(row).map(|it| (it.created, it.version));
+        let numbers = after.get(row).map(|it| (it.created, it.version()));
         let head = format!("{} {:?} {numbers:?}", row.len(), value.map(<[u8]>::len));
         let fields = [head.as_bytes(), *row, value.unwrap_or_default()];
         fields.into_iter().fold(digest, crc32c::crc32c_append)

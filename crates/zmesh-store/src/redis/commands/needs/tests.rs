@@ -38,7 +38,10 @@ fn only_the_commands_that_concern_everybody_are_for_administrators() {
         needs(&words).contains(&Need::Administrator)
     };
     let reserved = all().filter(|it| is_reserved(it.name, it.arity)).map(|it| it.name);
-    assert_eq!(Vec::from_iter(reserved), ["_notify.set", "_work.set", "script", "_record"]);
+    assert_eq!(
+        Vec::from_iter(reserved),
+        ["_flush.keep", "_notify.set", "_work.set", "script", "_record"]
+    );
 }
 
 /// Without a need for a key, the reply does not depend on it, and it is not changed.
