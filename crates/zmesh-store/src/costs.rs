@@ -14,7 +14,7 @@ use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{KeyRange, Operation};
 use crate::kv::table::{
     ApplyEdit, ApplyLargeEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared,
-    RunSpooled, RunSpooledPrepared, SetEviction, StoreCommand,
+    RunSpooled, RunSpooledPrepared, SetEviction, StoreCommand, Transact,
 };
 use crate::queries::Unwrapped;
 use crate::redis::batch::RedisBatch;
@@ -65,13 +65,18 @@ impl KvMachine {
         if RunBatch::matches(batch) {
             return self.is_slow_batch(command, &batch[1..], batch.len() < inner.len());
         }
-        let may_be_slow =
-            ApplyEdit::matches(inner) || RevokeLease::matches(inner) || SetEviction::matches(inner);
+        let may_be_slow = ApplyEdit::matches(inner)
+            || Transact::matches(inner)
+            || RevokeLease::matches(inner)
+            || SetEviction::matches(inner);
         if !(is_large && may_be_slow) {
             return false;
         }
         match StoreCommand::read(&command.slice_ref(inner), |_| true) {
             Ok(StoreCommand::ApplyEdit(it)) => it.edit.steps().any(|step| self.clears_many(step)),
+            Ok(StoreCommand::Transact(it)) => {
+                KvEdit::from(it.transaction).steps().any(|step| self.clears_many(step))
+            }
             Ok(StoreCommand::RevokeLease(it)) => self.leases.keys(it.lease) > SLOW_ROWS,
             decoded => decoded.is_ok(),
         }
@@ -96,7 +101,10 @@ impl KvMachine {
     }
 
     fn clears_many(&self, step: &Step) -> bool {
-        let Step::ClearAll { range } = step else { return false };
+        let (Step::ClearAll { range } | Step::Operation(Operation::ClearRange { range })) = step
+        else {
+            return false;
+        };
         self.view(&ClockReading::new(self.time, None)).keys(range).nth(SLOW_ROWS).is_some()
     }
 }

@@ -567,22 +567,6 @@ fn transaction_with_a_stale_token_is_refused_altogether() {
     assert_eq!(machine.value(b"then").map(|(revision, _)| revision), Some(6));
 }
 
-/// A single log entry must not block the replica for long.
-#[test]
-fn clearing_a_range_is_limited_and_reports_more() {
-    let mut machine = store();
-    for index in 0..5_000 {
-        set(&mut machine, index + 2, &format!("{index:05}"), "");
-    }
-    let clear = || Operation::ClearRange { range: KeyRange::all() };
-    let cleared = |response| settled(response).unwrap().results;
-    let first = cleared(transact(&mut machine, 10_000, clear()));
-    assert_eq!(first, [StepResult::ClearedRange { cleared: 4_096, has_more: true }]);
-    assert_eq!(list(&machine, &Selection::of(KeyRange::all())).unwrap()[0].key, "04096");
-    let rest = cleared(transact(&mut machine, 10_001, clear()));
-    assert_eq!(rest, [StepResult::ClearedRange { cleared: 904, has_more: false }]);
-}
-
 /// A list operation sees the earlier writes of its transaction.
 #[test]
 fn list_in_a_transaction_sees_the_steps_before_it() {

@@ -25,7 +25,7 @@ use crate::outbox::{EntryStamp, Outputs};
 use crate::rows::layout::{Row, header_row};
 use crate::rows::mirror::{is_note, is_of_system};
 
-/// Maximum keys that [`Operation::ClearRange`] deletes.
+/// Maximum keys that [`Operation::ClearRange`] deletes below feature level 8.
 const CLEARED_MAX: usize = zmesh_base::limit::CLEARED_KEYS;
 /// Maximum result bytes per transaction: one maximum-size value plus overhead.
 const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
@@ -47,6 +47,10 @@ pub(crate) struct Transactor<'a> {
     named: Vec<Bytes>,
     /// The size of the results so far.
     result_bytes: usize,
+    /// The number of keys that ranges have deleted so far.
+    cleared: usize,
+    /// Whether the branch that runs has one step and no outputs.
+    is_single: bool,
 }
 
 impl<'a> Transactor<'a> {
@@ -56,7 +60,16 @@ impl<'a> Transactor<'a> {
         leases: &'a LeaseTable,
         revision: u64,
     ) -> Self {
-        Self { keys, before, leases, revision, named: Vec::new(), result_bytes: 0 }
+        Self {
+            keys,
+            before,
+            leases,
+            revision,
+            named: Vec::new(),
+            result_bytes: 0,
+            cleared: 0,
+            is_single: false,
+        }
     }
 
     /// Computes the changes and results; the revision is set when they are committed.
@@ -73,6 +86,7 @@ impl<'a> Transactor<'a> {
     ) -> Result<(Drafted, Settled), Response> {
         let unmet = check(self.before, &edit.conditions)?;
         let steps = if unmet.is_none() { &edit.then } else { &edit.otherwise };
+        self.is_single = steps.len() == 1 && outputs.is_none();
         let mut results = Vec::with_capacity(steps.len());
         for (number, step) in steps.iter().enumerate() {
             results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
@@ -100,6 +114,10 @@ impl<'a> Transactor<'a> {
         self.keys.draft.supports(Feature::LogicalKeys)
     }
 
+    fn has_whole_ranges(&self) -> bool {
+        self.keys.draft.supports(Feature::SparingFlush)
+    }
+
     fn step(&mut self, number: usize, step: &Step) -> Result<StepResult, Failure> {
         let is_found = match step {
             Step::Operation(operation) => return self.operate(operation),
@@ -125,7 +143,7 @@ impl<'a> Transactor<'a> {
                 let previous = self.previous(key, *wants_previous)?;
                 StepResult::Cleared { was_there: self.clear(key), previous }
             }
-            Operation::ClearRange { range } => self.clear_range(range),
+            Operation::ClearRange { range } => self.clear_range(range)?,
             Operation::Get { key } => StepResult::Got(self.previous(key, true)?),
             Operation::List { selection } => StepResult::Listed(self.list(selection)?),
             Operation::Set { key, value, lease, wants_previous } => {
@@ -183,23 +201,45 @@ impl<'a> Transactor<'a> {
         was_there
     }
 
-    fn clear_range(&mut self, range: &KeyRange) -> StepResult {
-        // One more than the maximum is enough to detect that keys remain.
+    fn clear_range(&mut self, range: &KeyRange) -> Result<StepResult, Failure> {
+        if !self.has_whole_ranges() {
+            let keys = self.keys_in(range, CLEARED_MAX);
+            let (cleared, rest) = keys.split_at(keys.len().min(CLEARED_MAX));
+            return Ok(self.clear_each(cleared, !rest.is_empty()));
+        }
+        // The draft holds each deleted key, so all ranges of a transaction share one limit.
+        let keys_max = purge::threshold(self.before.store);
+        let keys = self.keys_in(range, keys_max);
+        if self.cleared + keys.len() <= keys_max {
+            self.cleared += keys.len();
+            Ok(self.clear_each(&keys, false))
+        } else if self.is_single {
+            self.clear_all(range)
+        } else {
+            Err(Failure::RangeTooLarge { keys_max: keys_max as u64 })
+        }
+    }
+
+    /// The keys of a range in order: all of them, or more than the first `enough`.
+    fn keys_in(&mut self, range: &KeyRange, enough: usize) -> Vec<Bytes> {
         let mut keys = self.changed(range);
         let untouched = self.before.keys(range);
         let untouched =
             untouched.filter(|key| keys.binary_search_by(|it| it[..].cmp(key)).is_err());
         let untouched: Vec<_> =
-            untouched.take(CLEARED_MAX + 1).map(Bytes::copy_from_slice).collect();
+            untouched.take(enough.saturating_add(1)).map(Bytes::copy_from_slice).collect();
         keys.retain(|key| self.find(key).is_some());
         keys.extend(untouched);
         keys.sort_unstable();
-        let cleared = keys.len().min(CLEARED_MAX);
-        let has_more = keys.len() > CLEARED_MAX;
-        for key in &keys[..cleared] {
+        keys
+    }
+
+    fn clear_each(&mut self, keys: &[Bytes], has_more: bool) -> StepResult {
+        for key in keys {
             self.clear(key);
         }
-        StepResult::ClearedRange { cleared: u32::try_from(cleared).unwrap_or(u32::MAX), has_more }
+        let cleared = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+        StepResult::ClearedRange { cleared, has_more }
     }
 
     /// Deletes a range of any size. There is no other step, so the draft has no changes yet.
@@ -240,6 +280,10 @@ impl<'a> Transactor<'a> {
     /// Reads a page that includes the transaction's changes so far.
     fn list(&mut self, selection: &Selection) -> Result<Page, Failure> {
         let (mut page, _) = self.before.page(selection);
+        let is_cut_short = page.next.is_some() && page.entries.len() < selection.limit as usize;
+        if is_cut_short && !selection.is_page() && self.has_whole_ranges() {
+            return Err(Failure::ResultsTooLarge);
+        }
         let seen = match (&page.next, selection.is_reverse) {
             (None, _) => selection.range.clone(),
             (Some(next), true) => {

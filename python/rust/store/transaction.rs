@@ -6,9 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use zmesh::__private::Wire;
-use zmesh::ErrorCode;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
+use zmesh::{Effect, ErrorCode};
 
 use super::entry::{Entry, cluster_of};
 use super::outbox::Committed;
@@ -196,6 +196,9 @@ pub(super) async fn run(
             None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
             Some(StepResult::Added(sum)) => Returned::Number(sum),
             Some(StepResult::Cleared { was_there, previous: None }) => Returned::Flag(was_there),
+            Some(StepResult::ClearedRange { cleared, has_more: true }) => {
+                return Err(cleared_in_part(cleared));
+            }
             Some(StepResult::ClearedRange { cleared, .. }) => Returned::Number(cleared.into()),
             Some(
                 StepResult::Cleared { previous: entry, .. }
@@ -261,6 +264,16 @@ async fn commit(
     let unmet = committed.unmet.take();
     let results = std::mem::take(&mut committed.results);
     Ok((kv::Settled { revision: committed.revision, unmet, results }, Some(committed)))
+}
+
+/// Until all members are upgraded, one operation deletes a limited number of keys.
+fn cleared_in_part(cleared: u32) -> Failure {
+    let message = format!(
+        "the transaction is committed, but `clear_all` has deleted only {cleared} keys, because a \
+         member runs an earlier release"
+    );
+    let failure = Failure::new(ErrorCode::Outdated, message).effect(Effect::Unknown);
+    failure.next_step("repeat `clear_all` to delete the rest")
 }
 
 fn unknown(what: &str, name: &str) -> PyErr {

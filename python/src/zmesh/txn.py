@@ -201,7 +201,10 @@ def clear(key: Text, *, previous: bool = False) -> Operation:
 
 
 def clear_all(prefix: Text) -> Operation:
-    """Deletes up to 4,096 keys with this prefix. The result is the number of deleted keys."""
+    """Deletes all keys with this prefix. The result is their number.
+
+    Beside other operations, more keys than the history holds fail with ``PAYLOAD_TOO_LARGE``.
+    """
     return Operation("clear_all", encoded(prefix))
 
 

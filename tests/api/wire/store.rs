@@ -84,7 +84,7 @@ fn kv_commands() -> Vec<Bytes> {
         then(Operation::ClearRange { range: KeyRange::prefix(key.clone()) }),
         then(Operation::add(key.clone(), -1)),
         then(Operation::get(key.clone())),
-        then(Operation::List { selection: Selection::of(KeyRange::key(key)) }),
+        then(Operation::List { selection: Selection::first_page(KeyRange::key(key)) }),
         Command::Grant { ttl: Duration::from_secs(1) },
         Command::Keep { lease: 5 },
         Command::Revoke { lease: 5 },
@@ -105,7 +105,8 @@ fn kv_queries() -> Vec<Bytes> {
         bytes_max: 256,
         wants_previous: true,
     };
-    let selection = Selection { revision: 7, is_reverse: true, ..Selection::of(KeyRange::all()) };
+    let selection =
+        Selection { revision: 7, is_reverse: true, ..Selection::first_page(KeyRange::all()) };
     let queries = [
         Query::Get { key: key.clone() },
         Query::Entry { key: key.clone(), revision: 7 },
@@ -228,7 +229,7 @@ fn kv_logical() -> Vec<Bytes> {
     ]
 }
 
-fn kv_failures() -> [Failure; 13] {
+fn kv_failures() -> [Failure; 14] {
     [
         Failure::Behind { revision: 1 },
         Failure::Compacted { first: 1 },
@@ -243,5 +244,6 @@ fn kv_failures() -> [Failure; 13] {
         Failure::WrongType { kind: Kind::Hash },
         Failure::FeedExists,
         Failure::FeedsFull,
+        Failure::RangeTooLarge { keys_max: 1 },
     ]
 }

@@ -166,7 +166,7 @@ impl Failure {
             Self::NoCollection { .. } => ErrorCode::NotFound,
             Self::NotNumber => ErrorCode::NotANumber,
             Self::Outdated => ErrorCode::Outdated,
-            Self::ResultsTooLarge => ErrorCode::PayloadTooLarge,
+            Self::RangeTooLarge { .. } | Self::ResultsTooLarge => ErrorCode::PayloadTooLarge,
             Self::WrongType { .. } => ErrorCode::WrongType,
         }
     }

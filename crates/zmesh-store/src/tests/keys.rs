@@ -62,6 +62,54 @@ fn range_of_any_size_is_deleted_by_one_entry() {
     }
 }
 
+fn clear_range(prefix: &'static str) -> Step {
+    Step::Operation(Operation::ClearRange { range: KeyRange::prefix(prefix) })
+}
+
+#[test]
+fn range_is_cleared_whole_or_not_at_all() {
+    let set = Step::Operation(Operation::set("done", ""));
+    for (history_changes_max, others) in [(9, 0), (9, 1), (99_999, 0), (99_999, 1)] {
+        let mut world = Timed::new();
+        world.command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
+        fill(&mut world, 4_200);
+        let steps = [clear_range("k/"), set.clone()].into_iter().take(1 + others);
+        let response = world.edit(Vec::from_iter(steps));
+        if (history_changes_max, others) == (9, 1) {
+            assert_eq!(response.accepted(), Err(Failure::RangeTooLarge { keys_max: 4_096 }.into()));
+            assert_eq!(world.usage().state.keys, 4_200);
+        } else {
+            let all = StepResult::ClearedRange { cleared: 4_200, has_more: false };
+            assert_eq!(settled(response).unwrap().results[0], all);
+            assert_eq!(world.usage().state.keys, others as u64);
+        }
+    }
+}
+
+/// The WAL of an earlier level must replay as it ran.
+#[test]
+fn range_is_cleared_in_steps_below_level_8() {
+    let mut world = Timed { level: 7, ..Timed::new() };
+    fill(&mut world, 4_200);
+    for (cleared, has_more) in [(4_096, true), (104, false)] {
+        let results = settled(world.edit([clear_range("k/")])).unwrap().results;
+        assert_eq!(results, [StepResult::ClearedRange { cleared, has_more }]);
+    }
+}
+
+#[test]
+fn list_in_a_transaction_fails_instead_of_omitting_keys() {
+    let mut world = Timed::new();
+    for key in ["a", "b", "c"] {
+        world.command(&Command::Set { key: key.into(), value: vec![0; 400_000].into() });
+    }
+    let mut list = |selection| world.edit([Step::Operation(Operation::List { selection })]);
+    let all = Selection::of(KeyRange::all());
+    assert_eq!(list(all.clone()).accepted(), Err(Failure::ResultsTooLarge.into()));
+    list(Selection { limit: 2, ..all }).accepted().unwrap();
+    list(Selection::first_page(KeyRange::all())).accepted().unwrap();
+}
+
 #[test]
 fn purge_aborts_transactions_and_spares_mirrors() {
     let mut world = Timed::new();

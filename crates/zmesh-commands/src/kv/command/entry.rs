@@ -32,15 +32,14 @@ pub struct Entry {
     pub lease: Option<u64>,
 }
 
-/// A page of keys, read at one revision.
+/// Keys that were read at one revision.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub struct Page {
-    /// The store revision at which the page was read.
+    /// The store revision at which they were read.
     pub revision: u64,
-    /// The number of matching keys. A count-only page reports it without any entries.
+    /// The number of keys in this result. A count reports it without any entries.
     pub matched: u64,
-    /// The first key of the next page, or `None` on the last page. A page may be shorter than its
-    /// limit without being the last.
+    /// The first key that a limit has left out, or `None` at the end of the range.
     #[wire(with = NonDefault<RowName>)]
     pub next: Option<Bytes>,
     /// The entries, in order.

@@ -80,17 +80,17 @@ pub enum Query {
     State,
 }
 
-/// Selects the keys of a page.
+/// Selects keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Selection {
     /// The keys to select from.
     pub range: KeyRange,
     /// The revision at which to read, or 0 for the current one.
     pub revision: u64,
-    /// The maximum number of keys, capped at [`PAGE_LIMIT_MAX`].
+    /// The maximum number of keys. One response has at most [`PAGE_LIMIT_MAX`].
     pub limit: u32,
-    /// The maximum bytes of keys and values, capped at [`PAGE_BYTES_MAX`]. The first entry is
-    /// returned regardless of its size.
+    /// The maximum bytes of keys and values. One response has at most [`PAGE_BYTES_MAX`], or one
+    /// entry of any size. Any value but `u32::MAX` [asks for one page](Self::is_page).
     pub bytes_max: u32,
     /// Omits the values.
     pub keys_only: bool,
@@ -128,8 +128,13 @@ pub struct Position {
 }
 
 impl Selection {
-    /// Selects the first page of `range` at the current revision.
+    /// Selects all keys of `range` at the current revision.
     pub fn of(range: KeyRange) -> Self {
+        Self { limit: u32::MAX, bytes_max: u32::MAX, ..Self::first_page(range) }
+    }
+
+    /// Selects the first page of `range` at the current revision.
+    pub fn first_page(range: KeyRange) -> Self {
         Self {
             range,
             revision: 0,
@@ -139,6 +144,11 @@ impl Selection {
             is_reverse: false,
             count_only: false,
         }
+    }
+
+    /// Whether it asks for one page, which may end before [`limit`](Self::limit).
+    pub fn is_page(&self) -> bool {
+        self.bytes_max != u32::MAX
     }
 }
 

@@ -124,7 +124,7 @@ pub enum StepResult {
     ClearedRange {
         /// The number of keys deleted.
         cleared: u32,
-        /// Whether undeleted keys remain in the range.
+        /// Whether undeleted keys remain in the range, which happens only below feature level 8.
         has_more: bool,
     },
     /// The entry, or `None` if the key does not exist.
@@ -236,6 +236,15 @@ pub enum Failure {
     /// The store has reached its limit of feeds.
     #[error("a store is limited to {} feeds", super::outbox::FEEDS_MAX)]
     FeedsFull,
+    /// A transaction deletes a large range, and has other operations.
+    #[error(
+        "a transaction with several operations deletes at most {keys_max} keys by range: delete \
+         the range in a transaction of its own"
+    )]
+    RangeTooLarge {
+        /// The limit, which is the number of changes that the history holds.
+        keys_max: u64,
+    },
 }
 
 /// The bytes are not a valid response.
@@ -294,6 +303,7 @@ impl Wire for Failure {
             Self::WrongType { kind } => (11, kind as u64),
             Self::FeedExists => (12, 0),
             Self::FeedsFull => (13, 0),
+            Self::RangeTooLarge { keys_max } => (14, keys_max),
         };
         out.put_u8(number);
         out.put_u64_le(detail);
@@ -313,6 +323,7 @@ impl Wire for Failure {
             (10, 0) => Self::Outdated,
             (12, 0) => Self::FeedExists,
             (13, 0) => Self::FeedsFull,
+            (14, keys_max) => Self::RangeTooLarge { keys_max },
             (11, kind) => {
                 Self::WrongType { kind: Kind::from_number(kind.try_into().unwrap_or(u8::MAX))? }
             }

@@ -146,8 +146,8 @@ pub enum Operation {
         #[wire(with = Flag)]
         wants_previous: bool,
     },
-    /// Deletes the keys in a range, up to the first 4,096.
-    /// `Txn::then_clear_all` has no such limit.
+    /// Deletes all keys in a range. Beside other operations, more keys than the history holds fail
+    /// with [`RangeTooLarge`](super::Failure::RangeTooLarge).
     #[wire(tag = 3)]
     ClearRange {
         /// The keys to delete.
@@ -160,10 +160,11 @@ pub enum Operation {
         #[wire(with = Key)]
         key: Bytes,
     },
-    /// Reads a page of keys from the current state. The selection's revision must be 0.
+    /// Reads keys from the current state. The selection's revision must be 0. Unless it asks for a
+    /// page, keys that exceed one fail with [`ResultsTooLarge`](super::Failure::ResultsTooLarge).
     #[wire(tag = 6)]
     List {
-        /// The page to read.
+        /// The keys to read.
         selection: Selection,
     },
     /// Sets the value of a key.

@@ -106,7 +106,7 @@ pub(super) fn write(
         let range = KeyRange::between(change_key(name, 0), change_key(name, first));
         Operation::ClearRange { range }
     }));
-    let since = Operation::List { selection: Selection::of(changes_after(name, last)) };
+    let since = Operation::List { selection: Selection::first_page(changes_after(name, last)) };
     Transaction { conditions: vec![is_last], then, otherwise: vec![since] }
 }
 

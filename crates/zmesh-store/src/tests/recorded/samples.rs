@@ -56,7 +56,7 @@ fn native_commands() -> Vec<Bytes> {
         Operation::Clear { key: "x".into(), wants_previous: true },
         Operation::ClearRange { range: KeyRange::prefix("y") },
     ];
-    let list = Operation::List { selection: Selection::of(KeyRange::key(K)) };
+    let list = Operation::List { selection: Selection::first_page(KeyRange::key(K)) };
     let others = vec![Operation::add("n", -1), Operation::get(K), list];
     let transaction = |conditions, then, otherwise| {
         Command::Transaction(Transaction { conditions, then, otherwise })
@@ -248,7 +248,7 @@ pub(super) fn queries() -> Vec<Bytes> {
     let native = [
         Query::Get { key: K },
         Query::Entry { key: K, revision: 2 },
-        Query::List(Selection { limit: 2, is_reverse: true, ..Selection::of(range) }),
+        Query::List(Selection { limit: 2, is_reverse: true, ..Selection::first_page(range) }),
         Query::History { key: K, after: 1, limit: 2 },
         Query::Events(events.clone()),
         Query::AtLeast { revision: 2, query: Box::new(Query::Get { key: K }) },

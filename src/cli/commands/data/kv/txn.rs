@@ -5,7 +5,7 @@ use zmesh::ErrorCode;
 use zmesh::kv::script::Script;
 use zmesh::kv::{KeyRange, Operation, Settled, StepResult};
 
-use super::{Fenced, StoreSession, prefix, print, stdin, typed};
+use super::{Fenced, StoreSession, prefix, print, review, stdin, typed};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -39,6 +39,9 @@ and there is no "else". If the delivery was already processed, nothing runs and 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXAMPLE)]
 pub(crate) struct Args {
+    /// Allow a `clear_prefix` whose empty prefix deletes all keys.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     fenced: Fenced,
     #[command(flatten)]
@@ -55,7 +58,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         script = script.fenced_by(fence);
     }
     let store = StoreSession::connect(&args.connect).await?;
-    let report = transact(&store, &script, &args.fenced).await;
+    let report = transact(&store, &script, args).await;
     store.close().await;
     context.out.json(&report?)
 }
@@ -63,13 +66,14 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 async fn transact(
     store: &StoreSession,
     script: &Script,
-    fenced: &Fenced,
+    Args { yes, fenced, .. }: &Args,
 ) -> Result<Value, Failure> {
     let everything = Operation::ClearRange { range: KeyRange::all() };
-    if script.operations().any(|(_, operation)| *operation == everything)
+    if !yes
+        && script.operations().any(|(_, operation)| *operation == everything)
         && let Some(loss) = prefix::loss_of_everything(store).await?
     {
-        tracing::warn!("the transaction has an operation that {loss}");
+        review::confirm(&loss)?;
     }
     let kv = store.fenced_kv(fenced);
     let outcome = store.write(&kv, script.run(&kv, &store.log())).await;
