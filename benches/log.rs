@@ -234,7 +234,7 @@ impl Bench {
         let mut from = 0;
         while Instant::now() < end {
             let began = Instant::now();
-            let page = self.topic.read(from, ReadLimits::default()).await.unwrap();
+            let page = self.topic.read(from, ReadLimits::PAGE).await.unwrap();
             record_latency(&mut latencies, began);
             let records = page.records.len() as u64;
             count += records;

@@ -26,12 +26,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     kv.set("config/mode", "dark").await?;
     kv.set("config/size", "10").await?;
 
-    // The list reports the revision at which it was read; the watch starts right after it.
+    // The list has all keys as they were at one revision; the watch starts right after it.
     let config = || KeyRange::prefix("config/");
-    let page = kv.list(config()).await?;
-    let texts = page.entries.iter().map(|it| format!("{} = {}", name(&it.key), text(&it.value)));
+    let listed = kv.list(config()).await?;
+    let texts = listed.entries.iter().map(|it| format!("{} = {}", name(&it.key), text(&it.value)));
     println!("initially: {}", texts.collect::<Vec<_>>().join(", "));
-    let mut watch = kv.watch(config()).after(page.revision).with_previous().await?;
+    let mut watch = kv.watch(config()).after(listed.revision).with_previous().await?;
 
     kv.set("config/mode", "light").await?;
     kv.set("something/else", "is not watched").await?;

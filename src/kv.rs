@@ -47,8 +47,8 @@ pub use zmesh_node::kv::Error;
 #[doc(hidden)]
 pub use zmesh_node::kv::KeptLease;
 pub use zmesh_node::kv::{
-    Add, Clear, ClearMany, Fence, Get, GetMany, Guard, InvalidRevision, KeyRef, Kv, List, Pages,
-    Revision, SERVICE, Set, SetMany, Stale, Txn, Watch, WatchFrom, Written,
+    Add, Clear, ClearMany, Fence, Get, GetMany, Guard, InvalidRevision, KeyRef, Kv, List,
+    PagedList, Pages, Revision, SERVICE, Set, SetMany, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use zmesh_node::kv::{
     Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,

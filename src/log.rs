@@ -85,7 +85,8 @@ pub use zmesh_node::log::Refusal;
 pub use zmesh_node::log::Start;
 pub use zmesh_node::log::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
 pub use zmesh_node::log::{
-    Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
+    Accepted, Appended, Cursor, Lag, Log, OnLag, PagedList, ReadLimits, Records, Stored, Tail,
+    Topic,
 };
 pub use zmesh_node::log::{Append, Command, Expected, InvalidCommand};
 pub use zmesh_node::log::{Appending, Scheduled, ScheduledRecord, Scheduling};

@@ -350,6 +350,28 @@ async fn follower_answers_once_it_has_reached_a_revision() {
     assert_eq!(behind, Error::Failed(Failure::Behind { revision }));
 }
 
+/// Each value fills a page.
+#[tokio::test]
+async fn history_ends_where_it_began_and_never_has_a_gap() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let store = kv(&cluster);
+    let set = async || store.set("k", vec![0; 600_000]).await.unwrap().revision;
+    let revisions = [set().await, set().await, set().await];
+    let mut changes = store.history_pages("k", 0);
+    let mut seen = Vec::new();
+    while let Some(page) = changes.next_page().await.unwrap() {
+        seen.extend(page.iter().map(|event| event.revision));
+        set().await;
+    }
+    assert_eq!(seen, revisions);
+
+    let mut changes = store.history_pages("k", 0);
+    changes.next_page().await.unwrap();
+    let first = set().await;
+    store.compact(first).await.unwrap();
+    assert_eq!(changes.next_page().await.unwrap_err(), Failure::Compacted { first }.into());
+}
+
 /// All pages reflect one revision despite concurrent writes. Reading a compacted revision fails.
 #[tokio::test]
 async fn pages_share_one_revision_until_it_is_compacted() {

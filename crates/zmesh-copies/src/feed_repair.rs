@@ -77,8 +77,7 @@ impl ReportedKeys<'_> {
         let mut offset = 0;
         let mut end = u64::MAX;
         while offset < end {
-            let (page, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await
-            {
+            let (page, headers) = match topic.read_with_headers(offset, ReadLimits::PAGE).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                     offset = first;
                     continue;

@@ -12,5 +12,6 @@ pub mod jobs;
 pub mod kv;
 pub mod log;
 pub(crate) mod mirror;
+pub(crate) mod paged;
 pub mod replica;
 pub mod service;

@@ -20,8 +20,8 @@ use crate::kv::{KeyRange, Kv};
 use crate::log::control::MirrorAction;
 use crate::log::scope::{REPLACED, UNDONE};
 use crate::log::{
-    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, RECORD_BYTES_MAX, ReadLimits, Topic, TopicOptions,
-    TopicView, group_of,
+    Error, Log, NAME_BYTES_MAX, RECORD_BYTES_MAX, ReadLimits, Topic, TopicOptions, TopicView,
+    group_of,
 };
 use crate::node::Node;
 
@@ -43,18 +43,13 @@ impl Siblings {
         let mut latest = None;
         for kind in [REPLACED, UNDONE] {
             let prefix = format!("{prefix}{kind}-");
-            let mut after = String::new();
-            loop {
-                let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
-                let Some((last, _)) = page.last() else { break };
-                after.clone_from(last);
-                let numbered = page.into_iter().filter_map(|(sibling, _)| {
-                    let is_near = group_of(&sibling, raft_groups) == group_of(name, raft_groups);
-                    let number = sibling.strip_prefix(&prefix)?.parse::<u32>().ok()?;
-                    is_near.then_some((number, sibling))
-                });
-                latest = latest.max(numbered.max());
-            }
+            let siblings = log.topics(&prefix, "", None).await?;
+            let numbered = siblings.into_iter().filter_map(|(sibling, _)| {
+                let is_near = group_of(&sibling, raft_groups) == group_of(name, raft_groups);
+                let number = sibling.strip_prefix(&prefix)?.parse::<u32>().ok()?;
+                is_near.then_some((number, sibling))
+            });
+            latest = latest.max(numbered.max());
         }
         Ok(Self { name: name.to_owned(), raft_groups, latest })
     }
@@ -127,7 +122,7 @@ pub(super) async fn move_waiting(
     let name = topic.name();
     let aside = target::topic(store.client().node(), aside);
     let has_scheduled = moves_scheduled && store.scheduled_counts().await?.contains_key(name);
-    if !has_scheduled && store.pending_records(name).await?.is_empty() {
+    if !has_scheduled && store.pending_records(name).limit(1).await?.is_empty() {
         return Ok(());
     }
     let (view, pin) = PinnedView::pinned(store).await?;
@@ -171,7 +166,7 @@ pub(super) async fn append_later(copy: &Topic, from: u64, restored: &Topic) -> R
     let view = copy.view().await?;
     let mut offset = from.max(view.first);
     while offset < view.next {
-        let (page, headers) = copy.read_with_headers(offset, ReadLimits::default()).await?;
+        let (page, headers) = copy.read_with_headers(offset, ReadLimits::PAGE).await?;
         offset = page.records.last().map_or(view.next, |last| last.offset + 1);
         for (stored, headers) in page.records.into_iter().zip(headers) {
             restored.append(stored.record.with_headers(headers)).await?;

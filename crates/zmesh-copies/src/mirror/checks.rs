@@ -10,7 +10,7 @@ use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, ta
 use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
-use crate::log::{self, Log, PAGE_ROWS_MAX, TopicView};
+use crate::log::{self, Log, TopicView};
 use crate::node::Node;
 use crate::replica::{Client, ClientError};
 
@@ -121,12 +121,5 @@ pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
 /// All topics of a cluster.
 pub(super) async fn views(node: &Node) -> Result<BTreeMap<String, TopicView>, log::Error> {
     let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
-    let mut all = BTreeMap::new();
-    let mut after = String::new();
-    loop {
-        let page = log.topics("", &after, PAGE_ROWS_MAX).await?;
-        let Some((last, _)) = page.last() else { return Ok(all) };
-        after.clone_from(last);
-        all.extend(page);
-    }
+    Ok(log.topics("", "", None).await?.into_iter().collect())
 }

@@ -29,7 +29,7 @@ use crate::kv::mirror::SET_ASIDE_FOR;
 use crate::kv::whole::{
     KeyContent, PinnedView, Writer, collection_cost, string_cost, string_steps,
 };
-use crate::kv::{Error, KeyRange, Kv, Operation};
+use crate::kv::{Error, KeyRange, Kv, Operation, PAGE_BYTES_MAX};
 
 /// How much longer the kept keys live than their manifest.
 const MARGIN: Duration = Duration::from_secs(3600);
@@ -222,7 +222,7 @@ impl Replacement {
         let mut writer = Writer::new(target, None);
         let mut range = Some(self.kept());
         while let Some(rest) = range {
-            let page = target.list(rest.clone()).keys_only().await?;
+            let page = target.list(rest.clone()).keys_only().bytes_max(PAGE_BYTES_MAX).await?;
             for entry in page.entries {
                 let expiry = Expiry::After(SET_ASIDE_FOR + MARGIN);
                 writer.push(vec![Step::Expire { key: entry.key, expiry }]).await?;

@@ -24,7 +24,7 @@ use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyContent, KeyRows, PinnedView, concurrently};
 use crate::kv::{
     Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,
-    Revision, StepResult,
+    PAGE_BYTES_MAX, Revision,
 };
 
 /// How many leases are read at a time, and how many are remembered.
@@ -167,7 +167,7 @@ pub(super) async fn expire_leased(target: &Kv, prefix: &str) -> Result<u64, Erro
     let mut range = notes(prefix.as_bytes());
     let mut count = 0;
     loop {
-        let page = target.list(range.clone()).await?;
+        let page = target.list(range.clone()).bytes_max(PAGE_BYTES_MAX).await?;
         let leased = page.entries.into_iter().filter_map(|note| {
             let ttl = parse(&note.value)?.1?;
             Some(expire(target.clone(), note, ttl))
@@ -219,11 +219,15 @@ pub(super) async fn forget_rows(target: &Kv) -> Result<(), Error> {
     clear_range(target, &KeyRange::between(note_name(RESERVED), note_name(DATABASES))).await
 }
 
-/// Deletes a range of any size.
+/// Deletes a range of any size in steps, so that other writes and watches keep up.
 pub(super) async fn clear_range(target: &Kv, range: &KeyRange) -> Result<(), Error> {
+    const STEP_KEYS: u32 = 4_096;
     loop {
-        let settled = target.txn().then(Operation::ClearRange { range: range.clone() }).await?;
-        if !matches!(settled.results[..], [StepResult::ClearedRange { has_more: true, .. }]) {
+        let next = target.list(range.clone()).keys_only().limit(STEP_KEYS).await?.next;
+        let end = next.clone().unwrap_or_else(|| range.end.clone());
+        let step = KeyRange::between(range.start.clone(), end);
+        target.txn().then(Operation::ClearRange { range: step }).await?;
+        if next.is_none() {
             return Ok(());
         }
     }

@@ -228,12 +228,7 @@ pub(super) async fn entries_of(
     store: &Kv,
     prefix: impl Into<bytes::Bytes>,
 ) -> Result<Vec<Entry>, kv::Error> {
-    let mut pages = store.list(KeyRange::prefix(prefix)).pages();
-    let mut entries = Vec::new();
-    while let Some(page) = pages.next().await? {
-        entries.extend(page.entries);
-    }
-    Ok(entries)
+    Ok(store.list(KeyRange::prefix(prefix)).await?.entries)
 }
 
 /// Derives the reports from `entries`, in which the checkpoints must precede the lock keys.

@@ -13,7 +13,7 @@ use crate::log::control::{self, MARK, MirrorAction, MirrorControl};
 use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::table::CopyRecords;
-use crate::log::{Cursor, Error, Log, PAGE_ROWS_MAX, ReadLimits, Records, Refusal, Stored};
+use crate::log::{Cursor, Error, Log, ReadLimits, Records, Refusal, Stored};
 use crate::log::{Topic, TopicView, request};
 use crate::node::Node;
 use crate::protocol::headers::Headers;
@@ -38,7 +38,7 @@ impl<'a> RecordPages<'a> {
     /// Returns the next page, which has at least one record.
     pub(super) async fn next(&mut self) -> Result<Option<Records>, Error> {
         while !self.left.is_empty() {
-            match self.topic.read(self.left.start, ReadLimits::default()).await {
+            match self.topic.read(self.left.start, ReadLimits::PAGE).await {
                 Err(Error::Refused(Refusal::OffsetTooOld { first })) => self.left.start = first,
                 page => {
                     let mut page = page?;
@@ -79,17 +79,9 @@ pub(super) async fn used(topic: &Topic) -> Result<Option<TopicView>, Error> {
 
 /// Lists all cursors but the mark.
 pub(super) async fn cursors(topic: &Topic) -> Result<Vec<(String, u64)>, Error> {
-    let mut all = Vec::<(String, u64)>::new();
-    loop {
-        let after = all.last().map_or("", |(name, _)| name);
-        let page = topic.cursors(after, PAGE_ROWS_MAX).await?;
-        let is_last = page.len() < usize::from(PAGE_ROWS_MAX);
-        all.extend(page);
-        if is_last {
-            all.retain(|(name, _)| name.as_bytes() != MARK);
-            return Ok(all);
-        }
-    }
+    let mut all = topic.cursors("", None).await?;
+    all.retain(|(name, _)| name.as_bytes() != MARK);
+    Ok(all)
 }
 
 /// Lists the consumer groups.

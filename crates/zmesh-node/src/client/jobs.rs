@@ -37,7 +37,7 @@ use zmesh_base::feature::Feature;
 pub(crate) use enqueue::CheckedQueues;
 pub use enqueue::Enqueue;
 pub use error::Error;
-pub use listing::JobPage;
+pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
 pub use results::{JobHandle, ResultKey};
 pub use status::{JobStatus, payload_to_json};

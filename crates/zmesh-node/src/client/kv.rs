@@ -3,6 +3,7 @@
 mod client;
 mod error;
 
+pub use super::paged::PagedList;
 pub use client::{
     Add, Backlog, Clear, ClearMany, Committed, CreateFeed, DeliveryTime, Fence, Get, GetMany,
     Guard, InvalidRevision, KeptLease, KeyRef, Kv, List, OutboxCommand, OutboxTxn, Pages,

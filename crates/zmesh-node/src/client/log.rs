@@ -20,6 +20,7 @@ pub mod groups {
     pub use zmesh_commands::log::groups::*;
 }
 
+pub use super::paged::PagedList;
 pub use bookmark::{Bookmark, InvalidBookmark};
 #[doc(hidden)]
 pub use client::consumers::claim::Claim;

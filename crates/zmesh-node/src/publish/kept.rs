@@ -116,14 +116,13 @@ impl Reader {
         let mut latest: BTreeMap<Box<str>, Message> = BTreeMap::new();
         let mut bytes = 0;
         while next < end {
-            let (page, headers) =
-                match self.topic.read_with_headers(next, ReadLimits::default()).await {
-                    Err(Error::Refused(Refusal::OffsetTooOld { first })) => {
-                        next = first;
-                        continue;
-                    }
-                    page => page?,
-                };
+            let (page, headers) = match self.topic.read_with_headers(next, ReadLimits::PAGE).await {
+                Err(Error::Refused(Refusal::OffsetTooOld { first })) => {
+                    next = first;
+                    continue;
+                }
+                page => page?,
+            };
             let Some(last) = page.records.last() else { break };
             next = last.offset + 1;
             let found = page.records.into_iter().zip(headers);

@@ -369,10 +369,8 @@ async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
 }
 
 async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<(Stored, Headers)>> {
-    let limits = ReadLimits {
-        records: count.min(READ_MAX).try_into().unwrap_or(1),
-        ..ReadLimits::default()
-    };
+    let limits =
+        ReadLimits { records: count.min(READ_MAX).try_into().unwrap_or(1), ..ReadLimits::PAGE };
     let (page, headers) = topic.read_with_headers(from, limits).await?;
     Ok(page.records.into_iter().zip(headers).take(count).collect())
 }

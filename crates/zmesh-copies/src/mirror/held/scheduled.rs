@@ -44,8 +44,7 @@ impl JobTopic<'_> {
             return Ok(next.max(end));
         }
         for _ in 0..PAGES_MAX {
-            let (page, headers) =
-                self.source.read_with_headers(next, ReadLimits::default()).await?;
+            let (page, headers) = self.source.read_with_headers(next, ReadLimits::PAGE).await?;
             next = page.records.last().map_or(end, |last| last.offset + 1);
             let mut writes = Vec::new();
             for (stored, headers) in page.records.into_iter().zip(headers) {

@@ -212,14 +212,10 @@ fn has_positions(action: &MirrorAction) -> bool {
 }
 
 async fn dead_letters(source: &Topic, name: &str) -> Result<Vec<DeadLetter>, Error> {
-    let group = source.group(name);
-    let mut all = Vec::<DeadLetter>::new();
-    loop {
-        match group.dead_letters(all.last().map_or(0, |last| last.offset + 1)).await {
-            Ok(page) if !page.is_empty() => all.extend(page),
-            Err(GroupError::Log(error)) => return Err(error),
-            // A consumer group that was just deleted is noticed in the next round.
-            Ok(_) | Err(_) => return Ok(all),
-        }
+    match source.group(name).dead_letters(0).await {
+        Ok(all) => Ok(all),
+        Err(GroupError::Log(error)) => Err(error),
+        // A consumer group that was just deleted is noticed in the next round.
+        Err(_) => Ok(Vec::new()),
     }
 }

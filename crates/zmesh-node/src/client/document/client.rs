@@ -149,15 +149,12 @@ impl Documents {
     /// Dropping the future has no effect.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
         let heads = KeyRange::prefix(format!("{}{prefix}", record::HEADS));
-        let mut pages = self.kv.list(heads).pages();
-        let mut found = Vec::new();
-        while let Some(page) = pages.next().await? {
-            found.extend(page.entries.iter().map(|entry| {
-                let document = String::from_utf8_lossy(&entry.key[record::HEADS.len()..]);
-                Listed { document: document.into_owned(), version: record::last_version(entry) }
-            }));
-        }
-        Ok(found)
+        let heads = self.kv.list(heads).await?.entries;
+        let listed = heads.iter().map(|entry| {
+            let document = String::from_utf8_lossy(&entry.key[record::HEADS.len()..]);
+            Listed { document: document.into_owned(), version: record::last_version(entry) }
+        });
+        Ok(listed.collect())
     }
 }
 

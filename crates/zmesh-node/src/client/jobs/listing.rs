@@ -10,13 +10,11 @@ use super::id::JobId;
 use super::results::{key_of, tries_key};
 use super::status::tries_of;
 use super::{Error, JobState, JobStatus, Jobs, QueueSummary};
-use crate::kv::KeyRange;
+use crate::client::paged::page_size;
+use crate::kv::{Entry, KeyRange};
 use crate::log::jobs::{RESULT_PREFIX, parse_token};
 use crate::log::table::{ListJobs, ListQueues};
 use crate::log::{self, Log, NamePrefix, PAGE_ROWS_MAX, request};
-
-/// The size of payloads at which a page ends.
-const PAGE_BYTES: usize = 4 << 20;
 
 /// Some jobs of a queue.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -24,14 +22,25 @@ const PAGE_BYTES: usize = 4 << 20;
 pub struct JobPage {
     /// The jobs.
     pub jobs: Vec<JobStatus>,
-    /// Where the next page starts, if there may be one.
+    /// Where the jobs that a limit has left out start, if there may be any.
     pub next: Option<String>,
 }
 
+/// The pages of a list of jobs, created by [`Jobs::list_pages`].
+#[derive(Clone, Debug)]
+pub struct JobPages {
+    jobs: Jobs,
+    state: JobState,
+    next: Option<String>,
+    /// The number of jobs that the caller still wants; 0 after the last page.
+    wanted: usize,
+}
+
 impl Jobs {
-    /// Lists up to `limit` jobs in a state, and at most 1,000. `from` is the [`next`](JobPage::next)
-    /// of the previous page. The jobs are in the order of the queue, followed by the delayed ones.
-    /// Those that are done are known by their results, and the newest come first.
+    /// Lists the jobs in a state: all of them, or the first `limit`. `from` is the
+    /// [`next`](JobPage::next) of an earlier call. The jobs are in the order of the queue, followed
+    /// by the delayed ones. Those that are done are known by their results, and the newest come
+    /// first.
     ///
     /// # Errors
     ///
@@ -40,8 +49,33 @@ impl Jobs {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    #[erased]
     pub async fn list(
+        &self,
+        state: JobState,
+        from: Option<&str>,
+        limit: impl Into<Option<u16>>,
+    ) -> Result<JobPage, Error> {
+        let mut pages = self.list_pages(state, from, limit.into().map(usize::from));
+        let mut jobs = Vec::new();
+        while let Some(page) = pages.next_page().await? {
+            jobs.extend(page);
+        }
+        Ok(JobPage { jobs, next: pages.next })
+    }
+
+    /// Like [`list`](Self::list), for a caller that handles the jobs page by page.
+    pub fn list_pages(
+        &self,
+        state: JobState,
+        from: Option<&str>,
+        limit: Option<usize>,
+    ) -> JobPages {
+        let next = from.map(str::to_owned);
+        JobPages { jobs: self.clone(), state, next, wanted: limit.unwrap_or(usize::MAX) }
+    }
+
+    #[erased]
+    async fn page(
         &self,
         state: JobState,
         from: Option<&str>,
@@ -49,45 +83,79 @@ impl Jobs {
     ) -> Result<JobPage, Error> {
         self.require_level().await?;
         let from = from.map(str::parse::<JobId>).transpose()?;
-        let limit = limit.clamp(1, PAGE_ROWS_MAX);
         if state == JobState::Done {
-            return self.list_results(from.and_then(|it| it.token), limit).await;
+            return self.result_page(from.and_then(|it| it.token), limit).await;
         }
+        let from = from.and_then(|it| it.place).unwrap_or_default();
+        let topic = self.topic.valid_name().map_err(log::Error::from)?;
         let client = self.topic.client().await?;
-        let mut next = Some(from.and_then(|it| it.place).unwrap_or_default());
-        let mut jobs = Vec::<JobStatus>::new();
-        let bytes = |it: &JobStatus| it.record.as_ref().map_or(0, |it| it.record.value.len());
-        while let (Some(from), limit @ 1..) =
-            (next, limit - u16::try_from(jobs.len()).unwrap_or(limit))
-            && jobs.iter().map(bytes).sum::<usize>() < PAGE_BYTES
-        {
-            let topic = self.topic.valid_name().map_err(log::Error::from)?;
-            let page = request::query(&client, ListJobs { topic, state, from, limit }).await?;
-            jobs.extend(page.reports.into_iter().map(JobStatus::of));
-            next = page.next;
-        }
-        let next = next.map(|_| JobId { token: None, place: next, bookmark: None }.to_string());
-        Ok(JobPage { jobs, next })
+        let page = request::query(&client, ListJobs { topic, state, from, limit }).await?;
+        let next = page.next.map(|place| JobId { token: None, place: Some(place), bookmark: None });
+        let jobs = page.reports.into_iter().map(JobStatus::of).collect();
+        Ok(JobPage { jobs, next: next.map(|id| id.to_string()) })
     }
 
-    /// Lists the jobs with a result whose tokens are below `before`.
-    async fn list_results(&self, before: Option<u128>, limit: u16) -> Result<JobPage, Error> {
+    /// Lists some jobs with a result whose tokens are below `before`.
+    async fn result_page(&self, before: Option<u128>, limit: u16) -> Result<JobPage, Error> {
         let prefix = format!("{RESULT_PREFIX}{}/", self.topic.name());
         let mut range = KeyRange::prefix(prefix.clone());
         if let Some(token) = before {
             range.end = key_of(self.topic.name(), token).into();
         }
-        let page = self.kv.list(range).reverse().limit(2 * u32::from(limit)).await?;
-        let values = BTreeMap::from_iter(page.entries.iter().map(|it| (&it.key[..], &it.value)));
-        let mut found = page.entries.iter().filter_map(|entry| {
-            let key = str::from_utf8(&entry.key).ok()?;
-            let id = key.strip_prefix(&prefix).filter(|it| parse_token(it).is_some())?.to_owned();
-            let tries = tries_of(values.get(tries_key(key).as_bytes()).copied().cloned());
+        let id_of = |entry: &Entry| {
+            let id = str::from_utf8(&entry.key).ok()?.strip_prefix(&prefix)?;
+            parse_token(id).map(|_| id.to_owned())
+        };
+        let mut pages = self.kv.list(range).reverse().limit(2 * u32::from(limit)).pages();
+        let mut entries = Vec::new();
+        let mut has_more = false;
+        // A page can end between the tries of a job and its result.
+        while !entries.iter().any(|entry| id_of(entry).is_some())
+            && let Some(page) = pages.next().await?
+        {
+            entries.extend(page.entries);
+            has_more = page.next.is_some();
+        }
+        let values = BTreeMap::from_iter(entries.iter().map(|it| (&it.key[..], &it.value)));
+        let mut found = entries.iter().filter_map(|entry| {
+            let id = id_of(entry)?;
+            let key = tries_key(&format!("{prefix}{id}"));
+            let tries = tries_of(values.get(key.as_bytes()).copied().cloned());
             Some(JobStatus { id, tries, result: Some(entry.value.clone()), ..JobStatus::done() })
         });
         let jobs = Vec::from_iter(found.by_ref().take(limit.into()));
-        let has_more = found.next().is_some() || page.next.is_some();
+        has_more |= found.next().is_some();
         Ok(JobPage { next: jobs.last().filter(|_| has_more).map(|it| it.id.clone()), jobs })
+    }
+}
+
+impl JobPages {
+    /// Reads the next jobs, of which there is at least one. Returns `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// As [`Jobs::list`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not skip a page.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<JobStatus>>, Error> {
+        while self.wanted > 0 {
+            let limit = page_size(self.wanted, PAGE_ROWS_MAX);
+            let JobPage { jobs, next } =
+                self.jobs.page(self.state, self.next.as_deref(), limit).await?;
+            self.wanted = if next.is_some() { self.wanted.saturating_sub(jobs.len()) } else { 0 };
+            self.next = next;
+            if !jobs.is_empty() {
+                return Ok(Some(jobs));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Where the jobs that follow the last page start, if there may be any.
+    pub fn rest(&self) -> Option<&str> {
+        self.next.as_deref()
     }
 }
 

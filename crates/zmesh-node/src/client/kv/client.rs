@@ -11,12 +11,13 @@ use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Identity;
 
 use super::command::edit::Expiry;
-use super::command::{Entry, Events, Failure, KeyRange, Lease, Limits, State};
+use super::command::{Entry, Failure, KeyRange, Lease, Limits, PAGE_LIMIT_MAX, State};
 use super::error::Error;
 use super::table::{
-    CompactHistory, GetEntry, GetHistory, GetState, GrantLease, KeepLease, ListLeases, RevokeLease,
-    SetLimits, StoreCommand, StoreQuery,
+    CompactHistory, GetEntry, GetState, GrantLease, KeepLease, ListLeases, RevokeLease, SetLimits,
+    StoreCommand, StoreQuery,
 };
+use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::replica::session::{IdempotencyKey, Inquiry};
@@ -24,6 +25,7 @@ use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId, Lo
 
 mod capacity;
 mod get_many;
+mod history;
 mod key_ref;
 mod lock;
 mod outbox;
@@ -352,7 +354,7 @@ impl Kv {
         Ok(Stale { entry: read::value(self.entry(answer))?, index })
     }
 
-    /// Lists keys and their values in key order, in pages.
+    /// Lists keys and their values in key order, at one revision.
     pub fn list(&self, range: KeyRange) -> List {
         List::new(self, range)
     }
@@ -378,27 +380,6 @@ impl Kv {
     /// Watches a key range for every change from now on, or after a given revision.
     pub fn watch(&self, range: KeyRange) -> WatchFrom {
         WatchFrom::new(self, range)
-    }
-
-    /// Returns up to `limit` changes of a key after a revision, oldest first, as far back as the
-    /// history is retained. The revision is a number or a [`Revision`].
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; a read has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn history(
-        &self,
-        key: impl Into<Bytes>,
-        after: impl Into<Revision>,
-        limit: u32,
-    ) -> Result<Events, Error> {
-        let after = after.into();
-        let query = GetHistory { key: key.into(), after: after.number, limit };
-        Ok(self.of_revision(after).ask(Respondent::Leader, &query, 0, None).await?.found)
     }
 
     /// Returns the store's size, limits and oldest retained revision.
@@ -501,17 +482,10 @@ impl Kv {
         self.of_number(lease).write(&RevokeLease { lease }).await
     }
 
-    /// Lists up to `limit` leases with ids above `after`, sorted by id.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; a read has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn leases(&self, after: u64, limit: u32) -> Result<Vec<Lease>, Error> {
-        Ok(self.ask(Respondent::Leader, &ListLeases { after, limit }, 0, None).await?.found.leases)
+    /// Lists the leases with ids above `after`, sorted by id: all of them, or the first `limit`.
+    pub fn leases(&self, after: u64, limit: impl Into<Option<u32>>) -> PagedList<Lease, Error> {
+        let limit = limit.into().map(|limit| limit as usize);
+        PagedList::new((self.clone(), after), lease_page).limit(limit)
     }
 
     /// Determines the outcome of a write that failed as [unknown](ClientError::Unknown). If it was
@@ -554,6 +528,18 @@ impl Kv {
         let agreed = tokio::time::timeout(AGREEMENT_TIMEOUT.min(self.timeout), agreement).await;
         Ok(agreed.map_err(|_| Failure::Outdated)?)
     }
+}
+
+async fn lease_page(
+    (kv, after): (Kv, u64),
+    wanted: usize,
+) -> Result<ListPart<Lease, (Kv, u64)>, Error> {
+    let limit = page_size(wanted, PAGE_LIMIT_MAX);
+    let leases =
+        kv.ask(Respondent::Leader, &ListLeases { after, limit }, 0, None).await?.found.leases;
+    let last = leases.last().filter(|_| leases.len() == limit as usize);
+    let rest = last.map(|last| (kv, last.id));
+    Ok((leases, rest))
 }
 
 impl Written {

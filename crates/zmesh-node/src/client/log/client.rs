@@ -12,6 +12,7 @@ use super::command::answer::TopicView;
 use super::error::Error;
 use super::request;
 use super::table::ListTopics;
+use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::error::Effect;
 use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 use crate::node::Node;
@@ -31,6 +32,7 @@ mod lag;
 mod legacy;
 mod lookup;
 mod queue;
+mod read;
 mod relayed;
 mod schedule;
 mod subjects;
@@ -44,10 +46,11 @@ pub use cursor::Cursor;
 pub use discarding::Discarding;
 pub use discards::{discarded_by, discarding};
 pub use lag::{Lag, OnLag};
+pub use read::ReadLimits;
 pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
 pub use subjects::{define_subjects, define_subjects_as, log_clients};
 pub use tail::Tail;
-pub use topic::{ReadLimits, Records, Stored, Topic};
+pub use topic::{Records, Stored, Topic};
 
 /// The default operation timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -180,40 +183,17 @@ impl Log {
         Topic::new(self.clone(), name.into())
     }
 
-    /// Lists the topics whose names start with `prefix`, sorted by name, starting after `after`
-    /// (empty for the first page). Returns at most `limit` topics, capped at 1,000. If `limit` is
-    /// at most 1,000, a shorter page is the last one.
-    ///
-    /// The Raft groups are queried sequentially, each through its leader. A topic that exists
-    /// throughout the call is never omitted.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    #[erased]
-    pub async fn topics(
+    /// Lists the topics whose names start with `prefix` and follow `after`, sorted by name: all of
+    /// them, or the first `limit`. Both texts may be empty.
+    pub fn topics(
         &self,
         prefix: &str,
         after: &str,
-        limit: u16,
-    ) -> Result<Vec<(String, TopicView)>, Error> {
-        let prefix = Bytes::from(prefix.to_owned());
-        let after = Bytes::from(after.to_owned());
-        let limit = limit.clamp(1, super::PAGE_ROWS_MAX);
-        let query = ListTopics { prefix: prefix.try_into()?, after: after.try_into()?, limit };
-        let mut all = Vec::new();
-        for group in 0..self.group_count().await? {
-            let topics = request::query(&self.client(group), query.clone()).await?.rows;
-            let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
-            all.extend(topics.into_iter().map(|(topic, view)| (name(topic), view)));
-        }
-        all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        all.truncate(usize::from(limit));
-        Ok(all)
+        limit: impl Into<Option<u16>>,
+    ) -> PagedList<(String, TopicView), Error> {
+        let reader =
+            TopicsReader { log: self.clone(), prefix: prefix.to_owned(), after: after.to_owned() };
+        PagedList::new(reader, TopicsReader::read).limit(limit.into().map(usize::from))
     }
 
     /// Returns the number of Raft groups, waiting for a peer to announce it if necessary.
@@ -282,5 +262,34 @@ impl Log {
 
     async fn client_of(&self, topic: &str) -> Result<Client, Error> {
         Ok(self.client(group_of(topic, self.group_count().await?)))
+    }
+}
+
+/// The position of a read in the list of topics.
+#[derive(Clone, Debug)]
+struct TopicsReader {
+    log: Log,
+    prefix: String,
+    after: String,
+}
+
+impl TopicsReader {
+    /// Merges one page of each Raft group.
+    async fn read(self, wanted: usize) -> Result<ListPart<(String, TopicView), Self>, Error> {
+        let prefix = Bytes::from(self.prefix.clone()).try_into()?;
+        let after = Bytes::from(self.after.clone()).try_into()?;
+        let limit = page_size(wanted, super::PAGE_ROWS_MAX);
+        let query = ListTopics { prefix, after, limit };
+        let mut topics = Vec::new();
+        for group in 0..self.log.group_count().await? {
+            let rows = request::query(&self.log.client(group), query.clone()).await?.rows;
+            let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
+            topics.extend(rows.into_iter().map(|(topic, view)| (name(topic), view)));
+        }
+        topics.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        topics.truncate(usize::from(limit));
+        let last = topics.last().filter(|_| topics.len() == usize::from(limit));
+        let rest = last.map(|(last, _)| Self { after: last.clone(), ..self });
+        Ok((topics, rest))
     }
 }

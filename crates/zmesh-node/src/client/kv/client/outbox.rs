@@ -11,6 +11,7 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::{Kv, Task};
+use crate::client::paged::{ListPart, PagedList};
 use crate::id::NodeId;
 use crate::kv::command::InvalidCommand;
 use crate::kv::command::outbox::{Feed, GroupId, Lane, OutboxResponse};
@@ -131,30 +132,11 @@ impl Kv {
         Ok(self.query(&ListBacklogs { after: 0 }).await?.map(Backlog::all).unwrap_or_default())
     }
 
-    /// Returns the oldest records that wait for a topic: up to about 1 MiB.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; a read has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn pending_records(&self, topic: &str) -> Result<Vec<PendingRecord>, Error> {
-        if !is_name(topic.as_bytes()) {
-            return Err(InvalidCommand::Name.into());
-        }
+    /// Lists the records that wait for a topic, oldest first.
+    pub fn pending_records(&self, topic: &str) -> PagedList<PendingRecord, Error> {
         let lane = Lane::records(topic.to_owned().into());
-        let page = self.query(&ReadLane { lane, after: 0 }).await?;
-        let records = page.iter().flat_map(|page| &page.entries).flat_map(|(sequence, entry)| {
-            let records = entry.parcel().and_then(|parcel| parcel.decode_records().ok());
-            records.into_iter().flatten().map(|WithHeaders { record, headers }| PendingRecord {
-                revision: revision_of(*sequence),
-                record,
-                headers,
-            })
-        });
-        Ok(records.collect())
+        let reader = LaneReader { kv: self.clone(), lane, after: 0, until: None };
+        PagedList::new(reader, LaneReader::read)
     }
 
     /// Discards the records that wait for a topic, up to and including those of `revision`, and
@@ -293,5 +275,41 @@ async fn prepare(topic: &Topic) -> Result<TopicOptions, log::Error> {
             Err(log::Error::Refused(Refusal::TopicExists)) => Ok(topic.view().await?.options),
             created => Ok(created?.options),
         },
+    }
+}
+
+/// The position of a read in the records that wait for a topic.
+#[derive(Clone, Debug)]
+struct LaneReader {
+    kv: Kv,
+    lane: Lane,
+    after: u128,
+    /// The store's revision after the first page. Later records must not keep the read going.
+    until: Option<u64>,
+}
+
+impl LaneReader {
+    async fn read(self, _wanted: usize) -> Result<ListPart<PendingRecord, Self>, Error> {
+        if !is_name(&self.lane.topic) {
+            return Err(InvalidCommand::Name.into());
+        }
+        let query = ReadLane { lane: self.lane.clone(), after: self.after };
+        let entries = self.kv.query(&query).await?.map(|page| page.entries).unwrap_or_default();
+        let Some(&(after, _)) = entries.last() else { return Ok((Vec::new(), None)) };
+        let mut records = Vec::new();
+        for (sequence, entry) in &entries {
+            let Some(parcel) = entry.parcel() else { continue };
+            let revision = revision_of(*sequence);
+            let decoded = parcel.decode_records().map_err(log::Error::from)?;
+            let pending =
+                |WithHeaders { record, headers }| PendingRecord { revision, record, headers };
+            records.extend(decoded.into_iter().map(pending));
+        }
+        let until = match self.until {
+            Some(until) => until,
+            None => self.kv.state().await?.revision,
+        };
+        let rest = Self { after, until: Some(until), ..self };
+        Ok((records, (revision_of(after) <= until).then_some(rest)))
     }
 }

@@ -1,4 +1,4 @@
-//! Shell: Reads of single keys and paginated lists, at the current or an earlier revision.
+//! Shell: Reads of single keys and of ranges, at the current or an earlier revision.
 
 use bytes::Bytes;
 use zmesh_base::erased;
@@ -8,7 +8,7 @@ use super::{Kv, Revision, Task};
 use crate::id::NodeId;
 use crate::kv::command::replies::Lookup;
 use crate::kv::command::{
-    Annotations, Attributes, Entry, Failure, KeyRange, Kind, Page, Selection,
+    Annotations, Attributes, Entry, Failure, KeyRange, Kind, PAGE_BYTES_MAX, Page, Selection,
 };
 use crate::kv::error::Error;
 use crate::kv::table::{GetEntry, ListKeys};
@@ -40,15 +40,16 @@ pub struct Stale {
     pub index: u64,
 }
 
-/// A key listing, created by [`Kv::list`]. Await it for the first page, or iterate over [all
-/// pages](Self::pages).
+/// A key listing, created by [`Kv::list`]. Await it for all keys at one revision, or iterate over
+/// its [pages](Self::pages) to hold few of them at a time.
 ///
 /// A collection is listed as one entry, whose value is a description such as `(hash of length 3)`.
 /// [`with_attributes`](Self::with_attributes) tells it apart from a string.
 ///
 /// # Errors
 ///
-/// As [`Get`].
+/// As [`Get`]. A large listing takes several requests, each with the full timeout, and fails with
+/// [`Failure::Compacted`] if its revision leaves the history meanwhile.
 ///
 /// # Examples
 ///
@@ -56,7 +57,9 @@ pub struct Stale {
 /// # async fn example(kv: zmesh::kv::Kv) -> Result<(), zmesh::kv::Error> {
 /// use zmesh::kv::KeyRange;
 ///
-/// let mut pages = kv.list(KeyRange::prefix("jobs/")).limit(100).pages();
+/// let all = kv.list(KeyRange::prefix("config/")).await?.entries;
+///
+/// let mut pages = kv.list(KeyRange::prefix("jobs/")).pages();
 /// while let Some(page) = pages.next().await? {
 ///     println!("{} keys as they were at {}", page.entries.len(), page.revision);
 /// }
@@ -77,6 +80,8 @@ pub struct Pages {
     selection: Option<Selection>,
     /// The log time of the first page, which decides what has expired.
     as_of: u64,
+    /// The number of keys that the caller still wants.
+    wanted: u64,
 }
 
 impl Get {
@@ -144,16 +149,17 @@ impl List {
         Self { kv: kv.clone(), selection: Selection::of(range) }
     }
 
-    /// Sets the maximum keys per page [default and limit: 10,000].
+    /// Returns only the first `keys`; [`Page::next`] tells whether more follow. With
+    /// [`pages`](Self::pages), it limits each page instead.
     pub fn limit(mut self, keys: u32) -> Self {
         self.selection.limit = keys;
         self
     }
 
-    /// Sets the maximum bytes per page [default and limit: 1 MiB]. A page's first entry may exceed
-    /// it.
+    /// Asks for one page of at most so many bytes, and of at most 1 MiB. Its first entry may be
+    /// larger. With [`pages`](Self::pages), it limits each page.
     pub fn bytes_max(mut self, bytes: u32) -> Self {
-        self.selection.bytes_max = bytes;
+        self.selection.bytes_max = bytes.min(PAGE_BYTES_MAX);
         self
     }
 
@@ -183,12 +189,13 @@ impl List {
         self
     }
 
-    /// Iterates over all pages, each read at the same revision as the first page.
+    /// Iterates over all pages, each read at the same revision as the first page. A page has up to
+    /// 10,000 keys and 1 MiB, and may be empty.
     pub fn pages(self) -> Pages {
-        Pages { kv: self.kv, selection: Some(self.selection), as_of: 0 }
+        Pages { kv: self.kv, selection: Some(self.selection), as_of: 0, wanted: u64::MAX }
     }
 
-    /// Reads the first page, with the type and expiry of each entry.
+    /// Reads the keys with their types and expiries.
     ///
     /// # Errors
     ///
@@ -199,8 +206,17 @@ impl List {
     /// Dropping the future has no effect.
     #[erased]
     pub async fn with_attributes(self) -> Result<(Page, Vec<Attributes>), Error> {
-        let Self { kv, selection } = self;
-        Ok(kv.page(kv.ask(Respondent::Leader, &ListKeys { selection }, 0, None).await?))
+        let is_page = self.selection.is_page();
+        let limit = self.selection.limit.max(1);
+        let mut pages = self.pages().up_to(limit.into());
+        let (mut all, mut attributes) = pages.read().await?.unwrap_or_default();
+        while !is_page && let Some((page, more)) = pages.read().await? {
+            all.matched += page.matched;
+            all.next = page.next;
+            all.entries.extend(page.entries);
+            attributes.extend(more);
+        }
+        Ok((all, attributes))
     }
 
     async fn run(self) -> Result<Page, Error> {
@@ -218,6 +234,12 @@ impl IntoFuture for List {
 }
 
 impl Pages {
+    /// Ends the pages after this many keys in all.
+    #[must_use]
+    pub fn up_to(self, keys: u64) -> Self {
+        Self { wanted: keys, ..self }
+    }
+
     /// Reads the next page, or returns `None` after the last.
     ///
     /// # Errors
@@ -243,16 +265,26 @@ impl Pages {
     ///
     /// As [`next`](Self::next).
     pub async fn next_with_attributes(&mut self) -> Result<Option<(Page, Vec<Attributes>)>, Error> {
-        let Some(selection) = &self.selection else { return Ok(None) };
-        // All pages share a revision, which is valid in one cluster only.
-        let kv = self.kv.pinned().await?;
-        let query = ListKeys { selection: selection.clone() };
-        let answer = kv.ask(Respondent::Leader, &query, self.as_of, None).await?;
+        if self.selection.is_some() {
+            self.kv = self.kv.pinned().await?;
+        }
+        self.read().await
+    }
+
+    async fn read(&mut self) -> Result<Option<(Page, Vec<Attributes>)>, Error> {
+        let Some(selection) = self.selection.as_ref().filter(|_| self.wanted > 0) else {
+            return Ok(None);
+        };
+        let limit = selection.limit.min(self.wanted.try_into().unwrap_or(u32::MAX));
+        let query = ListKeys { selection: Selection { limit, ..selection.clone() } };
+        let answer = self.kv.ask(Respondent::Leader, &query, self.as_of, None).await?;
         if selection.revision == 0 {
             self.as_of = answer.annotations.time.now;
         }
-        let (page, attributes) = kv.page(answer);
-        self.kv = kv;
+        let (page, attributes) = self.kv.page(answer);
+        self.wanted = self.wanted.saturating_sub(page.entries.len() as u64);
+        // All pages share a revision, which is valid in one cluster only.
+        self.kv = self.kv.of_revision(page.revision.into());
         self.selection = page.next.as_ref().map(|next| Selection {
             revision: page.revision,
             range: selection.range.starting_at(next, selection.is_reverse),

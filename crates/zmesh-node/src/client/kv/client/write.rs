@@ -261,8 +261,7 @@ impl Txn {
     /// operation. Its result is [`StepResult::ClearedRange`].
     ///
     /// Other writes wait meanwhile. Deleting more keys than the history holds also
-    /// compacts the history, so watches fail with `Compacted`. For bounded steps, repeat
-    /// [`Operation::ClearRange`] instead.
+    /// compacts the history, so watches fail with `Compacted`.
     pub fn then_clear_all(self, range: KeyRange) -> Self {
         self.then_step(Step::ClearAll { range })
     }

@@ -6,11 +6,12 @@ use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
+use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::log::bookmark::TopicOrigin;
 use crate::log::command::Expected;
 use crate::log::error::Error;
-use crate::log::request;
 use crate::log::table::{ClearCursor, GetCursor, ListCursors, SetCursor};
+use crate::log::{PAGE_ROWS_MAX, request};
 
 /// A named offset that is replicated with the topic, so that a reader can resume after a restart,
 /// on any node. The idea comes from Liftbridge.
@@ -36,28 +37,42 @@ impl Topic {
         Cursor::new(self.clone(), name.into())
     }
 
-    /// Lists the topic's cursors, sorted by name, starting after `after` (empty for the first
-    /// page). Returns at most `limit` cursors, capped at 1,000.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    #[erased]
-    pub async fn cursors(&self, after: &str, limit: u16) -> Result<Vec<(String, u64)>, Error> {
-        let began = self.clock().now();
+    /// Lists the topic's cursors whose names follow `after`, which may be empty, sorted by name: all
+    /// of them, or the first `limit`.
+    pub fn cursors(
+        &self,
+        after: &str,
+        limit: impl Into<Option<u16>>,
+    ) -> PagedList<(String, u64), Error> {
+        let reader = CursorsReader { topic: self.clone(), after: after.to_owned() };
+        PagedList::new(reader, CursorsReader::read).limit(limit.into().map(usize::from))
+    }
+}
+
+/// The position of a read in the cursors of a topic.
+#[derive(Clone, Debug)]
+struct CursorsReader {
+    topic: Topic,
+    after: String,
+}
+
+impl CursorsReader {
+    async fn read(self, wanted: usize) -> Result<ListPart<(String, u64), Self>, Error> {
+        let Self { topic, after } = self;
+        let began = topic.clock().now();
         // Look up the topic's incarnation first, because the response does not include it.
-        let (origin, _) = self.lookup(began).await?;
-        self.known_topic.set(origin);
-        let topic = self.valid_name()?;
-        let after = Bytes::from(after.to_owned()).try_into()?;
-        let client = self.client_of(Some(origin), began).await?;
-        let cursors = request::query(&client, ListCursors { topic, after, limit }).await?.rows;
+        let (origin, _) = topic.lookup(began).await?;
+        topic.known_topic.set(origin);
+        let after = Bytes::from(after).try_into()?;
+        let limit = page_size(wanted, PAGE_ROWS_MAX);
+        let query = ListCursors { topic: topic.valid_name()?, after, limit };
+        let client = topic.client_of(Some(origin), began).await?;
+        let page = request::query(&client, query).await?;
         let name = |name: Bytes| String::from_utf8_lossy(&name).into_owned();
-        Ok(cursors.into_iter().map(|(cursor, offset)| (name(cursor), offset)).collect())
+        let cursors = Vec::from_iter(page.rows.into_iter().map(|(it, offset)| (name(it), offset)));
+        let last = cursors.last().filter(|_| page.more);
+        let rest = last.map(|(last, _)| Self { topic, after: last.clone() });
+        Ok((cursors, rest))
     }
 }
 

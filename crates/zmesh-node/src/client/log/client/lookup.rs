@@ -9,7 +9,8 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 
 use super::legacy;
-use super::topic::{ReadLimits, Records, Stored, Topic};
+use super::read::ReadLimits;
+use super::topic::{Records, Stored, Topic};
 use crate::codec::Row;
 use crate::error::ErrorCode;
 use crate::id::NodeId;

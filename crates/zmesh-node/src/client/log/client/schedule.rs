@@ -9,6 +9,7 @@ use zmesh_base::feature::Feature;
 
 use super::Log;
 use super::topic::Topic;
+use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::log::batch::Batch;
 use crate::log::command::answer::NamedPage;
 use crate::log::command::query::PAGE_ROWS_MAX;
@@ -196,37 +197,23 @@ impl Topic {
         Ok(request::command(&self.schedule_client().await?, cancel).await? > 0)
     }
 
-    /// Lists the ids and due times of the pending [scheduled records](Scheduling), sorted by id,
-    /// starting after the id `after` (0 for the first page). Returns at most `limit` records,
-    /// capped at 1,000. An empty page is the last one.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn scheduled(&self, after: u64, limit: u16) -> Result<Vec<ScheduledRecord>, Error> {
-        self.scheduled_page(after, limit, false).await
-    }
-
-    /// Like [`scheduled`](Self::scheduled), but also reads the records from disk. A page ends early
-    /// if they are large.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn scheduled_with_records(
+    /// Lists the ids and due times of the pending [scheduled records](Scheduling) with ids above
+    /// `after`, sorted by id: all of them, or the first `limit`.
+    pub fn scheduled(
         &self,
         after: u64,
-        limit: u16,
-    ) -> Result<Vec<ScheduledRecord>, Error> {
-        self.scheduled_page(after, limit, true).await
+        limit: impl Into<Option<u16>>,
+    ) -> PagedList<ScheduledRecord, Error> {
+        self.schedule_pages(after, limit.into(), false)
+    }
+
+    /// Like [`scheduled`](Self::scheduled), but also reads the records from disk.
+    pub fn scheduled_with_records(
+        &self,
+        after: u64,
+        limit: impl Into<Option<u16>>,
+    ) -> PagedList<ScheduledRecord, Error> {
+        self.schedule_pages(after, limit.into(), true)
     }
 
     /// Returns the number of pending [scheduled records](Scheduling).
@@ -270,15 +257,14 @@ impl Topic {
         }
     }
 
-    async fn scheduled_page(
+    fn schedule_pages(
         &self,
         after: u64,
-        limit: u16,
+        limit: Option<u16>,
         with_records: bool,
-    ) -> Result<Vec<ScheduledRecord>, Error> {
-        let limit = limit.clamp(1, PAGE_ROWS_MAX).into();
-        let listing = self.list_schedule(after, limit, with_records).await?;
-        listing.items.iter().map(ScheduledRecord::of).collect()
+    ) -> PagedList<ScheduledRecord, Error> {
+        let reader = ScheduleReader { topic: self.clone(), after, end: u64::MAX, with_records };
+        PagedList::new(reader, ScheduleReader::read).limit(limit.map(usize::from))
     }
 
     async fn schedule_client(&self) -> Result<Client, Error> {
@@ -320,6 +306,28 @@ impl Log {
             }
         }
         Ok(all)
+    }
+}
+
+/// The position of a read in the scheduled records of a topic.
+#[derive(Clone, Debug)]
+struct ScheduleReader {
+    topic: Topic,
+    after: u64,
+    /// The first unused id when the read began. Later records must not keep it going.
+    end: u64,
+    with_records: bool,
+}
+
+impl ScheduleReader {
+    async fn read(self, wanted: usize) -> Result<ListPart<ScheduledRecord, Self>, Error> {
+        let limit = page_size(wanted, PAGE_ROWS_MAX).into();
+        let page = self.topic.list_schedule(self.after, limit, self.with_records).await?;
+        let records = page.items.iter().map(ScheduledRecord::of).collect::<Result<Vec<_>, _>>()?;
+        let end = self.end.min(page.next_id);
+        let last = records.last().filter(|last| page.more && last.id < end);
+        let rest = last.map(|last| Self { after: last.id, end, ..self });
+        Ok((records, rest))
     }
 }
 

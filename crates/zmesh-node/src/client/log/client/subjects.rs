@@ -30,6 +30,8 @@ use crate::replica::Client;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an adoption is tried while further records arrive.
 const ADOPTIONS_MAX: usize = 16;
+/// The subjects that two pages of a count have in common.
+const SUBJECTS_OVERLAP: u64 = 1_024;
 
 impl Topic {
     /// Gives a new or empty topic a subject index, or changes the options of its index. Lower limits
@@ -112,16 +114,28 @@ impl Topic {
     /// [`Refusal::NoSubjects`] if the topic has no subject index.
     #[erased]
     pub async fn subject_counts(&self, filter: SubjectFilter) -> Result<Vec<(Bytes, u64)>, Error> {
-        let mut rows = Vec::new();
+        let mut rows = Vec::<(Bytes, u64)>::new();
+        let mut skip = 0;
         loop {
             let topic = self.valid_name()?;
-            let skip = rows.len() as u64;
             let query = CountSubjects { topic, filter: filter.clone(), skip, limit: u32::MAX };
             let page = request::query(&*self.client().await?, query).await?;
-            rows.extend(page.rows);
-            if rows.len() as u64 >= page.total {
+            // Pages are addressed by position, which shifts when earlier subjects come or go. So
+            // they overlap, and one that begins after the last known subject is read from earlier.
+            let known = rows.last().map(|(subject, _)| subject.clone());
+            let first = page.rows.first().map(|(subject, _)| subject);
+            if skip > 0 && first.is_none_or(|first| Some(first) > known.as_ref()) {
+                skip = skip.saturating_sub(SUBJECTS_OVERLAP).min(page.total);
+                continue;
+            }
+            let count = page.rows.len() as u64;
+            rows.extend(
+                page.rows.into_iter().filter(|(subject, _)| Some(subject) > known.as_ref()),
+            );
+            if skip + count >= page.total {
                 return Ok(rows);
             }
+            skip += count - SUBJECTS_OVERLAP.min(count / 2);
         }
     }
 
@@ -298,7 +312,7 @@ async fn define_or_adopt(topic: &Topic, define: DefineSubjects) -> Result<Subjec
 async fn complete(topic: &Topic, outline: &mut TopicOutline) -> Result<(), Error> {
     while outline.size() <= OUTLINES_BYTES_MAX {
         let from = outline.first + outline.records.len() as u64;
-        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await?;
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::PAGE).await?;
         if page.records.is_empty() {
             return Ok(());
         }

@@ -16,7 +16,8 @@ use tokio::task::JoinHandle;
 
 use super::lag::{OnLag, ReaderPosition};
 use super::lookup::{origin, page, read_elsewhere, read_with, stored};
-use super::topic::{ReadLimits, Stored, Topic};
+use super::read::ReadLimits;
+use super::topic::{Stored, Topic};
 use crate::error::{Effect, ErrorCode};
 use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::command::answer::Page;
@@ -131,7 +132,7 @@ impl Tail {
         let clock = topic.clock();
         Self {
             on_lag: OnLag::Block,
-            limits: ReadLimits::default(),
+            limits: ReadLimits::PAGE,
             position: None,
             end: 0,
             skipped: 0,

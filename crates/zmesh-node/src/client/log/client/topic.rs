@@ -92,22 +92,6 @@ pub struct Records {
     pub end: u64,
 }
 
-/// Limits for a single read.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct ReadLimits {
-    /// Maximum bytes [default: 1 MiB; up to 4 MiB]. If the first batch is larger, only that batch
-    /// is returned.
-    pub bytes: u32,
-    /// Maximum records [default: 65,536].
-    pub records: u32,
-}
-
-impl Default for ReadLimits {
-    fn default() -> Self {
-        Self { bytes: 1024 * 1024, records: 65_536 }
-    }
-}
-
 impl BatchAppender for Topic {
     async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
         let append = append_of(self.name_bytes(), self.unix_ms(), records)?;
@@ -321,81 +305,6 @@ impl Topic {
     }
 
     // ---- reading ---------------------------------------------------------------------------
-
-    /// Reads records starting at offset `from`; the result is empty if there are none yet. Sees
-    /// every record acknowledged before the call, and only committed records.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](crate::log::Refusal)
-    /// contains the oldest retained offset; [`Refusal::TopicRemade`](crate::log::Refusal) means
-    /// that the topic was recreated.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn read(&self, from: u64, limits: ReadLimits) -> Result<Records, Error> {
-        Ok(self.read_with_headers(from, limits).await?.0)
-    }
-
-    /// Like [`read`](Self::read), but also returns the headers of each record, in the same order.
-    ///
-    /// # Errors
-    ///
-    /// As [`read`](Self::read).
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    #[erased]
-    pub async fn read_with_headers(
-        &self,
-        from: u64,
-        limits: ReadLimits,
-    ) -> Result<(Records, Vec<Headers>), Error> {
-        let (origin, records, headers) =
-            self.read_of(self.known_topic.of(from), from, limits).await?;
-        self.known_topic.set(origin);
-        Ok((records, headers))
-    }
-
-    /// Like [`read`](Self::read), but starts at a bookmark.
-    ///
-    /// # Errors
-    ///
-    /// As [`read`](Self::read). [`Refusal::TopicRemade`](crate::log::Refusal) or
-    /// [`ClientError::OtherCluster`] means that the bookmark belongs to a different topic.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn read_at(&self, bookmark: &Bookmark, limits: ReadLimits) -> Result<Records, Error> {
-        Ok(self.read_at_with_headers(bookmark, limits).await?.0)
-    }
-
-    /// Like [`read_at`](Self::read_at), but also returns the headers of each record, in the same
-    /// order.
-    ///
-    /// # Errors
-    ///
-    /// As [`read_at`](Self::read_at).
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn read_at_with_headers(
-        &self,
-        bookmark: &Bookmark,
-        limits: ReadLimits,
-    ) -> Result<(Records, Vec<Headers>), Error> {
-        let read = |origin| self.read_of(Some(origin), bookmark.offset, limits);
-        let (origin, records, headers) = match read(bookmark.origin).await {
-            Err(error) => read(self.successor(*bookmark, error).await?).await?,
-            Ok(found) => found,
-        };
-        self.known_topic.set(origin);
-        Ok((records, headers))
-    }
 
     /// Returns the offset of the first record whose timestamp is at least `timestamp` (milliseconds
     /// since the Unix epoch), or the topic's end offset if there is no such record. Timestamps come

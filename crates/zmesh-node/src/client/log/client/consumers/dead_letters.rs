@@ -8,6 +8,7 @@ use zmesh_base::erased;
 
 use super::error::GroupError;
 use super::group::Group;
+use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::codec::{Malformed, Row};
 use crate::error::Effect;
 use crate::log::bookmark::TopicOrigin;
@@ -22,6 +23,8 @@ use crate::replica::ClientError;
 
 /// The size of records at which a page ends.
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The number of consecutive offsets that one read of records covers at most.
+const READ_OFFSETS: u32 = 256;
 
 /// A dead letter with its record.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -40,67 +43,25 @@ pub struct DeadRecord {
 }
 
 impl Group {
-    /// Lists up to [`BATCH_MAX`] dead letters, starting at offset `from`. The records themselves
-    /// remain in the topic.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn dead_letters(&self, from: u64) -> Result<Vec<DeadLetter>, GroupError> {
-        self.dead_page(from, BATCH_MAX).await
+    /// Lists the dead letters from offset `from` on, in offset order. The records themselves remain
+    /// in the topic.
+    pub fn dead_letters(&self, from: u64) -> PagedList<DeadLetter, GroupError> {
+        PagedList::new(DeadReader { group: self.clone(), from }, DeadReader::letters)
     }
 
-    /// Lists all dead letters, in offset order.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn all_dead_letters(&self) -> Result<Vec<DeadLetter>, GroupError> {
-        let mut all: Vec<DeadLetter> = Vec::new();
-        loop {
-            let page = self.dead_letters(all.last().map_or(0, |last| last.offset + 1)).await?;
-            if page.is_empty() {
-                return Ok(all);
-            }
-            all.extend(page);
-        }
+    /// The same as [`dead_letters(0)`](Self::dead_letters).
+    pub fn all_dead_letters(&self) -> PagedList<DeadLetter, GroupError> {
+        self.dead_letters(0)
     }
 
-    /// Lists dead letters with their records, starting at offset `from`. A page ends after `max`
-    /// records, at most [`BATCH_MAX`], or about 1 MiB. An empty page is the last.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`]; the call has no side effects.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    #[erased]
-    pub async fn dead_records(&self, from: u64, max: usize) -> Result<Vec<DeadRecord>, GroupError> {
-        let (origin, _) = self.topic().lookup(self.topic().clock().now()).await?;
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        let letters = self.dead_page(from, max).await?;
-        let mut failures = self.failures(from, max).await?;
-        for letter in letters {
-            let dead = self.read_dead(origin, letter, failures.remove(&letter.offset)).await?;
-            bytes += dead.stored.as_ref().map_or(0, |stored| stored.record.bytes());
-            bytes += dead.headers.as_bytes().len();
-            page.push(dead);
-            if bytes >= PAGE_BYTES_MAX {
-                break;
-            }
-        }
-        Ok(page)
+    /// Lists the dead letters from offset `from` on with their records: all of them, or the first
+    /// `limit`.
+    pub fn dead_records(
+        &self,
+        from: u64,
+        limit: impl Into<Option<usize>>,
+    ) -> PagedList<DeadRecord, GroupError> {
+        PagedList::new(DeadReader { group: self.clone(), from }, DeadReader::records).limit(limit)
     }
 
     /// Returns the dead letter at `offset` with its record, or `None` if it is not a dead letter.
@@ -117,8 +78,8 @@ impl Group {
         let (origin, view) = self.topic().lookup(self.topic().clock().now()).await?;
         match self.dead_page(offset, 1).await?.first() {
             Some(letter) if letter.offset == offset => {
-                let failure = self.failures(offset, 1).await?.remove(&offset);
-                self.read_dead(origin, *letter, failure).await.map(Some)
+                let mut failures = self.failures(offset, 1).await?;
+                Ok(self.read_dead(origin, &[*letter], &mut failures).await?.pop())
             }
             _ if offset < view.first => Err(GroupError::Removed { offset, first: view.first }),
             _ => Ok(None),
@@ -186,7 +147,7 @@ impl Group {
     }
 
     async fn dead_offsets(&self) -> Result<Vec<u64>, GroupError> {
-        Ok(self.all_dead_letters().await?.iter().map(|letter| letter.offset).collect())
+        Ok(self.dead_letters(0).await?.iter().map(|letter| letter.offset).collect())
     }
 
     async fn dead_page(&self, from: u64, max: usize) -> Result<Vec<DeadLetter>, GroupError> {
@@ -195,52 +156,54 @@ impl Group {
         self.topic().query_groups(ListDead { group, from, max }).await
     }
 
+    /// Reads the records of the first letter and of those that closely follow it.
     async fn read_dead(
         &self,
         of: TopicOrigin,
-        letter: DeadLetter,
-        failure: Option<JobFailure>,
-    ) -> Result<DeadRecord, GroupError> {
-        let DeadLetter { offset, tries } = letter;
-        let limits = ReadLimits { records: 1, ..ReadLimits::default() };
-        let found = match self.topic().read_of(Some(of), offset, limits).await {
+        letters: &[DeadLetter],
+        failures: &mut BTreeMap<u64, JobFailure>,
+    ) -> Result<Vec<DeadRecord>, GroupError> {
+        let Some(first) = letters.first() else { return Ok(Vec::new()) };
+        let distances = letters.iter().map_while(|it| u32::try_from(it.offset - first.offset).ok());
+        let records = 1 + distances.take_while(|it| *it < READ_OFFSETS).last().unwrap_or(0);
+        let limits = ReadLimits { records, ..ReadLimits::PAGE };
+        let mut found = BTreeMap::new();
+        match self.topic().read_of(Some(of), first.offset, limits).await {
             Ok((_, page, headers)) => {
-                page.records.into_iter().zip(headers).find(|(stored, _)| stored.offset == offset)
+                found.extend(page.records.into_iter().zip(headers).map(|it| (it.0.offset, it)));
             }
-            Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => None,
+            Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => {}
             Err(error) => return Err(error.into()),
-        };
-        let (stored, headers) = found.unzip();
-        Ok(DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default(), failure })
+        }
+        let read_to = found.last_key_value().map_or(first.offset, |(offset, _)| *offset);
+        let letters = &letters[..letters.partition_point(|letter| letter.offset <= read_to)];
+        let dead = letters.iter().map(|&DeadLetter { offset, tries }| {
+            let (stored, headers) = found.remove(&offset).unzip();
+            let failure = failures.remove(&offset);
+            DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default(), failure }
+        });
+        Ok(dead.collect())
     }
 
-    /// Returns the last failures of up to `max` dead letters from offset `from` on, and of at most
-    /// [`BATCH_MAX`]. A record that became a dead letter below feature level 6 has none.
+    /// Returns the last failures of the dead letters from offset `from` on: all of them, or the
+    /// first `limit`. A record that became a dead letter below feature level 6 has none.
     ///
     /// # Errors
     ///
-    /// As [`dead_letters`](Self::dead_letters).
+    /// [`GroupError`]; the call has no side effects.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    #[erased]
     pub async fn failures(
         &self,
         from: u64,
-        max: usize,
+        limit: impl Into<Option<usize>>,
     ) -> Result<BTreeMap<u64, JobFailure>, GroupError> {
-        if !self.topic().has_job_control().await? {
-            return Ok(BTreeMap::new());
-        }
-        let group = self.name().to_owned();
-        let max = u32::try_from(max).unwrap_or(u32::MAX);
-        Ok(self
-            .topic()
-            .query_groups(ListFailures { group, from, max })
-            .await?
-            .into_iter()
-            .collect())
+        let failures =
+            PagedList::new(DeadReader { group: self.clone(), from }, DeadReader::failures);
+        let failures = failures.limit(limit);
+        Ok(failures.await?.into_iter().collect())
     }
 
     /// Sends one command per batch of offsets. No offsets still take one, so that a missing
@@ -267,5 +230,62 @@ impl Group {
             }
         }
         Ok(outcomes)
+    }
+}
+
+/// The position of a read in the dead letters of a consumer group.
+#[derive(Clone, Debug)]
+struct DeadReader {
+    group: Group,
+    from: u64,
+}
+
+impl DeadReader {
+    async fn letters(self, wanted: usize) -> Result<ListPart<DeadLetter, Self>, GroupError> {
+        let max = wanted.min(BATCH_MAX);
+        let letters = self.group.dead_page(self.from, max).await?;
+        let last = letters.last().filter(|_| letters.len() == max);
+        let rest = last.map(|last| self.after(last.offset));
+        Ok((letters, rest))
+    }
+
+    async fn failures(
+        self,
+        wanted: usize,
+    ) -> Result<ListPart<(u64, JobFailure), Self>, GroupError> {
+        let topic = self.group.topic();
+        if !topic.has_job_control().await? {
+            return Ok((Vec::new(), None));
+        }
+        let max = wanted.min(BATCH_MAX);
+        let group = self.group.name().to_owned();
+        let query = ListFailures { group, from: self.from, max: page_size(max, u32::MAX) };
+        let failures = topic.query_groups(query).await?;
+        let last = failures.last().filter(|_| failures.len() == max);
+        let rest = last.map(|(offset, _)| self.after(*offset));
+        Ok((failures, rest))
+    }
+
+    async fn records(self, wanted: usize) -> Result<ListPart<DeadRecord, Self>, GroupError> {
+        let topic = self.group.topic();
+        let (origin, _) = topic.lookup(topic.clock().now()).await?;
+        let (letters, rest) = self.clone().letters(wanted).await?;
+        let mut failures = self.group.failures(self.from, letters.len()).await?;
+        let mut page = Vec::<DeadRecord>::new();
+        let mut bytes = 0;
+        while page.len() < letters.len() && bytes < PAGE_BYTES_MAX {
+            for dead in self.group.read_dead(origin, &letters[page.len()..], &mut failures).await? {
+                bytes += dead.stored.as_ref().map_or(0, |stored| stored.record.bytes());
+                bytes += dead.headers.as_bytes().len();
+                page.push(dead);
+            }
+        }
+        let last = page.last().filter(|_| page.len() < letters.len());
+        let rest = last.map(|last| self.after(last.offset)).or(rest);
+        Ok((page, rest))
+    }
+
+    fn after(&self, offset: u64) -> Self {
+        Self { group: self.group.clone(), from: offset + 1 }
     }
 }

@@ -320,7 +320,7 @@ impl FetchTask {
                 continue;
             }
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
-            let limits = ReadLimits { records, ..ReadLimits::default() };
+            let limits = ReadLimits { records, ..ReadLimits::PAGE };
             let (origin, read) = match topic.page_after(&node, index, from, limits).await {
                 // The topic, and so the consumer group, was recreated after this consumer joined.
                 Ok((origin, _)) if origin.id > member => return Err(Refusal::NotMember.into()),

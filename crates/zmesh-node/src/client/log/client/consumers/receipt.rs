@@ -170,7 +170,7 @@ impl Group {
                 let distances = given.iter().filter_map(|it| it.offset.checked_sub(offset));
                 let last = distances.filter(|it| *it < 4 * given.len() as u64).max().unwrap_or(0);
                 let records = u32::try_from(last + 1).unwrap_or(1);
-                let limits = ReadLimits { records, ..ReadLimits::default() };
+                let limits = ReadLimits { records, ..ReadLimits::PAGE };
                 let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await
                 {
                     // Retention removed the record; the consumer group will drop it too.
