@@ -31,6 +31,7 @@ mod fuzz;
 mod half_close;
 mod health;
 mod input;
+mod list;
 mod mesh;
 mod metrics;
 mod monitor;

@@ -64,6 +64,24 @@ async fn concurrent_large_bodies_get_an_answer_or_a_clear_refusal() {
 }
 
 #[tokio::test]
+async fn list_beyond_the_budget_is_an_error_and_can_be_read_in_pages() {
+    let served = serve_small(None).await;
+    for number in 0..64 {
+        let appended =
+            request(&served, "POST", "/v1/topics/t/records", &[], &vec![number; MIB / 2]).await;
+        assert_eq!(appended.status, 201, "{appended:?}");
+    }
+    let whole = get(&served, "/v1/topics/t/records").await;
+    assert_eq!((whole.status, &whole.json()["effect"]), (503, &json!("none")));
+    assert!(whole.json()["next"].as_str().unwrap().contains("?limit="));
+    let page = get(&served, "/v1/topics/t/records?limit=3").await.json();
+    assert_eq!(page["records"].as_array().unwrap().len(), 3);
+    let page = get(&served, "/v1/topics/t/records?limit=64&bytes=1").await.json();
+    assert_eq!(page["records"].as_array().unwrap().len(), 1);
+    assert!(page["next"].as_str().unwrap().ends_with("&limit=64&bytes=1"));
+}
+
+#[tokio::test]
 async fn body_of_a_client_without_a_token_is_not_read() {
     let served = serve_small(Some(TOKEN)).await;
     for (method, path, status) in

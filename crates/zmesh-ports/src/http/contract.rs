@@ -90,7 +90,11 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         | HttpRoute::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
         HttpRoute::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
         HttpRoute::DeadLetters { .. } => {
-            vec![get(&["from", "limit"]), post(&["offsets", "all"]), delete(&["offsets", "all"])]
+            vec![
+                get(&["from", "limit", "bytes"]),
+                post(&["offsets", "all"]),
+                delete(&["offsets", "all"]),
+            ]
         }
         HttpRoute::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         HttpRoute::Delivery { .. } => vec![post(&["verdict", "after", "error"])],
@@ -111,7 +115,7 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
         HttpRoute::QueuedJob { .. } => vec![get(&["wait"]), post(&[]), delete(&[])],
         HttpRoute::QueuedJobs { .. } => vec![
-            get(&["state", "from", "limit"]),
+            get(&["state", "from", "limit", "bytes"]),
             post(&["key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
         ],
         HttpRoute::Queues => vec![get(&[])],
@@ -119,9 +123,9 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::MonitorNodes | HttpRoute::MonitorRules | HttpRoute::MonitorTopics => {
             vec![get(&[])]
         }
-        HttpRoute::Tree => vec![get(&["prefix", "from", "limit"])],
+        HttpRoute::Tree => vec![get(&["prefix", "from", "limit", "bytes"])],
         HttpRoute::Whoami => vec![get(&["key", "topic"])],
-        HttpRoute::OutboxTopic { .. } => vec![get(&[]), delete(&["through", "scheduled"])],
+        HttpRoute::OutboxTopic { .. } => vec![get(&["limit"]), delete(&["through", "scheduled"])],
         HttpRoute::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
             put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),
@@ -140,12 +144,12 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         }
         HttpRoute::Record { .. } | HttpRoute::Topic { .. } => vec![get(&[])],
         HttpRoute::Records { .. } => vec![
-            get(&["from", "limit"]).stream(&["from"]),
+            get(&["from", "limit", "bytes"]).stream(&["from"]),
             post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
         ],
         HttpRoute::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
         HttpRoute::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
-        HttpRoute::Schedule { .. } => vec![get(&["after", "limit", "records"])],
+        HttpRoute::Schedule { .. } => vec![get(&["after", "limit", "bytes", "records"])],
         HttpRoute::Scheduled { .. } => vec![delete(&[])],
         HttpRoute::Status => vec![get(&["all"])],
         HttpRoute::Tick { .. } => vec![post(&["to", "any", "all"]).body()],

@@ -79,12 +79,17 @@ impl ReplyBudget {
         free: usize,
         write: impl FnOnce(&mut Writer<'_>),
     ) -> Result<Output, ReplyDropped> {
+        let mut writer = Writer { free, ..self.writer()? };
+        write(&mut writer);
+        writer.finish()
+    }
+
+    /// Starts a text that is written in several steps.
+    pub(super) fn writer(&self) -> Result<Writer<'_>, ReplyDropped> {
         let text = Vec::new();
         let values = Vec::new();
         let memory = self.reserve(0)?;
-        let mut writer = Writer { replies: self, text, values, free, memory, failure: None };
-        write(&mut writer);
-        writer.finish()
+        Ok(Writer { replies: self, text, values, free: FREE_BYTES, memory, failure: None })
     }
 
     /// Charges existing bytes to the budget until the result is dropped.
@@ -294,9 +299,19 @@ impl Writer<'_> {
         result.inspect_err(|error| self.failure = self.failure.or(Some(*error))).ok()
     }
 
-    fn finish(self) -> Result<Output, ReplyDropped> {
-        let Self { text, values, memory, failure, .. } = self;
-        failure.map_or(Ok(()), Err)?;
+    /// The length of the text so far.
+    pub(super) fn bytes(&self) -> usize {
+        self.text.len() + self.values.iter().map(|(_, part)| part.bytes).sum::<usize>()
+    }
+
+    /// Fails once the budget is exhausted.
+    pub(super) fn status(&self) -> Result<(), ReplyDropped> {
+        self.failure.map_or(Ok(()), Err)
+    }
+
+    pub(super) fn finish(self) -> Result<Output, ReplyDropped> {
+        self.status()?;
+        let Self { text, values, memory, .. } = self;
         let text = Bytes::from(text);
         let mut text = if memory.bytes() == 0 { text } else { memory.attach(text) };
         let mut rest = VecDeque::with_capacity(2 * values.len());

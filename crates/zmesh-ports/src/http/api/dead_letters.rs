@@ -7,15 +7,13 @@ use zmesh_base::erased;
 
 use super::topics::fields;
 use crate::error::{Effect, ErrorCode};
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::log::groups::{DeadRecord, Group, GroupError, Outcome};
-
-/// The default number of dead letters per page.
-const PAGE_SIZE: usize = 100;
 
 /// Reads, requeues or discards one dead letter.
 #[erased]
@@ -44,7 +42,7 @@ pub(super) async fn one(
     }
 }
 
-/// Lists a page of dead letters, or requeues or discards several.
+/// Lists dead letters, or requeues or discards several.
 #[erased]
 pub(super) async fn many(
     mesh: &Mesh,
@@ -83,16 +81,17 @@ async fn list(
     group: &Group,
 ) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let from: u64 = parameters.parsed("from")?.unwrap_or(0);
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
-    if limit == 0 {
-        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
+    let mut next = parameters.parsed("from")?.unwrap_or(0);
+    let limits = PageLimits::of(&parameters)?;
+    let mut letters = group.dead_records(next, limits.items);
+    let mut body = ListBody::new(&mesh.replies)?;
+    while limits.allows(body.bytes())
+        && let Some(page) = letters.next_page().await?
+    {
+        body.extend(&page, write)?;
+        next = page.last().map_or(next, |last| last.offset + 1);
     }
-    let page = group.dead_records(from, limit).await?;
-    let next = json!({ "next": page.last().map_or(from, |last| last.offset + 1) });
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&next, "records", |writer| writer.list(&page, write));
-    })?)
+    body.respond("records", &json!({ "next": next }))
 }
 
 async fn settle(

@@ -17,6 +17,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::http::conditions::Preconditions;
 use crate::http::entries::{entry, milliseconds, with_attributes};
 use crate::http::input;
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
@@ -33,9 +34,6 @@ use crate::kv::{
 const TYPE: HeaderName = HeaderName::from_static("zmesh-type");
 const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
 
-/// The default number of keys per page.
-const PAGE_SIZE: u32 = 1_000;
-
 /// Lists or watches the keys with a prefix.
 #[erased]
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
@@ -50,36 +48,36 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     if let Some(from) = parameters.bytes("from") {
         range = range.starting_at(&from, false);
     }
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
-    if limit == 0 {
-        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
-    }
+    let limits = PageLimits::of(&parameters)?;
     let keys_only = parameters.flag("keys_only")?;
-    let mut list = mesh.kv.list(range).limit(limit);
+    let mut list = mesh.kv.list(range);
     if let Some(at) = parameters.parsed::<Revision>("at")? {
         list = list.at(at);
     }
     if keys_only {
         list = list.keys_only();
     }
-    let (page, attributes) = list.with_attributes().await?;
-    let next = page.next.as_ref().map(|next| {
-        let at = Revision { cluster: mesh.kv.client().cluster(), number: page.revision };
+    let mut pages = list.pages().up_to(limits.items.map_or(u64::MAX, |limit| limit as u64));
+    let mut body = ListBody::new(&mesh.replies)?;
+    let mut revision = 0;
+    let mut next = None;
+    while let Some((page, attributes)) = pages.next_with_attributes().await? {
+        body.extend(page.entries.iter().zip(&attributes), |writer, (found, attributes)| {
+            let fields = with_attributes(found, attributes);
+            if keys_only { writer.json(&fields) } else { writer.valued(fields, &found.value) }
+        })?;
+        revision = page.revision;
+        next = page.next;
+    }
+    let next = next.map(|next| {
+        let at = Revision { cluster: mesh.kv.client().cluster(), number: revision };
         let prefix = quoted(&prefix);
-        let next = quoted(next);
-        format!("/v1/keys?prefix={prefix}&from={next}&at={at}&limit={limit}&keys_only={keys_only}")
+        let next = quoted(&next);
+        let limit = limits.query();
+        let query = format!("prefix={prefix}&from={next}&at={at}{limit}&keys_only={keys_only}");
+        request.link(&format!("/v1/keys?{query}"))
     });
-    let key = |writer: &mut Writer<'_>, (found, attributes): (&Entry, _)| {
-        if keys_only {
-            writer.json(&with_attributes(found, attributes))
-        } else {
-            writer.valued(with_attributes(found, attributes), &found.value)
-        }
-    };
-    let fields = json!({ "revision": page.revision, "next": next.map(|it| request.link(&it)) });
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&fields, "keys", |it| it.list(page.entries.iter().zip(&attributes), key));
-    })?)
+    body.respond("keys", &json!({ "revision": revision, "next": next }))
 }
 
 /// Gets, watches, sets or deletes one key.

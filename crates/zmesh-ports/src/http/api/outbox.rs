@@ -5,6 +5,7 @@ use serde_json::json;
 use zmesh_base::erased;
 
 use crate::error::{Effect, ErrorCode};
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
@@ -53,7 +54,7 @@ pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem>
     Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "scheduled": scheduled })))
 }
 
-/// Returns or discards the oldest records that wait for a topic.
+/// Returns or discards the records that wait for a topic.
 #[erased]
 pub(super) async fn pending(
     mesh: &Mesh,
@@ -61,15 +62,15 @@ pub(super) async fn pending(
     topic: &str,
 ) -> Result<Response<Body>, HttpProblem> {
     let topic = decode_text(topic)?;
-    if request.is_read() {
-        let records = mesh.kv.pending_records(&topic).await?;
-        return Ok(response::written(&mesh.replies, |writer| {
-            writer.object(&json!({}), "records", |writer| {
-                writer.list(&records, |writer, record| writer.json(&record.to_json()));
-            });
-        })?);
-    }
     let parameters = request.query()?;
+    if request.is_read() {
+        let mut records = mesh.kv.pending_records(&topic).limit(PageLimits::of(&parameters)?.items);
+        let mut body = ListBody::new(&mesh.replies)?;
+        while let Some(page) = records.next_page().await? {
+            body.extend(&page, |writer, record| writer.json(&record.to_json()))?;
+        }
+        return body.respond("records", &json!({}));
+    }
     let discarded = match (parameters.parsed("through")?, parameters.flag("scheduled")?) {
         (Some(revision), false) => mesh.kv.discard_pending(&topic, revision).await?,
         (None, true) => mesh.kv.discard_scheduled(&topic).await?,

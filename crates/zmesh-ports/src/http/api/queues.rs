@@ -11,13 +11,12 @@ use super::jobs::{named, problem};
 use super::scheduled::When;
 use crate::error::{Effect, ErrorCode};
 use crate::http::input;
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Record;
-
-const PAGE_JOBS: u16 = 100;
 
 /// Lists the queues with the numbers of their jobs.
 #[erased]
@@ -45,17 +44,20 @@ pub(super) async fn jobs(
     let state =
         parameters.get("state")?.map(str::parse).transpose().map_err(HttpProblem::invalid)?;
     let state: JobState = state.unwrap_or_default();
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_JOBS);
-    let page = jobs.list(state, parameters.get("from")?, limit).await.map_err(problem)?;
-    let next = page.next.map(|from| {
+    let limits = PageLimits::of(&parameters)?;
+    let mut pages = jobs.list_pages(state, parameters.get("from")?, limits.items);
+    let mut body = ListBody::new(&mesh.replies)?;
+    while limits.allows(body.bytes())
+        && let Some(page) = pages.next_page().await.map_err(problem)?
+    {
+        body.extend(&page, |writer, job| writer.text(job.to_json()))?;
+    }
+    let next = pages.rest().map(|from| {
         let queue = jobs.topic().name();
-        request.link(&format!("/v1/queues/{queue}/jobs?state={state}&limit={limit}&from={from}"))
+        let limit = limits.query();
+        request.link(&format!("/v1/queues/{queue}/jobs?state={state}{limit}&from={from}"))
     });
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&json!({ "next": next }), "jobs", |writer| {
-            writer.list(&page.jobs, |writer, job| writer.text(job.to_json()));
-        });
-    })?)
+    body.respond("jobs", &json!({ "next": next }))
 }
 
 /// The body is the payload itself.

@@ -9,12 +9,13 @@ use zmesh_base::timestamp::parse_due;
 
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::{PAGE_ROWS_MAX, ScheduledRecord, Topic, WithHeaders};
+use crate::log::{ScheduledRecord, Topic, WithHeaders};
 
 /// When the records of an append are due.
 #[derive(Clone, Copy, Debug)]
@@ -79,28 +80,33 @@ pub(super) async fn list(
     let parameters = request.query()?;
     let after = parameters.parsed("after")?.unwrap_or(0);
     let records = parameters.flag("records")?;
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
-    let page = if records {
-        topic.scheduled_with_records(after, limit).await?
+    let limits = PageLimits::of(&parameters)?;
+    let pending = if records {
+        topic.scheduled_with_records(after, None)
     } else {
-        topic.scheduled(after, limit).await?
+        topic.scheduled(after, None)
     };
-    let next = page.last().map(|last| {
-        let name = topic.name();
-        let after = last.id;
-        let query = format!("after={after}&limit={limit}&records={records}");
-        request.link(&format!("/v1/topics/{name}/scheduled?{query}"))
+    let mut pending = pending.limit(limits.items);
+    let mut body = ListBody::new(&mesh.replies)?;
+    let mut last = None;
+    while limits.allows(body.bytes())
+        && let Some(page) = pending.next_page().await?
+    {
+        last = page.last().map(|last| last.id);
+        body.extend(page, write)?;
+    }
+    let next = last.map(|after| {
+        let query = format!("after={after}{}&records={records}", limits.query());
+        request.link(&format!("/v1/topics/{}/scheduled?{query}", topic.name()))
     });
-    let row = |writer: &mut Writer<'_>, found: &ScheduledRecord| {
-        let mut fields = found.clone();
-        match fields.record.as_mut().map(|it| std::mem::take(&mut it.record.value)) {
-            Some(value) => writer.valued(fields.to_json(), &value),
-            None => writer.json(&fields.to_json()),
-        }
-    };
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&json!({ "next": next }), "scheduled", |it| it.list(page.iter(), row));
-    })?)
+    body.respond("scheduled", &json!({ "next": next }))
+}
+
+fn write(writer: &mut Writer<'_>, mut found: ScheduledRecord) {
+    match found.record.as_mut().map(|it| std::mem::take(&mut it.record.value)) {
+        Some(value) => writer.valued(found.to_json(), &value),
+        None => writer.json(&found.to_json()),
+    }
 }
 
 /// Cancels a pending record.

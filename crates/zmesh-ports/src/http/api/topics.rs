@@ -12,19 +12,20 @@ use super::idempotency;
 use super::scheduled::{self, When};
 use crate::error::{Effect, ErrorCode};
 use crate::http::input;
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::log::{
-    Bookmark, Error, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Start, Stored, Tail, Topic, TopicView,
+    Bookmark, Error, QueueOptions, ReadLimits, Start, Stored, Tail, Topic, TopicView,
 };
 use crate::protocol::headers::Headers;
 use crate::replica::until_caller_leaves;
 
-/// The default number of records per page.
-const PAGE_SIZE: u32 = 1_000;
+/// The number of records that a stream reads ahead.
+const READ_AHEAD_RECORDS: u32 = 1_000;
 /// The read-ahead size of a stream, in bytes. A stream buffers up to twice this amount.
 const READ_AHEAD_BYTES: u32 = 256 << 10;
 
@@ -41,15 +42,20 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let parameters = request.query()?;
     let prefix = parameters.get("prefix")?.unwrap_or_default();
     let after = parameters.get("after")?.unwrap_or_default();
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
-    let topics = mesh.log.topics(prefix, after, limit).await?;
+    let limits = PageLimits::of(&parameters)?;
+    let mut topics = mesh.log.topics(prefix, after, None).limit(limits.items);
+    let mut body = ListBody::new(&mesh.replies)?;
+    let mut last = None;
+    while let Some(mut page) = topics.next_page().await? {
+        body.extend(&page, |writer, (name, found)| writer.json(&view(name, found)))?;
+        last = page.pop();
+    }
     // Topic names contain no characters that are special in URLs.
-    let next = topics.last().filter(|_| topics.len() == usize::from(limit));
-    let next =
-        next.map(|(last, _)| format!("/v1/topics?prefix={prefix}&after={last}&limit={limit}"));
-    let next = next.map(|path| request.link(&path));
-    let topics: Vec<_> = topics.iter().map(|(name, found)| view(name, found)).collect();
-    Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "next": next })))
+    let next = last.filter(|_| limits.items == Some(body.count())).map(|(last, _)| {
+        let limit = limits.query();
+        request.link(&format!("/v1/topics?prefix={prefix}&after={last}{limit}"))
+    });
+    body.respond("topics", &json!({ "next": next }))
 }
 
 /// Describes one topic.
@@ -59,7 +65,7 @@ pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpP
     let mut found = view(topic.name(), &topic.view().await?);
     found["queue"] = json!(topic.queue_status().await?);
     found["scheduled"] = topic.scheduled_count().await?.into();
-    let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
+    let cursors = topic.cursors("", None).await?;
     let cursors =
         cursors.into_iter().map(|(name, offset)| json!({ "name": name, "offset": offset }));
     found["cursors"] = cursors.collect();
@@ -181,36 +187,40 @@ async fn read(
     topic: &Topic,
 ) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
-    if limit == 0 {
-        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
-    }
-    let limits = ReadLimits { records: limit, ..ReadLimits::default() };
-    let (mut page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
-        ReadFrom::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, limits).await?,
+    let limits = PageLimits::of(&parameters)?;
+    // The first page resolves the position, and finds the end of the topic.
+    let records = limits.items.and_then(|limit| limit.try_into().ok()).unwrap_or(u32::MAX);
+    let first = ReadLimits { records, ..ReadLimits::PAGE };
+    let (page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
+        ReadFrom::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, first).await?,
         ReadFrom::Start(start) => {
             let from = match start {
                 Start::Offset(offset) => offset,
                 Start::End => topic.view().await?.next,
                 Start::First => topic.view().await?.first,
             };
-            topic.read_with_headers(from, limits).await?
+            topic.read_with_headers(from, first).await?
         }
     };
-    // A read returns whole batches, so it can exceed the limit.
-    page.records.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-    let next = page.records.last().map(|last| last.offset + 1);
-    let next = next.and_then(|next| topic.bookmark(next));
-    let next =
-        next.map(|next| format!("/v1/topics/{}/records?from={next}&limit={limit}", topic.name()));
-    let next = next.map(|path| request.link(&path));
-    let record = |writer: &mut Writer<'_>, (found, headers): (&Stored, _)| {
-        writer.valued(fields(found, headers), found.value());
+    let record = |writer: &mut Writer<'_>, (found, headers): (Stored, Headers)| {
+        writer.valued(fields(&found, &headers), found.value());
     };
-    let rest = json!({ "first": page.first, "end": page.end, "next": next });
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&rest, "records", |it| it.list(page.records.iter().zip(&headers), record));
-    })?)
+    let mut next = page.records.last().map(|last| last.offset + 1);
+    let mut body = ListBody::new(&mesh.replies)?;
+    body.extend(page.records.into_iter().zip(headers), record)?;
+    let left = limits.items.map(|limit| limit - body.count());
+    let mut rest = topic.read_range(next.unwrap_or(page.end)..page.end).limit(left);
+    while limits.allows(body.bytes())
+        && let Some(records) = rest.next_page().await?
+    {
+        next = records.last().map(|(last, _)| last.offset + 1);
+        body.extend(records, record)?;
+    }
+    let next = next.and_then(|next| topic.bookmark(next)).map(|next| {
+        let limit = limits.query();
+        request.link(&format!("/v1/topics/{}/records?from={next}{limit}", topic.name()))
+    });
+    body.respond("records", &json!({ "first": page.first, "end": page.end, "next": next }))
 }
 
 async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, HttpProblem> {
@@ -220,7 +230,8 @@ async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<B
         Some(begin) => (topic.tail_at(&begin), begin.to_string()),
         None => (topic.tail(Start::First), "0".to_owned()),
     };
-    let tail = tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, records: PAGE_SIZE });
+    let tail =
+        tail.with_limits(ReadLimits { bytes: READ_AHEAD_BYTES, records: READ_AHEAD_RECORDS });
     let memory = mesh.replies.reserve(2 * READ_AHEAD_BYTES as usize)?;
     events::respond(mesh, &mesh.tails, request, async move |out| {
         follow(tail, id, out).await;

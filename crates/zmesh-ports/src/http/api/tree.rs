@@ -6,53 +6,55 @@ use bytes::Bytes;
 use hyper::Response;
 use serde_json::{Value, json};
 use zmesh_base::erased;
-use zmesh_base::limit::HTTP_TREE_ROWS;
 
 use super::keys::quoted;
 use crate::http::entries::with_attributes;
+use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
-use crate::http::response::{self, Body};
+use crate::http::response::Body;
 use crate::kv::{Attributes, Entry, KeyRange, Kind};
 use crate::protocol::json::encoded;
 
 /// The number of keys and of bytes in one read. Values are read for their size.
 const READ_KEYS: u32 = 100;
 const READ_BYTES: u32 = 128 << 10;
-/// The bytes of values after which a response ends early.
-const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// Lists the keys and folders directly under a prefix.
 #[erased]
 pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();
-    let limit = parameters.parsed("limit")?.unwrap_or(HTTP_TREE_ROWS).clamp(1, HTTP_TREE_ROWS);
+    let limits = PageLimits::of(&parameters)?;
+    let wanted = limits.items.unwrap_or(usize::MAX);
     let all = KeyRange::prefix(prefix.clone());
-    let mut from = Some(parameters.bytes("from").unwrap_or_default().max(prefix.clone()));
-    let mut rows = Vec::new();
-    let mut reads = 0;
+    let from = parameters.bytes("from").unwrap_or_default().max(prefix.clone());
+    let mut from = Some(from).filter(|from| all.contains(from));
+    let mut body = ListBody::new(&mesh.replies)?;
+    let mut revision = 0;
     let mut bytes = 0;
-    while rows.len() < limit && reads < HTTP_TREE_ROWS && bytes < VALUE_BYTES_MAX {
-        from = from.filter(|from| all.contains(from));
-        let Some(start) = &from else { break };
-        let list = mesh.kv.list(all.starting_at(start, false));
+    while let Some(start) = from.as_ref().filter(|_| body.count() < wanted && limits.allows(bytes))
+    {
+        let list = mesh.kv.list(all.starting_at(start, false)).at(revision);
         let (page, attributes) =
             list.limit(READ_KEYS).bytes_max(READ_BYTES).with_attributes().await?;
-        reads += 1;
+        revision = page.revision;
         bytes += page.entries.iter().map(|entry| entry.value.len()).sum::<usize>();
         let entries = Vec::from_iter(page.entries.iter().zip(&attributes));
-        from = add_rows(&mut rows, limit, prefix.len(), &entries, page.next.clone());
+        let mut rows = Vec::new();
+        let left = wanted - body.count();
+        let next = add_rows(&mut rows, left, prefix.len(), &entries, page.next.clone());
+        body.extend(&rows, |writer, row| writer.json(row))?;
+        from = next.filter(|next| all.contains(next));
     }
-    let next = from.filter(|from| all.contains(from)).map(|from| {
+    let next = from.map(|from| {
         let prefix = quoted(&prefix);
         let from = quoted(&from);
-        request.link(&format!("/v1/tree?prefix={prefix}&from={from}&limit={limit}"))
+        let limit = limits.query();
+        request.link(&format!("/v1/tree?prefix={prefix}&from={from}{limit}"))
     });
-    Ok(response::written(&mesh.replies, |writer| {
-        writer.object(&json!({ "next": next }), "rows", |writer| writer.json(&rows));
-    })?)
+    body.respond("rows", &json!({ "next": next }))
 }
 
 /// Adds the rows of one read, which continues at the key `next`. Returns where to read next.

@@ -3,6 +3,8 @@
 import { query, quote } from "./bytes.js";
 
 const TIMEOUT_MS = 15_000;
+/** The size at which a page of large records ends. */
+export const PAGE_BYTES = 1 << 20;
 /** The token lasts as long as the tab, and is not shared with other paths of the same host. */
 const TOKEN = `zmesh-token:${location.pathname}`;
 

@@ -1,6 +1,6 @@
 // One consumer group: its progress, and its dead letters with their redrive.
 
-import { get, path, send } from "../api.js";
+import { PAGE_BYTES, get, path, send } from "../api.js";
 import { query } from "../bytes.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
@@ -23,7 +23,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
   async function load() {
     await graphs.load();
     [status, dead, { may }] = await Promise.all([
-      get(base()), get(`${base()}/dead`, { from, limit: PAGE }), get("v1/whoami", { topic }),
+      get(base()), get(`${base()}/dead`, { from, limit: PAGE, bytes: PAGE_BYTES }), get("v1/whoami", { topic }),
     ]);
   }
 

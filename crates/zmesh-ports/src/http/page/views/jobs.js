@@ -1,6 +1,6 @@
 // The queues, and the jobs of one queue by state.
 
-import { exactly, get, path, relative, send } from "../api.js";
+import { PAGE_BYTES, exactly, get, path, relative, send } from "../api.js";
 import { query } from "../bytes.js";
 import { h } from "../dom.js";
 import { count, moment } from "../format.js";
@@ -54,7 +54,8 @@ function oneQueue(app, { queue, state = "waiting", from, id }) {
     const found = id && (await read(base() + path`/${id}`).catch((it) => (it.status === 404 ? null : Promise.reject(it))));
     // Formatting is costly, so an unchanged job stays the same object.
     if (JSON.stringify(found) !== JSON.stringify(selected)) selected = found;
-    page = may.includes("consume") ? await read(base() + query({ state, from, limit: PAGE })) : { jobs: [] };
+    const wanted = query({ state, from, limit: PAGE, bytes: PAGE_BYTES });
+    page = may.includes("consume") ? await read(base() + wanted) : { jobs: [] };
   }
 
   const enqueue = ({ payload, after }) => app.act(async () => {

@@ -7,6 +7,10 @@ import { count, duration, plural, size } from "../format.js";
 import { badge, button, card, empty, form, heading, href, quiet } from "../parts.js";
 import { keyPanel } from "./key.js";
 
+const PAGE = 100;
+/** The member reads the values for their sizes, and ends a page after so many bytes. */
+const VALUE_BYTES = 16 << 20;
+
 /** The open folders by prefix, each { rows, next }, or null until it is loaded. */
 const folders = new Map();
 
@@ -22,7 +26,7 @@ export function keys(app, { prefix = "", key, create }) {
 
   async function load() {
     const missing = [...folders].filter(([, page]) => !page).map(async ([folder]) => {
-      const page = await get("v1/tree", { prefix: folder });
+      const page = await get("v1/tree", { prefix: folder, limit: PAGE, bytes: VALUE_BYTES });
       if (folders.has(folder)) folders.set(folder, page);
     });
     await Promise.all([...missing, panel.load()]);

@@ -11,6 +11,7 @@ import { empty, filter, heading, link, nodeLink, quiet, table } from "../parts.j
 import { excerpt } from "../value.js";
 
 const PREFIX = "_lock/";
+const PAGE = 1000;
 const PAGES_MAX = 5;
 const WAITERS_SHOWN = 5;
 
@@ -19,7 +20,7 @@ export function locks(app) {
   let all, isCut;
 
   async function load() {
-    const pages = [await get("v1/keys", { prefix: PREFIX })];
+    const pages = [await get("v1/keys", { prefix: PREFIX, limit: PAGE })];
     while (pages.at(-1).next && pages.length < PAGES_MAX) pages.push(await get(relative(pages.at(-1).next)));
     const queues = new Map();
     for (const entry of pages.flatMap((page) => page.keys).filter((it) => it.lease)) {

@@ -2,7 +2,7 @@
 //
 // The tail polls for the newest records, so that a busy topic cannot flood the browser.
 
-import { find, get, path, send } from "../api.js";
+import { PAGE_BYTES, find, get, path, send } from "../api.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import { count, moment, rate, size, zonedMoment } from "../format.js";
@@ -31,7 +31,7 @@ const CONTENT = [
 export function topic(app, { topic = "", ...position }) {
   const graphs = charts(app, { topic });
   const base = () => path`v1/topics/${topic}`;
-  const read = async (from, limit) => (await get(`${base()}/records`, { from, limit })).records;
+  const read = async (from, limit) => (await get(`${base()}/records`, { from, limit, bytes: PAGE_BYTES })).records;
   const from = position.from === undefined ? null : Number(position.from);
   let view, selected, may = [], scheduled = [], periodic = [], records = [];
 
@@ -51,7 +51,8 @@ export function topic(app, { topic = "", ...position }) {
       if (!found.length) break;
       records = [...records.filter((it) => it.offset < start), ...found].slice(-PAGE);
     }
-    const pending = view.scheduled && (await get(`${base()}/scheduled`, { limit: PAGE, records: true }));
+    const wanted = { limit: PAGE, bytes: PAGE_BYTES, records: true };
+    const pending = view.scheduled && (await get(`${base()}/scheduled`, wanted));
     scheduled = pending.scheduled ?? [];
     ({ periodic } = await get(`${base()}/periodic`));
   }
