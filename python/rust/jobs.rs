@@ -144,11 +144,12 @@ impl TopicJobs {
     }
 
     /// A page of jobs, and the start of the next.
-    fn list(&self, state: &str, start: Option<String>, limit: u16) -> PyResult<Operation> {
+    fn list(&self, state: &str, start: Option<String>) -> PyResult<Operation> {
         let state = state.parse().map_err(pyo3::exceptions::PyValueError::new_err::<String>)?;
         self.run(|jobs| async move {
-            let page = jobs.list(state, start.as_deref(), limit).await?;
-            Ok((Vec::from_iter(page.jobs.into_iter().map(job_row)), page.next))
+            let mut pages = jobs.list_pages(state, start.as_deref(), None);
+            let page = pages.next_page().await?.unwrap_or_default();
+            Ok((Vec::from_iter(page.into_iter().map(job_row)), pages.rest().map(str::to_owned)))
         })
     }
 

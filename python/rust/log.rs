@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::prelude::*;
 use zmesh::log::groups::{Group, GroupError, GroupPolicy, Outcome};
 use zmesh::log::subjects::SubjectFilter;
-use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, Topic};
+use zmesh::log::{self, QueueOptions, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
 
@@ -149,11 +149,12 @@ impl Log {
         &self,
         topic: &str,
         after: Unsigned,
-        limit: Unsigned<u16>,
+        limit: Option<Unsigned<usize>>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            let pending = topic.scheduled_with_records(after.0, limit.0).await?;
+            let pending = topic.scheduled_with_records(after.0, None);
+            let pending = pending.limit(limit.map(|it| it.0)).await?;
             let rows = pending.into_iter().filter_map(|it| {
                 let due = it.due.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
                 let found = it.record?;
@@ -167,10 +168,11 @@ impl Log {
         &self,
         topic: &str,
         offset: Option<Unsigned>,
-        limit: Unsigned<u32>,
+        limit: Option<Unsigned<u32>>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
-        let limits = ReadLimits { records: limit.0, ..ReadLimits::default() };
+        let records = limit.map_or(u32::MAX, |limit| limit.0);
+        let limits = ReadLimits { records, ..ReadLimits::default() };
         self.on_topic(topic, timeout, |topic| async move {
             let mut from = offset.map_or(0, |offset| offset.0);
             let (found, headers) = loop {
@@ -253,16 +255,8 @@ impl Log {
         self.log.start(|log| {
             let log = within(log, timeout);
             async move {
-                let mut all = Vec::new();
-                let mut after = String::new();
-                loop {
-                    let page = log.topics(&prefix, &after, PAGE_ROWS_MAX).await?;
-                    all.extend(page.iter().map(|(name, view)| topic_row(name.clone(), view)));
-                    match page.get(usize::from(PAGE_ROWS_MAX) - 1) {
-                        Some((last, _)) => after.clone_from(last),
-                        None => return Ok(all),
-                    }
-                }
+                let topics = log.topics(&prefix, "", None).await?;
+                Ok(Vec::from_iter(topics.into_iter().map(|(name, view)| topic_row(name, &view))))
             }
         })
     }
@@ -408,11 +402,12 @@ impl Log {
         topic: &str,
         group: String,
         offset: Unsigned,
-        limit: Unsigned<usize>,
+        limit: Option<Unsigned<usize>>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            let dead = topic.group(group).dead_records(offset.0, limit.0).await?.into_iter();
+            let dead = topic.group(group).dead_records(offset.0, limit.map(|it| it.0));
+            let dead = dead.await?.into_iter();
             let rows = dead.map(|it| {
                 let failure = it.failure.map(|it| (it.error, it.consumer, seconds(it.time)));
                 (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)), failure)

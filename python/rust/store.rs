@@ -170,14 +170,14 @@ impl Store {
         at: Option<At>,
         timeout: Option<Seconds>,
     ) -> PyResult<Pages> {
-        let limit = limit.and_then(|limit| u32::try_from(limit.0).ok()).unwrap_or(PAGE_KEYS);
+        let limit = limit.map_or(u64::MAX, |limit| limit.0);
         let listing = self.kv.with(|kv| {
             let kv = within(kv, timeout);
-            let list = kv.list(KeyRange::prefix(prefix.0)).limit(limit.clamp(1, PAGE_KEYS));
+            let list = kv.list(KeyRange::prefix(prefix.0)).limit(PAGE_KEYS);
             let list = list.at(at.map_or(CURRENT, |at| at.0));
             let list = if reverse { list.reverse() } else { list };
             let list = if keys_only { list.keys_only() } else { list };
-            (kv, Arc::new(Mutex::new(list.pages())))
+            (kv, Arc::new(Mutex::new(list.pages().up_to(limit))))
         })?;
         Ok(Pages(Owned::new(self.kv.engine(), listing)))
     }

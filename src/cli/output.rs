@@ -94,12 +94,49 @@ impl Output {
         if self.json {
             records.iter().try_for_each(|record| self.json(record))
         } else {
-            self.text(&table(records, self.terminal))
+            self.text(&table(records, true, self.terminal))
         }
+    }
+
+    /// Starts a list whose records are written as they arrive.
+    pub(crate) fn list<R: TableRow>(self) -> ListOutput<R> {
+        ListOutput { out: self, rows: Vec::new(), has_header: false }
     }
 }
 
-fn table<R: TableRow>(records: &[R], is_for_terminal: bool) -> String {
+/// The rows of a table that are aligned with each other.
+const ALIGNED_ROWS: usize = 1_000;
+
+/// Writes any number of records like [`Output::table_or_json`], and holds few of them.
+pub(crate) struct ListOutput<R> {
+    out: Output,
+    rows: Vec<R>,
+    has_header: bool,
+}
+
+impl<R: TableRow> ListOutput<R> {
+    /// Adds the records of a page.
+    pub(crate) fn extend(&mut self, records: impl IntoIterator<Item = R>) -> Result<(), Failure> {
+        self.rows.extend(records);
+        if self.out.json || self.rows.len() >= ALIGNED_ROWS { self.flush() } else { Ok(()) }
+    }
+
+    /// Writes the remaining records, or the header of an empty table.
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
+        if self.rows.is_empty() && self.has_header { Ok(()) } else { self.flush() }
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        let rows = std::mem::take(&mut self.rows);
+        if self.has_header && !self.out.json {
+            return self.out.text(&table(&rows, false, self.out.terminal));
+        }
+        self.has_header = true;
+        self.out.table_or_json(&rows)
+    }
+}
+
+fn table<R: TableRow>(records: &[R], with_header: bool, is_for_terminal: bool) -> String {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(R::COLUMNS.iter().map(|title| title.to_uppercase()));
@@ -109,7 +146,9 @@ fn table<R: TableRow>(records: &[R], is_for_terminal: bool) -> String {
     table.add_rows(
         records.iter().map(|record| Vec::from_iter(record.cells().into_iter().map(shown))),
     );
-    let lines = table.lines().map(|line| line.trim_end().to_owned());
+    // The header counts for the width of the columns even if it is not shown.
+    let lines =
+        table.lines().skip(usize::from(!with_header)).map(|line| line.trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -131,7 +170,7 @@ mod tests {
     /// Columns are aligned and lines have no trailing whitespace, so that pasted output is clean.
     #[test]
     fn table_has_aligned_columns() {
-        let text = table(&[Row("a", 1), Row("long", 20)], false);
+        let text = table(&[Row("a", 1), Row("long", 20)], true, false);
         assert_eq!(text, " NAME  COUNT\n a     1\n long  20");
     }
 }

@@ -99,11 +99,17 @@ class Log(SubjectLog):
         return await self._runtime.wait(self._native.append(topic, rows, expect, hashes, timeout))
 
     async def read(
-        self, topic: str, offset: int | None = None, *, limit: int = 1_000, timeout: Duration | None = None
+        self,
+        topic: str,
+        offset: int | None = None,
+        *,
+        limit: int | None = None,
+        timeout: Duration | None = None,
     ) -> list[Record]:
-        """Reads up to 1 MiB of records, starting at ``offset`` or at the oldest retained record.
+        """Reads all records, or the first ``limit``, from ``offset`` or from the oldest retained record.
 
-        Returns an empty list if there is no record at the offset yet.
+        Returns an empty list if there is no record at the offset yet. For more records than fit into
+        memory, give a ``limit`` or use :meth:`tail`.
 
         >>> [record.text for record in await log.read("jobs", 1)]
         ['two', 'three']
@@ -276,9 +282,9 @@ class Log(SubjectLog):
         return await self._runtime.wait(self._native.cancel(topic, id, timeout))
 
     async def scheduled(
-        self, topic: str, *, after: int = 0, limit: int = 100, timeout: Duration | None = None
+        self, topic: str, *, after: int = 0, limit: int | None = None, timeout: Duration | None = None
     ) -> list[ScheduledRecord]:
-        """Lists a page of the scheduled records by id, starting after the id ``after``.
+        """Lists the scheduled records with ids above ``after``: all of them, or the first ``limit``.
 
         >>> [record.value for record in await log.scheduled("jobs")]
         [b'remind']
@@ -536,9 +542,15 @@ class Log(SubjectLog):
         return Worker(self, [Lane(handler, topic, group, time_limit, is_queue=False)], concurrency)
 
     async def dead_records(
-        self, topic: str, group: str, offset: int = 0, *, limit: int = 100, timeout: Duration | None = None
+        self,
+        topic: str,
+        group: str,
+        offset: int = 0,
+        *,
+        limit: int | None = None,
+        timeout: Duration | None = None,
     ) -> list[DeadLetter]:
-        """Returns a page of dead letters with their records, starting at ``offset``.
+        """Returns the dead letters from ``offset`` with their records: all of them, or the first ``limit``.
 
         >>> [letter.record.text for letter in await log.dead_records("jobs", "mailers")]
         ['seven']
@@ -550,7 +562,7 @@ class Log(SubjectLog):
         ]
 
     async def dead_letters(self, topic: str, group: str, *, timeout: Duration | None = None) -> list[int]:
-        """Returns the offsets of up to 1,024 dead letters: records that are no longer retried.
+        """Returns the offsets of the dead letters: records that are no longer retried.
 
         >>> await log.dead_letters("jobs", "mailers")
         [7]

@@ -119,7 +119,7 @@ class Outbox:
         return [Backlog(*row) for row in await self._runtime.wait(self._native.backlogs(timeout))]
 
     async def pending(self, topic: str, *, timeout: Duration | None = None) -> list[PendingRecord]:
-        """Returns the oldest records that wait for a topic: up to about 1 MiB.
+        """Returns the records that wait for a topic, oldest first.
 
         >>> await node.outbox.pending("jobs")
         []

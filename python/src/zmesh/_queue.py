@@ -10,8 +10,6 @@ from ._jobs import Job, JobState, JobStatus, status_of
 from ._log import Log
 from ._time import Duration, Moment, seconds, timestamp
 
-_PAGE = 500
-
 
 class Queue:
     """A queue of jobs, which the first job or worker creates; see :meth:`Node.queue`.
@@ -100,7 +98,7 @@ class Queue:
         """
         start = None
         while True:
-            listing = self._log._jobs(self.name, timeout).list(state, start, _PAGE)
+            listing = self._log._jobs(self.name, timeout).list(state, start)
             rows, start = await self._log._runtime.wait(listing)
             for row in rows:
                 yield status_of(row)

@@ -335,7 +335,7 @@ class Kv:
         ...     print(entry.key, entry.text)
         """
         pages = self._native.list(prefix, limit, bool(reverse), bool(keys_only), revision, timeout)
-        return _Listing(self._runtime, pages, limit)
+        return _Listing(self._runtime, pages)
 
     async def count(self, prefix: Text = "", *, timeout: Duration | None = None) -> int:
         """Returns the number of keys with this prefix. A collection counts as one key.
@@ -488,21 +488,17 @@ class Watch(Stream[Change]):
 class _Listing:
     """The entries of a listing. Unlike a generator, it survives the cancellation of a step."""
 
-    def __init__(self, runtime: Runtime, pages: _native.Pages, limit: int | None) -> None:
+    def __init__(self, runtime: Runtime, pages: _native.Pages) -> None:
         self._runtime, self._pages = runtime, pages
-        self._left = math.inf if limit is None else limit
         self._ready: deque[_native._EntryRow] = deque()
 
     def __aiter__(self) -> _Listing:
         return self
 
     async def __anext__(self) -> Entry:
-        while self._left > 0:
-            if self._ready:
-                self._left -= 1
-                return entry_of(self._ready.popleft())
+        while not self._ready:
             page = await self._runtime.wait(self._pages.next())
             if page is None:
-                break
+                raise StopAsyncIteration
             self._ready.extend(page)
-        raise StopAsyncIteration
+        return entry_of(self._ready.popleft())

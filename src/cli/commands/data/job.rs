@@ -8,9 +8,9 @@ use std::time::SystemTime;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs};
+use zmesh::jobs::{Error, JobHandle, JobState, JobStatus};
 use zmesh::log::groups::Outcome;
-use zmesh::log::{PAGE_ROWS_MAX, RECORD_BYTES_MAX, Record};
+use zmesh::log::{RECORD_BYTES_MAX, Record};
 use zmesh::{Effect, ErrorCode};
 use zmesh_base::timestamp::parse_due;
 
@@ -66,7 +66,7 @@ pub(crate) struct ListArgs {
     /// Only the jobs that are waiting, running, retrying, done, dead or cancelled.
     #[arg(long, requires = "queue")]
     state: Option<JobState>,
-    /// List at most this many jobs of each state [default: 20; with --state, all].
+    /// List at most this many jobs of each state [default: all].
     #[arg(long, value_name = "N", requires = "queue")]
     limit: Option<usize>,
     #[command(flatten)]
@@ -117,9 +117,6 @@ enum JobAction {
     Cancel,
     Requeue,
 }
-
-/// The jobs of each state that a list shows by default.
-const OVERVIEW_JOBS: usize = 20;
 
 /// Runs `zmesh job`.
 pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
@@ -186,42 +183,21 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     };
     let jobs = session.long_running_jobs(queue);
     let states = args.state.as_ref().map_or(&JobState::ALL[..], std::slice::from_ref);
-    let usual_limit = if args.state.is_some() { usize::MAX } else { OVERVIEW_JOBS };
-    let limit = args.limit.unwrap_or(usual_limit);
     let mut table = print::JobTable::new(context.out);
     let listing = async {
         jobs.topic().view().await?;
         for state in states {
-            if let Err(failure) = list_state(&jobs, *state, limit, &mut table).await? {
-                return Ok(Err(failure));
+            let mut pages = jobs.list_pages(*state, None, args.limit);
+            while let Some(page) = pages.next_page().await? {
+                if let Err(failure) = page.iter().try_for_each(|job| table.add(job)) {
+                    return Ok(Err(failure));
+                }
             }
         }
         Ok::<_, Error>(Ok(()))
     };
     session.read(listing).await??;
     table.finish()
-}
-
-/// The inner error is that of the output.
-async fn list_state(
-    jobs: &Jobs,
-    state: JobState,
-    mut limit: usize,
-    table: &mut print::JobTable,
-) -> Result<Result<(), Failure>, Error> {
-    let mut from = None;
-    while limit > 0 {
-        let page =
-            jobs.list(state, from.as_deref(), limit.try_into().unwrap_or(PAGE_ROWS_MAX)).await?;
-        limit = limit.saturating_sub(page.jobs.len());
-        let printed = page.jobs.iter().try_for_each(|job| table.add(job));
-        from = page.next;
-        if from.is_none() || printed.is_err() {
-            return Ok(printed);
-        }
-    }
-    table.omit(state);
-    Ok(Ok(()))
 }
 
 async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {

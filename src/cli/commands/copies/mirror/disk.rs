@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::config::Size;
 use zmesh::kv::Kv;
-use zmesh::log::{Log, PAGE_ROWS_MAX, TopicView};
+use zmesh::log::{Log, TopicView};
 use zmesh::{Effect, Node};
 use zmesh_copies::scope::is_of_cluster;
 
@@ -91,14 +91,7 @@ pub(super) async fn announce(source: &Node, target: &Node) {
 
 /// All topics of a cluster.
 pub(super) async fn topics(node: &Node) -> Result<BTreeMap<String, TopicView>, Failure> {
-    let log = Log::new(node);
-    let mut all = BTreeMap::<String, TopicView>::new();
-    loop {
-        let after = all.last_key_value().map_or("", |(name, _)| name);
-        let page = log.topics("", after, PAGE_ROWS_MAX).await;
-        match page.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))? {
-            page if page.is_empty() => return Ok(all),
-            page => all.extend(page),
-        }
-    }
+    let topics = Log::new(node).topics("", "", None).await;
+    let topics = topics.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))?;
+    Ok(topics.into_iter().collect())
 }

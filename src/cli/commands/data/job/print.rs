@@ -6,7 +6,7 @@ use zmesh::jobs::{JobState, JobStatus, QueueSummary, payload_to_json};
 use crate::cli::commands::data::log::print::{stop_remarks, time};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal::{escaped, one_line};
-use crate::cli::output::{Output, TableRow};
+use crate::cli::output::{ListOutput, Output, TableRow};
 
 /// The characters of a payload, a result or an error that a table shows.
 const EXCERPT_CHARS: usize = 48;
@@ -44,17 +44,15 @@ pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
     out.text(&Vec::from_iter(lines.chain(traceback)).join("\n"))
 }
 
-/// Prints jobs as lines of JSON while they arrive, or at the end as a table.
+/// Prints jobs as they arrive.
 pub(super) struct JobTable {
     out: Output,
-    rows: Vec<JobRow>,
-    /// The states that may have further jobs.
-    omitted: Vec<&'static str>,
+    rows: ListOutput<JobRow>,
 }
 
 impl JobTable {
     pub(super) fn new(out: Output) -> Self {
-        Self { out, rows: Vec::new(), omitted: Vec::new() }
+        Self { out, rows: out.list() }
     }
 
     pub(super) fn add(&mut self, status: &JobStatus) -> Result<(), Failure> {
@@ -67,20 +65,11 @@ impl JobTable {
         let cells = [status.time.map(time), payload.map(excerpt), outcome.map(excerpt)];
         let cells = cells.map(|it| it.unwrap_or_else(|| "-".to_owned()));
         let known = [status.id.clone(), status.state.to_string(), status.tries.to_string()];
-        self.rows.push(JobRow([known, cells].concat()));
-        Ok(())
-    }
-
-    pub(super) fn omit(&mut self, state: JobState) {
-        self.omitted.push(state.name());
+        self.rows.extend([JobRow([known, cells].concat())])
     }
 
     pub(super) fn finish(self) -> Result<(), Failure> {
-        self.out.table_or_json(&self.rows)?;
-        let mut omitted = self.omitted.iter().filter(|_| !self.out.is_json());
-        omitted.try_for_each(|state| {
-            self.out.text(&format!("more jobs may be {state}: see --state {state}"))
-        })
+        self.rows.finish()
     }
 }
 

@@ -13,8 +13,6 @@ use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
-/// Leases per page.
-const PAGE: u32 = 1_000;
 /// Seconds per day.
 const DAY: u64 = 24 * 3600;
 
@@ -145,19 +143,9 @@ async fn revoke(store: &StoreSession, args: &RevokeArgs, context: &Context) -> R
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let store = StoreSession::connect(&args.connect).await?;
-    let mut rows = Vec::new();
-    let mut after = 0;
-    let leases = loop {
-        let leases = match store.read(store.kv().leases(after, PAGE)).await {
-            Ok(leases) => leases,
-            Err(failure) => break Err(failure),
-        };
-        let Some(last) = leases.last() else { break Ok(rows) };
-        after = last.id;
-        rows.extend(leases.iter().map(row));
-    };
+    let printed = store.print_list(store.kv().leases(0, None), |lease| row(&lease), context).await;
     store.close().await;
-    context.out.table_or_json(&leases?)
+    printed
 }
 
 fn row(lease: &Lease) -> Row {

@@ -14,7 +14,7 @@ use crate::cli::{Connect, Context};
 /// Arguments of `zmesh kv outbox`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Print the oldest records that wait for this topic, instead of a row per topic.
+    /// Print the records that wait for this topic, instead of a row per topic.
     topic: Option<String>,
     /// Discard the topic's waiting records up to and including this revision.
     #[arg(long, value_name = "REVISION", requires = "topic")]
@@ -84,10 +84,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         (Some(topic), through) if through.is_some() || args.discard_scheduled => {
             discard(&mut store, topic, through, &args.review, context).await
         }
-        (Some(topic), _) => store.read(store.kv().pending_records(topic)).await.and_then(|all| {
+        (Some(topic), _) => {
             let row = |pending: PendingRecord| Row { json: pending.to_json(), pending };
-            context.out.table_or_json(&Vec::from_iter(all.into_iter().map(row)))
-        }),
+            store.print_list(store.kv().pending_records(topic), row, context).await
+        }
         (None, _) if args.scheduled => {
             store.read(store.kv().scheduled_counts()).await.and_then(|all| {
                 let rows =

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde_json::json;
 use zmesh::ErrorCode;
-use zmesh::kv::{KeyRange, Operation, StepResult};
+use zmesh::kv::{KeyRange, Operation, PAGE_BYTES_MAX, StepResult};
 use zmesh::replica::Acks;
 use zmesh_server::kv::layout::{Header, header_rows};
 use zmesh_server::kv::mirror::{MARKS, is_of_system};
@@ -141,7 +141,8 @@ async fn refuse_mirrored(store: &StoreSession, prefix: &Bytes) -> Result<(), Fai
             let mirrored = mark.key.slice(MARKS.len()..);
             let Some(shared) = overlap(prefix, &mirrored) else { continue };
             let list = store.kv().list(KeyRange::prefix(shared.clone())).keys_only();
-            if store.read(list).await?.entries.iter().any(|entry| !is_of_system(&entry.key)) {
+            let page = store.read(list.bytes_max(PAGE_BYTES_MAX)).await?;
+            if page.entries.iter().any(|entry| !is_of_system(&entry.key)) {
                 let message = format!(
                     "the prefix {:?} is a mirror of another cluster, and only `zmesh mirror` \
                      changes it; nothing was written",

@@ -24,7 +24,7 @@ pub(super) struct Row {
 /// A [`Row`] with all columns. Only a terminal gets it, because scripts count the columns.
 #[derive(Serialize)]
 #[serde(transparent)]
-struct WideRow(Row);
+pub(super) struct WideRow(pub(super) Row);
 
 impl Row {
     pub(super) fn new(found: &Entry, attributes: &Attributes, is_key_only: bool) -> Self {
@@ -59,15 +59,6 @@ impl TableRow for WideRow {
 
     fn cells(&self) -> Vec<String> {
         self.0.cells.to_vec()
-    }
-}
-
-/// Prints a list of keys.
-pub(super) fn rows(rows: Vec<Row>, context: &Context) -> Result<(), Failure> {
-    if context.out.is_terminal() {
-        context.out.table_or_json(&rows.into_iter().map(WideRow).collect::<Vec<_>>())
-    } else {
-        context.out.table_or_json(&rows)
     }
 }
 

@@ -10,11 +10,9 @@ use zmesh::kv::{self, Attributes, Entry, KeyRange, Kind};
 use super::watch::print_event;
 use super::{KeyCoding, StoreSession, not_found, print};
 use crate::cli::output::failure::Failure;
-use crate::cli::output::terminal;
+use crate::cli::output::{ListOutput, TableRow, terminal};
 use crate::cli::{Connect, Context};
 
-/// Default maximum number of changes to print.
-const HISTORY_LIMIT: u32 = 1_000;
 /// Maximum time that a stale read waits for a key's TTL.
 const STALE_TTL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -75,9 +73,9 @@ pub(crate) struct HistoryArgs {
     /// Print only changes after this revision.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     after: u64,
-    /// Maximum number of changes to print, oldest first.
-    #[arg(long, value_name = "COUNT", default_value_t = HISTORY_LIMIT)]
-    limit: u32,
+    /// Maximum number of changes to print, oldest first [default: all].
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<usize>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -177,31 +175,51 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
     if args.reverse {
         list = list.reverse();
     }
-    let mut left = args.limit.unwrap_or(u64::MAX);
-    if let Ok(limit) = u32::try_from(left) {
-        list = list.limit(limit);
-    }
-    let mut pages = list.pages();
-    let mut rows = Vec::new();
-    let read = async {
-        while left > 0
-            && let Some((page, attributes)) = store.read(pages.next_with_attributes()).await?
-        {
-            let count = u64::try_from(page.entries.len()).unwrap_or(u64::MAX).min(left);
-            let taken = page.entries.iter().zip(&attributes);
-            let taken = taken.take(usize::try_from(count).unwrap_or(usize::MAX));
-            rows.extend(taken.map(|(entry, it)| print::Row::new(entry, it, args.keys_only)));
-            left -= count;
-        }
-        Ok(())
+    let pages = list.pages().up_to(args.limit.unwrap_or(u64::MAX));
+    let row = |entry: &Entry, it: &Attributes| print::Row::new(entry, it, args.keys_only);
+    let printed = if context.out.is_terminal() {
+        let wide_row = |entry: &Entry, it: &Attributes| print::WideRow(row(entry, it));
+        print_pages(&store, pages, context.out.list(), wide_row).await
+    } else {
+        print_pages(&store, pages, context.out.list(), row).await
     };
-    let read: Result<(), Failure> = read.await;
     store.close().await;
-    read?;
-    if rows.is_empty() && args.prefix.as_ref().is_some_and(|prefix| prefix.contains('*')) {
+    if printed? == 0 && args.prefix.as_ref().is_some_and(|prefix| prefix.contains('*')) {
         tracing::warn!("no key has this prefix; it is not a pattern, so omit the `*`");
     }
-    print::rows(rows, context)
+    Ok(())
+}
+
+impl StoreSession {
+    /// Prints a row for each item of a list, as its pages arrive.
+    pub(super) async fn print_list<T: Send + 'static, R: TableRow>(
+        &self,
+        mut list: kv::PagedList<T, kv::Error>,
+        row: impl Fn(T) -> R,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let mut rows = context.out.list();
+        while let Some(page) = self.read(list.next_page()).await? {
+            rows.extend(page.into_iter().map(&row))?;
+        }
+        rows.finish()
+    }
+}
+
+/// Prints a row for each key, and returns their number.
+async fn print_pages<R: TableRow>(
+    store: &StoreSession,
+    mut pages: kv::Pages,
+    mut rows: ListOutput<R>,
+    row: impl Fn(&Entry, &Attributes) -> R,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    while let Some((page, attributes)) = store.read(pages.next_with_attributes()).await? {
+        count += page.entries.len();
+        rows.extend(page.entries.iter().zip(&attributes).map(|(entry, it)| row(entry, it)))?;
+    }
+    rows.finish()?;
+    Ok(count)
 }
 
 /// Runs `zmesh kv history`.
@@ -209,8 +227,11 @@ pub(super) async fn history(args: &HistoryArgs, context: &Context) -> Result<(),
     let key = args.coding.key(&args.key)?;
     let store = StoreSession::connect(&args.connect).await?;
     let print = async {
-        for event in store.read(store.kv().history(key, args.after, args.limit)).await?.events {
-            print_event(&store, &event, context).await?;
+        let mut changes = store.kv().history_pages(key, args.after).limit(args.limit);
+        while let Some(page) = store.read(changes.next_page()).await? {
+            for event in &page {
+                print_event(&store, event, context).await?;
+            }
         }
         Ok(())
     };

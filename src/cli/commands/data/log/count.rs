@@ -75,7 +75,7 @@ async fn count(topic: &Topic, end: u64, offsets: &[u64]) -> Result<Vec<u64>, Err
         }
         let Some(last) = page.records.last() else { break };
         next = last.offset + 1;
-        limits = ReadLimits { bytes: PAGE_BYTES, ..ReadLimits::default() };
+        limits = ReadLimits { bytes: PAGE_BYTES, ..ReadLimits::PAGE };
     }
     Ok(counts)
 }
@@ -102,14 +102,12 @@ async fn skip(topic: &Topic, from: u64, records: u64) -> Result<u64, Error> {
     while left > 0 {
         let limits = ReadLimits {
             bytes: PAGE_BYTES,
-            records: u32::try_from(left).unwrap_or(u32::MAX).min(ReadLimits::default().records),
+            records: u32::try_from(left).unwrap_or(u32::MAX).min(ReadLimits::PAGE.records),
         };
         let page = topic.read(next, limits).await?;
-        // A page can exceed the requested size, because batches are not split.
-        let taken = usize::try_from(left).unwrap_or(usize::MAX).min(page.records.len());
-        let Some(last) = page.records[..taken].last() else { break };
+        let Some(last) = page.records.last() else { break };
         next = last.offset + 1;
-        left -= taken as u64;
+        left -= page.records.len() as u64;
     }
     Ok(next)
 }

@@ -12,9 +12,6 @@ use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
-/// Rows per page.
-const PAGE: u16 = 1_000;
-
 /// Subcommands of `zmesh log cursors`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -92,16 +89,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 
 async fn all(topic: &Topic, within: Duration) -> Result<Vec<Row>, zmesh::log::Error> {
     let view = topic.view().await?;
-    let mut cursors: Vec<(String, u64)> = Vec::new();
-    loop {
-        let after = cursors.last().map_or("", |(cursor, _)| cursor);
-        let page = topic.cursors(after, PAGE).await?;
-        let is_last = page.len() < usize::from(PAGE);
-        cursors.extend(page);
-        if is_last {
-            break;
-        }
-    }
+    let cursors = topic.cursors("", None).await?;
     let offsets: Vec<u64> = cursors.iter().map(|(_, offset)| *offset).collect();
     let lags = count::from_each(topic, &view, &offsets, within).await;
     let row = |((cursor, offset), lag)| Row { cursor, offset, lag };

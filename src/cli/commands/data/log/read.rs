@@ -12,7 +12,7 @@ use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
 
-/// Records per page.
+/// Records per page of a tail.
 const PAGE: u32 = 1_000;
 /// How often a read starts again because the first record has just been removed, as happens with every
 /// append to a topic at its limit.
@@ -262,8 +262,8 @@ impl TopicPrinter {
         let mut left = count.unwrap_or(u64::MAX);
         let mut restarts = if start == Start::First { RESTARTS_MAX } else { 0 };
         while next < end && left > 0 {
-            let records = u32::try_from((end - next).min(left)).unwrap_or(PAGE).min(PAGE);
-            let limits = ReadLimits { records, ..ReadLimits::default() };
+            let records = u32::try_from((end - next).min(left)).unwrap_or(u32::MAX);
+            let limits = ReadLimits { records, ..ReadLimits::PAGE };
             let read = tokio::select! {
                 biased;
                 () = interrupted() => return Err(interrupted_early()),
@@ -280,8 +280,7 @@ impl TopicPrinter {
             restarts = 0;
             let records = page.records.into_iter().zip(headers);
             let records = records.take_while(|(stored, _)| stored.offset < end);
-            let records: Vec<_> =
-                records.take(usize::try_from(left).unwrap_or(usize::MAX)).collect();
+            let records = Vec::from_iter(records);
             let Some((last, _)) = records.last() else { break };
             next = last.offset + 1;
             left = left.saturating_sub(records.len() as u64);
@@ -293,7 +292,7 @@ impl TopicPrinter {
 
     /// Prints records as they arrive, until interrupted or until `count` is reached.
     async fn follow(&self, start: Start, count: Option<u64>, on_lag: OnLag) -> Result<(), Failure> {
-        let limits = ReadLimits { records: PAGE, ..ReadLimits::default() };
+        let limits = ReadLimits { records: PAGE, ..ReadLimits::PAGE };
         let mut tail = self.topic.tail(start).on_lag(on_lag).with_limits(limits);
         let mut progress = TailProgress { left: count, unprinted: None };
         let result = self.print_tail(&mut tail, &mut progress).await;
