@@ -8,6 +8,7 @@
 #![cfg(all(feature = "http", feature = "tcp"))]
 
 mod connection;
+mod lists;
 mod native;
 mod nats;
 mod page;

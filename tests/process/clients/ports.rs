@@ -44,7 +44,7 @@ impl Http {
         stream
     }
 
-    fn call(&self, method_and_path: &str, accept: &str, body: &str) -> Said<String> {
+    pub(super) fn call(&self, method_and_path: &str, accept: &str, body: &str) -> Said<String> {
         let mut response = String::new();
         said(self.open(method_and_path, accept, body).read_to_string(&mut response))?;
         let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
