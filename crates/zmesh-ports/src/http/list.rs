@@ -6,10 +6,11 @@
 use hyper::Response;
 use serde_json::Value;
 
-use super::output::{ReplyBudget, ReplyDropped, Writer};
+use super::output::{ReplyBudget, Writer};
 use super::problem::HttpProblem;
 use super::request::Parameters;
 use super::response::{self, Body};
+use crate::error::ErrorCode;
 
 /// The items of a response, as far as they have been read.
 pub(super) struct ListBody<'a> {
@@ -21,6 +22,12 @@ pub(super) struct ListBody<'a> {
 impl<'a> ListBody<'a> {
     pub(super) fn new(replies: &'a ReplyBudget) -> Result<Self, HttpProblem> {
         Ok(Self { replies, items: replies.writer()?, count: 0 })
+    }
+
+    /// Converts the error of a page, which needs memory from the same budget as the list.
+    pub(super) fn problem(&self, error: impl Into<HttpProblem>) -> HttpProblem {
+        let problem = error.into();
+        if problem.code == ErrorCode::Busy && self.count > 0 { too_long(problem) } else { problem }
     }
 
     /// Adds the items of a page, each with `write`.
@@ -88,8 +95,6 @@ impl PageLimits {
     }
 }
 
-fn too_long(dropped: ReplyDropped) -> HttpProblem {
-    HttpProblem::from(dropped)
-        .of_read()
-        .next("retry, or read the list in pages with a lower ?limit=")
+fn too_long(error: impl Into<HttpProblem>) -> HttpProblem {
+    error.into().of_read().next("retry, or read the list in pages with a lower ?limit=")
 }

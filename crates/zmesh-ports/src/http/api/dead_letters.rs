@@ -86,7 +86,7 @@ async fn list(
     let mut letters = group.dead_records(next, limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
     while limits.allows(body.bytes())
-        && let Some(page) = letters.next_page().await?
+        && let Some(page) = letters.next_page().await.map_err(|it| body.problem(it))?
     {
         body.extend(&page, write)?;
         next = page.last().map_or(next, |last| last.offset + 1);

@@ -61,7 +61,9 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let mut body = ListBody::new(&mesh.replies)?;
     let mut revision = 0;
     let mut next = None;
-    while let Some((page, attributes)) = pages.next_with_attributes().await? {
+    while let Some((page, attributes)) =
+        pages.next_with_attributes().await.map_err(|it| body.problem(it))?
+    {
         body.extend(page.entries.iter().zip(&attributes), |writer, (found, attributes)| {
             let fields = with_attributes(found, attributes);
             if keys_only { writer.json(&fields) } else { writer.valued(fields, &found.value) }

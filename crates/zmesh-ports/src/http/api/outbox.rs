@@ -66,7 +66,7 @@ pub(super) async fn pending(
     if request.is_read() {
         let mut records = mesh.kv.pending_records(&topic).limit(PageLimits::of(&parameters)?.items);
         let mut body = ListBody::new(&mesh.replies)?;
-        while let Some(page) = records.next_page().await? {
+        while let Some(page) = records.next_page().await.map_err(|it| body.problem(it))? {
             body.extend(&page, |writer, record| writer.json(&record.to_json()))?;
         }
         return body.respond("records", &json!({}));

@@ -48,7 +48,7 @@ pub(super) async fn jobs(
     let mut pages = jobs.list_pages(state, parameters.get("from")?, limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
     while limits.allows(body.bytes())
-        && let Some(page) = pages.next_page().await.map_err(problem)?
+        && let Some(page) = pages.next_page().await.map_err(|it| body.problem(problem(it)))?
     {
         body.extend(&page, |writer, job| writer.text(job.to_json()))?;
     }

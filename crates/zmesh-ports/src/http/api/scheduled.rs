@@ -90,7 +90,7 @@ pub(super) async fn list(
     let mut body = ListBody::new(&mesh.replies)?;
     let mut last = None;
     while limits.allows(body.bytes())
-        && let Some(page) = pending.next_page().await?
+        && let Some(page) = pending.next_page().await.map_err(|it| body.problem(it))?
     {
         last = page.last().map(|last| last.id);
         body.extend(page, write)?;

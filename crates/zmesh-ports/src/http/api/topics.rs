@@ -46,7 +46,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     let mut topics = mesh.log.topics(prefix, after, None).limit(limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
     let mut last = None;
-    while let Some(mut page) = topics.next_page().await? {
+    while let Some(mut page) = topics.next_page().await.map_err(|it| body.problem(it))? {
         body.extend(&page, |writer, (name, found)| writer.json(&view(name, found)))?;
         last = page.pop();
     }
@@ -211,7 +211,7 @@ async fn read(
     let left = limits.items.map(|limit| limit - body.count());
     let mut rest = topic.read_range(next.unwrap_or(page.end)..page.end).limit(left);
     while limits.allows(body.bytes())
-        && let Some(records) = rest.next_page().await?
+        && let Some(records) = rest.next_page().await.map_err(|it| body.problem(it))?
     {
         next = records.last().map(|(last, _)| last.offset + 1);
         body.extend(records, record)?;
