@@ -67,15 +67,39 @@ async fn concurrent_streams_over_tcp_stay_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn single_replies_and_streams_can_be_mixed() {
+async fn plain_call_of_a_stream_is_refused_before_the_handler_runs() {
     let world = World::new();
     let server = world.peer("server").await;
-    COUNT.serve(&server, count).unwrap();
+    let never = async |_: Peer, _: u32, _: Sender<u32>| -> Result<(), HandlerError> { panic!() };
+    COUNT.serve(&server, never).unwrap();
+    server.announced().await;
+    let called = world.hub.call::<_, u32>("count", &3).await.unwrap_err();
+    let requested = world.hub.request::<_, u32>("server", "count", &3).await.unwrap_err();
+    for error in [called, requested] {
+        assert_eq!((error.code(), error.effect()), (ErrorCode::Refused, Effect::None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_before_a_panic_arrive() {
+    let world = World::new();
+    let server = world.peer("server").await;
+    let panics = async |from, to, replies| -> Result<(), HandlerError> {
+        count(from, to, replies).await?;
+        panic!("after the last reply")
+    };
+    COUNT.serve(&server, panics).unwrap();
+    server.announced().await;
+    let (count, error) = count_to(&world.hub, 3).await;
+    assert_eq!(count, 3);
+    assert!(error.unwrap().to_string().contains("after the last reply"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_reply_can_be_read_as_a_stream() {
+    let world = World::new();
+    let server = world.peer("server").await;
     serve_name(&server, "name").await;
-    assert_eq!(world.hub.call("count", &u32::MAX).await, Ok(0));
-    assert_eq!(world.hub.request("server", "count", &u32::MAX).await, Ok(0));
-    let empty = world.hub.call::<_, u32>("count", &0).await;
-    assert_eq!(empty.unwrap_err().code(), ErrorCode::HandlerError);
     let mut names = world.hub.call("name", &()).stream().await.unwrap();
     assert_eq!((names.next().await, names.next().await), (Ok(Some("server".to_owned())), Ok(None)));
 }

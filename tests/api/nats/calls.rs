@@ -39,6 +39,9 @@ async fn a_request_calls_a_handler_of_another_node() {
     assert_eq!(monitor.run("").await, [""; 0], "it is reached once");
 
     client.send("PUB math.count _INBOX.a 1|2|").await;
+    let refusal = client.receive().await;
+    assert!(refusal.contains("Zmesh-Error: REFUSED"), "{refusal}");
+    client.send("HPUB math.count _INBOX.a 32 33|NATS/1.0|Zmesh-Stream: true||2|").await;
     assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|1");
     assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|2");
     for (payload, error) in

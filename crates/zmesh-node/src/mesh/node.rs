@@ -49,8 +49,9 @@ pub use self::handler::queue::Keep;
 pub use self::handler::register::{HandlerId, On, RegisterError};
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
-pub(crate) use self::handler::{context, journal, served};
+pub(crate) use self::handler::{catch_panic, context, journal, served};
 pub(crate) use self::hooks::{distance, stalls};
+pub(crate) use self::lifecycle::panic_message;
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView, RelayReason};
 pub(crate) use self::peers::{

@@ -20,7 +20,7 @@ use super::router::{Destinations, Router};
 use super::service_error;
 use super::subscriptions::{Audience, InterestId};
 use crate::access::Verb;
-use crate::call::{Answer, Context, Format, Offer, OfferOptions};
+use crate::call::{Answer, Context, Format, Offer, OfferOptions, Reply};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::{Call, HandlerError, Node, RequestError};
@@ -33,6 +33,8 @@ use crate::protocol::headers::Headers;
 
 /// The tag of the offers of NATS subscriptions, which a NATS request reaches as a publication.
 const TAG: &str = "nats";
+/// The header with which a request accepts several replies. A client's `request` takes the first.
+const STREAM_HEADER: &str = "Zmesh-Stream";
 /// How long a call continues although its client has left and nobody waits for the reply. A free
 /// handler still gets the request, and the client has time to reconnect.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(1);
@@ -135,7 +137,15 @@ impl Request<'_> {
         let context = Context::new(Some(NATS_CALL_TIMEOUT), Headers::new());
         let calling = self.terms.node.call_raw(&escape(self.subject), Format::Raw, payload);
         let calling = if self.terms.is_published { calling.except(TAG) } else { calling };
-        let mut replies = match calling.headers(headers).context(context).stream().await {
+        let is_stream = headers.get(STREAM_HEADER) == Some("true");
+        let calling = calling.headers(headers).context(context);
+        if !is_stream {
+            return match calling.await {
+                Ok(reply) => self.forward(reply).await.map(drop),
+                Err(error) => self.fail(error).await,
+            };
+        }
+        let mut replies = match calling.stream().await {
             Ok(replies) => replies,
             Err(error) => return self.fail(error).await,
         };
@@ -145,14 +155,18 @@ impl Request<'_> {
                 Ok(None) => return Ok(()),
                 Err(error) => return self.fail(error).await,
             };
-            let payload = self
-                .router
-                .with(|hub| for_client(hub.outboxes.caller(), reply.format, reply.payload));
-            let payload = payload.map_err(Problem::in_part)?;
-            if self.respond(&headers::block(&reply.headers), &payload).await? == 0 {
+            if self.forward(reply).await? == 0 {
                 return Ok(());
             }
         }
+    }
+
+    /// Sends a reply of the call, and returns the number of its recipients.
+    async fn forward(&self, reply: Reply) -> Result<usize, Problem> {
+        let Reply { format, payload, headers, .. } = reply;
+        let payload = self.router.with(|hub| for_client(hub.outboxes.caller(), format, payload));
+        let payload = payload.map_err(Problem::in_part)?;
+        self.respond(&headers::block(&headers), &payload).await
     }
 
     /// Waits until the call is cut off or abandoned. Inboxes are not announced, so the error may

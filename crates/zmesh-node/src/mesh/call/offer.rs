@@ -3,7 +3,6 @@
 //! Their replies can have headers, and are sent in the format of a batch. Middleware sees them
 //! before that encoding.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use serde::de::DeserializeOwned;
 use zmesh_base::limit::HANDLER_REQUESTS;
 
 use super::reply::Answer;
-use super::sender::{self, Sender};
+use super::sender::{self, Answering, Sender};
 use super::wire;
 use crate::node::served::ServerTerms;
 use crate::node::{
@@ -21,9 +20,6 @@ use crate::node::{
     decode_request,
 };
 use crate::protocol::envelope::Format;
-
-/// A running handler. It returns its only reply, or `None` after it has sent a stream.
-type Answering = Pin<Box<dyn Future<Output = Result<Option<Answer>, HandlerError>> + Send>>;
 
 impl Node {
     /// Serves `pattern` until the result is dropped. This is for ports and bindings, which serve
@@ -89,12 +85,12 @@ impl Node {
     {
         let max = self.payload_bytes_max();
         self.add_offer(pattern, options, move |call| {
-            Box::pin(sender::run(call.peer.clone(), max, |replies| handler(call, replies)))
+            sender::run(call.peer.clone(), max, |replies| handler(call, replies))
         })
     }
 
     /// Like [`serve`](Self::serve), for a handler that sends any number of replies. Callers read
-    /// them with [`Calling::stream`](super::Calling::stream); any other caller gets the first.
+    /// them with [`Calling::stream`](super::Calling::stream); any other caller is refused.
     ///
     /// The stream ends when the handler has returned and its [`Sender`] is dropped. If the handler
     /// returns an error, the caller gets it after the earlier replies. If the caller stops reading
@@ -170,10 +166,10 @@ impl On<'_> {
     {
         let max = self.node().payload_bytes_max();
         self.addressed(addressed(move |call| {
-            Box::pin(sender::run(call.peer.clone(), max, |replies| {
+            sender::run(call.peer.clone(), max, |replies| {
                 let handling = decode_request(&call).map(|it| handler(call.peer, it, replies));
                 async move { handling?.await.map_err(Into::into) }
-            }))
+            })
         }))
     }
 }

@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use zmesh_protocol::access::Verb;
 use super::reply::Answer;
 use super::wire::{self, REPLIES};
 use crate::error::ErrorCode;
-use crate::node::{HandlerError, Peer, encode_reply};
+use crate::node::{HandlerError, Peer, catch_panic, encode_reply};
 
 /// What a reply counts in addition to its size, which limits the number of small replies.
 const REPLY_WEIGHT: usize = 128;
@@ -26,6 +27,10 @@ const REPLY_WEIGHT: usize = 128;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// For how long a batch is sent again.
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
+
+/// A running handler. It returns its only reply, or `None` after it has sent a stream.
+pub(super) type Answering =
+    Pin<Box<dyn Future<Output = Result<Option<Answer>, HandlerError>> + Send>>;
 
 /// A reply with its share of the next batch, or the error that ends the stream.
 type QueuedReply = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
@@ -85,49 +90,50 @@ impl<R> fmt::Debug for Sender<R> {
     }
 }
 
-/// Starts a handler, and returns the future that runs it and sends its replies. If the caller
-/// expects no stream, that future returns the first reply instead.
+/// Starts a handler, and returns the future that runs it and sends its replies. A caller that
+/// expects one reply is refused, since it would take a part for the whole.
 pub(super) fn run<R, Fut>(
     caller: Peer,
     payload_bytes_max: usize,
     start: impl FnOnce(Sender<R>) -> Fut,
-) -> impl Future<Output = Result<Option<Answer>, HandlerError>> + Send + 'static
+) -> Answering
 where
     Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
 {
+    let Some(stream) = caller.stream.filter(|stream| *stream != 0) else {
+        return Box::pin(std::future::ready(Err(needs_stream(caller.subject()))));
+    };
     let (queue, mut queued) = mpsc::unbounded_channel();
     let errors = queue.clone();
     let capacity = Arc::new(Semaphore::new(STREAM_BATCH_BYTES as usize));
     let handling = start(Sender { queue, capacity, payload_bytes_max, replies: PhantomData });
-    let producing = async move {
-        if let Err(error) = handling.await {
-            drop(errors.send(Err(error)));
-        }
-        drop(errors);
-        std::future::pending().await
-    };
-    async move {
-        let sending = async {
-            match caller.stream.filter(|stream| *stream != 0) {
-                Some(stream) => send_all(&caller, stream, &mut queued).await.map(|()| None),
-                None => match queued.recv().await {
-                    Some(first) => first.map(|(answer, _)| Some(answer)),
-                    None => Err(HandlerError::failed("the handler ended without a reply")),
-                },
+    Box::pin(async move {
+        let mut panicked = None;
+        let producing = async {
+            let result = catch_panic(handling).await.unwrap_or_else(|panic| {
+                panicked = Some(panic);
+                Err(ended())
+            });
+            if let Err(error) = result {
+                drop(errors.send(Err(error)));
             }
+            drop(errors);
+            std::future::pending().await
         };
         let node = caller.node();
         let may_call =
             || node.resolve(caller.sender()).rights().check(Verb::Call, caller.subject());
-        tokio::select! {
+        let outcome = tokio::select! {
             biased;
             never = producing => never,
-            outcome = sending => outcome,
+            outcome = send_all(&caller, stream, &mut queued) => outcome.map(|()| None),
             () = caller.cancelled() => Err(ended()),
             // The handler has run, so the code of a denial, "not applied", would be wrong.
             denied = node.until_denied(may_call) => Err(interrupted(&denied)),
-        }
-    }
+        };
+        // The earlier replies have been sent, so the dispatcher may now report the panic.
+        panicked.map_or(outcome, |panic| std::panic::resume_unwind(panic))
+    })
 }
 
 async fn send_all(
@@ -172,6 +178,13 @@ pub(super) fn check_size(answer: &Answer, max: usize) -> Result<(), HandlerError
         return Ok(());
     }
     Err(HandlerError::failed(format!("reply of {bytes} bytes is over the limit of {max}")))
+}
+
+fn needs_stream(subject: &str) -> HandlerError {
+    HandlerError::refused(format!(
+        "{subject} replies with a stream, so its handler was not run: read it with `stream` in Rust \
+         or Python, `zmesh call --stream`, or the NATS header `Zmesh-Stream: true`"
+    ))
 }
 
 fn interrupted(cause: &impl fmt::Display) -> HandlerError {

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Policy};
 
 pub(crate) use self::message::{
-    CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, Message, Reply, ReplyTo,
+    CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, LOOPBACK, Message, Reply, ReplyTo,
 };
 pub(crate) use self::outside::for_other_sites;
 pub(crate) use self::recipients::DRAINING_LABEL;

@@ -11,9 +11,11 @@ pub(crate) mod shortcut;
 pub(super) mod unfinished;
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use serde::de::DeserializeOwned;
 use zmesh_protocol::access::{Identity, Rights};
 
 use self::context::Context;
-use super::core::Inbound;
+use super::core::{Inbound, LOOPBACK};
 use super::error::HandlerError;
 use super::permissions::Principal;
 use super::{Handle, Node};
@@ -63,6 +65,28 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// The sender of a publication, which expects no reply.
+    pub(crate) fn publisher(
+        receiver: &Node,
+        node: NodeId,
+        sender: Principal,
+        subject: Subject,
+        headers: Headers,
+    ) -> Self {
+        Self {
+            node,
+            sender,
+            subject,
+            deadline: None,
+            headers,
+            clock: receiver.clock(),
+            route: LOOPBACK,
+            request: RequestId::NONE,
+            stream: None,
+            receiver: Arc::clone(&receiver.handle),
+        }
+    }
+
     /// The sender's id, as it was checked in the handshake.
     pub fn id(&self) -> &NodeId {
         &self.node
@@ -199,7 +223,7 @@ impl Call {
     }
 }
 
-/// A wrapper around every handler of a node, which may inspect, refuse or modify calls.
+/// A wrapper around every handler and subscription of a node, which may inspect, refuse or modify calls.
 ///
 /// Implemented by every `Fn(Call, Next) -> impl Future<Output = Outcome>`.
 ///
@@ -306,6 +330,17 @@ where
         let handling = handler(call);
         Box::pin(async move { handling.await.map(|reply| (Format::Raw, reply)) }) as HandlerFuture
     })
+}
+
+/// Runs application code, and returns its panic instead of unwinding.
+pub(crate) async fn catch_panic<F: Future>(future: F) -> std::thread::Result<F::Output> {
+    let mut future = Box::pin(future);
+    // A future that has panicked is never polled again.
+    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+        Ok(poll) => poll.map(Ok),
+        Err(panic) => Poll::Ready(Err(panic)),
+    })
+    .await
 }
 
 pub(crate) fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {

@@ -11,7 +11,7 @@ use crate::time::Time;
 use crate::transport::{LinkId, Route};
 
 /// The route of a node's messages to itself; real links are numbered from 1.
-pub(super) const LOOPBACK: Route = Route::Upstream(LinkId(0));
+pub(crate) const LOOPBACK: Route = Route::Upstream(LinkId(0));
 
 /// The subject of the tick that cancels a request; its payload is the id, as 8 bytes,
 /// little-endian.
