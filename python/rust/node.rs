@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::__private::{MirrorRequest, Turns, first_policy, timing};
+use zmesh::__private::{MirrorRequest, Turns, first_policy, ghost_timeout, timing};
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
 
@@ -123,6 +123,10 @@ impl Node {
 
     fn set_labels(&self, labels: Pairs) -> PyResult<()> {
         self.inner.with(|node| node.set_labels(labels.0.into_iter().collect()))?.map_err(invalid)
+    }
+
+    fn ghost_timeout(&self) -> PyResult<f64> {
+        Ok(ghost_timeout(self.inner.get()?).as_secs_f64())
     }
 
     fn peers(&self) -> PyResult<Vec<Peer>> {

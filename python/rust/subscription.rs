@@ -36,8 +36,7 @@ pub(crate) struct Options {
     echo: bool,
     on_slow: String,
     wait: Seconds,
-    limit: usize,
-    reports_losses: bool,
+    limit: Option<usize>,
 }
 
 #[pyfunction]
@@ -51,8 +50,9 @@ pub(crate) fn subscribe(node: &Node, options: Options) -> PyResult<Operation> {
     };
     let engine = node.inner.engine();
     node.operation(|node| async move {
+        let limit = options.limit.unwrap_or(usize::MAX);
         let mut subscribe =
-            node.subscribe(&options.pattern).on_slow(on_slow).queue(options.limit, QUEUE_BYTES_MAX);
+            node.subscribe(&options.pattern).on_slow(on_slow).queue(limit, QUEUE_BYTES_MAX);
         if !options.group.is_empty() {
             subscribe = subscribe.group(options.group);
         }
@@ -60,26 +60,16 @@ pub(crate) fn subscribe(node: &Node, options: Options) -> PyResult<Operation> {
             subscribe = subscribe.echo();
         }
         let subscription = subscribe.await.map_err(|error| Failure::new(error.code(), error))?;
-        let reports_losses = options.reports_losses;
         Ok(Source::new(
             engine,
-            Publications {
-                subscription,
-                reports_losses,
-                missed: 0,
-                has_gap: false,
-                held: None,
-                template: None,
-            },
+            Publications { subscription, missed: 0, has_gap: false, held: None, template: None },
         ))
     })
 }
 
-/// A subscription that reports each loss with the message that follows it.
+/// A subscription that reports each loss as an item, and again with the message that follows it.
 struct Publications {
     subscription: Subscription,
-    /// Whether a loss is also an item of its own.
-    reports_losses: bool,
     missed: u64,
     has_gap: bool,
     /// What `take_ready` has found, and has left to `next`.
@@ -106,23 +96,19 @@ impl Items for Publications {
     type Item = Row;
 
     async fn next(&mut self) -> PyResult<Option<Row>> {
-        let message = loop {
-            let next = match self.held.take() {
-                Some(held) => held,
-                None => self.subscription.next().await,
-            };
-            match next {
-                Ok(Some(message)) => break message,
-                Ok(None) => return Ok(None),
-                Err(Loss::Missed { from, count }) => {
-                    self.has_gap |= count == 0;
-                    self.missed += count;
-                    if self.reports_losses {
-                        return Ok(Some(Row::Loss(from.to_string(), (count > 0).then_some(count))));
-                    }
-                }
-                Err(loss) => Err(Failure::new(loss.code(), loss).next_step("subscribe again"))?,
+        let next = match self.held.take() {
+            Some(held) => held,
+            None => self.subscription.next().await,
+        };
+        let message = match next {
+            Ok(Some(message)) => message,
+            Ok(None) => return Ok(None),
+            Err(Loss::Missed { from, count }) => {
+                self.has_gap |= count == 0;
+                self.missed += count;
+                return Ok(Some(Row::Loss(from.to_string(), (count > 0).then_some(count))));
             }
+            Err(loss) => Err(Failure::new(loss.code(), loss).next_step("subscribe again"))?,
         };
         Ok(Some(Row::Publication(
             message.subject().to_owned(),

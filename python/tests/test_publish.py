@@ -218,3 +218,23 @@ def test_end_of_a_burst_is_sent_while_the_event_loop_is_blocked(shop: zmesh.Node
 
     with shop.subscribe("news", timeout=30) as news:
         assert asyncio.run(publish_and_block(news)) == list(range(100))
+
+
+def test_default_subscription_holds_a_burst(shop: zmesh.Node, office: zmesh.Node) -> None:
+    with office.subscribe("burst", timeout=30) as burst:
+        for number in range(15_000):
+            shop.publish("burst", number)
+        assert shop.flush() == []
+        assert [it.payload for it in itertools.islice(burst, 15_000)] == list(range(15_000))
+
+
+def test_loss_is_logged_unless_it_is_handled(shop: zmesh.Node, caplog: pytest.LogCaptureFixture) -> None:
+    losses: list[zmesh.Loss] = []
+    for subject, on_loss in [("handled", losses.append), ("ignored", None)]:
+        with shop.subscribe(subject, echo=True, limit=1, on_loss=on_loss) as readings:
+            for value in range(3):
+                shop.publish(subject, value)
+            assert next(readings).missed == 2
+    assert losses == [zmesh.Loss("shop", 2)]
+    assert "ignored has lost 2 messages" in caplog.text
+    assert "to handled" not in caplog.text

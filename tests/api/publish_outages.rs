@@ -9,7 +9,7 @@ use zmesh::publish::{Loss, OnSlow, SubscribeError, Subscription};
 use zmesh::route::Filter;
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Builder, Node};
+use zmesh::{Builder, Call, HandlerError, Next, Node};
 use zmesh_testkit::waiting::DEADLINE;
 
 const HUB: &str = "inproc://hub";
@@ -349,4 +349,100 @@ async fn first_publication_reaches_the_nodes_that_the_seed_lists() {
     let shop = builder(&world.network, "shop").0.connect(HUB).start().unwrap();
     shop.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
     assert_eq!(shop.publish("orders", &1).await.unwrap(), 1);
+}
+
+/// Reads until nothing arrives for a minute, and counts the messages. None may be lost.
+async fn count(subscription: &mut Subscription) -> usize {
+    let mut messages = 0;
+    while let Ok(item) = timeout(60 * SECOND, subscription.next()).await {
+        item.unwrap().unwrap();
+        messages += 1;
+    }
+    messages
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_subscription_and_tick_handler_hold_a_burst_of_small_messages() {
+    const BURST: usize = 15_000;
+    let world = World::new();
+    let (node, _) = world.peer("worker").await;
+    let mut orders = node.subscribe("orders").await.unwrap();
+    let (handled, mut ticks) = tokio::sync::mpsc::channel(1);
+    let handler = move |_, (): ()| {
+        let handled = handled.clone();
+        async move { handled.send(()).await.unwrap() }
+    };
+    node.on_tick("metrics", handler).unwrap();
+    for number in 0..BURST {
+        world.hub.publish("orders", &number).await.unwrap();
+        world.hub.tick("worker", "metrics", &()).unwrap();
+    }
+    assert_eq!(count(&mut orders).await, BURST);
+    for _ in 0..BURST {
+        timeout(SECOND, ticks.recv()).await.unwrap();
+    }
+}
+
+/// The burst is larger than the publisher's pool, and the network loses what is sent meanwhile.
+#[tokio::test(start_paused = true)]
+async fn large_burst_and_stop_wait_for_a_silent_subscriber() {
+    for (messages, is_relayed) in [(2, false), (2, true), (50, false)] {
+        let world = World::new();
+        let (node, station) = world.peer("worker").await;
+        let shop = if is_relayed { world.peer("shop").await.0 } else { world.hub.clone() };
+        let mut orders = node.subscribe("orders").await.unwrap();
+        world.cut_off(station);
+        let publishing = async {
+            for _ in 0..messages {
+                shop.publish_raw("orders", vec![0; 1 << 20]).await.unwrap();
+            }
+            shop.stop().await;
+        };
+        let healing = async {
+            sleep(SECOND * 3 / 2).await;
+            world.network.heal();
+        };
+        tokio::join!(publishing, healing);
+        assert_eq!(count(&mut orders).await, messages, "relayed: {is_relayed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_that_stays_silent_delays_a_burst_and_a_stop_only_once() {
+    let world = World::new();
+    let (node, station) = world.peer("worker").await;
+    let _orders = node.subscribe("orders").await.unwrap();
+    world.cut_off(station);
+    let began = Instant::now();
+    for _ in 0..50 {
+        world.hub.publish_raw("orders", vec![0; 1 << 20]).await.unwrap();
+    }
+    world.hub.stop().await;
+    assert!(began.elapsed() < 3 * Heartbeat::low_latency().ghost_timeout);
+}
+
+#[tokio::test(start_paused = true)]
+async fn publications_pass_the_middleware() {
+    let world = World::new();
+    let (node, _) = world.peer("worker").await;
+    let mut orders = node.subscribe("orders").await.unwrap();
+    node.wrap(async |call: Call, next: Next| {
+        sleep(SECOND).await;
+        assert_eq!((call.peer.id().as_str(), call.peer.subject()), ("hub", "orders"));
+        match call.peer.headers().get("token") {
+            Some("secret") => next.run(call).await,
+            _ => Err(HandlerError::refused("no valid token")),
+        }
+    });
+    for (number, token) in [(1, "secret"), (2, "guess"), (3, "secret")] {
+        world.hub.publish("orders", &number).header("token", token).await.unwrap();
+    }
+    // A read that is cancelled while the middleware runs loses nothing.
+    assert!(timeout(SECOND / 2, orders.next()).await.is_err());
+    assert_eq!(read(&mut orders).await, "1 3");
+
+    world.hub.publish("orders", &4).await.unwrap();
+    sleep(SECOND).await;
+    node.stop().await;
+    assert_eq!(orders.next().await, Ok(None));
 }

@@ -250,6 +250,29 @@ pub fn listening(options: crate::call::OfferOptions) -> crate::call::OfferOption
     options.listening()
 }
 
+/// The silence after which the node gives up a peer.
+pub fn ghost_timeout(node: &crate::node::Node) -> std::time::Duration {
+    node.ghost_timeout()
+}
+
+/// The options that a change of single queue options starts from: those of the queue, or those of a
+/// job queue if the topic is plain or missing.
+///
+/// # Errors
+///
+/// The topic could not be read.
+#[erased]
+pub async fn queue_options_to_change(
+    topic: &crate::log::Topic,
+) -> Result<crate::log::QueueOptions, crate::log::Error> {
+    use crate::log::{Error, QueueOptions, Refusal};
+    let present = match topic.queue_status().await {
+        Err(Error::Refused(Refusal::TopicUnknown)) => QueueOptions::default(),
+        status => status?.options,
+    };
+    Ok(if present == QueueOptions::default() { QueueOptions::JOBS } else { present })
+}
+
 /// Whether any peer has joined.
 pub fn has_peers(node: &crate::node::Node) -> bool {
     node.has_peers()

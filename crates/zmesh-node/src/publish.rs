@@ -10,7 +10,8 @@
 //! - A subscription is established when every linked publisher has confirmed it, except
 //!   [unresponsive ones](Subscription::unconfirmed). A node that joins later is notified immediately.
 //! - A publisher keeps up to 32 MiB of unacknowledged messages, and remembers a disconnected
-//!   subscriber for five minutes.
+//!   subscriber for five minutes. It waits for linked subscribers before that memory is full, and
+//!   before it [stops](Node::stop).
 //! - A loss is reported to the subscriber at its position ([`Loss`]), and counted at the publisher
 //!   ([`Node::subscribers`]). One that nobody can count is a [possible gap](Loss::is_possible_gap).
 //! - A node does not receive its own messages, unless it opts in with [`Subscribe::echo`].
@@ -52,6 +53,7 @@ mod inbox;
 mod kept;
 mod legacy;
 mod message;
+mod middleware;
 mod publisher;
 mod screening;
 mod sending;
@@ -90,7 +92,8 @@ impl Node {
     /// subscribers to which it was sent. Zero is not an error.
     ///
     /// A queue group counts as one. An absent subscriber is not included, although it gets the
-    /// message when it returns. Publishing waits only for subscribers that use [`OnSlow::Block`].
+    /// message when it returns. Publishing waits for a subscriber that uses [`OnSlow::Block`], and
+    /// for a linked node that is far behind with its acknowledgements.
     ///
     /// # Errors
     ///
@@ -113,8 +116,8 @@ impl Node {
     /// Returns the nodes that have not done so within `limit`, and those that have
     /// [missed](Loss::Missed) a message since the previous call.
     ///
-    /// No broker keeps messages for a subscriber that pauses or is cut off, so call this before the
-    /// program exits. A subscriber that has crashed looks the same, but the earlier waits for it count
+    /// Unlike [`stop`](Self::stop), this also waits for a subscriber that is cut off.
+    /// A subscriber that has crashed looks the same, but the earlier waits for it count
     /// against `limit`.
     /// Messages that were published [via](Publish::via) a peer are that peer's to deliver.
     ///

@@ -226,7 +226,10 @@ class Node:
         return self._latest.is_draining
 
     async def close(self) -> None:
-        """Leaves the mesh. In-flight requests fail with an error, unless a `drain` is completing them."""
+        """Leaves the mesh, once the linked subscribers have what was published.
+
+        In-flight requests fail with an error, unless a `drain` is completing them.
+        """
         connection = self._latest
         is_draining = connection.is_open and connection.awaits_drain
         if is_draining and self._waits_for_caller():
@@ -561,7 +564,8 @@ class Node:
     ) -> int:
         """Publishes a message to the subscribers of its subject, and returns their number.
 
-        A node without ``bind`` waits for its first link, and raises `Unreachable` while it has none.
+        A node without ``bind`` waits for its first link, and raises `Unreachable` while it has none. A large
+        burst waits for the subscribers' nodes, so the default ``timeout`` includes the ghost timeout.
 
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
@@ -573,8 +577,11 @@ class Node:
         self, subject: str, payload: Any, headers: Mapping[str, str] | None, timeout: Duration | None
     ) -> int | Operation[int]:
         """Returns the number of subscribers or, if the message has to wait, its operation."""
-        timeout, connection = self.timeout if timeout is None else timeout, self._connection
+        connection = self._connection
         starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
+        if timeout is None:
+            # A subscriber that hangs is given up after the ghost timeout, and must not fail the call.
+            timeout = self.timeout + (connection.ghost_timeout if starting is None else 0)
         return _native.publish(
             connection.node, subject, payload, traced(headers), connection.needs_link, starting, timeout
         )
@@ -592,8 +599,8 @@ class Node:
     async def flush(self, timeout: Duration = 60.0) -> list[str]:
         """Waits until the subscribers have what was published so far. Returns the nodes that may not.
 
-        No broker keeps messages for a subscriber that pauses or is cut off, so call this before the program
-        exits. A crashed subscriber looks the same, but earlier waits for it count against ``timeout``.
+        Unlike `close`, it also waits for a subscriber that is cut off. A crashed subscriber looks the same,
+        but earlier waits for it count against ``timeout``.
 
         >>> await node.flush()
         []
@@ -607,7 +614,7 @@ class Node:
         group: str = "",
         echo: bool = False,
         on_slow: OnSlow = "drop_oldest",
-        limit: int = 10_000,
+        limit: int | None = None,
         wait: Duration = 1.0,
         on_loss: OnLoss | None = None,
         timeout: Duration | None = None,
@@ -616,11 +623,11 @@ class Node:
 
         :param group: a queue group; each message goes to one of its subscriptions
         :param echo: also receive the messages that this node publishes
-        :param on_slow: what happens when ``limit`` messages, or 64 MiB, are queued: ``drop_oldest``;
+        :param on_slow: what happens when 64 MiB, or ``limit`` messages, are queued: ``drop_oldest``;
             ``keep_latest`` per subject; ``fail`` with `Gone`; or ``block`` each publisher for up to ``wait``
             seconds
         :param on_loss: called with each `Loss` by the iteration, without waiting for the next message. With
-            asyncio, it may be a coroutine function
+            asyncio, it may be a coroutine function. Without it, losses are logged
         :param timeout: stop iterating after this many seconds without a message
 
         >>> async with node.subscribe("orders.>") as orders:
@@ -628,11 +635,13 @@ class Node:
         ...         print(order.subject, order.payload)
         """
         wait = seconds(wait)
-        if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
+        limit = None if limit is None else int(limit)
+        is_valid_limit = limit is None or 0 < limit < 1 << 32
+        if not (is_valid_limit and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
         if on_loss is not None and not callable(on_loss):
             raise TypeError(f"on_loss must be a function that takes a zmesh.Loss, not {on_loss!r}")
-        return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit), on_loss), timeout)
+        return Subscription(self, Options(pattern, group, echo, on_slow, wait, limit, on_loss), timeout)
 
     async def _started(self) -> None:
         """Waits for the first links, so that the first messages reach their subscribers."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import math
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Callable, Literal, get_args
@@ -11,6 +14,9 @@ from . import _native
 from ._connection import Owner
 from ._stream import Stream, streaming
 from ._time import Duration
+
+_LOG_INTERVAL = 1.0
+"""Seconds between two warnings about the losses of one subscription."""
 
 OnSlow = Literal["drop_oldest", "keep_latest", "fail", "block"]
 
@@ -51,13 +57,42 @@ class Options:
     echo: bool
     on_slow: OnSlow
     wait: Duration
-    limit: int
+    limit: int | None
     on_loss: OnLoss | None
 
-    @property
-    def reports_losses(self) -> bool:
-        """Whether the source returns each loss as a row of its own."""
-        return self.on_loss is not None
+
+class _LossLog:
+    """Logs the losses that the program does not handle: the first immediately, and later ones together."""
+
+    def __init__(self, pattern: str) -> None:
+        self._pattern = pattern
+        self._logged_at = -math.inf
+        self._unlogged: Loss | None = None
+        """The last loss that has not been logged."""
+        self._count = 0
+        self._has_gap = False
+
+    def __call__(self, loss: Loss) -> None:
+        self._unlogged = loss
+        self._count += loss.count or 0
+        self._has_gap |= loss.count is None
+        if time.monotonic() >= self._logged_at + _LOG_INTERVAL:
+            self.flush()
+
+    def flush(self) -> None:
+        """Logs the losses since the last warning, if there are any."""
+        if self._unlogged is None:
+            return
+        if self._count:
+            lost = f"has lost {'at least ' if self._has_gap else ''}{self._count} messages"
+        else:
+            lost = "may have lost messages"
+        text = "the subscription to %s %s, most recently from %s; pass `on_loss` to handle that"
+        logging.getLogger("zmesh").warning(text, self._pattern, lost, self._unlogged.sender)
+        self._logged_at = time.monotonic()
+        self._unlogged = None
+        self._count = 0
+        self._has_gap = False
 
 
 class Subscription(Stream[Publication]):
@@ -77,6 +112,8 @@ class Subscription(Stream[Publication]):
         super().__init__(timeout)
         self._node, self._runtime, self._options = node, node._runtime, options
         self._is_closed, self._missed, self._connection = False, 0, node._connection
+        self._loss_log = _LossLog(options.pattern)
+        self._on_loss = self._loss_log if options.on_loss is None else options.on_loss
 
     @property
     def missed(self) -> int:
@@ -93,6 +130,7 @@ class Subscription(Stream[Publication]):
     async def close(self) -> None:
         """Closes the subscription and ends iteration."""
         self._is_closed = True
+        self._loss_log.flush()
         if self._source and self._connection.is_open:
             await self._runtime.wait(self._source.close())
 
@@ -103,7 +141,7 @@ class Subscription(Stream[Publication]):
             return publication
         item: Publication | Loss
         while isinstance(item := await super().__anext__(), Loss):
-            result = self._options.on_loss and self._options.on_loss(item)
+            result = self._on_loss(item)
             if inspect.isawaitable(result):
                 await result
         return item

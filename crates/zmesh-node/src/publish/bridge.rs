@@ -39,8 +39,6 @@ use crate::protocol::headers::Headers;
 /// The flow control window of each publisher and pattern. Once a hung node has filled it, its
 /// publishers wait, and with them all other subscribers. So it takes most of a default send queue.
 const WINDOW_BYTES: usize = 48 << 20;
-/// The memory of a queued message besides its payload.
-const MESSAGE_BYTES: usize = 128;
 
 /// A port's subscriptions and publications. Dropping it ends the subscriptions.
 pub struct Bridge {
@@ -73,7 +71,7 @@ impl Bridge {
             echo: true,
             // A port empties its queue regardless of its clients, so only a pause fills it.
             on_slow: OnSlow::Block(node.ghost_timeout()),
-            messages_max: Service::blocking_window(node, WINDOW_BYTES) / MESSAGE_BYTES,
+            messages_max: usize::MAX,
             bytes_max: WINDOW_BYTES,
         };
         let service = Service::of(node);

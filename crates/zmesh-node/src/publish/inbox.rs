@@ -21,8 +21,12 @@ use super::message::{Loss, Message};
 use super::wire::{ReadProgress, SentCounts};
 use crate::id::{Incarnation, NodeId};
 
-/// The approximate memory overhead of a message, excluding subject and payload.
-const MESSAGE_BYTES: usize = 128;
+/// The memory of a queued message besides its subject, headers and payload: its place in the queue,
+/// and what the allocator adds.
+pub(super) const MESSAGE_BYTES: usize = size_of::<Item>() + 48;
+/// A longer queue is a backlog. Its messages release the buffers in which they arrived, and its
+/// places are freed when it has been read.
+const BACKLOG_MESSAGES: usize = 1_024;
 /// The maximum memory overhead of a message, including the longest subject and the largest headers.
 const OVERHEAD_BYTES_MAX: usize = 9 << 10;
 
@@ -381,6 +385,9 @@ impl Inbox {
 
     fn push(&mut self, feed: PublisherFeed, mut message: Message) {
         self.received.messages += 1;
+        if self.waiting.len() > BACKLOG_MESSAGES {
+            message.release_buffer();
+        }
         if self.on_slow == OnSlow::KeepLatest {
             let end = self.first + self.waiting.len() as u64;
             let place = self.latest.get(message.subject()).copied();
@@ -438,7 +445,7 @@ impl Inbox {
         let mut items_max = self.messages_max;
         let mut bytes_max = self.bytes_max;
         if let OnSlow::Block(_) = self.on_slow {
-            // Each publisher enforces the limits independently, and counts only payloads.
+            // Each publisher enforces the limits independently, and may count only payloads.
             publishers = self.sources.len().max(1);
             bytes_max = bytes_max.saturating_add(items_max.saturating_mul(OVERHEAD_BYTES_MAX));
             // Each message may be preceded by a loss.
@@ -466,6 +473,9 @@ impl Inbox {
             self.left(*feed, is_lost);
         }
         self.first += 1;
+        if self.waiting.len() == 1 {
+            self.waiting.shrink_to(BACKLOG_MESSAGES);
+        }
         self.waiting.pop_front()
     }
 

@@ -9,6 +9,7 @@ use zmesh_protocol::access::Denied;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log;
+use crate::node::Principal;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::protocol::payload::PayloadError;
@@ -34,11 +35,12 @@ pub struct Message {
     /// Which pattern of the subscription matched, if it has [several](super::Subscription::add).
     pub pattern: PatternId,
     pub(super) subject: Subject,
+    pub(super) sender: Principal,
 }
 
 /// Identifies one pattern of a [`Subscription`](super::Subscription), which never reuses an id.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-// Six bytes fit in the padding of a `Message`, which is moved without `memcpy` up to 128 bytes.
+// Six bytes fit in the padding of a `Message`.
 pub struct PatternId([u8; 6]);
 
 impl PatternId {
@@ -97,6 +99,15 @@ impl Message {
     /// [`PayloadError`]: the payload has a different type, or is raw bytes that are not JSON.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         value::decode(self.format, &self.payload)
+    }
+
+    /// Copies the subject and the payload, which may keep a much larger buffer allocated.
+    #[cold]
+    pub(super) fn release_buffer(&mut self) {
+        self.payload = Bytes::copy_from_slice(&self.payload);
+        if let Ok(copy) = Subject::new(self.subject.as_str()) {
+            self.subject = copy;
+        }
     }
 }
 

@@ -30,6 +30,7 @@ use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
 mod bursts;
+mod congestion;
 mod delivery;
 mod eviction;
 mod expected;
@@ -90,6 +91,8 @@ pub(super) struct Publisher {
     /// The number of messages for which a subscription was chosen.
     turns: u64,
     pub(super) pool: TickPool,
+    /// How long a linked node that acknowledges nothing is waited for.
+    pub(super) stall_timeout: Duration,
     /// When an outbox next needs attention, and when the next round of requests begins.
     due: Option<Time>,
     round_at: Option<Time>,
@@ -125,6 +128,8 @@ struct SubscribedNode {
     subscriptions: BTreeMap<u64, RemoteSubscription>,
     outbox: Outbox,
     asking: Asking,
+    /// When it last acknowledged a tick, or had none to acknowledge.
+    progressed: Time,
     /// The last [`Interest::losses`].
     losses: u64,
     /// How long flushes have waited during its absence, and until when.
@@ -187,6 +192,8 @@ pub(super) enum HoldFor {
 #[derive(Debug)]
 pub(super) struct OfferedMessage {
     began: Time,
+    /// When it last had to wait.
+    polled: Time,
     hold_for: HoldFor,
     bytes: usize,
     open: Vec<OpenRecipient>,
@@ -344,6 +351,7 @@ impl Publisher {
             subscriptions: BTreeMap::new(),
             outbox: Outbox::after(self.numbered),
             asking: Asking::default(),
+            progressed: now,
             losses: 0,
             flush_waited: Duration::ZERO,
             flushed: now,
@@ -527,7 +535,15 @@ impl Publisher {
         if hold_for == HoldFor::AllIfHeard && !is_heard() {
             open.clear();
         }
-        OfferedMessage { began: now, hold_for, bytes, open, full: BTreeSet::new(), sent: 0 }
+        OfferedMessage {
+            began: now,
+            polled: now,
+            hold_for,
+            bytes,
+            open,
+            full: BTreeSet::new(),
+            sent: 0,
+        }
     }
 
     /// Removes from an offer the recipients that have capacity now, and returns one batch of them for
@@ -585,6 +601,7 @@ impl Publisher {
         };
         let has_capacity = is_held == (peer.is_holding() || offer.full.contains(node))
             && credit.is_none_or(|it| it.has_capacity(offer.bytes))
+            && self.congested_until(key, offer).is_none()
             && (!is_held || peer.supports_bursts && may_hold());
         let SentCounts { sent, dropped } = subscription.counts;
         has_capacity.then_some(SentCounts { sent: sent + 1, dropped })
@@ -640,6 +657,9 @@ impl Publisher {
     fn keep(&mut self, now: Time, batch: NodeBatch, shared: &Arc<SharedContent>) {
         let Some(peer) = self.peers.get_mut(&batch.node) else { return };
         let was_holding = peer.is_holding();
+        if peer.outbox.is_settled() {
+            peer.progressed = now;
+        }
         peer.outbox.push(&mut self.pool, batch.targets, Some(Arc::clone(shared)));
         self.numbered += 1;
         if !batch.is_held {
@@ -650,13 +670,17 @@ impl Publisher {
         self.expect_acknowledgements(now);
     }
 
-    /// Drops the message for recipients that do not block or have timed out. Returns the deadline
+    /// Drops the message for recipients that are not worth a further wait. Returns the deadline
     /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
         let has_full = !std::mem::take(&mut offer.full).is_empty();
         let mut open = std::mem::take(&mut offer.open);
         open.retain(|OpenRecipient(candidates)| {
+            if let Some(end) = self.await_acknowledgements(now, candidates, offer) {
+                until = earliest(until, Some(end));
+                return true;
+            }
             let deadline = candidates.iter().filter_map(|key| self.deadline(key, offer)).max();
             let end = deadline.filter(|end| *end > now);
             if end.is_none() {
@@ -666,6 +690,7 @@ impl Publisher {
             end.is_some()
         });
         offer.open = open;
+        offer.polled = now;
         // A link does not signal when it has capacity again, so poll.
         until.map(|until| if has_full { until.min(now + CAPACITY_POLL_INTERVAL) } else { until })
     }

@@ -1,14 +1,16 @@
 //! Shell: Checks the messages that arrive from a publisher against its rights.
 
-use zmesh_protocol::access::{Cause, Rights, Verb};
+use zmesh_protocol::access::{Cause, Verb};
 
 use super::inbox::Undeliverable;
 use super::wire::PublishEnvelope;
 use crate::guard::PolicyGuard;
+use crate::node::Principal;
 
 /// Which messages of an envelope must not be delivered. The default accepts all.
 #[derive(Debug, Default)]
 pub(super) struct Screening {
+    pub(super) sender: Principal,
     /// Whether the publisher is a client, which may address only patterns that match the subject.
     pub(super) is_restricted: bool,
     /// The positions of the rejected messages, in order.
@@ -18,9 +20,14 @@ pub(super) struct Screening {
 impl Screening {
     /// Checks each message, charges the rate quota, and records the denials.
     #[inline]
-    pub(super) fn of(envelope: &mut PublishEnvelope, rights: &Rights, guard: &PolicyGuard) -> Self {
+    pub(super) fn of(
+        envelope: &mut PublishEnvelope,
+        sender: &Principal,
+        guard: &PolicyGuard,
+    ) -> Self {
+        let rights = sender.rights();
         if rights.is_unrestricted() {
-            return Self::default();
+            return Self { sender: sender.clone(), ..Self::default() };
         }
         // A client cannot prove that it only relays a message.
         envelope.from = None;
@@ -29,7 +36,7 @@ impl Screening {
             let is_passing = matches!(denied.cause, Cause::Pending | Cause::Rate);
             Some((position, if is_passing { Undeliverable::Lost } else { Undeliverable::Denied }))
         });
-        Self { is_restricted: true, rejected: rejected.collect() }
+        Self { sender: sender.clone(), is_restricted: true, rejected: rejected.collect() }
     }
 
     #[inline]

@@ -148,7 +148,7 @@ impl Service {
         self.refresh(node, now, &mut publishing);
         publishing.check_ready(node, now)?;
         let subject = content.subject.as_str();
-        let bytes = content.payload.len();
+        let bytes = content.payload.len() + content.headers.as_bytes().len();
         Ok(publishing.table.offer_except(now, from, subject, bytes, hold_for, is_skipped))
     }
 
@@ -442,6 +442,7 @@ impl Service {
         let own = LinkedNode { incarnation, subscribes: 0, distance, is_legacy: false };
         found.nodes.insert(self.own.clone(), own);
         table.pool.bytes_max = Self::blocking_window(node, pool_bytes(node.queue_total()));
+        table.stall_timeout = node.ghost_timeout();
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));

@@ -49,7 +49,7 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     let guard = Arc::clone(node.guard());
     let receive = move |from: &Peer, envelope: Result<PublishEnvelope, Malformed>| {
         let taken = envelope.map(|mut envelope| {
-            let screening = Screening::of(&mut envelope, from.rights(), &guard);
+            let screening = Screening::of(&mut envelope, from.sender(), &guard);
             receiver.receive(from.id(), envelope, &screening);
         });
         std::future::ready(taken.map(|()| Bytes::new()).map_err(malformed))

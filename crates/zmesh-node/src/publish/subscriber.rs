@@ -358,7 +358,7 @@ impl Subscriber {
                     let misdirected = is_misdirected.then_some(Undeliverable::Denied);
                     let arrival = match rejection.or(misdirected) {
                         Some(why) => Err(why),
-                        None => Ok(message(from, PatternId::new(id - owner), content)),
+                        None => Ok(message(from, screening, PatternId::new(id - owner), content)),
                     };
                     match position {
                         Some(_) => inbox.receive(sender, feed, counts, arrival),
@@ -480,10 +480,16 @@ impl RegisteredPattern {
     }
 }
 
-fn message(from: &NodeId, pattern: PatternId, content: Publication) -> Message {
+fn message(
+    from: &NodeId,
+    screening: &Screening,
+    pattern: PatternId,
+    content: Publication,
+) -> Message {
     let Publication { format, subject, payload, headers } = content;
     let from = from.clone();
-    Message { from, format, payload, headers, replaced: 0, offset: None, pattern, subject }
+    let sender = screening.sender.clone();
+    Message { from, format, payload, headers, replaced: 0, offset: None, pattern, subject, sender }
 }
 
 #[cfg(test)]

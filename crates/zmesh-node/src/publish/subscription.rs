@@ -13,6 +13,7 @@ use super::error::SubscribeError;
 use super::inbox::OnSlow;
 use super::kept::{History, Reader};
 use super::message::{Loss, Message, PatternId};
+use super::middleware::{MiddlewareFilter, NextItem};
 use super::service::{CONFIRM_TIMEOUT, Service};
 use super::subscriber::Options;
 use crate::id::NodeId;
@@ -40,7 +41,7 @@ impl Subscribe {
             group: "".into(),
             echo: false,
             on_slow: OnSlow::DropOldest,
-            messages_max: 10_000,
+            messages_max: usize::MAX,
             bytes_max: 64 << 20,
         });
         Self { node, options, history: None, timeout: CONFIRM_TIMEOUT }
@@ -63,9 +64,10 @@ impl Subscribe {
         self.with(|options| options.on_slow = on_slow)
     }
 
-    /// The maximum number of messages and bytes queued for the program
-    /// [default: 10,000 and 64 MiB]. With larger limits, a slow program costs more memory. With
-    /// smaller limits, bursts cause loss or blocking sooner. One message is always allowed.
+    /// The maximum number of messages and bytes queued for the program [default: any number, and
+    /// 64 MiB]. Each message counts about 200 bytes besides its content. With larger limits, a slow
+    /// program costs more memory. With smaller limits, bursts cause loss or blocking sooner. One
+    /// message is always allowed.
     pub fn queue(self, messages_max: usize, bytes_max: usize) -> Self {
         self.with(|options| {
             options.messages_max = messages_max.max(1);
@@ -121,9 +123,10 @@ impl Subscribe {
             return Err(SubscribeError::Stopped);
         }
         node.check_own(Verb::Subscribe, &options.pattern)?;
+        let filter = MiddlewareFilter::new(&node);
         if let Some((topic, history)) = self.history {
             let reader = Reader::open(&node, &options, topic, history).await?;
-            return Ok(Subscription(MessageSource::Kept(Box::new(reader))));
+            return Ok(Subscription { source: MessageSource::Kept(Box::new(reader)), filter });
         }
         if !node.labels().contains_key(PUBLISH_LABEL) {
             return Err(SubscribeError::NoLabel);
@@ -135,7 +138,7 @@ impl Subscribe {
         let live = Live { node, service, id, timeout: self.timeout };
         live.service.guard(&live.node, id);
         live.establish(id, &pattern).await?;
-        Ok(Subscription(MessageSource::Live(live)))
+        Ok(Subscription { source: MessageSource::Live(live), filter })
     }
 }
 
@@ -167,9 +170,12 @@ impl fmt::Debug for Subscribe {
 /// A stream of the messages of matching subjects, from all current and future linked publishers.
 ///
 /// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns.
-/// Dropping it ends the subscription.
+/// Each message first passes the node's [middleware](Node::wrap). Dropping it ends the subscription.
 #[derive(Debug)]
-pub struct Subscription(MessageSource);
+pub struct Subscription {
+    source: MessageSource,
+    filter: MiddlewareFilter,
+}
 
 #[derive(Debug)]
 enum MessageSource {
@@ -231,7 +237,9 @@ impl Subscription {
     /// ```
     pub async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
         check(pattern)?;
-        let MessageSource::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        let MessageSource::Live(live) = &self.source else {
+            return Err(SubscribeError::HasHistory);
+        };
         live.node.check_own(Verb::Subscribe, pattern)?;
         let id = live.service.add(live.id, pattern, "")?;
         let mut adding = Adding { live, id: Some(id) };
@@ -244,7 +252,7 @@ impl Subscription {
     /// queued are still delivered. The subscription stays open, even without patterns. Has no
     /// effect on a subscription with a [history](Subscribe::history).
     pub fn remove(&mut self, pattern: PatternId) {
-        if let MessageSource::Live(live) = &self.0 {
+        if let MessageSource::Live(live) = &self.source {
             live.service.remove(live.id, &[live.id + pattern.number()]);
         }
     }
@@ -257,7 +265,7 @@ impl Subscription {
     /// has published anything in between, a [possible gap](Loss::is_possible_gap) is reported when
     /// it confirms.
     pub fn unconfirmed(&self) -> Vec<NodeId> {
-        match &self.0 {
+        match &self.source {
             MessageSource::Kept(_) => Vec::new(),
             MessageSource::Live(live) => live.service.unconfirmed(live.id),
         }
@@ -271,7 +279,9 @@ impl Subscription {
         prefix: &str,
     ) -> Result<PatternId, SubscribeError> {
         check(pattern)?;
-        let MessageSource::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        let MessageSource::Live(live) = &self.source else {
+            return Err(SubscribeError::HasHistory);
+        };
         let id = live.service.add(live.id, pattern, prefix)?;
         let mut adding = Adding { live, id: Some(id) };
         live.node.check_own(Verb::Subscribe, pattern)?;
@@ -281,16 +291,16 @@ impl Subscription {
 
     /// Waits once for all these patterns, as [`add`](Self::add) does for one.
     pub(crate) async fn confirm(&mut self, patterns: &[PatternId]) -> Result<(), SubscribeError> {
-        let MessageSource::Live(live) = &self.0 else { return Ok(()) };
+        let MessageSource::Live(live) = &self.source else { return Ok(()) };
         let ids = Vec::from_iter(patterns.iter().map(|pattern| live.id + pattern.number()));
         live.service.establish(&live.node, &ids, live.timeout).await
     }
 
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
-        match &mut self.0 {
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<NextItem> {
+        self.filter.poll(cx, |cx| match &mut self.source {
             MessageSource::Kept(reader) => reader.poll(cx),
             MessageSource::Live(live) => live.service.poll(cx, live.id),
-        }
+        })
     }
 }
 

@@ -28,8 +28,8 @@ use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::publish::{Loss, Message, PatternId, SubscribeError, Subscription};
 
-/// The queue limit per socket, in messages and in bytes. Beyond it, the oldest are dropped.
-const QUEUED_MAX: (usize, usize) = (100_000, 32 << 20);
+/// The queue limit per socket. Beyond it, the oldest messages are dropped.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The most messages that are handled before the socket's input is read again.
 const BATCH_MESSAGES: usize = 1_024;
 
@@ -133,7 +133,7 @@ impl ZmqSubscriber<'_> {
         }
         // All sockets of this port publish as this node, and must receive each other's messages.
         let first = with_prefix(self.shared.node.itself().subscribe(pattern), start).echo();
-        self.messages = Some(first.queue(QUEUED_MAX.0, QUEUED_MAX.1).await?);
+        self.messages = Some(first.queue(usize::MAX, QUEUED_BYTES_MAX).await?);
         Ok(PatternId::FIRST)
     }
 

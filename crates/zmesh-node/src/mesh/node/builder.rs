@@ -10,7 +10,7 @@ use super::core::{Core, Settings, system_bytes_max};
 use super::credentials::OwnKeys;
 use super::driver::Driver;
 use super::error::StartError;
-use super::memory::Memory;
+use super::memory::{Memory, QUEUED_MESSAGE_BYTES};
 use super::peers::{PUBLISH_LABEL, publish_label};
 use super::route::Filter;
 use super::shared::Shared;
@@ -141,7 +141,7 @@ impl Builder {
             request_timeout: Duration::from_secs(5),
             payload_bytes_max: 8 * 1024 * 1024,
             queue: QueueLimits {
-                messages_max: 10_000,
+                messages_max: (64 << 20) / QUEUED_MESSAGE_BYTES,
                 bytes_max: 64 << 20,
                 total_bytes_max: 1 << 30,
             },
@@ -241,7 +241,7 @@ impl Builder {
     }
 
     /// The maximum number of messages and bytes queued for sending to one peer
-    /// [default: 10,000 and 64 MiB]. The same limits apply separately to that peer's messages
+    /// [default: 131,072 and 64 MiB]. The same limits apply separately to that peer's messages
     /// queued for local handlers. With larger limits, a slow peer or handler costs more memory.
     /// With smaller limits, bursts are refused sooner.
     pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {

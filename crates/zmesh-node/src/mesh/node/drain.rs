@@ -23,8 +23,8 @@ const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 /// How long a drain waits for the application to release its locks. A lock may be held for the life
 /// of the program, even by the caller of the drain, so this cannot be the whole limit.
 const GUARD_GRACE: Duration = Duration::from_secs(2);
-/// How long a stop waits for dropped locks and consumers to be released, and for relayed and published
-/// messages to be confirmed.
+/// How long a stop waits for dropped locks and consumers to be released, and for relayed messages to
+/// be confirmed.
 const RELEASE_LIMIT: Duration = Duration::from_millis(800);
 
 impl Node {
@@ -94,7 +94,7 @@ impl Node {
         let items = [Item::Delivery, Item::Write, Item::Release];
         let items: usize = items.iter().map(|&item| lifecycle.tally(item).count()).sum();
         let left = left + items + overdue.unwrap_or_else(|| guards.count());
-        self.settle(RELEASE_LIMIT.min(deadline - shared.clock.now())).await;
+        self.settle(deadline - shared.clock.now()).await;
         shared.stop();
         self.stop().await;
         left
@@ -123,10 +123,10 @@ impl Node {
     /// Requests that handlers are working on are not answered, and locks that are still held expire
     /// after their TTL: use [`drain`](Self::drain) to complete them.
     ///
-    /// Logs a warning if a subscriber does not confirm its messages: [`flush`](Self::flush) waits
-    /// longer.
+    /// First waits until the linked subscribers have acknowledged what this node has published. It
+    /// gives up on one that acknowledges nothing for the ghost timeout, and logs a warning.
     ///
-    /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
+    /// Returns when everything is closed, within 2 s after that regardless of the peers. Idempotent.
     ///
     /// # Cancel safety
     ///
@@ -143,7 +143,7 @@ impl Node {
                 let _late = tokio::time::timeout(RELEASE_LIMIT, both).await;
             }
         };
-        tokio::join!(released, self.settle(RELEASE_LIMIT));
+        tokio::join!(released, self.settle(Duration::MAX));
         drop(stops);
         let mut finished = self.handle.finished.clone();
         // An error means that the driver has ended, which is what we wait for.
@@ -153,13 +153,16 @@ impl Node {
     /// Lets the participants [settle](super::lifecycle::Participant::settle), unless the node has
     /// stopped.
     async fn settle(&self, limit: Duration) {
+        let mut tasks = JoinSet::new();
         let participants = self.handle.shared.lifecycle.participants();
         for participant in participants.into_iter().filter(|_| !self.is_stopped()) {
             if let Some(settling) = participant.settle(self.weak(), limit) {
                 // The caller's runtime may have no timers.
-                drop(self.spawn(settling).await);
+                tasks.spawn_on(settling, self.runtime());
             }
         }
+        let settled = async { while tasks.join_next().await.is_some() {} };
+        self.until(Phase::Stopped, settled).await;
     }
 
     /// Runs `steps` and empties the send queues, for at most `limit`. Returns the number of

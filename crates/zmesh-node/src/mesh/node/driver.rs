@@ -447,7 +447,7 @@ impl Drop for Driver {
         }
         self.close_blocking(unsent);
         // Drop the handlers to break reference cycles: they often hold a handle to their node.
-        let registry = std::mem::take(&mut *self.shared.registry.write());
+        let registry = self.shared.registry.write().close();
         drop(registry);
         self.finished.send_replace(true);
     }

@@ -31,6 +31,9 @@ const _: () = assert!(BUDGET_PARTS + 3 * QUEUE_PARTS + HELD_PARTS + REPLICATION_
 const FULL_PEERS: usize = 3;
 /// The space that a queue keeps for other traffic beside a large message.
 pub(super) const HEADROOM_BYTES: usize = 1 << 20;
+/// The memory of a message that waits for its handler, besides its payload. The default number of
+/// messages in a queue follows from this.
+pub(super) const QUEUED_MESSAGE_BYTES: usize = 512;
 /// The budget of a node without a total, which only its ports use.
 const DEFAULT_BUDGET_BYTES: usize = 1 << 30;
 /// The largest total at which a node asks for parts, which cost a copy on each side.
@@ -85,7 +88,7 @@ impl Memory {
         QueueLimits {
             bytes_max: limits.bytes_max.min(per_peer),
             total_bytes_max: limits.total_bytes_max.min(per_peer.saturating_mul(FULL_PEERS)),
-            ..limits
+            messages_max: limits.messages_max.min(per_peer / QUEUED_MESSAGE_BYTES),
         }
     }
 

@@ -44,6 +44,14 @@ pub(super) struct MessageOrigin {
     pub(super) epoch: u64,
 }
 
+impl PartialEq for Principal {
+    fn eq(&self, other: &Self) -> bool {
+        self.identity().map(Identity::name) == other.identity().map(Identity::name)
+    }
+}
+
+impl Eq for Principal {}
+
 impl Principal {
     /// Identifies this value and its clones, which have the same rights, for as long as one exists.
     #[inline]

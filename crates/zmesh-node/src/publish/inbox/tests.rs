@@ -13,6 +13,7 @@ fn node(name: &str) -> NodeId {
 
 fn message(subject: &str, number: u64) -> Message {
     Message {
+        sender: crate::node::Principal::default(),
         from: node("p"),
         format: Format::Raw,
         payload: number.to_string().into(),

@@ -127,8 +127,12 @@ impl SubscribedNode {
 
     fn acknowledged(&mut self, now: Time, request: &AckRequest, reply: Option<&Acknowledgement>) {
         let received = self.received(request, reply);
+        let before = self.outbox.acknowledged();
         // What cannot be repeated is not waited for either.
         self.outbox.acknowledge(received.max(request.position.floor));
+        if self.outbox.acknowledged() > before {
+            self.progressed = now;
+        }
         let has_arrived = self.outbox.acknowledged() >= request.position.number;
         let was_resuming = std::mem::take(&mut self.asking.is_resuming);
         self.asking.timeouts = 0;

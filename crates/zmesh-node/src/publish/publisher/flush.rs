@@ -32,6 +32,7 @@ impl IncompleteNodes {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::publish) enum FlushOf {
     All,
+    /// Each until it has acknowledged nothing for the stall timeout.
     Linked,
 }
 
@@ -39,6 +40,7 @@ pub(in crate::publish) enum FlushOf {
 #[derive(Debug)]
 pub(in crate::publish) struct Flush {
     of: FlushOf,
+    began: Time,
     until: Time,
     /// When it was last polled.
     polled: Time,
@@ -73,7 +75,15 @@ impl Publisher {
         if !awaited.is_empty() {
             self.deliver_at(now);
         }
-        Flush { of, until: now + limit, polled: now, limit, awaited, unconfirmed: Vec::new() }
+        Flush {
+            of,
+            began: now,
+            until: now + limit,
+            polled: now,
+            limit,
+            awaited,
+            unconfirmed: Vec::new(),
+        }
     }
 
     /// Returns until when the flush has to wait at most; `None` if it is over.
@@ -85,6 +95,9 @@ impl Publisher {
             let until = match peer {
                 Some(peer) if peer.outbox.acknowledged() >= *number => return false,
                 Some(peer) => match peer.disconnected {
+                    None if flush.of == FlushOf::Linked => {
+                        flush.until.min(peer.progressed.max(flush.began) + self.stall_timeout)
+                    }
                     None => flush.until,
                     Some(_) if flush.of == FlushOf::Linked => now,
                     Some(_) if peer.asking.timeouts > 0 => flush.until,

@@ -58,8 +58,7 @@ impl Participant for Service {
             if !missing.is_empty() {
                 tracing::warn!(
                     nodes = names(&missing),
-                    "stopping without an acknowledgement: these subscribers may lack published messages; \
-                     call `flush` first to wait for them"
+                    "stopping without an acknowledgement: these subscribers may lack published messages"
                 );
             }
         }))

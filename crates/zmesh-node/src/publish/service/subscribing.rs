@@ -19,6 +19,7 @@ use crate::node::{Behalf, Event, Events, Lagged, Node, RequestError, SUBSCRIBES_
 use crate::protocol::system::LABELS_MAX;
 use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
+use crate::publish::inbox::MESSAGE_BYTES;
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
 use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
@@ -59,7 +60,7 @@ impl Subscribing {
 
 impl Service {
     /// Lowers the bytes by which publishers wait, since what they have sent is kept whatever the budget.
-    pub(in crate::publish) fn blocking_window(node: &Node, bytes: usize) -> usize {
+    pub(super) fn blocking_window(node: &Node, bytes: usize) -> usize {
         let budget = node.memory().limited();
         budget.map_or(bytes, |it| bytes.min(it.largest(Priority::Subscription) / BLOCKED_FEEDS))
     }
@@ -72,6 +73,10 @@ impl Service {
     ) -> Result<u64, SubscribeError> {
         if let OnSlow::Block(_) = options.on_slow {
             options.bytes_max = Self::blocking_window(node, options.bytes_max);
+            // Publishers count only the content, so a number has to limit the smallest messages.
+            if options.messages_max == usize::MAX {
+                options.messages_max = options.bytes_max / MESSAGE_BYTES + 1;
+            }
         }
         // Without this label, publishers that join later may publish before they know the
         // subscriptions.

@@ -18,9 +18,6 @@ use crate::protocol::envelope::Format;
 use crate::protocol::json::Coding;
 use crate::publish::{History, Loss, Message, Subscribe, SubscribeError, Subscription};
 
-/// The queue limit per client, in messages and in bytes. Beyond it, the oldest messages are
-/// dropped.
-const QUEUED_MAX: (usize, usize) = (1_000, 4 << 20);
 /// The event id of messages that are not stored in a topic. A client that reconnects with this id
 /// may have missed messages.
 const LIVE: &str = "live";
@@ -65,7 +62,6 @@ async fn subscribe(
     let resumed = last_event_id(request);
     match (parameters.get("group")?, parameters.get("topic")?, parameters.get("from")?) {
         (group, None, None) => {
-            let subscribe = subscribe.queue(QUEUED_MAX.0, QUEUED_MAX.1);
             let messages =
                 group.into_iter().fold(subscribe, Subscribe::group).await.map_err(refused)?;
             let is_reconnect = resumed.is_some();

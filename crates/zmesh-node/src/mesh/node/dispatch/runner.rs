@@ -28,6 +28,7 @@ use super::{
 use crate::id::RequestId;
 use crate::node::handler::queue::HandlerQueue;
 use crate::node::handler::registry::{Order, SHARED_QUEUE};
+use crate::node::memory::QUEUED_MESSAGE_BYTES;
 use crate::node::shared::blocked_worker;
 use crate::time::Time;
 
@@ -47,8 +48,7 @@ const LINGER: Duration = Duration::from_micros(100);
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 /// The driver stops delivering while the messages in all runners weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
-/// The weight of a message in addition to its payload.
-const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
+const _: () = assert!(size_of::<QueuedJob>() <= QUEUED_MESSAGE_BYTES);
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
 pub(super) struct HandlerRunner {
@@ -381,5 +381,5 @@ impl Arrivals {
 }
 
 pub(super) fn weight(message: &QueuedJob) -> usize {
-    MESSAGE_WEIGHT + message.job.call.payload.len()
+    message.job.held_bytes()
 }

@@ -148,6 +148,10 @@ impl Node {
 
     /// Wraps all current and future handlers in a middleware. The first one added is the outermost.
     /// System handlers are not wrapped.
+    ///
+    /// It also gets each publication, as a tick, when a [subscription](Self::subscribe) is read.
+    /// The subscription skips a message that the middleware refuses or does not pass on. A message
+    /// from a topic's history has no [identity](Peer::identity).
     pub fn wrap(&self, middleware: impl Middleware) {
         let mut registry = self.handle.shared.registry.write();
         let added: Arc<dyn Middleware> = Arc::new(middleware);

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use super::queue::Keep;
 use super::served::Served;
 use super::shortcut::Shortcut;
-use super::{HandlerFn, Middleware};
+use super::{Call, HandlerFn, Middleware, Next};
+use crate::error::ErrorCode;
 use crate::keys::Role;
+use crate::node::error::HandlerError;
 use crate::node::permissions::Behalf;
 use crate::protocol::handlers::{HandlerId, Handlers, Pattern};
 
@@ -24,6 +26,20 @@ pub(crate) struct Registry {
     pub(crate) middleware: Arc<[Arc<dyn Middleware>]>,
     /// The number of dedicated queues assigned so far.
     pub(crate) queues: u64,
+}
+
+impl Registry {
+    /// Takes everything, because the node has stopped. What its subscriptions still hold must not
+    /// bypass the middleware, so one that refuses everything takes its place.
+    pub(crate) fn close(&mut self) -> Self {
+        let taken = std::mem::take(self);
+        if !taken.middleware.is_empty() {
+            let stopped = || HandlerError::new(ErrorCode::ShuttingDown, "the node has stopped");
+            let refuse = move |_: Call, _: Next| std::future::ready(Err(stopped()));
+            self.middleware = Arc::new([Arc::new(refuse) as Arc<dyn Middleware>]);
+        }
+        taken
+    }
 }
 
 /// One registered handler.

@@ -1,0 +1,96 @@
+//! Shell: Passes the messages of a subscription through the node's middleware.
+//!
+//! This happens when the program reads, so a slow middleware is a slow subscriber, and neither
+//! delays acknowledgements nor reorders messages.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::message::{Loss, Message};
+use crate::node::{Call, HandlerFn, Middleware, Next, Node, Peer, catch_panic, panic_message};
+use crate::protocol::envelope::Format;
+use crate::protocol::handlers::Verb;
+
+/// The next message or loss of a subscription; `None` at its end.
+pub(super) type NextItem = Option<Result<Message, Loss>>;
+
+type Passage = Pin<Box<dyn Future<Output = Option<Message>> + Send>>;
+
+/// Lets only those messages through that the middleware passes on.
+pub(super) struct MiddlewareFilter {
+    node: Node,
+    /// The message that is in the middleware. The mutex only makes a subscription `Sync`.
+    passage: Option<Mutex<Passage>>,
+}
+
+impl MiddlewareFilter {
+    pub(super) fn new(node: &Node) -> Self {
+        Self { node: node.weak(), passage: None }
+    }
+
+    /// Returns the next item of `source` that is not refused.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut source: impl FnMut(&mut Context<'_>) -> Poll<NextItem>,
+    ) -> Poll<NextItem> {
+        loop {
+            if let Some(passage) = &mut self.passage {
+                let passed = ready!(passage.get_mut().as_mut().poll(cx));
+                self.passage = None;
+                if let Some(message) = passed {
+                    return Poll::Ready(Some(Ok(message)));
+                }
+            }
+            let item = ready!(source(cx));
+            match (item, self.node.middleware()) {
+                (Some(Ok(message)), Some(middleware)) => {
+                    let passage = pass(self.node.clone(), middleware, message);
+                    self.passage = Some(Mutex::new(Box::pin(passage)));
+                }
+                (item, _) => return Poll::Ready(item),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for MiddlewareFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MiddlewareFilter").finish_non_exhaustive()
+    }
+}
+
+/// Returns the message as the last middleware has passed it on, unless one of them fails.
+async fn pass(
+    node: Node,
+    middleware: Arc<[Arc<dyn Middleware>]>,
+    message: Message,
+) -> Option<Message> {
+    let Message { from, sender, subject, headers, format, payload, .. } = message.clone();
+    let peer = Peer::publisher(&node, from, sender, subject, headers);
+    let call = Call { peer, verb: Verb::Tick, format, payload };
+    let passed = Arc::new(Mutex::new(None));
+    let slot = Arc::clone(&passed);
+    let handler: HandlerFn = Arc::new(move |call: Call| {
+        *slot.lock() = Some((call.format, call.payload));
+        Box::pin(std::future::ready(Ok((Format::Raw, Bytes::new()))))
+    });
+    let subject = message.subject();
+    match catch_panic(async { Next::new(middleware, handler).run(call).await }).await {
+        Ok(Ok(_reply)) => {
+            let (format, payload) = passed.lock().take()?;
+            return Some(Message { format, payload, ..message });
+        }
+        Ok(Err(error)) => tracing::debug!(subject, %error, "a middleware refused a publication"),
+        Err(panic) => {
+            let panic = panic_message(panic.as_ref());
+            tracing::debug!(subject, %panic, "a middleware panicked at a publication");
+        }
+    }
+    None
+}
