@@ -9,7 +9,7 @@ import pytest
 from conftest import Cluster
 
 import zmesh
-from zmesh import _development
+from zmesh import _development, _settings
 
 
 def test_node_finds_the_cluster_above_its_directory(
@@ -36,3 +36,12 @@ def test_server_on_the_port_of_a_stopped_cluster_is_refused(
 def test_directory_without_a_cluster_selects_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ZMESH_CLUSTER_DIR", str(tmp_path))
     assert _development.DevelopmentCluster.find() is None
+
+
+def test_mistyped_directory_reaches_no_other_development_cluster(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ZMESH_CLUSTER_DIR", str(tmp_path))
+    monkeypatch.setattr(_settings, "DEFAULT_ADDRESSES", cluster.addresses)
+    with pytest.raises(zmesh.Unreachable, match="another development cluster"):
+        zmesh.Node(timeout=30)

@@ -4,5 +4,6 @@ pub(crate) mod guesses;
 pub(crate) mod headers;
 pub(crate) mod help;
 pub(crate) mod normalize;
+pub(crate) mod or_none;
 #[cfg(test)]
 mod reference;

@@ -11,6 +11,7 @@ import time
 from typing import Callable, Protocol
 
 from . import _native
+from ._development import refuse_development_members
 from ._handlers import Handlers
 from ._runtime import Runtime
 from ._settings import AllowList, Settings
@@ -29,7 +30,10 @@ class Connection:
         self._pool_parent = _pool_parent()
         self.allow = settings.allow_list()
         self.node = _native.Node(settings, self.allow.text() if self.allow else None)
+        if settings.missing_cluster:
+            refuse_development_members(self.node, settings.missing_cluster, settings.connect)
         self.address = self.node.address()
+        self.ghost_timeout = self.node.ghost_timeout()
         self.kv = _native.Store(self.node, self.node.timeout, settings.copies)
         self.log = _native.Log(self.node, self.node.timeout, settings.copies)
         self.outbox, self.documents = _native.Outbox(self.kv, self.log), _native.Documents(self.kv)

@@ -13,9 +13,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from . import _native
+from ._runtime import wait
 from .errors import Unreachable
 
 _PROBE_TIMEOUT = 0.1
+_MEMBER_LABEL = "_development"
 _log = logging.getLogger("zmesh")
 
 
@@ -35,7 +38,7 @@ class DevelopmentCluster:
         file = Path(named, "cluster.json") if named else _nearest_file()
         if file is None:
             return None
-        if not file.exists():  # Released programs ignore the variable.
+        if not file.exists():  # A script may set it for all its steps, and use `zmesh serve` in some.
             _log.warning("ZMESH_CLUSTER_DIR has no cluster in %s, so the default address is used", named)
             return None
         try:
@@ -60,6 +63,23 @@ class DevelopmentCluster:
         if not self.running:
             _log.warning("the development cluster is stopped: %s", remedy)
         return self.running or self.stopped
+
+
+def refuse_development_members(node: _native.Node, directory: str, addresses: list[str]) -> None:
+    """Stops a new node that has reached a development cluster, although ``directory`` has none."""
+    if not any(map(_accepts, addresses)):
+        return
+    has_responded = wait(node.first_links(node.timeout))
+    labels = [labels for *_, labels in node.peers()]
+    if any(_MEMBER_LABEL in it for it in labels):
+        problem = "another development cluster has the default ports"
+    elif not (labels or has_responded):
+        problem = "the process on the default ports does not respond"
+    else:
+        return
+    wait(node.stop())
+    remedy = "correct ZMESH_CLUSTER_DIR, or specify a node with ZMESH_CONNECT"
+    raise _unreachable(f"ZMESH_CLUSTER_DIR has no cluster in {directory}, and {problem}", remedy)
 
 
 def warn_if_bypassed(listed: str) -> None:

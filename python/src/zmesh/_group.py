@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import weakref
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, ClassVar
 
 from . import _deprecated, _native
 from ._failures import described, traceback_of
 from ._log_base import LogBase
+from ._options import NamedOptions
 from ._records import Record
 from ._stream import Stream
 from ._time import Duration
@@ -17,7 +19,7 @@ from .errors import Error
 
 
 @dataclass(frozen=True, init=False)
-class GroupOptions:
+class GroupOptions(NamedOptions):
     """The options of a consumer group. Each has the name that it has in Rust, and that of its field.
 
     >>> zmesh.GroupOptions(ack_timeout=60, tries_max=3).ack_timeout
@@ -30,6 +32,15 @@ class GroupOptions:
     pending: int = 4096
     pending_of_member: int = 256
     dead_letters: int = 4096
+
+    _aliases: ClassVar[Mapping[str, str]] = {
+        "ack_timeout": "record_time",
+        "session_timeout": "silence",
+        "tries_max": "tries",
+        "pending_max": "pending",
+        "member_pending_max": "pending_of_member",
+        "dead_max": "dead_letters",
+    }
 
     def __init__(
         self,

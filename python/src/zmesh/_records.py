@@ -8,6 +8,7 @@ from typing import Union
 
 from . import _deprecated, _native
 from ._entries import Text
+from ._options import NamedOptions
 
 Item = Union[Text, "tuple[Text | None, Text]", "tuple[Text | None, Text, Mapping[str, str] | None]"]
 """A record to append: a value, a (key, value) pair, or a (key, value, headers) triple."""
@@ -43,7 +44,7 @@ class ScheduledRecord:
 
 
 @dataclass(frozen=True)
-class TopicOptions:
+class TopicOptions(NamedOptions):
     """Retention and compaction options of a topic. None means unlimited."""
 
     max_age: float | None = None

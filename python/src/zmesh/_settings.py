@@ -52,6 +52,8 @@ class Settings:
     """The beginning of a generated name."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The environment variables for the library to read."""
+    missing_cluster: str | None = None
+    """The value of ``ZMESH_CLUSTER_DIR``, if the default addresses are used because it has no cluster."""
 
     @property
     def listens_on(self) -> str | None:
@@ -109,7 +111,8 @@ class Settings:
         local = DevelopmentCluster.find()
         if local and (self.cluster or self.variables.get("ZMESH_CLUSTER")) in (None, local.name):
             return replace(self, connect=local.addresses(), cluster=local.name)
-        return replace(self, connect=[*DEFAULT_ADDRESSES])
+        missing = None if local else os.environ.get("ZMESH_CLUSTER_DIR")
+        return replace(self, connect=[*DEFAULT_ADDRESSES], missing_cluster=missing)
 
     def for_child(self, parent: str, address: str | None) -> Settings:
         """Returns the settings for a forked child of the node ``parent``, which listens on ``address``."""
@@ -119,6 +122,7 @@ class Settings:
         connect = [*self.connect, address] if address and "#" not in address else self.connect
         variables = _without(self.variables, "ID" if has_own_port else "ID BIND ADVERTISE")
         child = replace(self, name=None, service=parent, connect=connect, variables=variables)
+        child = replace(child, missing_cluster=None)  # The parent has checked.
         return child if has_own_port else replace(child, bind=None, advertise=None)
 
     def with_labels(self, labels: Mapping[str, str]) -> Settings:

@@ -10,13 +10,14 @@ from typing import Literal
 from ._entries import Text
 from ._log_base import LogBase
 from ._native import TopicSubjects
+from ._options import NamedOptions, unless_missing
 from ._records import Record
 from ._time import Duration, seconds
 from ._tracing import traced
 
 
 @dataclass(frozen=True)
-class SubjectOptions:
+class SubjectOptions(NamedOptions):
     """What a topic with a subject index keeps. Its limits are exact, and None means unlimited."""
 
     retention: Literal["limits", "interest", "work_queue"] = "limits"
@@ -55,13 +56,16 @@ class SubjectLog(LogBase):
     async def configure_subjects(
         self, topic: str, options: SubjectOptions = _DEFAULTS, *, timeout: Duration | None = None
     ) -> SubjectStatus:
-        """Gives a new or empty topic a subject index, or replaces its options.
+        """Gives a new or empty topic a subject index, or changes the options that ``options`` names.
 
         Lower limits remove records, except those at which ``rejects_when_full`` refuses new ones.
 
         >>> (await log.configure_subjects("prices", zmesh.SubjectOptions(max_per_subject=5))).records
         0
         """
+        # A topic without an index refuses the query.
+        if present := await unless_missing(self.subject_status(topic, timeout=timeout), "REFUSED"):
+            options = options._applied_to(present.options)
         row = await self._runtime.wait(TopicSubjects(self._native, topic, timeout).configure(options))
         return SubjectStatus(SubjectOptions(*row[0]), *row[1:])
 

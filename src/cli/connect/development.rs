@@ -35,6 +35,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) enum Development {
     /// The command goes elsewhere, perhaps by mistake. This is the warning.
     Bypassed(String),
+    /// The command is meant for a cluster that it cannot select, and dials the default ports. A
+    /// development cluster there is another project's. This is the warning.
+    Missed(String),
     /// The command goes to the cluster in `dir`.
     Selected { dir: PathBuf, file: ClusterFile },
     /// The command is meant for a cluster whose addresses are unknown.
@@ -50,7 +53,7 @@ impl Development {
         match directory() {
             None => Self::in_other_directory(defaults),
             // A script may export the variable for all its steps, and use `zmesh serve` in some.
-            Some(dir) if is_missing(&dir.join(STATE_FILE)) => Self::Bypassed(format!(
+            Some(dir) if is_missing(&dir.join(STATE_FILE)) => Self::Missed(format!(
                 "ZMESH_CLUSTER_DIR has no cluster in {}, so the default address is used",
                 dir.display()
             )),
@@ -107,7 +110,7 @@ impl Development {
             match running_addresses(&file.nodes).first() {
                 Some(address) if defaults.contains(address) => return Self::Unrelated,
                 Some(_) => {
-                    found = Self::Bypassed(format!(
+                    found = Self::Missed(format!(
                         "using the default ports; for the development cluster that runs here: \
                          export ZMESH_CLUSTER_DIR={}",
                         dir.display()
@@ -138,7 +141,7 @@ impl Development {
     /// Warns or fails before the command dials.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         match self {
-            Self::Bypassed(warning) => tracing::warn!("{warning}"),
+            Self::Bypassed(warning) | Self::Missed(warning) => tracing::warn!("{warning}"),
             // The running members dial that address, and so the two meshes become one.
             Self::Selected { dir, file } if !running_addresses(&file.nodes).is_empty() => {
                 for address in taken(file) {
@@ -158,6 +161,14 @@ impl Development {
 
     /// Warns or fails if the node that has responded is no member of the selected cluster.
     pub(super) fn check_peer(&self, address: &Address, labels: &Labels) -> Result<(), Failure> {
+        let foreign = || {
+            let message = format!("another development cluster listens on {address}");
+            Failure::new(Exit::Unreachable, message)
+        };
+        if matches!(self, Self::Missed(_)) && labels.contains_key(MEMBER_LABEL) {
+            let next = "set ZMESH_CLUSTER_DIR to your cluster, or specify a node with --connect";
+            return Err(foreign().next(next));
+        }
         let Some(dir) = self.stopped() else { return Ok(()) };
         // The cluster may have started while the command was dialing.
         if let Self::Selected { file, .. } = Self::open(dir.to_owned())
@@ -166,8 +177,7 @@ impl Development {
             return Ok(());
         }
         if labels.contains_key(MEMBER_LABEL) {
-            let message = format!("another development cluster listens on {address}");
-            return Err(self.explain(Failure::new(Exit::Unreachable, message)));
+            return Err(self.explain(foreign()));
         }
         tracing::warn!("the cluster in {} is stopped; using the node at {address}", dir.display());
         Ok(())

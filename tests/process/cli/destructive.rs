@@ -160,7 +160,55 @@ fn topic_commands_check_and_describe_what_they_discard() {
     assert_eq!(absent, json!({ "topic": "absent", "would_discard": [] }));
     assert_eq!(run("log read jobs"), done("a\nb\nc\nd\n"));
     assert!(run("log cursors set jobs me 40").stderr.contains("past the end"));
-    assert_eq!(run("log trim jobs --before end"), done("OK first offset 4\n"));
+    assert_eq!(run("log trim jobs --before end --yes"), done("OK first offset 4\n"));
+}
+
+#[test]
+fn script_discards_nothing_without_consent() {
+    let served = Served::start(&NODE);
+    let run = |line: &str| served.run(&words(line));
+    assert_done(&served, "log append jobs a b c d");
+    assert_done(&served, "log consume jobs workers --count 2");
+    assert_done(&served, "kv set shop/price 4");
+    assert_done(&served, "kv set shop/price 5");
+    for line in [
+        "log delete jobs",
+        "log trim jobs --before 1",
+        "log configure jobs --records 3",
+        "log configure jobs --age 1s",
+        "log queue enable jobs",
+        "log groups delete jobs workers",
+        "kv clear  --prefix",
+        "kv compact",
+    ] {
+        let refused = run(line);
+        assert!(refused.exit == 2 && refused.stderr.contains("--yes"), "{line}: {refused:?}");
+    }
+    assert_eq!(run("log read jobs"), done("a\nb\nc\nd\n"));
+    assert_eq!(run("kv list --count"), done("1\n"));
+    assert_done(&served, "log create empty");
+    assert_done(&served, "log delete empty");
+}
+
+#[test]
+fn configure_changes_only_the_options_that_it_names() {
+    let served = Served::start(&NODE);
+    let json = |line: &str| served.json(&words(line));
+    let created = json("log create users --age 1h --records 9 --compact --compact-after 30days");
+    let mut options = created["options"].clone();
+    options["record_bytes_max"] = json!(4 << 20);
+    assert_eq!(json("log configure users --record-bytes-max 4MiB")["options"], options);
+    assert_eq!(json("log configure users --compact")["options"], options);
+    options["compaction"]["dirty_percent"] = json!(10);
+    options["age"] = json!(null);
+    assert_eq!(json("log configure users --dirty-percent 10 --age none")["options"], options);
+    options["compaction"] = json!(null);
+    assert_eq!(json("log configure users --compact=false")["options"], options);
+    assert_eq!(served.run(&words("log configure users --compact-after 1h")).exit, 2);
+
+    assert_done(&served, "log queue enable mails --keep-finished");
+    assert_eq!(json("log queue enable mails")["until_consumed"], false);
+    assert_eq!(json("log queue enable mails --keep-finished=false")["until_consumed"], true);
 }
 
 /// An unset shell variable must never select everything, and the last member holds the only copy.

@@ -187,18 +187,17 @@ fn cluster_in_another_directory_is_pointed_out() {
     let machine = Machine::new();
     machine.start("a", "--nodes 1");
     assert_says(&machine.start("b", "--nodes 1 --dir other"), "export ZMESH_CLUSTER_DIR=");
-    assert_says(&machine.run("b", "peers"), "export ZMESH_CLUSTER_DIR=./other");
+    assert_says(&machine.exits(3, "b", "peers"), "export ZMESH_CLUSTER_DIR=./other");
 }
 
-/// A script may export the variable for all its steps, and reach `zmesh serve` in some of them.
 #[test]
-fn named_directory_without_a_cluster_leads_to_the_default_ports() {
+fn mistyped_directory_reaches_no_other_development_cluster() {
     let machine = Machine::new();
     machine.start("a", "--nodes 1");
     machine.run("a", "kv set owner a");
-    let run = machine.run("b", "kv get owner ZMESH_CLUSTER_DIR=empty");
-    assert_eq!(run.stdout, "a");
+    let run = machine.exits(3, "b", "kv clear owner ZMESH_CLUSTER_DIR=empty");
     assert_says(&run, "ZMESH_CLUSTER_DIR has no cluster");
+    assert_eq!(machine.run("a", "kv get owner").stdout, "a");
 
     // A directory that cannot be entered may have a cluster. Permissions would not stop root.
     std::os::unix::fs::symlink("cycle", machine.home.path().join("b/cycle")).unwrap();

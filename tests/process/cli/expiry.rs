@@ -109,8 +109,9 @@ fn full_store_is_reported_and_eviction_is_a_setting() {
     let lower = ["kv", "limits", "--bytes-max", "1KiB"];
     let preview = served.run(&[&lower[..], &["--eviction", "expiring", "--dry-run"]].concat());
     assert!(preview.stdout.contains("evict the 1 keys"), "{preview:?}");
-    let lowered = served.run(&lower);
-    assert!(lowered.stderr.contains("rejects writes"), "{lowered:?}");
+    let refused = served.run(&lower);
+    assert!(refused.exit == 2 && refused.stderr.contains("rejects writes"), "{refused:?}");
+    let lowered = served.run(&[&lower[..], &["--yes"]].concat());
     assert!(lowered.stdout.contains("full     yes") && lowered.stdout.contains("eviction off"));
     assert!(served.run(&["status", "--all"]).stdout.contains("\nthe store is full"));
     assert_eq!(served.json(&["status"])["store"]["is_full"], true);
@@ -126,7 +127,7 @@ fn full_store_is_reported_and_eviction_is_a_setting() {
 }
 
 #[test]
-fn dry_runs_destroy_nothing_and_scripts_are_warned() {
+fn dry_runs_destroy_nothing_and_scripts_are_refused() {
     let served = start();
     let lease = served.json(&["kv", "lease", "grant", "1h"])["id"].to_string();
     assert_eq!(served.run(&["kv", "set", "a", "1", "--lease", &lease]).exit, 0);
@@ -145,7 +146,7 @@ fn dry_runs_destroy_nothing_and_scripts_are_warned() {
     assert_eq!(served.json(&["kv", "state"]), before);
 
     let cleared = served.run(&["kv", "clear", "", "--prefix"]);
-    assert!(cleared.exit == 0 && cleared.stderr.contains("deletes all 2 keys"), "{cleared:?}");
+    assert!(cleared.exit == 2 && cleared.stderr.contains("deletes all 2 keys"), "{cleared:?}");
     let compacted = served.run(&["kv", "compact", "99999"]);
     assert!(compacted.stderr.contains("beyond the latest revision"), "{compacted:?}");
 }
@@ -172,11 +173,11 @@ fn delete_beyond_the_history_says_that_it_cannot_be_undone() {
     let sets: Vec<_> =
         (0..20).map(|key| json!({ "set": format!("p/{key}"), "value": "" })).collect();
     assert_eq!(txn(&served, &json!({ "then": sets })).exit, 0);
-    assert_eq!(served.run(&["kv", "limits", "--history-changes-max", "10"]).exit, 0);
+    assert_eq!(served.run(&["kv", "limits", "--history-changes-max", "10", "--yes"]).exit, 0);
     let preview = served.run(&["kv", "clear", "p/", "--prefix", "--dry-run"]);
     assert!(preview.stdout.contains("cannot be undone"), "{preview:?}");
     let cleared = served.run(&["kv", "clear", "p/", "--prefix"]);
-    assert!(cleared.exit == 0 && cleared.stderr.contains("cannot be undone"), "{cleared:?}");
+    assert!(cleared.exit == 2 && cleared.stderr.contains("cannot be undone"), "{cleared:?}");
 }
 
 #[cfg(target_os = "linux")]

@@ -90,7 +90,7 @@ fn records_are_appended_read_and_trimmed() {
     assert_eq!(run(&["read", "jobs", "--from", "1h", "--count", "1"]), done("wash\n"));
     assert_eq!(run(&["read", "jobs", "--from", "end"]), done(""));
 
-    assert_eq!(run(&["trim", "jobs", "--before", "2"]), done("OK first offset 2\n"));
+    assert_eq!(run(&["trim", "jobs", "--before", "2", "--yes"]), done("OK first offset 2\n"));
     assert_eq!(run(&["read", "jobs", "--count", "1"]), done("iron\n"));
     let old = "error: OFFSET_TOO_OLD: the oldest retained offset is 2\n  \
                next: resume at the oldest record: --from first\n";
@@ -142,7 +142,7 @@ fn topics_are_created_listed_configured_and_deleted() {
         rows[0],
         ["TOPIC", "RECORDS", "FIRST", "NEXT", "BYTES", "KEEPS", "CURSORS", "SCHEDULED"]
     );
-    assert_eq!(rows[1], ["events", "0", "0", "0", "0", "10", "records", "0", "0"]);
+    assert_eq!(rows[1], ["events", "0", "0", "0", "0", "1h,", "1MiB,", "10", "records", "0", "0"]);
     assert_eq!(rows[2][..4], ["orders", "1", "0", "1"]);
     assert_eq!(rows[3][5..9], ["last", "of", "each", "key"]);
     let prices = &lines(&served, &["log", "topics", "prices"])[0]["options"]["compaction"];
@@ -153,7 +153,7 @@ fn topics_are_created_listed_configured_and_deleted() {
         (1, &json!("orders"), &json!(1))
     );
 
-    assert_eq!(run(&["delete", "orders"]), done("OK\n"));
+    assert_eq!(run(&["delete", "orders", "--yes"]), done("OK\n"));
     assert_eq!(run(&["delete", "orders"]), done("OK\n"));
     let unknown = "error: TOPIC_UNKNOWN: there is no such topic\n  next: see `zmesh log topics`\n";
     assert_eq!(run(&["read", "orders"]), failed(1, unknown));
@@ -249,8 +249,8 @@ fn consumer_groups_are_shown_and_their_dead_letters_settled() {
     let dead = lines(&served, &["log", "groups", "dead", "jobs", "workers"]);
     let dead = dead.iter().map(|it| json!([it["offset"], it["tries"]]));
     assert_eq!(Vec::from_iter(dead), [json!([1, 1]), json!([2, 1])]);
-    assert_eq!(run(&["groups", "drop", "jobs", "workers", "1"]), done("OK 1 of 1\n"));
-    let stale = run(&["groups", "drop", "jobs", "workers", "1"]);
+    assert_eq!(run(&["groups", "drop", "jobs", "workers", "1", "--yes"]), done("OK 1 of 1\n"));
+    let stale = run(&["groups", "drop", "jobs", "workers", "1", "--yes"]);
     assert_eq!((stale.exit, stale.stdout.as_str()), (1, "OK 0 of 1\n"));
     assert!(stale.stderr.starts_with("error: NOT_FOUND: record 1 is not a dead letter"));
     assert_eq!(run(&["groups", "requeue", "jobs", "workers", "--all"]), done("OK 1 of 1\n"));
@@ -279,7 +279,7 @@ fn tail_ends_with_its_topic_and_leaves_no_cursor_in_the_next() {
     let tail = spawn(&served, &["log", "tail", "jobs", "--from", "first", "--cursor", "worker"]);
     let cursors = || lines(&served, &["log", "cursors", "list", "jobs"]);
     while cursors().first().is_none_or(|cursor| cursor["offset"] != 3) {}
-    assert_eq!(served.run(&["log", "delete", "jobs"]).exit, 0);
+    assert_eq!(served.run(&["log", "delete", "jobs", "--yes"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "jobs", "1", "2", "3", "4", "5"]).exit, 0);
     let Run { exit, stdout, stderr } = wait(tail);
     assert_eq!((exit, stdout.as_str()), (1, "a\nb\nc\n"), "{stderr}");
@@ -394,7 +394,7 @@ fn topic_is_copied_through_json() {
     let second: Value = serde_json::from_str(json.lines().nth(1).unwrap()).unwrap();
     let bookmark = second["bookmark"].as_str().unwrap();
     assert_eq!(served.run(&["log", "read", "jobs", "--from", bookmark]), done("\nno key\n"));
-    assert_eq!(served.run(&["log", "delete", "jobs"]).exit, 0);
+    assert_eq!(served.run(&["log", "delete", "jobs", "--yes"]).exit, 0);
     assert_eq!(served.run(&["log", "append", "jobs", "1", "2", "3", "4"]).exit, 0);
     let recreated = served.run(&["log", "read", "jobs", "--from", bookmark]);
     assert!(recreated.exit == 1 && recreated.stderr.contains("TOPIC_REMADE"), "{recreated:?}");

@@ -52,7 +52,7 @@ fn write_with_a_failed_condition_is_refused_with_a_reason() {
     assert_eq!(served.run(&["kv", "get", "k", "--at-least", &at]), done("3"));
     let history = served.run(&["kv", "history", "k", "--limit", "2"]);
     assert_eq!(history, done(&format!("{created} set k 1\n{changed} set k 2\n")));
-    assert_eq!(served.run(&["kv", "compact"]).exit, 0);
+    assert_eq!(served.run(&["kv", "compact", "--yes"]).exit, 0);
     let compacted = served.run(&["kv", "get", "k", "--revision", &at]);
     assert_eq!(compacted.exit, 1);
     assert!(compacted.stderr.starts_with("error: COMPACTED: "), "{}", compacted.stderr);
@@ -471,7 +471,7 @@ fn store_errors_name_the_cause_and_a_next_step() {
     let served = start();
     assert_eq!(served.run(&["kv", "set", "k", "v"]).exit, 0);
     assert_eq!(served.run(&["kv", "set", "k", "w"]).exit, 0);
-    assert_eq!(served.run(&["kv", "compact"]).exit, 0);
+    assert_eq!(served.run(&["kv", "compact", "--yes"]).exit, 0);
     let state = served.json(&["kv", "state"]);
     let first = state["first"].to_string();
     let watch = served.run(&["kv", "watch", "--after", "1"]);

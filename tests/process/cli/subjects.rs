@@ -13,7 +13,7 @@ fn records_are_found_and_removed_by_subject() {
         assert!(run.exit == exit && run.stderr.contains(text), "{run:?}");
     };
     log("subjects configure t --subject-records 2 --records 1");
-    let options = &json("subjects configure t --records 0")["options"];
+    let options = &json("subjects configure t --records none")["options"];
     assert!(options["subject_records"] == 2 && options["records"].is_null(), "{options}");
     assert_eq!(log("subjects append t a.1 first --record-id x"), done("OK offset 0\n"));
     assert_eq!(json("subjects append t a.1 again --record-id x")["duplicate"], true);
@@ -25,12 +25,14 @@ fn records_are_found_and_removed_by_subject() {
 
     assert_eq!(log("groups create t g --filter *.2"), done("OK\n"));
     assert_eq!(log("subjects purge t").exit, 2);
-    says("subjects purge t b", 0, "removes up to 2 records");
+    says("subjects purge t b", 2, "removes up to 2 records");
+    log("subjects purge t b --yes");
     says("subjects last t b", 1, "NOT_FOUND");
     assert_eq!(json("groups list t")["lag"], 2);
     assert_eq!(log("subjects purge t --offset 2 --yes"), done("OK 1 record removed\n"));
     assert_eq!((log("read t"), log("read t --from -1")), (done("first\n3\n"), done("3\n")));
-    says("subjects configure t --records 1", 0, "removes up to 2 records");
+    says("subjects configure t --records 1", 2, "removes up to 2 records");
+    log("subjects configure t --records 1 --yes");
     assert_eq!(json("subjects show t")["records"], 1);
 }
 

@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Topics(topics::ListArgs),
     /// Create a topic; succeeds if it already exists with the same options.
     Create(topics::CreateArgs),
-    /// Replace all options of a topic; omitted options are reset to their defaults.
+    /// Change the given options of a topic; `none` removes a limit.
     Configure(discard::ConfigureArgs),
     /// Delete a topic with its records, scheduled records, cursors and consumer groups.
     Delete(discard::DeleteArgs),

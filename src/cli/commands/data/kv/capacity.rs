@@ -182,9 +182,14 @@ async fn discard_history(
     if args.review.dry_run {
         return preview(&effect, json!({ "first": keep.max(first) }), context);
     }
-    // A revision that the store has not reached is a typo, or belongs to another cluster.
-    if let Some(given) = args.revision.filter(|given| *given > latest && keep > first) {
-        let loss = format!("{effect}, because {given} is beyond the latest revision, {latest}");
+    if keep > first {
+        // A revision that the store has not reached is a typo, or belongs to another cluster.
+        let loss = match args.revision.filter(|given| *given > latest) {
+            Some(given) => {
+                format!("{effect}, because {given} is beyond the latest revision, {latest}")
+            }
+            None => effect,
+        };
         store.confirm(&args.review, &loss)?;
     }
     let kv = store.kv();

@@ -1,7 +1,6 @@
 //! The last step before a command destroys data: says what will be lost, and asks at a terminal.
 //!
-//! A script is never prompted and never refused, because released scripts must keep working. It
-//! gets the same text as a warning.
+//! Elsewhere nobody can answer, so the command fails unless it has `--yes`.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -17,13 +16,13 @@ pub(super) struct Review {
     /// Print what would be deleted, and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not prompt at a terminal, and do not warn.
+    /// Do not ask. Without a terminal, a command that would ask fails unless this is given.
     #[arg(long)]
     pub(super) yes: bool,
 }
 
 impl Review {
-    /// Announces a loss that the user may not intend, and fails if the user declines it.
+    /// Announces a loss that the user may not intend, and fails unless the user accepts it.
     pub(super) fn confirm(&self, loss: &str) -> Result<(), Failure> {
         if self.yes { Ok(()) } else { confirm(loss) }
     }
@@ -37,8 +36,8 @@ pub(crate) fn is_interactive() -> bool {
 /// Like [`Review::confirm`], for a command with its own flags.
 pub(crate) fn confirm(loss: &str) -> Result<(), Failure> {
     if !is_interactive() {
-        tracing::warn!("this {loss}");
-        return Ok(());
+        let message = format!("this {loss}; nothing was done");
+        return Err(Failure::new(Exit::Usage, message).next("use --yes if that is intended"));
     }
     let mut answer = String::new();
     let asked = write!(terminal::stderr(), "This {loss}. Continue? [y/N] ");

@@ -211,8 +211,7 @@ impl SequentialAppender<'_> {
         let failure = Failure::coded(Exit::Refused, error.code(), message);
         if let Error::Refused(Refusal::TooLarge { .. }) = error {
             return Err(failure.next(format!(
-                "raise the limit: zmesh log configure {} --record-bytes-max SIZE, repeating all \
-                 other options of the topic",
+                "raise the limit: zmesh log configure {} --record-bytes-max SIZE",
                 self.args.topic
             )));
         }

@@ -10,7 +10,6 @@ use zmesh::log::groups::{
 
 use super::unprocessed::{Consent, counted};
 use super::{Effect, ErrorCode, LogFailure, LogSession, print};
-use crate::cli::commands::data::kv::review;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
 use crate::cli::output::{Output, TableRow};
@@ -118,8 +117,7 @@ pub(super) async fn settle(
     let session = LogSession::open(&args.connect).await?;
     let group = session.log.topic(args.topic.clone()).group(args.group.clone());
     let session = match settle {
-        // A script gets the number in the output.
-        Settle::Drop(consent) if review::is_interactive() => {
+        Settle::Drop(consent) if !consent.yes => {
             let (session, status) = session.check(group.status()).await?;
             let count =
                 if args.all { status.dead } else { status.dead.min(args.offsets.len() as u64) };

@@ -1,10 +1,8 @@
 //! `zmesh log configure`, `delete` and `trim`: the commands that discard records.
 //!
 //! Discarded records cannot be recovered. Each command therefore reads the topic first, and
-//! describes the loss: instead of the change with `--dry-run`, and otherwise on a terminal.
-//! Unprocessed jobs are announced before the change, and a terminal is prompted.
+//! describes the loss: instead of the change with `--dry-run`, and otherwise to ask for consent.
 
-use std::io::Write;
 use std::time::Duration;
 
 use serde_json::json;
@@ -18,7 +16,6 @@ use zmesh::log::{Error, Topic, TopicOptions, TopicView};
 use super::unprocessed::{self, Consent};
 use super::{LogSession, topics};
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
 
 /// Arguments of `zmesh log configure`.
@@ -73,23 +70,30 @@ fn offset_or_end(text: &str) -> Result<u64, std::num::ParseIntError> {
     if text == "end" { Ok(END) } else { text.parse() }
 }
 
-/// Replaces the options of a topic.
+/// Changes the given options of a topic.
 pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failure> {
     let name = &args.options.topic;
-    let options = topics::options(&args.options)?;
+    topics::check(&args.options)?;
     let session = LogSession::open(&args.options.connect).await?;
     let topic = discarding(session.log.topic(name.clone()));
     let (session, view) = session.check(topic.view()).await?;
-    let parts = by_options(&view, &options);
+    let options = match topics::options(&args.options, view.options) {
+        Ok(options) => options,
+        Err(invalid) => {
+            session.client.close().await;
+            return Err(invalid);
+        }
+    };
+    let mut parts = by_options(&view, &options);
     let (session, jobs) =
         session.check(unprocessed::of(&topic, Discarding::Configure(options))).await?;
+    parts.extend(jobs);
     let loss = TopicLoss { topic: name, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
-    let session = args.consent.confirm(session, "may discard", &jobs).await?;
+    let session = args.consent.confirm(session, "may discard", &loss.parts).await?;
     let view = session.change(topic.configure(options)).await?;
-    loss.report(context);
     if context.out.is_json() {
         context.out.json(&topics::Row::new(name.clone(), view))
     } else {
@@ -103,6 +107,8 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     super::mistyped::warn_if_mistyped(&session, &args.topic, context).await;
     let topic = discarding(session.log.topic(args.topic.clone()));
     let (session, found) = session.check(find(&topic)).await?;
+    let has_records =
+        found.is_some_and(|(view, scheduled)| view.first < view.next || scheduled > 0);
     let mut parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
     let (session, jobs) = session.check(unprocessed::of(&topic, Discarding::Delete)).await?;
     parts.extend(jobs.iter().filter(|it| !it.contains(" scheduled record")).cloned());
@@ -118,12 +124,12 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     if args.dry_run {
         return loss.preview(session, context).await;
     }
-    let session = args.consent.confirm(session, "discards", &jobs).await?;
+    let at_risk = if has_records { &loss.parts } else { &jobs };
+    let session = args.consent.confirm(session, "discards", at_risk).await?;
     session.change(topic.delete()).await?;
     if periodic.is_ok_and(|it| !it.is_empty()) {
         tracing::warn!("its periodic jobs remain: see `zmesh log periodic list {}`", args.topic);
     }
-    loss.report(context);
     if context.out.is_json() {
         context.out.json(&json!({ "topic": args.topic, "deleted": true }))
     } else {
@@ -148,14 +154,13 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
             .next("check the topic, the offset and the cluster: zmesh log topics"));
     }
     let (session, jobs) = session.check(unprocessed::of(&topic, Discarding::Trim(before))).await?;
-    let parts = records(&view, before).into_iter().chain(jobs.clone()).collect();
+    let parts = records(&view, before).into_iter().chain(jobs).collect();
     let loss = TopicLoss { topic: &args.topic, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
-    let session = args.consent.confirm(session, "discards", &jobs).await?;
+    let session = args.consent.confirm(session, "discards", &loss.parts).await?;
     let first = session.change(topic.trim(before)).await?;
-    loss.report(context);
     if context.out.is_json() {
         context.out.json(&json!({ "topic": args.topic, "first": first }))
     } else {
@@ -188,15 +193,6 @@ impl TopicLoss<'_> {
         let parts = if parts.is_empty() { "nothing".to_owned() } else { parts.join("; ") };
         context.out.text(&format!("{topic}: would discard {parts}"))
     }
-
-    /// Describes the loss on a terminal. Scripts rely on standard error being empty after success.
-    fn report(&self, context: &Context) {
-        let mut stderr = terminal::stderr();
-        if stderr.is_terminal() && !context.out.is_json() && !self.parts.is_empty() {
-            // The change has been applied, whether or not this can be written.
-            drop(writeln!(stderr, "{}: discarding {}", self.topic, self.parts.join("; ")));
-        }
-    }
 }
 
 /// Describes the records below `before`, if there are any.
@@ -219,10 +215,12 @@ fn by_options(view: &TopicView, new: &TopicOptions) -> Vec<String> {
     }
     let old = &view.options;
     let is_shorter = |new: Duration, old: Option<Duration>| old.is_none_or(|old| new < old);
-    let count = new.records.and_then(|kept| records(view, view.next.saturating_sub(kept)));
-    let bytes = new.bytes.filter(|bytes| *bytes < view.bytes).map(|bytes| {
-        format!("the oldest records, down to about {} of {}", Size(bytes), Size(view.bytes))
-    });
+    let count = new.records.filter(|_| new.records != old.records);
+    let count = count.and_then(|kept| records(view, view.next.saturating_sub(kept)));
+    let bytes =
+        new.bytes.filter(|bytes| new.bytes != old.bytes && *bytes < view.bytes).map(|bytes| {
+            format!("the oldest records, down to about {} of {}", Size(bytes), Size(view.bytes))
+        });
     let age = new.age.filter(|age| is_shorter(*age, old.age));
     let age = age.map(|age| format!("records older than {}", Period(age)));
     let superseded = new

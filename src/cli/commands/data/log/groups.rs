@@ -321,11 +321,6 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
         format!("up to {repeated} jobs {verb} run again, and up to {skipped} {verb} be skipped")
     };
     if repeated + skipped > 0 && !args.yes {
-        if !review::is_interactive() {
-            let failure =
-                Failure::new(Exit::Usage, format!("{}; nothing was done", effect("would")));
-            return Err(failure.next("use --yes if that is intended"));
-        }
         review::confirm(&format!("means that {}", effect("will")))?;
     }
     session.change(group.move_to(Start::Offset(offset))).await?;

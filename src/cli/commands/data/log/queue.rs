@@ -1,8 +1,9 @@
 //! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
 
 use serde_json::json;
-use zmesh::__private::{Discarding, discarding};
-use zmesh::log::{HolderKind, QueueOptions, QueueStatus};
+use zmesh::__private::{Discarding, discarding, queue_options_to_change};
+use zmesh::log::groups::GroupError;
+use zmesh::log::{Error, HolderKind, QueueOptions, QueueStatus, Refusal, Topic};
 
 use super::LogSession;
 use super::unprocessed::{self, Consent};
@@ -13,6 +14,7 @@ use crate::cli::{Connect, Context};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Discard finished records, and reject appends at the topic's size limit; creates the topic.
+    /// A queue keeps the options that are not given.
     Enable(EnableArgs),
     /// Make it a plain topic again, whose size limit drops the oldest records.
     Disable(DisableArgs),
@@ -29,11 +31,11 @@ pub(crate) struct EnableArgs {
     #[command(flatten)]
     of: TopicArgs,
     /// Keep the records that all consumer groups and cursors have finished.
-    #[arg(long, conflicts_with = "drop_when_full")]
-    keep_finished: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    keep_finished: Option<bool>,
     /// At the size limit, drop the oldest records even if they are unprocessed.
-    #[arg(long)]
-    drop_when_full: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    drop_when_full: Option<bool>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -66,22 +68,15 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     | Command::Disable(DisableArgs { of: args, .. })
     | Command::Release(ReleaseArgs { of: args, .. })
     | Command::Status(args)) = command;
-    let mut session = LogSession::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = discarding(session.log.topic(args.topic.clone()));
-    let plain = QueueOptions::default();
-    if let Command::Disable(DisableArgs { consent, .. })
-    | Command::Enable(EnableArgs { consent, drop_when_full: true, .. }) = command
-    {
-        let (checked, jobs) =
-            session.check(unprocessed::of(&topic, Discarding::ConfigureQueue(plain))).await?;
-        session = consent.confirm(checked, "lets retention discard", &jobs).await?;
-    }
     let status = match command {
-        Command::Enable(EnableArgs { keep_finished, drop_when_full, .. }) => {
-            let options = plain.until_consumed(!keep_finished).rejects_when_full(!drop_when_full);
-            session.change(topic.configure_queue(options)).await?
+        Command::Enable(args) => enable(session, &topic, args).await?,
+        Command::Disable(DisableArgs { consent, .. }) => {
+            let plain = QueueOptions::default();
+            let session = confirm_retention(session, &topic, consent).await?;
+            session.change(topic.existing().configure_queue(plain)).await?
         }
-        Command::Disable(_) => session.change(topic.existing().configure_queue(plain)).await?,
         Command::Release(ReleaseArgs { copy, .. }) => {
             let release = async {
                 let holder = topic.queue_status().await?.held_by;
@@ -105,6 +100,57 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     let mut found = json!(status);
     found["topic"] = args.topic.as_str().into();
     context.out.json(&found)
+}
+
+async fn enable(
+    session: LogSession,
+    topic: &Topic,
+    args: &EnableArgs,
+) -> Result<QueueStatus, Failure> {
+    let (mut session, mut options) = session.check(queue_options_to_change(topic)).await?;
+    options.until_consumed = args.keep_finished.map_or(options.until_consumed, |keeps| !keeps);
+    options.rejects_when_full =
+        args.drop_when_full.map_or(options.rejects_when_full, |drops| !drops);
+    if options == QueueOptions::default() {
+        session.client.close().await;
+        let message =
+            "with --keep-finished and --drop-when-full, a topic is no queue; nothing was changed";
+        return Err(Failure::new(Exit::Usage, message)
+            .next("set one of them to false, or use `zmesh log queue disable`"));
+    }
+    if args.drop_when_full == Some(true) {
+        session = confirm_retention(session, topic, &args.consent).await?;
+    }
+    if options.until_consumed && !args.consent.yes {
+        let (checked, finished) = session.check(finished_records(topic)).await?;
+        let loss = (finished > 0).then(|| unprocessed::counted(finished, "finished record"));
+        session = args.consent.confirm(checked, "discards up to", loss.as_slice()).await?;
+    }
+    session.change(topic.configure_queue(options)).await
+}
+
+/// Asks before the size limit may drop unprocessed jobs.
+async fn confirm_retention(
+    session: LogSession,
+    topic: &Topic,
+    consent: &Consent,
+) -> Result<LogSession, Failure> {
+    let plain = Discarding::ConfigureQueue(QueueOptions::default());
+    let (session, jobs) = session.check(unprocessed::of(topic, plain)).await?;
+    consent.confirm(session, "lets retention discard", &jobs).await
+}
+
+/// How many records a topic still keeps although all its consumer groups have finished them.
+async fn finished_records(topic: &Topic) -> Result<u64, GroupError> {
+    let (view, status) = match tokio::try_join!(topic.view(), topic.queue_status()) {
+        Err(Error::Refused(Refusal::TopicUnknown)) => return Ok(0),
+        found => found?,
+    };
+    if status.options.until_consumed {
+        return Ok(0);
+    }
+    let floor = topic.groups().await?.iter().map(|group| group.floor).min();
+    Ok(floor.map_or(0, |floor| floor.saturating_sub(view.first)))
 }
 
 fn describe(QueueStatus { options, is_full, held_by, .. }: &QueueStatus) -> String {

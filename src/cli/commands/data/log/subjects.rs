@@ -12,6 +12,7 @@ use zmesh::log::{Error, Record, Refusal, Topic};
 use super::unprocessed::{Consent, counted};
 use super::{ErrorCode, LogSession, print};
 use crate::cli::arguments::headers::HeaderArgs;
+use crate::cli::arguments::or_none::OrNone;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
@@ -23,7 +24,7 @@ const ID_WINDOW: Duration = Duration::from_secs(120);
 /// Subcommands of `zmesh log subjects`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Give a new or empty topic a subject index, or change the given options; a limit of 0 is none.
+    /// Give a new or empty topic a subject index, or change the given options; `none` removes a limit.
     Configure(IndexArgs),
     /// Print the options and the exact counts of the index.
     Show(IndexedTopicArgs),
@@ -53,26 +54,25 @@ pub(crate) struct IndexArgs {
     #[arg(long, value_name = "KIND")]
     retention: Option<RetentionArg>,
     /// Remove a record at this age.
-    #[arg(long, value_name = "DURATION")]
-    age: Option<Period>,
+    #[arg(long, value_name = "DURATION", value_parser = OrNone::period)]
+    age: Option<OrNone<Period>>,
     /// Maximum size of all records.
     #[arg(long, value_name = "SIZE")]
-    bytes: Option<Size>,
+    bytes: Option<OrNone<Size>>,
     /// Maximum number of records.
     #[arg(long, value_name = "N")]
-    records: Option<u64>,
+    records: Option<OrNone<u64>>,
     /// Maximum number of records of one subject.
     #[arg(long, value_name = "N")]
-    subject_records: Option<u64>,
+    subject_records: Option<OrNone<u64>>,
     /// At --bytes and --records, reject appends instead of removing the oldest records.
     #[arg(long, value_name = "BOOL")]
     reject_when_full: Option<bool>,
     /// How long the id of a record prevents another with that id [at first: 2min].
     #[arg(long, value_name = "DURATION")]
     id_window: Option<Period>,
-    /// Remove records without a prompt or a warning.
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: Connect,
 }
@@ -141,9 +141,8 @@ pub(crate) struct PurgeArgs {
     /// Keep this many of the newest records that match.
     #[arg(long, value_name = "N", group = "range")]
     keep: Option<u64>,
-    /// Remove records without a prompt or a warning.
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: Connect,
 }
@@ -152,14 +151,16 @@ impl IndexArgs {
     /// Changes the options that were given.
     fn apply(&self, present: Option<&SubjectOptions>) -> SubjectOptions {
         let mut options = present.cloned().unwrap_or_default();
-        let limit = |given: Option<u64>, old| given.or(old).filter(|it| *it > 0);
+        let limit = |given: Option<OrNone<u64>>, old| {
+            OrNone::apply(given, old, |it| it).filter(|it| *it > 0)
+        };
         options.retention = self.retention.map_or(options.retention, |given| match given {
             RetentionArg::Interest => SubjectRetention::Interest,
             RetentionArg::Limits => SubjectRetention::Limits,
             RetentionArg::WorkQueue => SubjectRetention::WorkQueue,
         });
-        options.age = self.age.map(|it| it.0).or(options.age).filter(|it| !it.is_zero());
-        options.bytes = limit(self.bytes.map(|it| it.0), options.bytes);
+        options.age = OrNone::apply(self.age, options.age, |it| it.0).filter(|it| !it.is_zero());
+        options.bytes = OrNone::apply(self.bytes, options.bytes, |it| it.0).filter(|it| *it > 0);
         options.records = limit(self.records, options.records);
         options.subject_records = limit(self.subject_records, options.subject_records);
         options.rejects_when_full = self.reject_when_full.unwrap_or(options.rejects_when_full);
@@ -210,7 +211,7 @@ async fn configure(args: &IndexArgs, context: &Context) -> Result<(), Failure> {
     let (session, present) = session.check(if_indexed(topic.subject_status())).await?;
     let options = args.apply(present.as_ref().map(|it| &it.options));
     let at_risk = present.filter(|it| may_remove(it, &options)).map_or(0, |it| it.records);
-    let session = confirm(session, args.yes, at_risk).await?;
+    let session = confirm(session, &args.consent, at_risk).await?;
     let Some(status) = session.change(if_indexed(topic.configure_subjects(options))).await? else {
         let message = "this index could discard the topic's settings, or records that are stored, \
                        scheduled or awaited by its consumer groups; nothing was changed";
@@ -244,9 +245,13 @@ fn may_remove(present: &SubjectStatus, new: &SubjectOptions) -> bool {
         || ![old.retention, SubjectRetention::Limits].contains(&new.retention)
 }
 
-async fn confirm(session: LogSession, yes: bool, records: u64) -> Result<LogSession, Failure> {
+async fn confirm(
+    session: LogSession,
+    consent: &Consent,
+    records: u64,
+) -> Result<LogSession, Failure> {
     let loss = Vec::from_iter((records > 0).then(|| counted(records, "record")));
-    Consent { yes }.confirm(session, "removes up to", &loss).await
+    consent.confirm(session, "removes up to", &loss).await
 }
 
 async fn append(args: &SubjectAppendArgs, context: &Context) -> Result<(), Failure> {
@@ -298,14 +303,14 @@ async fn purge(args: &PurgeArgs, context: &Context) -> Result<(), Failure> {
     };
     let (session, topic) = open(&args.connect, &args.topic).await?;
     let at_risk = async {
-        if args.yes || args.offset.is_some() {
+        if args.consent.yes || args.offset.is_some() {
             return Ok::<_, Error>(1);
         }
         let counts = topic.subject_counts(filter.clone()).await?;
         Ok(counts.iter().map(|it| it.1).sum::<u64>().saturating_sub(kept))
     };
     let (session, at_risk) = session.check(at_risk).await?;
-    let session = confirm(session, args.yes, at_risk).await?;
+    let session = confirm(session, &args.consent, at_risk).await?;
     let removed = session.change(topic.purge(filter, range)).await?;
     if context.out.is_json() {
         context.out.json(&json!({ "topic": args.topic, "removed": removed }))

@@ -8,6 +8,7 @@ use zmesh::log::{Compaction, TopicOptions, TopicView};
 
 use super::count::{self, RecordCount};
 use super::{Log, LogSession, out_of_limits};
+use crate::cli::arguments::or_none::OrNone;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -32,31 +33,31 @@ pub(crate) struct ListArgs {
 pub(crate) struct CreateArgs {
     /// Topic name: letters, digits, `.`, `_` and `-`.
     pub(super) topic: String,
-    /// Retain records for at least this long [default: forever].
-    #[arg(long, value_name = "DURATION")]
-    age: Option<Period>,
-    /// Retain at least this many bytes of the newest records [default: all].
+    /// Retain records for at least this long [at first: none].
+    #[arg(long, value_name = "DURATION", value_parser = OrNone::period)]
+    age: Option<OrNone<Period>>,
+    /// Retain at least this many bytes of the newest records [at first: none].
     #[arg(long, value_name = "SIZE")]
-    bytes: Option<Size>,
-    /// Retain this many of the newest records [default: all].
+    bytes: Option<OrNone<Size>>,
+    /// Retain this many of the newest records [at first: none].
     #[arg(long, value_name = "N")]
-    records: Option<u64>,
-    /// Maximum size of one record [default: 1MiB].
+    records: Option<OrNone<u64>>,
+    /// Maximum size of one record [at first: 1MiB].
     #[arg(long, value_name = "SIZE")]
     record_bytes_max: Option<Size>,
     /// Compact by key: only the latest record of each key is guaranteed to be kept. A record with
     /// an empty value is a tombstone that deletes its key. Every record must have a key.
-    #[arg(long)]
-    compact: bool,
-    /// Minimum age of a record before it can be compacted [default: 0s].
-    #[arg(long, value_name = "DURATION", requires = "compact")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    compact: Option<bool>,
+    /// Minimum age of a record before it can be compacted [at first: 0s].
+    #[arg(long, value_name = "DURATION")]
     compact_after: Option<Period>,
-    /// Retain tombstones for at least this long [default: 24h].
-    #[arg(long, value_name = "DURATION", requires = "compact")]
+    /// Retain tombstones for at least this long [at first: 24h].
+    #[arg(long, value_name = "DURATION")]
     tombstones_for: Option<Period>,
     /// Compact when this percentage of the topic was appended since the last compaction
-    /// [default: 50].
-    #[arg(long, value_name = "PERCENT", requires = "compact")]
+    /// [at first: 50].
+    #[arg(long, value_name = "PERCENT")]
     dirty_percent: Option<u8>,
     #[command(flatten)]
     pub(super) connect: Connect,
@@ -125,7 +126,8 @@ pub(super) async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh:
 
 /// Creates a topic.
 pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
-    let options = options(args)?;
+    check(args)?;
+    let options = options(args, TopicOptions::default())?;
     let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let view = session.change(topic.create(options)).await?;
@@ -136,26 +138,41 @@ pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), F
     }
 }
 
-/// Validates and returns the options that the arguments describe.
-pub(super) fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
-    let defaults = TopicOptions::default();
+/// Applies the given flags to the `present` options.
+pub(super) fn options(args: &CreateArgs, present: TopicOptions) -> Result<TopicOptions, Failure> {
+    let options = changed(args, present);
+    let tunes_compaction = args.compact_after.is_some()
+        || args.tombstones_for.is_some()
+        || args.dirty_percent.is_some();
+    if tunes_compaction && options.compaction.is_none() {
+        let message = "--compact-after, --tombstones-for and --dirty-percent need --compact";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    options.check().map(|()| options).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+}
+
+fn changed(args: &CreateArgs, present: TopicOptions) -> TopicOptions {
     let record_bytes_max = match args.record_bytes_max {
         Some(size) => u32::try_from(size.0).unwrap_or(u32::MAX),
-        None => defaults.record_bytes_max,
+        None => present.record_bytes_max,
     };
-    let options = TopicOptions {
-        age: args.age.map(|period| period.0),
-        bytes: args.bytes.map(|size| size.0),
-        records: args.records,
-        compaction: args.compact.then(|| compaction(args)),
+    let is_compacted = args.compact.unwrap_or(present.compaction.is_some());
+    TopicOptions {
+        age: OrNone::apply(args.age, present.age, |period| period.0),
+        bytes: OrNone::apply(args.bytes, present.bytes, |size| size.0),
+        records: OrNone::apply(args.records, present.records, |records| records),
+        compaction: is_compacted.then(|| compaction(args, present.compaction.unwrap_or_default())),
         record_bytes_max,
-    };
+    }
+}
+
+/// Fails if a flag is out of range.
+pub(super) fn check(args: &CreateArgs) -> Result<(), Failure> {
+    let defaults = TopicOptions::default();
+    let TopicOptions { age, bytes, records, record_bytes_max, .. } = changed(args, defaults);
     // Validate each option separately, so that the error can name it.
     let compacted = |compaction| Some(TopicOptions { compaction: Some(compaction), ..defaults });
     let of_compaction = Compaction::default();
-    let age = options.age;
-    let bytes = options.bytes;
-    let records = options.records;
     for (option, limits, candidate) in [
         ("--age", "1s to 100 years, in whole seconds", Some(TopicOptions { age, ..defaults })),
         ("--bytes", "1 or more", Some(TopicOptions { bytes, ..defaults })),
@@ -188,15 +205,14 @@ pub(super) fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
             return Err(out_of_limits(option, limits));
         }
     }
-    options.check().map(|()| options).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+    Ok(())
 }
 
-fn compaction(args: &CreateArgs) -> Compaction {
-    let defaults = Compaction::default();
+fn compaction(args: &CreateArgs, present: Compaction) -> Compaction {
     Compaction {
-        after: args.compact_after.map_or(defaults.after, |period| period.0),
-        tombstones_for: args.tombstones_for.map_or(defaults.tombstones_for, |period| period.0),
-        dirty_percent: args.dirty_percent.unwrap_or(defaults.dirty_percent),
+        after: args.compact_after.map_or(present.after, |period| period.0),
+        tombstones_for: args.tombstones_for.map_or(present.tombstones_for, |period| period.0),
+        dirty_percent: args.dirty_percent.unwrap_or(present.dirty_percent),
     }
 }
 

@@ -21,25 +21,25 @@ const SEARCH_TOPICS: usize = 32;
 /// More would push the rest of the status off the screen. The last remark names the full list.
 const REMARKS_MAX: usize = 10;
 
-/// The flag of the commands that can discard unprocessed jobs.
+/// The flag of the commands that can discard records or unprocessed jobs.
 #[derive(Debug, clap::Args)]
 pub(super) struct Consent {
-    /// Discard unprocessed jobs without a prompt or a warning.
+    /// Do not ask before discarding data. Without a terminal, nothing is discarded unless this is given.
     #[arg(long)]
     pub(super) yes: bool,
 }
 
 impl Consent {
-    /// Announces that the command `verb`s these jobs, if any. Fails if the user declines that.
+    /// Announces that the command `verb`s these parts, if any. Fails unless the user accepts that.
     pub(super) async fn confirm(
         &self,
         session: LogSession,
         verb: &str,
-        jobs: &[String],
+        parts: &[String],
     ) -> Result<LogSession, Failure> {
         if !self.yes
-            && !jobs.is_empty()
-            && let Err(declined) = review::confirm(&format!("{verb} {}", jobs.join("; ")))
+            && !parts.is_empty()
+            && let Err(declined) = review::confirm(&format!("{verb} {}", parts.join("; ")))
         {
             session.client.close().await;
             return Err(declined);
