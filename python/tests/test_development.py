@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from pathlib import Path
 
@@ -44,4 +45,4 @@ def test_mistyped_directory_reaches_no_other_development_cluster(
     monkeypatch.setenv("ZMESH_CLUSTER_DIR", str(tmp_path))
     monkeypatch.setattr(_settings, "DEFAULT_ADDRESSES", cluster.addresses)
     with pytest.raises(zmesh.Unreachable, match="another development cluster"):
-        zmesh.Node(timeout=30)
+        zmesh.Node(cluster=json.loads((cluster.folder / "cluster.json").read_text())["cluster"], timeout=30)

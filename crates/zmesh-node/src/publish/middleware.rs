@@ -19,18 +19,18 @@ use crate::protocol::handlers::Verb;
 /// The next message or loss of a subscription; `None` at its end.
 pub(super) type NextItem = Option<Result<Message, Loss>>;
 
-type Passage = Pin<Box<dyn Future<Output = Option<Message>> + Send>>;
+type MiddlewareRun = Pin<Box<dyn Future<Output = Option<Message>> + Send>>;
 
 /// Lets only those messages through that the middleware passes on.
 pub(super) struct MiddlewareFilter {
     node: Node,
     /// The message that is in the middleware. The mutex only makes a subscription `Sync`.
-    passage: Option<Mutex<Passage>>,
+    running: Option<Mutex<MiddlewareRun>>,
 }
 
 impl MiddlewareFilter {
     pub(super) fn new(node: &Node) -> Self {
-        Self { node: node.weak(), passage: None }
+        Self { node: node.weak(), running: None }
     }
 
     /// Returns the next item of `source` that is not refused.
@@ -40,9 +40,9 @@ impl MiddlewareFilter {
         mut source: impl FnMut(&mut Context<'_>) -> Poll<NextItem>,
     ) -> Poll<NextItem> {
         loop {
-            if let Some(passage) = &mut self.passage {
-                let passed = ready!(passage.get_mut().as_mut().poll(cx));
-                self.passage = None;
+            if let Some(running) = &mut self.running {
+                let passed = ready!(running.get_mut().as_mut().poll(cx));
+                self.running = None;
                 if let Some(message) = passed {
                     return Poll::Ready(Some(Ok(message)));
                 }
@@ -50,8 +50,8 @@ impl MiddlewareFilter {
             let item = ready!(source(cx));
             match (item, self.node.middleware()) {
                 (Some(Ok(message)), Some(middleware)) => {
-                    let passage = pass(self.node.clone(), middleware, message);
-                    self.passage = Some(Mutex::new(Box::pin(passage)));
+                    let running = pass(self.node.clone(), middleware, message);
+                    self.running = Some(Mutex::new(Box::pin(running)));
                 }
                 (item, _) => return Poll::Ready(item),
             }

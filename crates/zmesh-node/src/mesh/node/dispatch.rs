@@ -321,7 +321,7 @@ impl Dispatcher {
     #[inline(always)]
     fn submit(&mut self, order: Order, job: HandlerJob) {
         let bytes = job.held_bytes();
-        if !self.payloads.has_capacity(bytes) {
+        if !self.payloads.has_capacity(bytes) || self.payloads.has_too_many() && !job.is_system() {
             return self.backlog.busy(&job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);

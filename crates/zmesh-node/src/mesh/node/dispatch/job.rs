@@ -15,7 +15,6 @@ use crate::node::error::HandlerError;
 use crate::node::handler::context::Context as Inherited;
 use crate::node::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
 use crate::node::lifecycle::panic_message;
-use crate::node::memory::QUEUED_MESSAGE_BYTES;
 use crate::node::shared::{Shared, Ticket};
 use crate::node::trace::Span;
 use crate::protocol::envelope::Format;
@@ -37,7 +36,7 @@ impl HandlerJob {
     /// The bytes that count against the total limit. System handlers have their own limits, and a
     /// slow application must not starve them.
     pub(super) fn held_bytes(&self) -> usize {
-        if self.is_system() { 0 } else { self.call.payload.len() + QUEUED_MESSAGE_BYTES }
+        if self.is_system() { 0 } else { self.call.payload.len() }
     }
 
     pub(super) fn is_system(&self) -> bool {

@@ -28,7 +28,6 @@ use super::{
 use crate::id::RequestId;
 use crate::node::handler::queue::HandlerQueue;
 use crate::node::handler::registry::{Order, SHARED_QUEUE};
-use crate::node::memory::QUEUED_MESSAGE_BYTES;
 use crate::node::shared::blocked_worker;
 use crate::time::Time;
 
@@ -48,7 +47,9 @@ const LINGER: Duration = Duration::from_micros(100);
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 /// The driver stops delivering while the messages in all runners weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
-const _: () = assert!(size_of::<QueuedJob>() <= QUEUED_MESSAGE_BYTES);
+/// The weight of a message in addition to its payload.
+const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
+const _: () = assert!(MESSAGE_WEIGHT <= crate::node::memory::QUEUED_MESSAGE_BYTES);
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
 pub(super) struct HandlerRunner {
@@ -381,5 +382,5 @@ impl Arrivals {
 }
 
 pub(super) fn weight(message: &QueuedJob) -> usize {
-    message.job.held_bytes()
+    MESSAGE_WEIGHT + message.job.call.payload.len()
 }

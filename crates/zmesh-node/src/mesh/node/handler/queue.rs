@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use crate::id::NodeId;
 use crate::link::send_queue::QueueLimits;
+use crate::node::memory::QUEUED_MESSAGE_BYTES;
 use crate::protocol::envelope::Subject;
 use crate::time::Time;
 
@@ -21,6 +22,8 @@ const HELD_UP_MIN: Duration = Duration::from_secs(1);
 /// How many flow-controlled ticks a sender may queue beyond the normal limit. Flow control keeps
 /// their number small.
 const EXTRA_MESSAGES: usize = 1_024;
+/// How many messages a node holds for its handlers, however small its budget is.
+const HELD_MESSAGES_MIN: usize = 16_384;
 
 /// The memory budget for payloads that are queued or held by a pending handler.
 #[derive(Debug)]
@@ -42,6 +45,13 @@ impl Payloads {
     /// dispatcher adds payloads.
     pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes.load(Ordering::Relaxed) + bytes <= self.limits.total_bytes_max
+    }
+
+    /// Whether the held messages need as much memory besides their payloads as the budget has.
+    pub(crate) fn has_too_many(&self) -> bool {
+        // Each held message has one reference.
+        let messages = Arc::strong_count(&self.bytes);
+        messages > HELD_MESSAGES_MIN.max(self.limits.total_bytes_max / QUEUED_MESSAGE_BYTES)
     }
 
     /// Counts a payload against the budget until the result is dropped.
