@@ -5,3 +5,11 @@ pub(crate) mod whole;
 pub(crate) use zmesh_node::kv::*;
 pub(crate) use zmesh_store::rows::{layout, mirror, outbox};
 pub(crate) use zmesh_store::{KvMachine, LEASE_TTL_MIN, StoreBase, restore_allowance};
+
+use crate::codec::Wire as _;
+
+/// Decodes a row of the outbox.
+pub(crate) fn lane_entry(row: &Entry) -> Result<command::outbox::LaneEntry, Error> {
+    command::outbox::LaneEntry::from_bytes(row.value.clone())
+        .map_err(|_| crate::undecodable(&row.key))
+}

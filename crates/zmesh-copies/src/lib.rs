@@ -14,7 +14,18 @@ mod policy_copy;
 mod subjects;
 
 pub use cuts::CopyService;
+pub use dump::import::unfinished_restores;
 use zmesh_base::{error, id};
 pub use zmesh_log::scope;
 use zmesh_node::{node, replica, service};
 use zmesh_protocol::{codec, protocol};
+
+/// The error for a row of the store that cannot be decoded. A copy that omits data is worse than one
+/// that fails.
+fn undecodable(row: &[u8]) -> kv::Error {
+    let message = format!(
+        "the store's row {} cannot be decoded; check the members with `zmesh check`",
+        row.escape_ascii()
+    );
+    replica::ClientError::Refused { code: error::ErrorCode::Corrupt, message }.into()
+}

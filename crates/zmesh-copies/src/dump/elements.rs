@@ -148,23 +148,28 @@ pub(super) fn kind_named(name: &str) -> Result<Kind, String> {
 }
 
 /// Returns the line for a stored element, or `None` if it is an index entry or no reader sees it.
-pub(super) fn line_of(header: &Header, element: &StoredElement) -> Option<Line> {
+/// Fails if the element is malformed.
+pub(super) fn line_of(header: &Header, element: &StoredElement) -> Result<Option<Line>, String> {
     let (part, value) = element;
-    let (tag, rest) = part.split_first()?;
-    let member = || rest.get(4..).map(Blob::of);
-    Some(match (header.kind, tag) {
-        (Kind::Hash, b'm') => Line::Field { name: member()?, value: Blob::of(value) },
-        (Kind::List, b'l') => {
-            let position = u64::from_be_bytes(rest.try_into().ok()?).wrapping_sub(header.head);
-            (position < header.span() as u64).then(|| Line::Item { value: Blob::of(value) })?
-        }
-        (Kind::Set, b'm') => Line::Member { name: member()?, score: None },
-        (Kind::SortedSet, b'm') => {
-            Line::Member { name: member()?, score: Some(score(number(value, 0)?)?.into()) }
-        }
-        (Kind::Stream, _) => stream_line(*tag, rest, value)?,
-        _ => return None,
-    })
+    let Some((tag, rest)) = part.split_first() else { return Ok(None) };
+    let member = rest.get(4..).map(Blob::of);
+    let line = match (header.kind, tag) {
+        (Kind::Hash, b'm') => member.map(|name| Line::Field { name, value: Blob::of(value) }),
+        (Kind::List, b'l') => match <[u8; 8]>::try_from(rest).map(u64::from_be_bytes) {
+            Ok(number) if number.wrapping_sub(header.head) >= header.span() as u64 => {
+                return Ok(None);
+            }
+            Ok(_) => Some(Line::Item { value: Blob::of(value) }),
+            Err(_) => None,
+        },
+        (Kind::Set, b'm') => member.map(|name| Line::Member { name, score: None }),
+        (Kind::SortedSet, b'm') => member
+            .zip(number(value, 0).and_then(score))
+            .map(|(name, score)| Line::Member { name, score: Some(score.into()) }),
+        (Kind::Stream, b'c' | b'g' | b'i' | b'p' | b'x') => stream_line(*tag, rest, value),
+        _ => return Ok(None),
+    };
+    line.map(Some).ok_or_else(|| format!("an element of a {} is malformed", header.kind))
 }
 
 fn stream_line(tag: u8, part: &[u8], value: &Bytes) -> Option<Line> {

@@ -19,6 +19,7 @@ use crate::log::positions::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{self, Log, QueueOptions, Record, Refusal, TopicOptions, is_name};
 use crate::mirror::WaitingEntry;
+use crate::replica::ClientError;
 
 /// A part of the outbox, as it is restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -173,8 +174,12 @@ impl OutboxPart {
             }
             Self::Periodic(schedule) => {
                 let command = DeclareSchedule { source, is_restored: true, schedule: *schedule };
-                let (_, applied) = kv.client().command(command.request()?).await?;
-                Response::decode(&applied.response).ok().map(Response::accepted).transpose()?;
+                let (node, applied) = kv.client().command(command.request()?).await?;
+                // Only a failure has the form of a `Response`.
+                if DeclareSchedule::response(&applied.response).is_none() {
+                    let invalid = |_| ClientError::InvalidAnswer { node };
+                    Response::decode(&applied.response).map_err(invalid)?.accepted()?;
+                }
             }
             Self::Queue(line) => restore_queue(log, line).await?,
         }

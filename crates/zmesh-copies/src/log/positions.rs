@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_log::position::{AsPosition, GroupPosition};
-use zmesh_node::log::consumers::BATCH_MAX;
 use zmesh_node::log::consumers::failure::JobFailure;
 use zmesh_node::log::consumers::table::{
-    ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted, RestoreFailures,
+    AsGroupRefusal, ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted,
+    RestoreFailures,
 };
+use zmesh_node::log::consumers::{self, BATCH_MAX};
 
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
@@ -40,18 +41,26 @@ pub(crate) async fn positions(
 
 /// The names of the paused consumer groups. A leader of an earlier release has none.
 pub(crate) async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
-    let query = ListPaused {}.request().expect("the row has no check");
-    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
-    let response = request::query(&*topic.client().await?, query).await?;
-    Ok(ListPaused::response(&response).unwrap_or_default())
+    Ok(list(topic, &ListPaused {}).await?.unwrap_or_default())
 }
 
 /// The names of the deleted consumer groups. A leader of an earlier release has none.
 pub(crate) async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
-    let query = ListDeleted {}.request().expect("the row has no check");
-    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
-    let response = request::query(&*topic.client().await?, query).await?;
-    Ok(ListDeleted::response(&response).unwrap_or_default())
+    Ok(list(topic, &ListDeleted {}).await?.unwrap_or_default())
+}
+
+/// Runs a query of the consumer groups. Returns `None` if they refuse it.
+async fn list<R: Row>(topic: &Topic, query: &R) -> Result<Option<R::Response>, Error> {
+    let query = query.request().map_err(|_| Refusal::Name)?;
+    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query }.request()?;
+    let answer = topic.client().await?.query(query).await?;
+    request::decode(answer, |bytes| {
+        let bytes = QueryGroups::response(bytes)?;
+        match R::response(&bytes) {
+            Some(response) => Some(Some(response)),
+            None => AsGroupRefusal::decode(bytes).ok().map(|_: consumers::Refusal| None),
+        }
+    })
 }
 
 /// Keeps a poll from creating this consumer group.
@@ -83,10 +92,7 @@ pub(crate) async fn failures(
     loop {
         let from = all.last_key_value().map_or(0, |(last, _)| last + 1);
         let query = ListFailures { group: group.to_owned(), from, max: u32::MAX };
-        let query = query.request().map_err(|_| Refusal::Name)?;
-        let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
-        let response = request::query(&*topic.client().await?, query).await?;
-        let Some(page) = ListFailures::response(&response).filter(|it| !it.is_empty()) else {
+        let Some(page) = list(topic, &query).await?.filter(|it| !it.is_empty()) else {
             return Ok(all);
         };
         all.extend(page);

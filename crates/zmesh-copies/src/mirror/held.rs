@@ -32,11 +32,12 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::codec::{Encoding, List, Plain, Wire};
-use crate::kv::OutboxCommand;
 use crate::kv::command::outbox::LaneEntry;
 use crate::kv::table::{RestoreDelayed, RestoreParcel};
-use crate::log::WithHeaders;
+use crate::kv::{self, Entry, OutboxCommand};
 use crate::log::relayed::{Parcel, Placements, revision_of};
+use crate::log::{self, WithHeaders};
+use crate::undecodable;
 
 pub(super) const PREFIX: &str = "_mirror/held/";
 
@@ -171,24 +172,32 @@ impl WaitingEntry {
 }
 
 impl HeldLane {
-    /// Adds the content of a held key. A value that cannot be decoded counts as missing.
-    pub(super) fn add(&mut self, name: &HeldName, value: Bytes) {
+    /// Adds the content of a held key.
+    pub(super) fn add(&mut self, name: &HeldName, row: Entry) -> Result<(), kv::Error> {
+        let Entry { key, value, .. } = row;
+        let malformed = || undecodable(&key);
         match name.kind {
             HeldKind::Delayed => {
-                self.delayed.extend(LaneEntry::from_bytes(value).map(|it| (name.last, it)))
+                self.delayed
+                    .insert(name.last, LaneEntry::from_bytes(value).map_err(|_| malformed())?);
             }
             HeldKind::Entries => {
-                let entries: Vec<(u128, Parcel)> = AsEntries::decode(value).unwrap_or_default();
+                let entries: Vec<(u128, Parcel)> =
+                    AsEntries::decode(value).map_err(|_| malformed())?;
                 self.entries.extend(entries);
             }
-            HeldKind::Placements => self.placements.extend(Placements::from_bytes(value)),
+            HeldKind::Placements => {
+                self.placements.push(Placements::from_bytes(value).map_err(|_| malformed())?);
+            }
             HeldKind::Released => {}
             HeldKind::Scheduled => {
-                let record =
-                    Parcel::from_bytes(value).ok().and_then(|it| it.decode_records().ok()?.pop());
-                self.scheduled.extend(u64::try_from(name.last).ok().zip(record));
+                let parcel = Parcel::from_bytes(value).map_err(|_| malformed())?;
+                let record = parcel.decode_records().map_err(|_| malformed())?.pop();
+                let offset = u64::try_from(name.last).map_err(|_| malformed())?;
+                self.scheduled.extend(record.map(|record| (offset, record)));
             }
         }
+        Ok(())
     }
 
     /// The sequence number up to which a copy that ends at `end` is known to have all entries.
@@ -198,7 +207,13 @@ impl HeldLane {
 
     /// Adds to `tail` the records that keys at `revision` depend on, and that a copy ending at
     /// offset `end` lacks.
-    pub(super) fn add_to(self, tail: &mut HeldTail, cluster: Uuid, revision: u64, end: u64) {
+    pub(super) fn add_to(
+        self,
+        tail: &mut HeldTail,
+        cluster: Uuid,
+        revision: u64,
+        end: u64,
+    ) -> Result<(), log::Error> {
         let copied = self.copied(end);
         let origin = cluster.as_u64_pair().1;
         let appended = self.placements.iter().map(|it| it.through).max().unwrap_or(0);
@@ -220,7 +235,7 @@ impl HeldLane {
             let first =
                 previous.filter(|(other, _)| *other == append).map_or(start, |(_, next)| next);
             previous = Some((append, first + u64::from(parcel.count)));
-            let records = (first..).zip(parcel.decode_records().unwrap_or_default());
+            let records = (first..).zip(parcel.decode_records()?);
             tail.placed.extend(records.filter(|(offset, _)| *offset >= end));
         }
         for (sequence, entry) in self.delayed.into_iter().filter(|it| is_wanted(&it.0)) {
@@ -232,6 +247,7 @@ impl HeldLane {
                 parcel,
             }));
         }
+        Ok(())
     }
 }
 
@@ -262,7 +278,7 @@ mod tests {
         let lane =
             HeldLane { entries: (1..=5).map(entry).collect(), placements, ..HeldLane::default() };
         let mut tail = HeldTail::default();
-        lane.add_to(&mut tail, Uuid::nil(), 4, 13);
+        lane.add_to(&mut tail, Uuid::nil(), 4, 13).unwrap();
         assert_eq!(
             tail.placed,
             BTreeMap::from([(13, record(0)), (20, record(3)), (21, record(0))])

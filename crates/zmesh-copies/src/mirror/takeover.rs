@@ -73,7 +73,10 @@ pub(super) async fn append_tail(
             && view.options.admit(&it.parcel.records, it.parcel.count, LEVEL_MAX).is_ok()
     };
     let later = waiting.split_off(waiting.iter().take_while(is_ready).count());
-    let ready = waiting.iter().flat_map(|it| it.parcel.decode_records().unwrap_or_default());
+    let mut ready = Vec::new();
+    for entry in &waiting {
+        ready.extend(entry.parcel.decode_records().map_err(log::Error::from)?);
+    }
     let records =
         placed.into_iter().chain((start..).zip(ready)).filter(|(offset, _)| *offset >= view.next);
     copy(topic, view, records.collect(), store.client().node().wall().unix_ms()).await?;

@@ -9,14 +9,15 @@ use super::{Cut, ExportError};
 use crate::codec::Wire;
 use crate::dump::Writer;
 use crate::dump::line::{Blob, FeedLine, Line, PendingLine, PeriodicLine, RecordLine};
-use crate::kv::KeyRange;
-use crate::kv::command::outbox::{Feed, Lane, LaneEntry};
+use crate::kv::command::outbox::{Feed, Lane};
 use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
 use crate::kv::outbox::{DELAYED, FEEDS, QUEUES, SCHEDULES, delayed_of, entry_of, entry_rows};
 use crate::kv::whole::PinnedView;
+use crate::kv::{KeyRange, lane_entry};
 use crate::log::relayed::{revision_of, sequence};
 use crate::log::{self, WithHeaders};
 use crate::mirror::WaitingEntry;
+use crate::undecodable;
 
 /// The outbox at the revision of the dumped keys.
 #[derive(Debug)]
@@ -39,15 +40,12 @@ impl<'a> OutboxExport<'a> {
         let mut feeds = Vec::new();
         let mut rows = view.rows([KeyRange::prefix(FEEDS)]);
         while let Some(mut row) = rows.next().await? {
-            feeds.extend(Feed::read(&mut row.value).ok());
+            feeds.push(Feed::read(&mut row.value).map_err(|_| undecodable(&row.key))?);
         }
         let mut lanes = BTreeSet::new();
         let mut rest = KeyRange::prefix(QUEUES);
         while let Some(row) = view.rows([rest.clone()]).next().await? {
-            let Some((lane, _)) = entry_of(&row.key) else {
-                rest.start = KeyRange::key(row.key).end;
-                continue;
-            };
+            let (lane, _) = entry_of(&row.key).ok_or_else(|| undecodable(&row.key))?;
             rest.start = KeyRange::key(entry_rows(&lane, 0).end).end;
             if !lane.is_acks {
                 lanes.insert(lane);
@@ -91,10 +89,8 @@ impl<'a> OutboxExport<'a> {
             let mut rows = self.view.rows([entry_rows(lane, self.cut.mark(&lane.topic))]);
             while let Some(row) = rows.next().await? {
                 let origin = self.cut.source.unwrap_or(0);
-                let sequence = entry_of(&row.key).map(|it| it.1);
-                let parcel =
-                    LaneEntry::from_bytes(row.value).ok().and_then(|it| it.parcel().cloned());
-                if let Some((sequence, parcel)) = sequence.zip(parcel) {
+                let (_, sequence) = entry_of(&row.key).ok_or_else(|| undecodable(&row.key))?;
+                if let Some(parcel) = lane_entry(&row)?.parcel().cloned() {
                     self.write_entry(
                         &WaitingEntry { origin, sequence, due: None, parcel },
                         writer,
@@ -116,8 +112,9 @@ impl<'a> OutboxExport<'a> {
         }
         let mut rows = self.view.rows([KeyRange::prefix(SCHEDULES)]);
         while let Some(row) = rows.next().await? {
-            let line = StoredSchedule::from_bytes(row.value).ok().and_then(periodic_line);
-            line.iter().try_for_each(|line| writer.line(line))?;
+            let schedule =
+                StoredSchedule::from_bytes(row.value).map_err(|_| undecodable(&row.key))?;
+            writer.line(&periodic_line(schedule).ok_or_else(|| undecodable(&row.key))?)?;
         }
         Ok(())
     }
@@ -151,16 +148,10 @@ async fn delayed(view: &PinnedView, origin: u64) -> Result<Vec<WaitingEntry>, Ex
     let mut rows = view.rows([KeyRange::prefix(DELAYED)]);
     let mut all = Vec::new();
     while let Some(row) = rows.next().await? {
-        if let Some(((_, sequence), entry)) =
-            delayed_of(&row.key).zip(LaneEntry::from_bytes(row.value).ok())
-        {
-            let due = Some(entry.time);
-            all.extend(entry.parcel().cloned().map(|parcel| WaitingEntry {
-                origin,
-                sequence,
-                due,
-                parcel,
-            }));
+        let (_, sequence) = delayed_of(&row.key).ok_or_else(|| undecodable(&row.key))?;
+        let entry = lane_entry(&row)?;
+        if let Some(parcel) = entry.parcel().cloned() {
+            all.push(WaitingEntry { origin, sequence, due: Some(entry.time), parcel });
         }
     }
     all.sort_unstable_by_key(|entry| entry.sequence);

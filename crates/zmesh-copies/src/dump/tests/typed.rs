@@ -51,7 +51,7 @@ fn element_lines(pieces: &[Piece]) -> Vec<String> {
             let length = shape.length.try_into().unwrap();
             let head = shape.head;
             let header = layout::Header { kind, length, head, ..Default::default() };
-            let found = elements.drain(..).filter_map(|element| line_of(&header, element));
+            let found = elements.drain(..).filter_map(|element| line_of(&header, element).unwrap());
             lines.extend(found.map(|line| serde_json::to_string(&line).unwrap()));
         }
     }

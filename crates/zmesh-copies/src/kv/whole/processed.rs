@@ -30,7 +30,7 @@ impl PinnedView {
             && let Some((rows, has_more)) = processed_rows(&self.rows, self.revision.number).await?
         {
             let mut all = ProcessedRuns::new();
-            rows.iter().for_each(|(row, value)| add(&mut all, row, value));
+            rows.iter().try_for_each(|(row, value)| add(&mut all, row, value))?;
             return Ok((all, has_more));
         }
         self.first_processed(SINGLE_ROWS_MAX).await
@@ -41,14 +41,16 @@ impl PinnedView {
         let mut rows = self.rows([KeyRange::prefix(PROCESSED)]);
         for _ in 0..rows_max {
             let Some(row) = rows.next().await? else { break };
-            add(&mut all, &row.key, &row.value);
+            add(&mut all, &row.key, &row.value)?;
         }
         Ok((all, rows.next().await?.is_some()))
     }
 }
 
-fn add(all: &mut ProcessedRuns, row: &[u8], value: &[u8]) {
-    if let Some((group, runs)) = processed_of(row, value).filter(|(_, runs)| !runs.is_empty()) {
+fn add(all: &mut ProcessedRuns, row: &[u8], value: &[u8]) -> Result<(), Error> {
+    let (group, runs) = processed_of(row, value).ok_or_else(|| crate::undecodable(row))?;
+    if !runs.is_empty() {
         all.entry(group).or_default().extend(runs);
     }
+    Ok(())
 }

@@ -218,9 +218,12 @@ impl<'a> OutboxHolder<'a> {
             let is_wanted = is_new && HeldName::parse(&row).is_none_or(|it| self.wants(&it.topic));
             return if is_wanted { put(writer, row, value).await.map(Some) } else { Ok(None) };
         }
-        let Ok(LaneEntry { item, .. }) = LaneEntry::from_bytes(value.clone()) else {
+        // Other rows of the outbox have other values.
+        if entry_of(&row).is_none() && delayed_of(&row).is_none() {
             return Ok(None);
-        };
+        }
+        let LaneEntry { item, .. } =
+            LaneEntry::from_bytes(value.clone()).map_err(|_| crate::undecodable(&row))?;
         let parcel = match item {
             LaneItem::Change(parcel) | LaneItem::Records(parcel) => parcel,
             LaneItem::Ack(job) => {
