@@ -13,6 +13,9 @@ use zmesh::kv::Kv;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
+#[cfg(feature = "s3")]
+mod s3;
+
 /// An interval within which a test sees only the first scheduled backup.
 const RARELY: &str = "--backup-interval=365d";
 
@@ -100,7 +103,11 @@ async fn replacement_cluster_neither_retires_nor_shadows_the_backups_of_the_lost
     assert!(unsure.contains(&newer) && unsure.contains(&own[1]), "{unsure}");
     let restored = succeeds(&new, &["restore", target]).await;
     assert_eq!(restored.trim(), format!("restored 1 keys, 1 records of 1 topics from {newer}"));
-    succeeds(&new, &["restore", &format!("file://{target}"), "--merge", "--backup", &older]).await;
+    succeeds(
+        &new,
+        &["restore", &format!("file://{target}"), "--merge", "--yes", "--backup", &older],
+    )
+    .await;
     assert_eq!(succeeds(&new, &["kv", "get", "colour"]).await.trim(), "green");
 }
 

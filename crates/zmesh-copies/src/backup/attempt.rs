@@ -5,10 +5,10 @@
 use std::io::{self, BufReader, Read, Write};
 
 use super::manifest::Backup;
-use super::name::{BackupFile, BackupName};
+use super::name::{BackupFile, BackupFiles, BackupName};
 use super::retention;
 use super::storage::DraftUpload;
-use super::target::BackupTarget;
+use super::target::{BackupTarget, Described};
 use super::worker::JobProgress;
 use crate::dump::{Export, Reader};
 
@@ -59,7 +59,10 @@ pub(super) fn retire(
     keep: usize,
     progress: &JobProgress,
 ) -> io::Result<()> {
-    delete(target, retention::after(&target.catalog()?, verified, keep), progress)
+    let is_readable = |name, files: &BackupFiles| {
+        progress.advance().is_ok() && matches!(target.describe(name, files), Described::Readable(_))
+    };
+    delete(target, retention::after(&target.catalog()?, verified, keep, is_readable), progress)
 }
 
 fn store(
@@ -72,8 +75,9 @@ fn store(
     target.storage.prepare()?;
     delete(target, retention::before(&target.catalog()?, name), progress)?;
     let stored = upload(target, name, dump, progress).and_then(|written| {
-        let backup = verify(target, name, member, written, progress)
-            .map_err(|error| io::Error::other(format!("verification failed: {error}")))?;
+        let backup = verify(target, name, member, written, progress).map_err(|error| {
+            io::Error::other(format!("verification failed for {}: {error}", name.dump_file()))
+        })?;
         target.storage.write_manifest(name, serde_json::to_vec(&backup)?.into())?;
         Ok(backup)
     });

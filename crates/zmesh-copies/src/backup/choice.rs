@@ -10,6 +10,29 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::manifest::Backup;
+use super::name::BackupName;
+
+/// The backups in a target, oldest first.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// Those whose manifests were read.
+    pub backups: Vec<Backup>,
+    /// The others.
+    pub unreadable: Vec<BackupName>,
+}
+
+impl Listing {
+    /// The newest unreadable backup that might have been chosen instead of `chosen`. An older one of
+    /// the same cluster is never that.
+    pub fn rival(&self, chosen: Option<&Backup>) -> Option<BackupName> {
+        let is_rival = |name: &BackupName| {
+            chosen.is_none_or(|it| {
+                *name > it.name || name.cluster != it.name.cluster && !it.has_data()
+            })
+        };
+        self.unreadable.iter().copied().rfind(is_rival)
+    }
+}
 
 /// The result of [`choose`].
 #[derive(Debug, Eq, PartialEq)]
@@ -29,8 +52,7 @@ pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> RestoreChoice<'_> {
     for backup in backups {
         clusters.entry(backup.name.cluster).or_default().push(backup);
     }
-    let has_data =
-        |all: &[&Backup]| all.iter().any(|it| it.keys > 0 || it.records > it.audit_records);
+    let has_data = |all: &[&Backup]| all.iter().any(|it| it.has_data());
     if clusters.values().any(|all| has_data(all)) {
         clusters.retain(|_, all| has_data(all));
     }
@@ -52,7 +74,6 @@ pub fn choose(backups: &[Backup], unwanted: Option<Uuid>) -> RestoreChoice<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::BackupName;
 
     fn backup(cluster: u128, started_ms: u64, revision: u64, keys: u64) -> Backup {
         let name = BackupName { started_ms, cluster: Uuid::from_u128(cluster), random: 0 };
@@ -81,6 +102,16 @@ mod tests {
         let started = with(backup(2, 30, 1, 1));
         assert_eq!(choose(&started, new), RestoreChoice::Newest(&lost), "it is the destination");
         assert_eq!(choose(&started, None), RestoreChoice::Ambiguous(vec![&lost, &started[2]]));
+    }
+
+    #[test]
+    fn unreadable_backup_matters_only_if_it_might_be_the_one_to_restore() {
+        let unreadable = backup(1, 20, 0, 0).name;
+        let listing = Listing { backups: Vec::new(), unreadable: vec![unreadable] };
+        assert_eq!(listing.rival(Some(&backup(1, 30, 9, 5))), None);
+        assert_eq!(listing.rival(Some(&backup(2, 30, 9, 5))), None);
+        assert_eq!(listing.rival(Some(&backup(1, 10, 9, 5))), Some(unreadable), "it is newer");
+        assert_eq!(listing.rival(Some(&backup(2, 30, 0, 0))), Some(unreadable), "it may have data");
     }
 
     #[test]

@@ -27,3 +27,10 @@ pub struct Backup {
     #[serde(default)]
     pub audit_records: u64,
 }
+
+impl Backup {
+    /// Whether it has keys, or records other than the cluster's own audit records.
+    pub(super) fn has_data(&self) -> bool {
+        self.keys > 0 || self.records > self.audit_records
+    }
+}

@@ -27,10 +27,14 @@ pub(super) fn before(catalog: &Catalog, next: BackupName) -> Vec<(BackupName, Ba
 }
 
 /// The files to delete once `verified` is complete, so that `keep` backups of its cluster remain.
+///
+/// A backup that is not readable may be intact or not. So it does not count, and is deleted only
+/// once `keep` newer ones remain.
 pub(super) fn after(
     catalog: &Catalog,
     verified: BackupName,
     keep: usize,
+    mut is_readable: impl FnMut(BackupName, &BackupFiles) -> bool,
 ) -> Vec<(BackupName, BackupFile)> {
     if !catalog.get(&verified).is_some_and(is_complete) {
         return Vec::new();
@@ -39,7 +43,7 @@ pub(super) fn after(
     let mut to_delete = Vec::new();
     for (name, files) in older(catalog, verified).rev() {
         if is_complete(files) && kept < keep {
-            kept += 1;
+            kept += usize::from(is_readable(*name, files));
         } else {
             to_delete.extend(all_files(*name, files));
         }
@@ -81,6 +85,10 @@ mod tests {
 
     const WHOLE: &[BackupFile] = &[Dump, Manifest];
 
+    fn after(all: &Catalog, verified: BackupName, keep: usize) -> Vec<(BackupName, BackupFile)> {
+        super::after(all, verified, keep, |_, _| true)
+    }
+
     fn own(started_ms: u64) -> BackupName {
         BackupName { started_ms, cluster: Uuid::from_u128(1), random: 0 }
     }
@@ -100,6 +108,14 @@ mod tests {
         let all = catalog(&[(own(1), WHOLE), (own(2), WHOLE), (own(3), &[Dump]), (own(4), WHOLE)]);
         assert_eq!(after(&all, own(4), 2), [(own(3), Dump), (own(1), Manifest), (own(1), Dump)]);
         assert_eq!(after(&all, own(3), 1), [], "nothing was verified");
+    }
+
+    #[test]
+    fn unreadable_backup_displaces_no_other_and_is_deleted_in_its_turn() {
+        let all = catalog(&[(own(1), WHOLE), (own(2), WHOLE), (own(3), WHOLE)]);
+        let without = |bad| super::after(&all, own(3), 2, |name, _| name != bad);
+        assert_eq!(without(own(2)), []);
+        assert_eq!(without(own(1)), [(own(1), Manifest), (own(1), Dump)]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod environment;
 mod http;
+mod proxy;
 
 use std::io;
 use std::ops::Range;
@@ -33,6 +34,7 @@ struct Multipart<'a> {
     name: BackupName,
     id: String,
     parts: Vec<PartId>,
+    bytes: u64,
 }
 
 impl S3 {
@@ -50,7 +52,9 @@ impl S3 {
     }
 
     fn put(&self, name: BackupName, kind: BackupFile, content: Bytes) -> io::Result<()> {
-        wait(self.store.put(&self.path(name, kind)?, content.into())).map(drop)
+        wait(self.store.put(&self.path(name, kind)?, content.into()))
+            .map(drop)
+            .map_err(|error| unwritten(name, kind, &error))
     }
 
     fn abort(&self, name: BackupName, id: &String) -> io::Result<()> {
@@ -94,10 +98,11 @@ impl Storage for S3 {
     }
 
     fn upload(&self, name: BackupName) -> io::Result<Box<dyn DraftUpload + '_>> {
-        let id = wait(self.store.create_multipart(&self.path(name, BackupFile::Dump)?))?;
+        let id = wait(self.store.create_multipart(&self.path(name, BackupFile::Dump)?))
+            .map_err(|error| unwritten(name, BackupFile::Dump, &error))?;
         self.put(name, BackupFile::Draft, id.clone().into())
             .inspect_err(|_| drop(self.abort(name, &id)))?;
-        Ok(Box::new(Multipart { s3: self, name, id, parts: Vec::new() }))
+        Ok(Box::new(Multipart { s3: self, name, id, parts: Vec::new(), bytes: 0 }))
     }
 
     fn write_manifest(&self, name: BackupName, manifest: Bytes) -> io::Result<()> {
@@ -121,21 +126,34 @@ impl Storage for S3 {
 impl DraftUpload for Multipart<'_> {
     fn append(&mut self, part: Bytes) -> io::Result<()> {
         let path = self.s3.path(self.name, BackupFile::Dump)?;
+        self.bytes += part.len() as u64;
         let part = PutPayload::from(part);
-        let id = wait(self.s3.store.put_part(&path, &self.id, self.parts.len(), part))?;
+        let id = wait(self.s3.store.put_part(&path, &self.id, self.parts.len(), part))
+            .map_err(|error| unwritten(self.name, BackupFile::Dump, &error))?;
         self.parts.push(id);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> io::Result<()> {
-        let Self { s3, name, id, parts } = *self;
-        wait(s3.store.complete_multipart(&s3.path(name, BackupFile::Dump)?, &id, parts))?;
+        let Self { s3, name, id, parts, bytes } = *self;
+        let path = s3.path(name, BackupFile::Dump)?;
+        if let Err(error) = wait(s3.store.complete_multipart(&path, &id, parts)) {
+            // If a reply was lost, the repeated request finds no upload, but the dump is there.
+            let last_byte = bytes.saturating_sub(1)..bytes;
+            if s3.read(name, BackupFile::Dump, last_byte).is_err() {
+                return Err(unwritten(name, BackupFile::Dump, &error));
+            }
+        }
         // Credentials that may not delete must still be able to write backups.
         if let Err(error) = s3.delete_object(name, BackupFile::Draft) {
             tracing::warn!(%name, %error, "failed to delete the draft of a backup");
         }
         Ok(())
     }
+}
+
+fn unwritten(name: BackupName, kind: BackupFile, error: &io::Error) -> io::Error {
+    io::Error::other(format!("{error} (writing {})", name.file(kind)))
 }
 
 /// Blocks until a request has ended. It gets a thread of its own, because the caller may be inside

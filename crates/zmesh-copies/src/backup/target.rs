@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use uuid::Uuid;
 
+use super::choice::Listing;
 use super::directory::BackupDirectory;
 use super::location::Location;
 use super::manifest::Backup;
@@ -51,17 +52,23 @@ impl BackupTarget {
         &self.location
     }
 
-    /// The verified backups of all clusters, oldest first.
+    /// The verified backups of all clusters, or only the one with this `name`. Logs a warning for each
+    /// whose manifest cannot be read.
     ///
     /// # Errors
     ///
-    /// The target cannot be read.
-    pub fn backups(&self) -> io::Result<Vec<Backup>> {
-        let mut backups = Vec::new();
-        for (name, files) in self.catalog()? {
-            backups.extend(self.describe(name, &files)?);
+    /// The target cannot be listed.
+    pub fn backups(&self, name: Option<BackupName>) -> io::Result<Listing> {
+        let mut listing = Listing::default();
+        let catalog = self.catalog()?;
+        for (name, files) in catalog.iter().filter(|(it, _)| name.is_none_or(|name| name == **it)) {
+            match self.describe(*name, files) {
+                Described::Absent => {}
+                Described::Readable(backup) => listing.backups.push(backup),
+                Described::Unreadable => listing.unreadable.push(*name),
+            }
         }
-        Ok(backups)
+        Ok(listing)
     }
 
     /// Streams the dump of a backup.
@@ -81,35 +88,51 @@ impl BackupTarget {
     pub(super) fn newest_ms(&self, cluster: Uuid, until_ms: u64) -> io::Result<Option<u64>> {
         for (name, files) in self.catalog()?.into_iter().rev() {
             let is_candidate = name.cluster == cluster && name.started_ms <= until_ms;
-            if is_candidate && self.describe(name, &files)?.is_some() {
+            if is_candidate && matches!(self.describe(name, &files), Described::Readable(_)) {
                 return Ok(Some(name.started_ms));
             }
         }
         Ok(None)
     }
 
-    /// Reads a manifest. `None` if the files are no backup.
-    fn describe(&self, name: BackupName, files: &BackupFiles) -> io::Result<Option<Backup>> {
+    /// Reads a manifest. One that cannot be read is logged, and must not block the other backups.
+    pub(super) fn describe(&self, name: BackupName, files: &BackupFiles) -> Described {
         let (Some(&dump), Some(&manifest)) =
             (files.get(&BackupFile::Dump), files.get(&BackupFile::Manifest))
         else {
-            return Ok(None);
+            return Described::Absent;
         };
-        let text = match manifest {
-            1..=MANIFEST_BYTES_MAX => {
-                if_found(self.storage.read(name, BackupFile::Manifest, 0..manifest))?
+        match if_found(self.read_manifest(name, manifest, dump)) {
+            Ok(Some(backup)) => Described::Readable(backup),
+            // Retention has deleted it since the listing.
+            Ok(None) => Described::Absent,
+            Err(error) => {
+                let file = name.file(BackupFile::Manifest);
+                tracing::warn!(file, %error, "cannot read the manifest of a backup");
+                Described::Unreadable
             }
-            _ => Some(Bytes::new()),
-        };
-        // Retention may have deleted it since the listing.
-        let Some(text) = text else { return Ok(None) };
-        let backup = serde_json::from_slice::<Backup>(&text).ok();
-        let backup = backup.filter(|it| it.name == name && it.bytes == dump);
-        if backup.is_none() {
-            tracing::warn!(%name, "ignoring a backup that does not match its manifest");
+        }
+    }
+
+    fn read_manifest(&self, name: BackupName, bytes: u64, dump_bytes: u64) -> io::Result<Backup> {
+        if !(1..=MANIFEST_BYTES_MAX).contains(&bytes) {
+            return Err(io::Error::other(format!("it has {bytes} bytes")));
+        }
+        let text = self.storage.read(name, BackupFile::Manifest, 0..bytes)?;
+        let backup: Backup = serde_json::from_slice(&text)?;
+        if backup.name != name || backup.bytes != dump_bytes {
+            return Err(io::Error::other("the backup does not match its manifest"));
         }
         Ok(backup)
     }
+}
+
+/// What the files of one name are.
+pub(super) enum Described {
+    /// They are no backup.
+    Absent,
+    Readable(Backup),
+    Unreadable,
 }
 
 impl fmt::Debug for BackupTarget {

@@ -14,7 +14,7 @@ use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
 use zmesh_copies::backup::{
-    self, Backup, BackupName, BackupPhase, BackupState, BackupTarget, RestoreChoice,
+    self, Backup, BackupName, BackupPhase, BackupState, BackupTarget, Listing, RestoreChoice,
 };
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
@@ -55,7 +55,15 @@ pub(crate) struct NowArgs {
 /// Runs `zmesh backup`.
 pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let backups = match command {
-        Command::List(args) => list(&open_backup_target(&args.target, args.timeout.0)?)?,
+        Command::List(args) => {
+            let listing = list(&open_backup_target(&args.target, args.timeout.0)?, None)?;
+            if listing.backups.is_empty()
+                && let Some(name) = listing.rival(None)
+            {
+                return Err(unreadable(name));
+            }
+            listing.backups
+        }
         Command::Now(args) => {
             let client = Client::connect(&args.connect).await?;
             let taken = now(&client).await;
@@ -78,7 +86,7 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
     for (_, member) in BTreeSet::from_iter(members) {
         let request = backup::request(&client.node, &member, client.time_left());
         let reply = with_deadline(client, request).await;
-        match reply.map_err(|failure| failure.adding(&format!("{member} continues")))? {
+        match reply.map_err(|failure| failure.after_changes(&format!("{member} continues")))? {
             Ok(reply) => {
                 return serde_json::from_slice(&reply)
                     .map_err(|error| Failure::from_error(Exit::Unknown, &error));
@@ -92,11 +100,15 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
     Err(failure)
 }
 
-fn list(target: &BackupTarget) -> Result<Vec<Backup>, Failure> {
+fn list(target: &BackupTarget, name: Option<BackupName>) -> Result<Listing, Failure> {
     let failed = |error: io::Error| {
         Failure::new(Exit::Refused, format!("cannot read {}: {error}", target.location()))
     };
-    target.backups().map_err(failed)
+    target.backups(name).map_err(failed)
+}
+
+fn unreadable(name: BackupName) -> Failure {
+    Failure::new(Exit::Refused, format!("cannot read the manifest of the backup {name}"))
 }
 
 /// Returns the backup to restore from `target`: the named one, or else the newest.
@@ -109,12 +121,21 @@ pub(crate) async fn find(
     let target =
         open_backup_target(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
     let location = target.location().to_string();
-    let mut backups = list(&target)?;
-    backups.retain(|backup| name.is_none_or(|name| name == backup.name));
-    let mut choice = backup::choose(&backups, None);
+    let listing = list(&target, name)?;
+    let mut choice = backup::choose(&listing.backups, None);
     // Only an empty cluster accepts a restore without --merge, so its own backups are not meant.
     if matches!(choice, RestoreChoice::Ambiguous(_)) && !is_merge {
-        choice = backup::choose(&backups, cluster_id(connect).await?);
+        choice = backup::choose(&listing.backups, cluster_id(connect).await?);
+    }
+    let rival = match &choice {
+        RestoreChoice::Ambiguous(_) => None,
+        RestoreChoice::Newest(backup) => listing.rival(Some(backup)),
+        RestoreChoice::Nothing => listing.rival(None),
+    };
+    if let Some(rival) = rival {
+        let next =
+            "make it readable, or choose another from `zmesh backup list` with --backup NAME";
+        return Err(unreadable(rival).next(next));
     }
     match choice {
         RestoreChoice::Ambiguous(newest) => {

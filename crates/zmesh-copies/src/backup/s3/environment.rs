@@ -15,6 +15,7 @@ use object_store::{BackoffConfig, RetryConfig};
 use ureq::http::Uri;
 
 use super::http::Connector;
+use super::proxy::Proxies;
 
 /// Each set of variables that provides credentials.
 const CREDENTIALS: [&[&str]; 5] = [
@@ -41,8 +42,9 @@ pub(super) fn store(
 ) -> Result<AmazonS3, String> {
     // A secret that was made from a file often ends with a line break.
     let variables = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
-    let mut variables: BTreeMap<_, _> =
-        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect();
+    let mut variables: BTreeMap<_, _> = variables.filter(|(_, value)| !value.is_empty()).collect();
+    let proxies = Proxies::new(&variables);
+    variables.retain(|name, _| name.starts_with("AWS_"));
     check(&variables)?;
     // A bucket with Object Lock refuses uploads without a checksum, but not every server knows them.
     let is_off = |value: &String| value.eq_ignore_ascii_case("none");
@@ -61,7 +63,8 @@ pub(super) fn store(
         retry_timeout: timeout * 3 / 4,
         backoff: BackoffConfig { max_backoff: PAUSE_MAX.min(timeout / 8), ..Default::default() },
     };
-    let connector = Connector::new(variables.get("AWS_CA_BUNDLE").map(String::as_str), timeout)?;
+    let authorities = variables.get("AWS_CA_BUNDLE").map(String::as_str);
+    let connector = Connector::new(authorities, proxies, timeout)?;
     let builder = builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(connector);
     // Files are deleted one at a time, and not every server has the bulk request.
     let built = builder.with_disable_bulk_delete(true).build();
