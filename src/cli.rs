@@ -206,7 +206,7 @@ pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
     let context = Context { out, log: cli.global.log, matches };
     let result = dispatch(&cli.command, &context);
     logging::finish();
-    match result {
+    match result.map_err(Failure::concluded) {
         Ok(()) => Exit::Done.into(),
         Err(failure) => {
             failure.report(json, color);

@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anstyle::{AnsiColor, Style};
 use serde_json::json;
@@ -15,6 +16,15 @@ use zmesh::serve::{self, ErrorKind};
 use zmesh::{Effect, ErrorCode};
 
 use super::terminal::{self, escaped};
+
+/// Whether a step of this process's command has changed something, or may have.
+static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
+
+/// Records that a step has changed something, or may have. Whatever fails later, the command then
+/// does not exit with 3: see [`Failure::concluded`].
+pub(crate) fn note_change() {
+    HAS_CHANGED.store(true, Ordering::Relaxed);
+}
 
 /// The error of a failed command.
 #[derive(Debug)]
@@ -120,6 +130,15 @@ impl Failure {
             self.message.truncate(reason.len());
         }
         self.adding(changes)
+    }
+
+    /// Turns the failure of a command's last step into that of the whole command.
+    pub(crate) fn concluded(self) -> Self {
+        if self.exit == Exit::Unreachable && HAS_CHANGED.load(Ordering::Relaxed) {
+            self.after_changes("earlier steps of the command may have taken effect")
+        } else {
+            self
+        }
     }
 
     /// Sets the suggested next step.
@@ -283,6 +302,18 @@ mod tests {
         }
         let read = Exit::of(ErrorCode::RequestTimeout, Effect::None);
         assert_eq!(read, Exit::Unreachable, "a read has no uncertain outcome");
+    }
+
+    /// A script repeats a command that exits with 3.
+    #[test]
+    fn exit_code_3_is_not_used_after_a_change() {
+        note_change();
+        let failure = Failure::new(Exit::Unreachable, "no quorum; nothing was changed").concluded();
+        assert!(
+            failure.exit == Exit::Unknown && !failure.message.contains("nothing"),
+            "{failure:?}"
+        );
+        assert_eq!(Failure::new(Exit::Refused, "not found").concluded().exit, Exit::Refused);
     }
 
     /// `thiserror` messages often quote their source, which must not be printed twice.

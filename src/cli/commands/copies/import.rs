@@ -20,7 +20,7 @@ use zmesh::config::Period;
 use self::server::{KeyError, RedisServer, SourceKey};
 use self::url::ServerUrl;
 use crate::cli::Context;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::output::terminal;
 
@@ -224,6 +224,7 @@ impl RedisImport {
         }
         let (small, large): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| it.payload.len() <= PIPELINED_BYTES_MAX);
+        note_change();
         let replies = self.target.pipeline(small.iter().map(DumpedKey::restore))?;
         for (dumped, reply) in small.iter().zip(replies) {
             results.push((dumped.key, self.conclude(dumped, server::error(&reply))));

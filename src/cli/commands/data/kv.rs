@@ -21,7 +21,7 @@ use zmesh::replica::ClientError;
 use zmesh::{Clock, Effect, ErrorCode, Time};
 
 use crate::cli::connect::client::Client;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::{Connect, Context, interrupted};
 
 mod capacity;
@@ -230,7 +230,7 @@ async fn written<T>(
 ) -> Result<T, Failure> {
     tokio::select! {
         biased;
-        written = write.into_future() => written.map_err(|error| write_failed(&error, within)),
+        written = write.into_future() => written.inspect(|_| note_change()).map_err(|error| write_failed(&error, within)),
         () = interrupted => {
             let message = "interrupted; the write may have been applied, or may still \
                            be"; Err(Failure::new(Exit::Unknown, message)

@@ -15,7 +15,7 @@ use zmesh::{Effect, ErrorCode, NodeId};
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::TableRow;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{Connect, Context};
 
@@ -404,6 +404,7 @@ impl<'a> ServiceAdmins<'a> {
     }
 
     fn report(&self, service: &str, node: &NodeId, step: MembershipStep) -> Result<(), Failure> {
+        note_change();
         let state = step.result();
         if self.context.out.is_json() {
             let record = json!({ "service": service, "node": node, "state": state });

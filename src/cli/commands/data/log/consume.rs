@@ -25,7 +25,7 @@ use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 use super::{Effect, LogFailure, LogSession, mistyped, print};
 use crate::cli::connect::development::Development;
 use crate::cli::output::Output;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::process::interrupt;
 use crate::cli::process::signals::Signals;
 use crate::cli::{Connect, Context, period_above_zero};
@@ -126,7 +126,12 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
     interrupt::install();
     let starting = async {
         mistyped::warn_if_missing(&session.long_running(), &args.topic, "creating it").await?;
-        builder.start(move |job| Arc::clone(&shared).handle(job)).await
+        builder
+            .start(move |job| {
+                note_change();
+                Arc::clone(&shared).handle(job)
+            })
+            .await
     };
     let worker = tokio::select! {
         biased;
