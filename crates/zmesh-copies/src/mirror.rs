@@ -54,7 +54,7 @@ mod whole;
 
 use checks::Clusters;
 pub use cluster::ClusterMirror;
-pub use cluster_promotion::{ClusterPromotion, promote_all};
+pub use cluster_promotion::{ClusterPromotion, force_promote_all, promote_all};
 pub(crate) use held::WaitingEntry;
 pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
@@ -144,6 +144,9 @@ pub struct Mirror {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MirrorError {
+    /// The standby has only a fragment of its source, so it was not promoted. Nothing was changed.
+    #[error("the copy is not complete, so the standby has only a fragment of its source")]
+    Incomplete,
     /// A member of the target runs a release that cannot keep the data that would be replaced.
     /// Nothing was changed.
     #[error("cannot replace {0}: a member of the target runs a release that cannot set it aside")]
@@ -245,6 +248,7 @@ impl MirrorError {
             | Self::Ended(_)
             | Self::NothingSetAside(_)
             | Self::InUse(_)
+            | Self::Incomplete
             | Self::Indexed(_)
             | Self::NoSpace { .. }
             | Self::OtherSource { .. }

@@ -39,13 +39,29 @@ impl ClusterPromotion {
 ///
 /// # Errors
 ///
-/// As [`promote`]: calling again completes the promotion.
+/// [`MirrorError::Incomplete`] if the first copy has not finished. Otherwise as [`promote`]: calling
+/// again completes the promotion.
 ///
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
 #[erased]
 pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
+    standby_promotion::check_whole(&Kv::new(target).with_timeout(OPERATION_TIMEOUT)).await?;
+    force_promote_all(target).await
+}
+
+/// Like [`promote_all`], but also makes a standby writable that has only a fragment of its source.
+///
+/// # Errors
+///
+/// As [`promote`]: calling again completes the promotion.
+///
+/// # Cancel safety
+///
+/// Dropping the future is like an error.
+#[erased]
+pub async fn force_promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     let mut promotion = ClusterPromotion::default();
     let standby = standby_promotion::promote(target, false).await?;

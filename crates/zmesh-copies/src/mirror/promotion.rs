@@ -133,6 +133,7 @@ pub struct Undone {
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
     if is_of_standby(&store, what).await? {
+        standby_promotion::check_whole(&store).await?;
         tracing::warn!(%what, "this is part of a standby, all of which is promoted");
         if let Some(record) = standby_promotion::promote(target, false).await?.parts.remove(what) {
             return Ok(Some(Promotion::of_standby(what, record)));

@@ -29,6 +29,9 @@ async fn status(call: Call) -> Result<Bytes, HandlerError> {
 async fn promote(call: Call) -> Result<Bytes, HandlerError> {
     // `QuorumFailed` means to the client that the operation may have taken effect.
     let unfinished = |error: MirrorError| {
+        if matches!(error, MirrorError::Incomplete) {
+            return HandlerError::new(ErrorCode::Refused, format!("{error}; nothing was changed"));
+        }
         let message = format!("{error}; the mirrors may have stopped, so promote them again");
         HandlerError::new(ErrorCode::QuorumFailed, message)
     };

@@ -28,6 +28,15 @@ pub(super) struct PromotedStandby {
     pub(super) has_policy: bool,
 }
 
+/// Fails if the cluster is a standby that has no whole state of its source, and whose promotion has
+/// not begun.
+pub(super) async fn check_whole(store: &Kv) -> Result<(), MirrorError> {
+    let state = state_of(store).await?;
+    let note = StandbyNote::of(&state.note);
+    let is_fragment = state.phase == StandbyPhase::Following && !note.is_whole && !note.is_legacy;
+    if is_fragment { Err(MirrorError::Incomplete) } else { Ok(()) }
+}
+
 /// Promotes the cluster if it is a standby, and records that for each of its parts.
 #[erased]
 pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStandby, MirrorError> {

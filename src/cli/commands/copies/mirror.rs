@@ -16,7 +16,7 @@ use zmesh_base::future::boxed;
 use zmesh_copies::scope::replaced_name;
 
 use crate::cli::connect::client::{self, Client};
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::{ClientAccess, Connect, Context, interrupted};
 
 mod disk;
@@ -98,6 +98,9 @@ struct CompareArgs {
 struct NamedArgs {
     #[command(flatten)]
     what: MirroredArgs,
+    /// With --all, promote a standby although its first copy is not complete.
+    #[arg(long, conflicts_with_all = ["topic", "prefix"])]
+    force: bool,
     #[command(flatten)]
     connect: Connect,
 }
@@ -228,9 +231,25 @@ async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
     ))
 }
 
+/// Connects, and reads the state of the mirrors. The steps that follow cannot tell which of them have
+/// taken effect, so only this read fails with the certainty that nothing was changed.
+async fn connect_to_change(connect: &Connect) -> Result<(Client, Vec<Report>), Failure> {
+    let client = Client::connect(connect).await?;
+    match mirror::reports(&client.node).await {
+        Ok(reports) => {
+            note_change();
+            Ok((client, reports))
+        }
+        Err(error) => {
+            client.close().await;
+            Err(Failure::from_code(error.code(), Effect::None, &error))
+        }
+    }
+}
+
 async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
     let Some(what) = args.what.what() else { return promote_all(args, may_repeat, context).await };
-    let client = Client::connect(&args.connect).await?;
+    let (client, _) = connect_to_change(&args.connect).await?;
     let promoted = mirror::promote(&client.node, &what).await;
     client.close().await;
     let Some(promotion) = promoted.map_err(unfinished)?.filter(|it| may_repeat || it.is_new) else {
@@ -244,10 +263,13 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
 }
 
 async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
-    let client = Client::connect(&args.connect).await?;
-    let reports = mirror::reports(&client.node).await.unwrap_or_default();
+    let (client, reports) = connect_to_change(&args.connect).await?;
     let behind = reports.iter().find_map(|it| it.behind);
-    let promoted = mirror::promote_all(&client.node).await;
+    let promoted = if args.force {
+        mirror::force_promote_all(&client.node).await
+    } else {
+        mirror::promote_all(&client.node).await
+    };
     client.close().await;
     let promotion = promoted.map_err(unfinished)?;
     if !promotion.mirrors.values().any(|it| may_repeat || it.is_new) {
@@ -357,7 +379,7 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
 }
 
 async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
-    let client = Client::connect(&args.connect).await?;
+    let (client, _) = connect_to_change(&args.connect).await?;
     let undone = undo_parts(&client.node, args, context).await;
     client.close().await;
     undone
@@ -473,6 +495,8 @@ impl From<MirrorError> for Failure {
             failure.next(
                 "leave it stopped; --replace begins again, and sets aside what was written since",
             )
+        } else if let MirrorError::Incomplete = error {
+            failure.adding("nothing was changed").next("wait until `zmesh mirror status` shows `following`; if the source is lost, restore a backup into another cluster, or take the fragment with `zmesh mirror promote --all --force`")
         } else if let MirrorError::InUse(_) = error {
             failure.next("if `zmesh mirror status` shows it as promoted, leave this mirror stopped; --replace sets the target's data aside")
         } else if let MirrorError::Indexed(_) = error {

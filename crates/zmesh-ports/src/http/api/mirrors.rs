@@ -37,6 +37,10 @@ pub(super) async fn promote(mesh: &Mesh, request: &Request) -> Result<Response<B
 }
 
 fn unfinished(error: MirrorError) -> HttpProblem {
+    if matches!(error, MirrorError::Incomplete) {
+        return HttpProblem::new(ErrorCode::Refused, Effect::None, error.to_string())
+            .next("wait for the copy, or run `zmesh mirror promote --all --force`");
+    }
     let code = if let MirrorError::Kv(cause) = &error {
         cause.code()
     } else if let MirrorError::Log(cause) = &error {
