@@ -22,6 +22,9 @@ pub type AsPosition = Trailing<(Plain, Plain)>;
 pub const HOLD: &str = "_restoring";
 /// The value of the [`HOLD`] with which the consumer groups of an indexed topic continue.
 pub const IN_USE: u64 = 1;
+/// The cursor that keeps the consumer groups of a restored topic from receiving records, until an
+/// operator clears it. Unlike the [`HOLD`], it restricts nothing else. It needs feature level 8.
+pub const RESTORED: &str = "_restored";
 
 /// What a consumer group has still to do.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]

@@ -61,13 +61,11 @@ async fn restore_applies_each_job_once() {
     assert_eq!(target.count().await, 5);
 }
 
+/// The dump predates the first transaction, and one of the consumer groups.
 #[tokio::test(start_paused = true)]
-async fn restored_part_pauses_the_consumer_groups_that_would_repeat_transactions() {
+async fn restored_topic_delivers_to_no_consumer_group_until_its_hold_is_ended() {
     let site = Site::start().await;
     let group = site.jobs(&["a"; 3]).await;
-    group.topic().group("readers").create(Start::First, GroupOptions::default()).await.unwrap();
-    site.process(&join(&group, "ada").await.next().await.unwrap()).await.unwrap();
-    site.drained().await;
     let (text, counts) = dump(&site).await;
     site.work().await;
     group.topic().delete().await.unwrap();
@@ -77,15 +75,31 @@ async fn restored_part_pauses_the_consumer_groups_that_would_repeat_transactions
             Import::new(&site.node).select(DumpSelection::default().topic("jobs", name));
         import.check(|| Reader::new(&text[..])).await.unwrap();
         import.run(Reader::new(&text[..]).unwrap(), counts, &mut |_, _, _| {}).await.unwrap();
+        assert!(import.plan().topics[0].is_held);
         let topic = site.log.topic(name);
-        let mut worker = join(&topic.group("workers"), "bob").await;
-        let repeated = tokio::time::timeout(Duration::from_secs(60), worker.next()).await;
-        assert!(repeated.is_err(), "the keys already have the effects of this job");
-        assert_eq!(import.plan().topics[0].paused_groups, ["workers"]);
-        assert_eq!(join(&topic.group("readers"), "eve").await.next().await.unwrap().offset, 0);
-        topic.group("workers").resume().await.unwrap();
-        assert_eq!(worker.next().await.unwrap().offset, 1);
+        topic.group("later").create(Start::First, GroupOptions::default()).await.unwrap();
+        let mut workers =
+            [join(&topic.group("workers"), "bob").await, join(&topic.group("later"), "eve").await];
+        for worker in &mut workers {
+            let repeated = tokio::time::timeout(Duration::from_secs(5), worker.next()).await;
+            assert!(repeated.is_err(), "the keys already have the effects of this job");
+        }
+        topic.group("workers").move_to(Start::Offset(2)).await.unwrap();
+        topic.cursor(Import::HOLD_CURSOR).clear().await.unwrap();
+        assert_eq!(workers[0].next().await.unwrap().offset, 2);
+        assert_eq!(workers[1].next().await.unwrap().offset, 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hold_of_a_restored_topic_survives_a_dump() {
+    let source = Site::start().await;
+    let target = Site::start().await;
+    let group = source.jobs(&["a"]).await;
+    group.topic().cursor(Import::HOLD_CURSOR).store(u64::MAX).await.unwrap();
+    merge(&target, &dump(&source).await).await;
+    let mut worker = join(&target.log.topic("jobs").group("workers"), "bob").await;
+    assert!(tokio::time::timeout(Duration::from_secs(5), worker.next()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

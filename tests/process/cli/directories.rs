@@ -288,7 +288,7 @@ fn dump_is_restored_completely_or_not_at_all() {
     let mode = served.dir().join("all.dump").metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "others can read the dump");
     let text = std::fs::read_to_string(served.dir().join("all.dump")).unwrap();
-    assert!(text.starts_with("{\"zmesh\":{\"version\":5,\"cluster\":\"zmesh\","), "{text}");
+    assert!(text.starts_with("{\"zmesh\":{\"version\":6,\"cluster\":\"zmesh\","), "{text}");
     assert!(text.contains("{\"key\":{\"key\":\"key-200\",\"value\":\"200\"}}\n"), "{text}");
     assert_eq!(served.run(&["dump"]).stdout, text, "standard output gets the same dump");
     let again = served.run(&["dump", "all.dump"]);
@@ -319,8 +319,7 @@ fn dump_is_restored_completely_or_not_at_all() {
     assert_eq!(other.run(&["kv", "get", "key-200"]).stdout, "200");
     let bytes = other.command(&["kv", "get", "bytes"]).output().unwrap().stdout;
     assert_eq!(bytes, b"\xff\0");
-    // Rerun, as after an interruption.
-    let merged = other.run(&["restore", "all.dump", "--merge"]);
+    let merged = other.run(&["restore", "all.dump", "--merge", "--yes"]);
     assert_eq!(merged.exit, 0, "{merged:?}");
     let first = text.lines().skip(1);
     let second = other.run(&["dump"]).stdout;
@@ -408,7 +407,7 @@ fn restore_of_a_part_changes_nothing_else() {
     let plan = run("restore all.dump --topic orders --prefix app/ --dry-run").stdout;
     assert_eq!(
         plan,
-        "dry run:\nkeys: 0 new, 1 replaced\ntopic orders: is new, and gets 2 of 2 records\n\
+        "dry run:\nkeys: 0 new, 1 kept\ntopic orders: is new, and gets 2 of 2 records\n\
          consumers repeat the jobs and transactions since the dump, and cancelled jobs return\n"
     );
     assert_eq!(run("restore all.dump --topic orders").exit, 0);

@@ -109,13 +109,13 @@ async fn restore(is_merge: bool) -> Evidence {
     let error = target.zmesh(&["restore", &file]).await.unwrap_err();
     assert!(error.contains("nothing was written"), "{error}");
     assert_eq!(read_all(&target.clients, OLD).await, rivals);
-    target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
+    target.zmesh(&["restore", &file, "--merge", "--yes"]).await.unwrap();
     // A feed finds no change in a repeated merge. It has no topic, so its records would wait.
     let kv = &target.clients.kv;
     let changes = target.clients.log.topic("changes");
     kv.create_feed("all", "", &changes).await.unwrap();
     changes.delete().await.unwrap();
-    target.zmesh(&["restore", &file, "--merge"]).await.unwrap();
+    target.zmesh(&["restore", &file, "--merge", "--yes"]).await.unwrap();
     assert_eq!(kv.pending_records("changes").await.unwrap(), []);
     evidence.end(&target.clients).await
 }

@@ -1,14 +1,12 @@
 //! Shell: Restores a dump into a cluster.
 //!
-//! An interrupted restore can simply be rerun. Keys are replaced again, and topics are continued.
+//! A [`mark`] in the store shows that a restore is unfinished, so that it can be resumed.
 //!
 //! Invariant: a reader sees each key either as it was, or whole as it is in the dump.
 
-use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::time::Duration;
 
-use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
@@ -16,12 +14,13 @@ use super::line::TopicPlace;
 use super::outbox::OutboxPart;
 use super::piece::Piece;
 use super::rows::WholeKeys;
+use super::selection::is_bucket;
 use super::subjects::DumpedIndex;
 use super::{Counts, DumpError, DumpSelection, Progress, Reader, TYPED_VERSION, VERSION};
 use crate::error::ErrorCode;
-use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
-use crate::kv::{self, Kind, Kv};
-use crate::log::position::HOLD;
+use crate::kv::command::LogTime;
+use crate::kv::{self, Kv};
+use crate::log::position::{HOLD, RESTORED};
 use crate::log::{self, Log};
 use crate::node::Node;
 use crate::policy_copy::{self, RestoredCredentials, RevivedCredentials};
@@ -31,6 +30,8 @@ use crate::replica::session::NUMBER_MAX;
 mod documents;
 mod error;
 mod index_conflicts;
+mod keys;
+mod mark;
 mod placed;
 mod plan;
 mod preflight;
@@ -39,15 +40,17 @@ mod subjects;
 mod topic;
 mod unchanged;
 
-use documents::OpenDocuments;
 pub use error::ImportError;
 use index_conflicts::IndexConflicts;
+use keys::{Replacing, RestoredKeys};
+use mark::RestoreMark;
+pub use mark::unfinished_restores;
 use plan::ImportMode;
 pub use plan::{ImportPlan, PlannedTopic};
 use preflight::{DumpPreview, Preflight};
 use subjects::RestoredIndex;
 use topic::Restored;
-use unchanged::{KeyPresence, Present};
+use unchanged::Present;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -83,16 +86,15 @@ pub struct Import {
     mode: ImportMode,
     selection: Option<DumpSelection>,
     plan: ImportPlan,
-    kept_keys: u64,
-    keys: Writer,
+    is_resumed: bool,
+    is_unfinished: bool,
+    keys: RestoredKeys,
     written: Counts,
     removed_records: u64,
     credentials: RestoredCredentials,
     has_restored_policy: Option<bool>,
     revived: Vec<RevivedCredentials>,
     kept_groups: Vec<(String, String)>,
-    /// The selected consumer groups that use transactions. Only the first of their lines may show that.
-    paused_groups: BTreeSet<(String, String)>,
     /// Empty unless the dump was checked.
     ahead: DumpPreview,
     /// The subject indexes whose options wait for the consumer groups.
@@ -100,6 +102,9 @@ pub struct Import {
 }
 
 impl Import {
+    /// The cursor that holds a [selected](Self::select) topic. Clearing it ends the hold.
+    pub const HOLD_CURSOR: &str = RESTORED;
+
     /// Creates an import into the cluster reached through `node`. The cluster must be empty, unless
     /// one of the next four methods is called.
     pub fn new(node: &Node) -> Self {
@@ -107,34 +112,36 @@ impl Import {
         let log = Log::new(node);
         Self {
             node: node.clone(),
-            keys: Writer::new(&zmesh_node::__private::restoring(&kv), None),
+            keys: RestoredKeys::new(&kv, Replacing::Nothing, LogTime::default()),
             kv,
             log: log.with_timeout(OPERATION_MAX),
             mode: ImportMode::Empty,
             selection: None,
             plan: ImportPlan::default(),
-            kept_keys: 0,
+            is_resumed: false,
+            is_unfinished: false,
             written: Counts::default(),
             removed_records: 0,
             credentials: RestoredCredentials::default(),
             has_restored_policy: None,
             revived: Vec::new(),
             kept_groups: Vec::new(),
-            paused_groups: BTreeSet::new(),
             ahead: DumpPreview::default(),
             indexes: Vec::new(),
         }
     }
 
     /// Allows importing into a non-empty cluster. Each key of the dump replaces the whole key of
-    /// that name. A topic's existing records must match the dump, and the rest are appended.
+    /// that name, unless it has expired. A topic's existing records must match the dump, and the rest
+    /// are appended.
     pub fn merge(self) -> Self {
         Self { mode: ImportMode::Merge, ..self }
     }
 
-    /// Continues an import that was interrupted. The keys that the store has [are kept](Self::kept_keys).
+    /// Continues an interrupted import of the same dump and selection, after the keys that it has
+    /// written. Fails with [`ImportError::NotInterrupted`] if there is none.
     pub fn resume(self) -> Self {
-        Self { mode: ImportMode::Resume, ..self }
+        Self { is_resumed: true, ..self }
     }
 
     /// Adds the dump to the data of another cluster. The [check](Self::check) fails if that has one of
@@ -143,14 +150,26 @@ impl Import {
         Self { mode: ImportMode::Add, ..self }
     }
 
-    /// Imports only some topics and keys, and changes nothing else in the cluster. Unless another
-    /// method says otherwise, they are [merged](Self::merge).
+    /// Imports only some topics and keys, and changes nothing else in the cluster. Keys that exist
+    /// [are kept](Self::kept_keys), unless this is a [merge](Self::merge).
     ///
-    /// The other keys keep the effects of the jobs that were processed since the dump. So a consumer
-    /// group that acknowledges in transactions is restored paused, or it would apply those again.
+    /// The store keeps the effects of the jobs that were processed since the dump, and consumers would
+    /// apply them again. So no consumer group gets a record of a restored topic, other than a bucket,
+    /// until its cursor [`HOLD_CURSOR`](Self::HOLD_CURSOR) is cleared. After a [check](Self::check),
+    /// a topic that lacks nothing is left as it is, and a whole import also holds the topics that it
+    /// returns to the cluster from which they were dumped, if that has keys.
     pub fn select(self, selection: DumpSelection) -> Self {
-        let mode = if self.mode == ImportMode::Empty { ImportMode::Merge } else { self.mode };
-        Self { mode, selection: Some(selection), ..self }
+        Self { selection: Some(selection), ..self }
+    }
+
+    fn mode(&self) -> ImportMode {
+        match self.mode {
+            ImportMode::Add | ImportMode::Empty if self.is_resumed => ImportMode::Keep,
+            ImportMode::Empty if self.selection.is_some() => ImportMode::Keep,
+            mode @ (ImportMode::Add | ImportMode::Empty | ImportMode::Keep | ImportMode::Merge) => {
+                mode
+            }
+        }
     }
 
     /// Returns what the import will change, once it has been [checked](Self::check).
@@ -158,9 +177,20 @@ impl Import {
         &self.plan
     }
 
-    /// Returns how many keys a resumed import has left as they were, although they differ from the dump.
+    /// Returns how many keys of the dump were not written, because the store has them.
     pub fn kept_keys(&self) -> u64 {
-        self.kept_keys
+        self.keys.kept()
+    }
+
+    /// Returns how many other keys of the dump were not written, because they have expired.
+    pub fn expired_keys(&self) -> u64 {
+        self.keys.expired
+    }
+
+    /// Returns whether a run has begun to write and has not finished, so that it can be
+    /// [resumed](Self::resume).
+    pub fn is_unfinished(&self) -> bool {
+        self.is_unfinished
     }
 
     /// Restores identities, rules and revocations, but none of the dump's keys and tokens. Use it if
@@ -182,9 +212,9 @@ impl Import {
     }
 
     /// Returns how much of the dump is known to be in the cluster. That includes the
-    /// [removed records](Self::removed_records).
+    /// [removed records](Self::removed_records), and the keys that are kept or have expired.
     pub fn written(&self) -> Counts {
-        Counts { keys: self.keys.written(), ..self.written }
+        Counts { keys: self.keys.writer.written(), ..self.written }
     }
 
     /// Returns how many records of the dump a merge did not restore, because their topics had
@@ -213,7 +243,7 @@ impl Import {
     ///
     /// Dropping the future leaves the rest to the store.
     pub async fn abandon(&mut self) {
-        self.keys.abandon().await;
+        self.keys.writer.abandon().await;
     }
 
     /// Checks, without writing anything, that the cluster can accept a dump: that it is empty unless
@@ -234,19 +264,46 @@ impl Import {
         &mut self,
         mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
     ) -> Result<(), ImportError> {
-        let Self { kv, log, mode, selection, .. } = &*self;
-        let preflight = Preflight { kv, log, mode: *mode, is_selection: selection.is_some() };
+        let selection = self.selection.as_ref();
+        let reader = open()?.select(selection);
+        let mark = RestoreMark::load(&self.kv, reader.header(), selection).await?;
+        let is_repeated = mark.unfinished(None).is_some();
+        let preflight = Preflight {
+            kv: &self.kv,
+            log: &self.log,
+            mode: self.mode(),
+            is_selection: selection.is_some(),
+            is_resumed: self.is_resumed,
+            is_repeated,
+        };
         (self.ahead, self.plan) =
-            preflight.check(|| Ok(open()?.select(selection.as_ref()))).await?;
-        Ok(())
+            match preflight.check(reader, || Ok(open()?.select(selection))).await {
+                Err(
+                    ImportError::KeysExist { .. }
+                    | ImportError::StoreInUse { .. }
+                    | ImportError::TopicInUse { .. },
+                ) if is_repeated => return Err(ImportError::Interrupted),
+                checked => checked?,
+            };
+        self.earlier_progress(&mark).map(drop)
+    }
+
+    /// The progress after which a run continues.
+    fn earlier_progress(&self, mark: &RestoreMark) -> Result<mark::Progress, ImportError> {
+        let checksum = self.ahead.checksum;
+        if self.is_resumed {
+            mark.unfinished(checksum).ok_or(ImportError::NotInterrupted)
+        } else {
+            Ok(mark::Progress { checksum, keys: 0 })
+        }
     }
 
     /// Imports a dump. `counts` is the result of [checking](Reader::check) it.
     ///
     /// # Errors
     ///
-    /// Returns an [`ImportError`]. What [was written](Self::written) remains, and another run
-    /// resumes from there.
+    /// Returns an [`ImportError`]. What [was written](Self::written) remains, and another import
+    /// can [resume](Self::resume) from there.
     ///
     /// # Cancel safety
     ///
@@ -259,33 +316,45 @@ impl Import {
     ) -> Result<(), ImportError> {
         self.abandon().await;
         let mut reader = reader.select(self.selection.as_ref());
-        self.kept_keys = 0;
         self.kept_groups.clear();
         self.indexes.clear();
-        let keys = self.kv.state().await?.keys;
-        if keys > 0 && counts.keys > 0 && self.mode == ImportMode::Empty {
-            return Err(ImportError::StoreInUse { keys });
-        }
+        let usage = self.kv.usage().await?;
+        let mark = RestoreMark::load(&self.kv, reader.header(), self.selection.as_ref()).await?;
+        let earlier = self.earlier_progress(&mark)?;
+        let keys = mark::other_keys(&self.kv, usage.state.keys).await?;
+        let replacing = match self.mode() {
+            ImportMode::Empty if keys > 0 && counts.keys > 0 => {
+                return Err(ImportError::StoreInUse { keys });
+            }
+            ImportMode::Empty if reader.header().version == VERSION => Replacing::Collections,
+            ImportMode::Add | ImportMode::Empty | ImportMode::Keep => Replacing::Nothing,
+            ImportMode::Merge => Replacing::Everything,
+        };
         if reader.header().version > TYPED_VERSION {
             zmesh_node::__private::require(&self.kv, Feature::JobTransactions).await?;
         } else if reader.header().version > VERSION {
             self.kv.require_level().await?;
         }
-        if self.selection.is_none() {
-            // This comes before any data, so that no client sees what the policy would hide.
+        if self.selection.is_none() && !self.is_resumed {
+            // This comes before any data, so that no client sees what the policy would hide. It also
+            // precedes the mark, so a resumed import has nothing of it left to do.
             self.restore_policy(reader.take_policy()?).await?;
             self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         }
-        let compares_all = self.mode == ImportMode::Resume;
-        let mut present = if keys > 0 {
-            Present::read(&self.kv, compares_all).await?
-        } else {
-            Present::default()
-        };
-        let written = self.write(WholeKeys::new(reader), &mut present, counts, progress).await;
-        present.release().await;
+        self.keys = RestoredKeys::new(&self.kv, replacing, usage.time);
+        self.keys.begin(&mark, earlier).await?;
+        self.is_unfinished = true;
+        if keys > 0 {
+            self.keys.present = Present::read(&self.kv, replacing != Replacing::Everything).await?;
+        }
+        let written = self.write(WholeKeys::new(reader), counts, progress).await;
+        std::mem::take(&mut self.keys.present).release().await;
         self.ahead.expiries.clear();
         self.abandon().await;
+        if written.is_ok() {
+            self.kv.clear(mark.key).await?;
+            self.is_unfinished = false;
+        }
         // Ending the session is best effort, because it would expire anyway.
         drop(self.kv.client().end().await);
         written
@@ -296,17 +365,9 @@ impl Import {
         let access = self.node.access().with_timeout(OPERATION_MAX);
         let is_merge = self.mode != ImportMode::Empty;
         let revived = policy_copy::restore(&access, backup, &self.credentials, is_merge).await?;
-        // The rules that a resumed import finds are those of its first run.
-        self.has_restored_policy = Some(revived.is_some() || self.mode == ImportMode::Resume);
+        self.has_restored_policy = Some(revived.is_some());
         self.revived.extend(revived.into_iter().flatten());
         Ok(())
-    }
-
-    /// Whether a key of the dump is written, given what the store has.
-    fn writes(&mut self, presence: KeyPresence) -> bool {
-        let is_kept = presence == KeyPresence::Different && self.mode == ImportMode::Resume;
-        self.kept_keys += u64::from(is_kept);
-        presence != KeyPresence::Same && !is_kept
     }
 
     /// Makes the cluster assign revisions, session ids and fencing tokens above `number`, so that
@@ -344,38 +405,21 @@ impl Import {
     async fn write<R: BufRead>(
         &mut self,
         mut pieces: WholeKeys<R>,
-        present: &mut Present,
         counts: Counts,
         progress: Progress<'_>,
     ) -> Result<(), ImportError> {
         let mut told = 0;
         let total = self.total(counts);
-        let mut staged = None;
         let mut topic = None::<Restored>;
-        let mut documents = OpenDocuments::default();
         while let Some(piece) = pieces.next()? {
             match piece {
                 Piece::Collection { key, shape, expires_at } => {
-                    // Only a stream exists without elements.
-                    let empty = || (shape.kind == Kind::Stream).then(|| self.keys.new_collection());
-                    let staged: Option<Staged> = staged.take().or_else(empty);
-                    let steps = if self.writes(present.collection(&key, shape, expires_at).await?) {
-                        staged.map(|staged| staged.publish(key, shape, expires_at))
-                    } else {
-                        staged.map(|staged| self.keys.discard(&staged))
-                    };
-                    self.keys.push(steps.unwrap_or_default()).await?;
+                    self.keys.add_collection(key, shape, expires_at).await?;
                 }
                 Piece::Detail(detail) => current(&mut topic).add_detail(detail).await?,
-                Piece::Element(element) => {
-                    let staged = staged.get_or_insert_with(|| self.keys.new_collection());
-                    present.add_element(&element);
-                    self.keys.stage(staged, element).await?;
-                }
+                Piece::Element(element) => self.keys.add_element(element).await?,
                 Piece::Expiry { key, .. } if self.ahead.expiries.contains_key(&key) => {}
-                Piece::Expiry { key, expires_at } => {
-                    self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
-                }
+                Piece::Expiry { key, expires_at } => self.keys.add_expiry(key, expires_at).await?,
                 Piece::Indexed(stored) => {
                     let headers = pieces.reader().headers().clone();
                     self.written.records +=
@@ -393,15 +437,16 @@ impl Import {
                     self.release_at_end(current(&mut topic).topic.name());
                     self.written.records += current(&mut topic).schedule(item).await?;
                 }
-                Piece::String { key, value, expires_at } => {
-                    self.write_string(key, value, expires_at, present, &mut documents).await?;
+                Piece::String { key, value, writer, expires_at } => {
+                    let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
+                    self.keys.add_string(key, value, writer, expires_at).await?;
                 }
                 Piece::Topic { name, options, index, place } => {
                     self.end(topic.take()).await?;
                     topic = Some(self.begin(name, options, index, place).await?);
                 }
             }
-            let done = self.keys.written() + self.written.records;
+            let done = self.keys.writer.written() + self.written.records;
             if done > told {
                 progress("keys and records written", done, total);
                 told = done;
@@ -418,25 +463,6 @@ impl Import {
         if self.selection.is_some() { selected } else { counts.keys + counts.records }
     }
 
-    async fn write_string(
-        &mut self,
-        key: Bytes,
-        value: Bytes,
-        expires_at: Option<u64>,
-        present: &mut Present,
-        documents: &mut OpenDocuments,
-    ) -> Result<(), ImportError> {
-        let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
-        let mut steps = Vec::from_iter(documents.step_with(&key));
-        let presence = present.string(&key, &value, expires_at).await?;
-        if self.writes(presence) {
-            steps.extend(string_steps(key, value, expires_at));
-        } else if presence == KeyPresence::Different {
-            steps.clear();
-        }
-        Ok(self.keys.push(steps).await?)
-    }
-
     async fn clear_holds(&mut self) -> Result<(), ImportError> {
         for name in std::mem::take(&mut self.ahead.held).into_keys() {
             self.log.topic(name).cursor(HOLD).clear().await?;
@@ -444,14 +470,19 @@ impl Import {
         Ok(())
     }
 
-    async fn restore_part(&mut self, mut part: OutboxPart) -> Result<(), ImportError> {
-        if let OutboxPart::Group(group) = &mut part {
-            self.release_at_end(&group.topic);
-            let name = (group.topic.clone(), group.position.name.clone());
-            if self.selection.is_some() && !group.processed.is_empty() {
-                self.paused_groups.insert(name.clone());
+    async fn restore_part(&mut self, part: OutboxPart) -> Result<(), ImportError> {
+        let own_groups = part.topic().and_then(|topic| self.ahead.intact.get(topic));
+        if let OutboxPart::Group(group) = &part {
+            if own_groups.is_some_and(|groups| groups.contains(&group.position.name)) {
+                let names = (group.topic.clone(), group.position.name.clone());
+                if self.kept_groups.last() != Some(&names) {
+                    self.kept_groups.push(names);
+                }
+                return Ok(());
             }
-            group.is_paused |= self.paused_groups.contains(&name);
+            self.release_at_end(&group.topic);
+        } else if own_groups.is_some() && matches!(part, OutboxPart::Queue(_)) {
+            return Ok(());
         } else if matches!(
             part,
             OutboxPart::Feed(_) | OutboxPart::Pending(..) | OutboxPart::Periodic(_)
@@ -482,9 +513,15 @@ impl Import {
         index: Option<Box<DumpedIndex>>,
         place: Option<TopicPlace>,
     ) -> Result<Restored, ImportError> {
-        let continues = self.mode.continues_topics();
+        let continues = self.mode().continues_topics();
         let mut topic = Restored::begin(&self.log, name.clone(), options, continues).await?;
-        if let Some(place) = place.as_ref().filter(|_| self.mode == ImportMode::Resume) {
+        topic.keeps_options = self.ahead.intact.contains_key(&name);
+        if self.holds(&name) {
+            zmesh_node::__private::require(&self.kv, Feature::HeldTopics).await?;
+            // The highest offset keeps no record in a queue.
+            topic.topic.cursor(RESTORED).store(u64::MAX).await?;
+        }
+        if let Some(place) = place.as_ref().filter(|_| self.is_resumed) {
             topic.is_resumed = topic.descends_from(place).await?;
         }
         if let Some(index) = index {
@@ -506,9 +543,15 @@ impl Import {
         Ok(topic)
     }
 
+    /// Whether a topic stays held after the import. Without a check, every selected one may need that.
+    fn holds(&self, topic: &str) -> bool {
+        let planned = self.plan.topics.iter().find(|it| it.name == topic);
+        planned.map_or_else(|| self.selection.is_some() && !is_bucket(topic), |it| it.is_held)
+    }
+
     /// Writes what is left of the keys and of a topic.
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {
-        self.keys.flush().await?;
+        self.keys.writer.flush().await?;
         if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
             if topic.is_resumed {

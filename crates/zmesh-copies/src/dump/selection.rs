@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -13,6 +13,11 @@ use crate::log::subjects::details::IndexDetail;
 
 /// The topics of JetStream's buckets begin with one of these, and their subjects with the other.
 const BUCKETS: [(&str, &str); 2] = [("KV_", "$KV."), ("OBJ_", "$O.")];
+
+/// Whether a topic is one of JetStream's buckets.
+pub(super) fn is_bucket(topic: &str) -> bool {
+    BUCKETS.iter().any(|(prefix, _)| topic.starts_with(prefix))
+}
 
 /// Some topics and keys of a dump, for [`Import::select`](super::Import::select).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -39,6 +44,17 @@ impl DumpSelection {
     pub fn prefix(mut self, prefix: impl Into<Bytes>, new_prefix: impl Into<Bytes>) -> Self {
         self.prefixes.push((prefix.into(), new_prefix.into()));
         self
+    }
+
+    /// Distinguishes selections, whatever the order of their parts.
+    pub(super) fn checksum(&self) -> u32 {
+        let topics = self.topics.iter().map(|(old, new)| format!("topic {old} {new} "));
+        let prefixes = self
+            .prefixes
+            .iter()
+            .map(|(old, new)| format!("prefix '{}' '{}'", old.escape_ascii(), new.escape_ascii()));
+        let parts = BTreeSet::from_iter(topics.chain(prefixes));
+        parts.iter().fold(1, |checksum, part| crc32c::crc32c_append(checksum, part.as_bytes()))
     }
 
     /// The name in the cluster of a key that is selected.

@@ -112,7 +112,7 @@ impl LogMachine {
             LogCommand::DefineSubjects(it) => {
                 it.answer(|it| self.define_subjects(index, &it, effects))
             }
-            LogCommand::ExchangeRecords(it) => it.answer(|it| self.exchange(it)),
+            LogCommand::ExchangeRecords(it) => it.answer(|it| self.exchange(it, effects.level())),
             LogCommand::PurgeRecords(it) => it.answer(|it| self.purge_or_erase(it)),
             LogCommand::PlaceBarrier(it) => it.answer(|it| {
                 self.place_barrier(index, it.covers);

@@ -19,7 +19,7 @@ use crate::log::command::refusal::Refusal;
 use crate::log::health::TopicHealth;
 use crate::log::options::TopicOptions;
 use crate::log::subjects::SubjectRetention;
-use crate::position::{AsPosition, HOLD, IN_USE};
+use crate::position::{AsPosition, HOLD, IN_USE, RESTORED};
 use crate::replica::Effects;
 use crate::topic::TopicState;
 
@@ -42,7 +42,7 @@ impl LogMachine {
             return self.idle_consumer(number, name, command);
         }
         if let Some(fetch) = command.fetch()
-            && self.is_held(name)
+            && self.withholds(name, effects.level())
         {
             fetch.max = 0;
         }
@@ -126,7 +126,7 @@ impl LogMachine {
             ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
             ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
             ConsumerQuery::HasRecords(it) => it.answer(|it| {
-                Ok(groups.is_ready(&it.group, it.member, bounds)? && !self.is_held(name))
+                Ok(groups.is_ready(&it.group, it.member, bounds)? && self.delivers(name))
             }),
             ConsumerQuery::ListConsumers(it) => {
                 it.answer(|it| groups.members(&it.group, it.from, it.max))
@@ -161,7 +161,7 @@ impl LogMachine {
     /// consumer group or the consumer yet.
     pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
         let Ok(ConsumerQuery::HasRecords(it)) = ConsumerQuery::parse(query) else { return false };
-        let topic = self.topics.get(topic).filter(|_| !self.is_held(topic));
+        let topic = self.topics.get(topic).filter(|_| self.delivers(topic));
         topic.is_none_or(|topic| {
             topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
         })
@@ -175,6 +175,22 @@ impl LogMachine {
         };
         self.has_clock() && self.topics.get(name).is_some_and(|it| is_held(it))
             || self.is_copied(name)
+    }
+
+    /// Whether a command at this feature level may deliver none of a topic's records.
+    pub(super) fn withholds(&self, name: &Bytes, level: u32) -> bool {
+        if Feature::HeldTopics.is_enabled_at(level) {
+            !self.delivers(name)
+        } else {
+            self.is_held(name)
+        }
+    }
+
+    /// Whether a topic is neither [held](Self::is_held), nor waits for an operator after it was
+    /// [restored](RESTORED).
+    pub(super) fn delivers(&self, name: &Bytes) -> bool {
+        let topic = self.topics.get(name);
+        !self.is_held(name) && topic.is_none_or(|it| !it.cursors.contains_key(RESTORED.as_bytes()))
     }
 
     /// Restarts all ack and session timeouts on the clock, after its start or a step.

@@ -13,7 +13,7 @@ use crate::consumers::table::{ConsumerCommand, GetJobState};
 use crate::control::{MARK, MirrorAction, MirrorControl};
 use crate::log::subjects::GroupDefinition;
 use crate::log::table::{self, LogCommand, LogQuery};
-use crate::position::HOLD;
+use crate::position::{HOLD, RESTORED};
 use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
 
 /// A mirror replaces the records of a topic, and moves them between topics.
@@ -142,7 +142,7 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
         // The mark of a mirror makes the topic read-only.
         LogCommand::ClearCursor(table::ClearCursor { topic, cursor })
         | LogCommand::SetCursor(table::SetCursor { topic, cursor, .. }) => {
-            let is_mark = **cursor == MARK || **cursor == HOLD;
+            let is_mark = **cursor == MARK || **cursor == HOLD || **cursor == RESTORED;
             inspection.require(if is_mark { Manage } else { Consume }, topic)
         }
         LogCommand::ConfigureQueue(it) => inspection.require(Manage, &it.topic),

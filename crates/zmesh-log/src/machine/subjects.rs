@@ -255,11 +255,12 @@ impl LogMachine {
     pub(super) fn exchange(
         &mut self,
         mut command: ExchangeRecords,
+        level: u32,
     ) -> Result<Option<TakenRecords>, Refusal> {
         let name = &*command.topic;
         let now = self.time;
         let wall = self.wall();
-        let is_held = self.is_held(name);
+        let is_held = self.withholds(name, level);
         command.demand.take_if(|_| is_held);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
         let bounds = topic.bounds();

@@ -2,6 +2,8 @@
 //!
 //! The whole dump is validated, and checked against the cluster, before anything is written.
 
+mod errors;
+mod holds;
 mod parts;
 mod source;
 
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use zmesh::dump::{Counts, Import, ImportError, PlannedTopic, RevivedCredentials};
 use zmesh::keys::{KeyPair, read_key_pair};
-use zmesh::{Effect, ErrorCode, kv};
+use zmesh::{Effect, kv};
 use zmesh_copies::backup::BackupName;
 
 use super::backup;
@@ -22,19 +24,10 @@ use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
+use errors::{RENAMED, again, failed};
+pub(crate) use holds::remarks;
 use parts::PartArgs;
 use source::{DumpSource, refused};
-
-/// The suggested next step after an interrupted restore.
-const AGAIN: &str = "run the command again with --resume";
-/// The suggested next step when the cluster's topic cannot take the records.
-const RENAMED: &str = "restore that --topic or --bucket alone, under an unused name, with --as NEW";
-/// The suggested next step when the store is full.
-const STORE_FULL: &str = "raise the limit with `zmesh kv limits`; if a restore was killed, first wait \
-                          5 minutes, after which the store drops its unfinished collection";
-/// The suggested next step when the cluster is below the dump's feature level.
-const OUTDATED: &str = "upgrade every member; a dump from before an upgrade can \
-                        also be restored with the zmesh of the members' release";
 
 /// Arguments of `zmesh restore`.
 #[derive(Debug, clap::Args)]
@@ -47,8 +40,8 @@ pub(crate) struct Args {
     /// The backup in the target, as `zmesh backup list` names it [default: the newest].
     #[arg(long, value_name = "NAME")]
     backup: Option<BackupName>,
-    /// Continue a restore that was interrupted. Keys that exist stay as they are.
-    #[arg(long, group = "mode")]
+    /// Continue an interrupted restore of the same dump and parts.
+    #[arg(long)]
     resume: bool,
     /// Add the dump to the data of another cluster; refused if one of its names is in use.
     #[arg(long, group = "mode")]
@@ -57,10 +50,13 @@ pub(crate) struct Args {
     /// topics receive the records that they lack. To restore only what was lost, use --topic or --prefix.
     #[arg(long, group = "mode")]
     merge: bool,
+    /// With --prefix, also replace the keys that exist.
+    #[arg(long, group = "mode", requires = "prefix")]
+    replace: bool,
     /// Print what would change, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// With --prefix, replace keys without a prompt.
+    /// With --merge or --replace, replace keys without a prompt.
     #[arg(long)]
     yes: bool,
     /// Restore identities, rules and revocations, but none of the keys and tokens, which may have
@@ -81,12 +77,13 @@ impl Args {
     fn import(&self, client: &Client) -> Import {
         let import = Import::new(&client.node);
         let import = if self.without_credentials { import.without_credentials() } else { import };
-        match self {
-            Self { add: true, .. } => import.beside(),
-            Self { merge: true, .. } => import.merge(),
-            Self { resume: true, .. } => import.resume(),
-            _ => import,
-        }
+        let import = if self.resume { import.resume() } else { import };
+        let import = if self.add { import.beside() } else { import };
+        if self.replaces() { import.merge() } else { import }
+    }
+
+    fn replaces(&self) -> bool {
+        self.merge || self.replace
     }
 
     /// The argument, if it is a backup target rather than a dump.
@@ -124,10 +121,13 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let announced = checked.and_then(|()| announce(args, &import, name, is_part, context));
         announced.map_err(|failure| failure.adding("nothing was written"))?;
         if args.dry_run {
-            Ok(())
-        } else {
-            restore(&client, &mut import, &source, counts, context).await
+            return Ok(());
         }
+        let replaced = import.plan().existing_keys;
+        if args.replaces() && replaced > 0 && !args.yes {
+            review::confirm(&format!("replaces {replaced} keys with their values in the dump"))?;
+        }
+        restore(&client, &mut import, &source, counts, context).await
     };
     let restored = restored.await;
     client.close().await;
@@ -136,7 +136,12 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if is_part {
         counts = import.written();
     }
-    if args.dry_run { Ok(()) } else { report(&import, counts, name, context) }
+    if args.dry_run {
+        return Ok(());
+    }
+    held_topics(&import).for_each(|topic| tracing::warn!("{}", holds::explain(topic)));
+    report(&import, counts, name, context)?;
+    require_whole(&import, is_part)
 }
 
 async fn check(
@@ -150,7 +155,8 @@ async fn check(
         return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));
     }
     require_quorum(client).await?;
-    with_deadline(client, import.check(|| source.rewind())).await?.map_err(|it| unchecked(&it))
+    let checked = with_deadline(client, import.check(|| source.rewind())).await?;
+    checked.map_err(|error| unchecked(&error, import))
 }
 
 /// Says what will change. Released scripts rely on standard error being empty, so those for a whole
@@ -170,13 +176,12 @@ fn announce(
             "{records} records of {name} are older than its age limit, which removes them again"
         );
     }
-    plan.topics.iter().for_each(warn_of_pauses);
     let source = backup.filter(|_| args.backup.is_none()).map(|name| {
         format!(
             "from {name}, the newest; if that was taken after the loss, choose one with --backup"
         )
     });
-    let lines = Vec::from_iter(source.into_iter().chain(parts::describe(plan, args.resume)));
+    let lines = Vec::from_iter(source.into_iter().chain(parts::describe(plan, args.replaces())));
     if args.dry_run && context.out.is_json() {
         return context.out.json(&json!({ "dry_run": true, "plan": plan, "backup": backup }));
     }
@@ -187,25 +192,14 @@ fn announce(
     if (is_part || stderr.is_terminal()) && !context.out.is_json() {
         lines.iter().for_each(|line| drop(writeln!(stderr, "{line}")));
     }
-    let replaces = is_part && plan.existing_keys > 0 && !args.resume;
-    if replaces && !args.yes && review::is_interactive() {
-        review::confirm(&format!("replaces {} keys", plan.existing_keys))?;
-    }
     Ok(())
 }
 
-fn warn_of_pauses(PlannedTopic { name, paused_groups, .. }: &PlannedTopic) {
-    for group in paused_groups {
-        tracing::warn!(
-            "the consumer group {group} of {name} is restored paused, because it would repeat the \
-             jobs and transactions since the dump. If that is harmful, first skip them with `zmesh \
-             log groups move {name} {group} --to OFFSET --yes`. To continue, run `zmesh log groups \
-             resume {name} {group}`"
-        );
-    }
+fn held_topics(import: &Import) -> impl Iterator<Item = &str> {
+    import.plan().topics.iter().filter(|it| it.is_held).map(|it| it.name.as_str())
 }
 
-/// Prints what was restored, and fails if something was not.
+/// Prints what was restored.
 fn report(
     import: &Import,
     counts: Counts,
@@ -214,10 +208,20 @@ fn report(
 ) -> Result<(), Failure> {
     let removed = import.removed_records();
     let kept = import.kept_keys();
+    let expired_keys = import.expired_keys();
+    let expired_records: u64 = import.plan().topics.iter().map(|it| it.expired_records).sum();
     if context.out.is_json() {
         let mut json = json!({ "restored": counts, "omitted": { "removed_records": removed } });
-        if kept > 0 {
-            json["omitted"]["kept_keys"] = kept.into();
+        let omitted = [
+            ("kept_keys", kept),
+            ("expired_keys", expired_keys),
+            ("expired_records", expired_records),
+        ];
+        for (field, count) in omitted.into_iter().filter(|(_, count)| *count > 0) {
+            json["omitted"][field] = count.into();
+        }
+        for topic in held_topics(import) {
+            json["held"][topic] = holds::release_command(topic).into();
         }
         if import.has_restored_policy() == Some(true) {
             json["revived"] = json!(import.revived_credentials());
@@ -225,25 +229,38 @@ fn report(
         if let Some(name) = name {
             json["backup"] = json!(name);
         }
-        context.out.json(&json)?;
-    } else {
-        let records = counts.records.saturating_sub(removed);
-        let summary =
-            summarize(&Counts { keys: counts.keys.saturating_sub(kept), records, ..counts });
-        let source = name.map(|name| format!(" from {name}")).unwrap_or_default();
-        context.out.text(&format!("restored {summary}{source}"))?;
+        return context.out.json(&json);
     }
-    let omitted = |what| Failure::new(Exit::Refused, format!("not restored: {what}"));
-    if removed > 0 {
-        return Err(
-            omitted(format!("{removed} records that their topics no longer have")).next(RENAMED)
-        );
-    }
+    let keys = counts.keys.saturating_sub(kept + expired_keys);
+    let records = counts.records.saturating_sub(removed + expired_records);
+    let summary = summarize(&Counts { keys, records, ..counts });
+    let source = name.map(|name| format!(" from {name}")).unwrap_or_default();
+    context.out.text(&format!("restored {summary}{source}"))?;
     if kept > 0 {
-        return Err(omitted(format!("{kept} keys that have other values in the cluster"))
-            .next("if those are not newer, replace them with --prefix PREFIX"));
+        context.out.text(&format!("kept {kept} keys that the store has"))?;
+    }
+    if expired_keys + expired_records > 0 {
+        context
+            .out
+            .text(&format!("{expired_keys} keys and {expired_records} records have expired"))?;
     }
     Ok(())
+}
+
+/// Fails if something was asked for, and not restored. A part asks only for the missing keys.
+fn require_whole(import: &Import, is_part: bool) -> Result<(), Failure> {
+    let omitted = |what| Failure::new(Exit::Refused, format!("not restored: {what}"));
+    if let removed @ 1.. = import.removed_records() {
+        let what = format!("{removed} records that their topics no longer have");
+        return Err(omitted(what).next(RENAMED));
+    }
+    match import.kept_keys() {
+        kept @ 1.. if !is_part => {
+            Err(omitted(format!("{kept} keys that the cluster has written itself"))
+                .next("if those are not newer, replace them with --prefix PREFIX --replace"))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn restore(
@@ -260,17 +277,20 @@ async fn restore(
     warn_of_omissions(client, import).await;
     let (failure, effect) = match restored {
         Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => (failed(&error), error.effect()),
+        Ok(Err(error)) => (failed(&error, import), error.effect()),
         Err(failure) => {
             import.abandon().await;
-            (failure.next(AGAIN), Effect::Unknown)
+            (failure.next(again(import)), Effect::Unknown)
         }
     };
     let written = import.written();
-    Err(match (written == Counts::default(), effect) {
-        (true, Effect::None) => failure.adding("nothing was written"),
-        (true, Effect::Unknown) => failure.adding("no write is known to have succeeded"),
-        (false, _) => failure.adding(&format!("{} have been written", summarize(&written))),
+    let has_begun = import.is_unfinished() || import.has_restored_policy() == Some(true);
+    Err(if written != Counts::default() {
+        failure.after_changes(&format!("{} have been written", summarize(&written)))
+    } else if has_begun || effect == Effect::Unknown {
+        failure.after_changes("no key or record is known to have been written")
+    } else {
+        failure.adding("nothing was written")
     })
 }
 
@@ -319,73 +339,9 @@ async fn warn_of_omissions(client: &Client, import: &Import) {
 }
 
 /// Converts an error of the check that precedes the restore.
-fn unchecked(error: &ImportError) -> Failure {
+fn unchecked(error: &ImportError, import: &Import) -> Failure {
     let is_unreachable =
         matches!(error, ImportError::Kv(kv::Error::Client(_)) | ImportError::Log(_));
-    if is_unreachable { failed(error).next(QUORUM) } else { failed(error) }
-}
-
-fn failed(error: &ImportError) -> Failure {
-    if let ImportError::Kv(error) = error {
-        let failure = Failure::from_code(error.code(), error.effect(), error);
-        if error.code() == ErrorCode::Outdated {
-            return failure.next(OUTDATED);
-        }
-        return if error.code() == ErrorCode::QuotaExceeded {
-            failure.next(format!("{STORE_FULL}; then run the command with --resume"))
-        } else {
-            failure.next(AGAIN)
-        };
-    }
-    if let ImportError::Log(error) = error {
-        return Failure::from_code(error.code(), error.effect(), error).next(AGAIN);
-    }
-    if let ImportError::Policy(cause) = error {
-        let failure = Failure::from_code(cause.code(), cause.effect(), error);
-        return failure.next(if let zmesh::access::Error::Rejected(_) = cause {
-            "correct that, and run the command again"
-        } else {
-            "run the command again, with the key of an administrator"
-        });
-    }
-    if let ImportError::NoSpace { .. } = error {
-        let failure = Failure::from_code(ErrorCode::QuotaExceeded, Effect::None, error);
-        return failure.next(STORE_FULL);
-    }
-    let failure = Failure::from_error(Exit::Refused, error);
-    if let ImportError::Mirrored { .. } = error {
-        return failure.next("restore into the mirror's source, or see `zmesh mirror status`");
-    }
-    if let ImportError::StoreInUse { .. } = error {
-        let next = "restore only what was lost, with --topic, --bucket or --prefix; or continue an interrupted restore with --resume";
-        return failure.next(next);
-    }
-    if let ImportError::TopicInUse { .. } = error {
-        return failure
-            .next(format!("{RENAMED}; or continue an interrupted restore with --resume"));
-    }
-    if let ImportError::ScheduleDiffers { topic } = error {
-        return failure.next(format!(
-            "{RENAMED}; or stop the producers, note the scheduled records with \
-             `zmesh log scheduled list {topic} --records`, process the others, delete the topic, run \
-             the command with --resume, and schedule them again"
-        ));
-    }
-    if let ImportError::IndexDiffers { .. } = error {
-        return failure.next(format!(
-            "{RENAMED}; or stop the producers, process or save the records of the conflicting \
-             topic, delete it, and run the command with --resume. Topics that are partly restored \
-             stay unavailable until then"
-        ));
-    }
-    if let ImportError::TopicDiffers { .. } | ImportError::TopicPassed { .. } = error {
-        return failure.next(RENAMED);
-    }
-    if let ImportError::TopicUnfinished { .. } = error {
-        return failure.next("name the backup of the interrupted restore with --backup NAME");
-    }
-    if let ImportError::KeysExist { .. } = error {
-        return failure.next("restore them under another prefix with --prefix PREFIX --as NEW, or replace them with --merge");
-    }
-    failure.next(AGAIN)
+    let failure = failed(error, import);
+    if is_unreachable && failure.exit() != Exit::Refused { failure.next(QUORUM) } else { failure }
 }

@@ -178,6 +178,7 @@ impl Cell {
         log.topic("stream").delete().await?;
         let selection = DumpSelection::default().topic("stream", "stream");
         import(Import::new(&node).select(selection), &dumped).await?;
+        log.topic("stream").cursor(Import::HOLD_CURSOR).clear().await?;
         same(&expected, &parts(&node).await?)
     }
 
@@ -406,4 +407,17 @@ async fn dump_of_a_half_restored_topic_does_not_complete_it() {
     assert!(refused.to_string().contains("was being restored"), "{refused}");
     import(resumed(), &dumped).await.unwrap();
     assert_eq!(Log::new(&target).topic("events").view().await.unwrap().next, RECORDS as u64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_is_promoted_during_its_first_copy_only_by_force() {
+    let Cell { mut story, clients: [_, standby], .. } = Cell::new(Sickness::Full, 0).await.unwrap();
+    let mut mirror = story.mirror(false);
+    while mirror::reports(&standby).await.unwrap().is_empty() {}
+    mirror.kill().await.unwrap();
+    let refused = mirror::promote_all(&standby).await;
+    assert!(matches!(refused, Err(mirror::MirrorError::Incomplete)), "{refused:?}");
+    Kv::new(&standby).set("key", "value").await.unwrap_err();
+    assert!(!mirror::force_promote_all(&standby).await.unwrap().is_consistent());
+    Kv::new(&standby).set("key", "value").await.unwrap();
 }

@@ -18,6 +18,19 @@ use crate::kv::{KeyRange, Operation};
 const CHANGES: &[u8] = b"_document.changes/";
 const HEADS: &[u8] = b"_document/";
 
+/// The key whose existence means that the store has its own version of `key`. For the change of a
+/// document that is its head, because two histories must not be mixed.
+pub(super) fn owner_of(key: &Bytes) -> Bytes {
+    let head = changed_document(key).map(|name| Bytes::from([HEADS, name].concat()));
+    head.unwrap_or_else(|| key.clone())
+}
+
+/// The name of the document of which `key` is a change.
+fn changed_document(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(CHANGES)?;
+    Some(&rest[..rest.iter().position(|byte| *byte == b'/')?])
+}
+
 /// The key of the last change of each document whose head is still to come, by name.
 #[derive(Debug, Default)]
 pub(super) struct OpenDocuments(BTreeMap<Bytes, Bytes>);
@@ -26,8 +39,7 @@ impl OpenDocuments {
     /// Notes a key of the dump. For the head of a document whose changes were in the dump, returns
     /// the step that deletes its later changes.
     pub(super) fn step_with(&mut self, key: &Bytes) -> Option<Step> {
-        if let Some(rest) = key.strip_prefix(CHANGES) {
-            let name = &rest[..rest.iter().position(|byte| *byte == b'/')?];
+        if let Some(name) = changed_document(key) {
             self.0.insert(key.slice_ref(name), key.clone());
             return None;
         }

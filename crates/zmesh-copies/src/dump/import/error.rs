@@ -21,6 +21,13 @@ pub enum ImportError {
         /// The conflict, for people to read.
         reason: String,
     },
+    /// The data that is in the way may be that of an interrupted import of this dump, which can be
+    /// [resumed](super::Import::resume). Nothing was written.
+    #[error("a restore of this dump was interrupted, or is still running")]
+    Interrupted,
+    /// There is nothing to [resume](super::Import::resume). Nothing was written.
+    #[error("the cluster has no interrupted restore of this dump and these parts")]
+    NotInterrupted,
     /// Writing keys to the store failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
@@ -107,6 +114,8 @@ impl ImportError {
             Self::Policy(error) => error.effect(),
             Self::Dump(_)
             | Self::IndexDiffers { .. }
+            | Self::Interrupted
+            | Self::NotInterrupted
             | Self::KeysExist { .. }
             | Self::Mirrored { .. }
             | Self::TopicPassed { .. }

@@ -30,8 +30,8 @@ pub struct PlannedTopic {
     pub existing_records: u64,
     /// How many of the others are older than its age limit, which removes them again.
     pub expired_records: u64,
-    /// Its consumer groups that a [selection](super::Import::select) restores paused.
-    pub paused_groups: Vec<String>,
+    /// Whether it is [held](super::Import::select) afterwards, so that its consumer groups get no records.
+    pub is_held: bool,
 }
 
 /// What a restore does about the data that the cluster has.
@@ -42,13 +42,13 @@ pub(super) enum ImportMode {
     /// It must have other names.
     Add,
     /// Keys are kept, and topics are continued.
-    Resume,
+    Keep,
     /// Keys are replaced, and topics are continued.
     Merge,
 }
 
 impl ImportMode {
     pub(super) const fn continues_topics(self) -> bool {
-        matches!(self, Self::Merge | Self::Resume)
+        matches!(self, Self::Keep | Self::Merge)
     }
 }

@@ -1,6 +1,6 @@
 //! Shell: Finds out whether a cluster can accept a dump, before anything is written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use zmesh_node::log::ancestry::TopicAncestor;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts};
+use super::mark::other_keys;
 use super::plan::{ImportMode, ImportPlan, PlannedTopic};
 use super::topic::Restored;
 use crate::dump::jobs::ancestry;
@@ -17,6 +18,7 @@ use crate::dump::line::TopicPlace;
 use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
+use crate::dump::selection::is_bucket;
 use crate::dump::subjects::DumpedIndex;
 use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
@@ -57,6 +59,10 @@ pub(super) struct DumpPreview {
     pub(super) expiries: BTreeMap<Bytes, u64>,
     /// The topics that have consumer groups or scheduled records.
     pub(super) held: BTreeMap<String, GroupFilters>,
+    /// The topics that keep their settings because they lack no record, each with those of the
+    /// dump's consumer groups that it has.
+    pub(super) intact: BTreeMap<String, BTreeSet<String>>,
+    pub(super) checksum: Option<u32>,
 }
 
 /// The topics of the cluster that have a subject index in the dump.
@@ -83,6 +89,9 @@ pub(super) struct Preflight<'a> {
     pub(super) log: &'a Log,
     pub(super) mode: ImportMode,
     pub(super) is_selection: bool,
+    pub(super) is_resumed: bool,
+    /// Whether an earlier run may have written a part of the dump.
+    pub(super) is_repeated: bool,
 }
 
 /// The topics of the dump that have been read.
@@ -94,21 +103,28 @@ struct CheckedTopics {
     /// The records of the last one expire if they are older than this.
     expiry: u64,
     indexes: PresentIndexes,
+    /// Those that have had records in the cluster, with the dump's consumer groups that they have.
+    used: BTreeMap<String, BTreeSet<String>>,
+    /// Those of them that lack one of the dump's consumer groups.
+    lacking_groups: BTreeSet<String>,
+    /// Those that were dumped from this very cluster.
+    own: BTreeSet<String>,
 }
 
 impl Preflight<'_> {
     pub(super) async fn check<R: BufRead>(
         &self,
-        mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
+        reader: Reader<R>,
+        reopen: impl FnOnce() -> Result<Reader<R>, DumpError>,
     ) -> Result<(DumpPreview, ImportPlan), ImportError> {
         let Self { kv, mode, .. } = *self;
         let usage = kv.usage().await?;
         if crate::mirror::is_standby(kv).await? {
             return Err(ImportError::Mirrored { what: "the whole cluster".to_owned() });
         }
-        let state = usage.state;
+        let keys = other_keys(kv, usage.state.keys).await?;
         let mirrored = mirrored_prefixes(kv).await?;
-        let mut pieces = WholeKeys::new(open()?);
+        let mut pieces = WholeKeys::new(reader);
         let mut needs = Needs::default();
         let mut topics = CheckedTopics::default();
         needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
@@ -117,8 +133,8 @@ impl Preflight<'_> {
             if matches!(piece, Piece::Scheduled(_)) {
                 needs.ahead.held.entry(topics.indexes.current.clone()).or_default();
             }
-            if needs.keys > 0 && state.keys > 0 && mode == ImportMode::Empty {
-                return Err(ImportError::StoreInUse { keys: state.keys });
+            if needs.keys > 0 && keys > 0 && mode == ImportMode::Empty {
+                return Err(ImportError::StoreInUse { keys });
             }
             let key = piece.key().filter(|key| !is_of_system(key));
             if let Some(prefix) = key.and_then(|key| mirrored.iter().find(|it| key.starts_with(it)))
@@ -131,8 +147,10 @@ impl Preflight<'_> {
                 self.check_topic(&mut topics, piece, pieces.reader().headers().clone()).await?;
             }
         }
+        needs.ahead.checksum = Some(pieces.reader().checksum());
         drop(pieces);
         self.end_topic(&mut topics)?;
+        needs.ahead.intact = self.plan_holds(&mut topics, keys > 0).await?;
         for (name, conflicts) in topics.indexes.topics {
             conflicts.finish(needs.ahead.held.get(&name).cloned().unwrap_or_default()).await?;
         }
@@ -142,9 +160,8 @@ impl Preflight<'_> {
         if needs.has_long_members {
             zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
         }
-        let has_keys = state.keys > 0 && needs.keys > 0;
-        let replaced = if has_keys {
-            replaced(kv, WholeKeys::new(open()?)).await?
+        let replaced = if keys > 0 && needs.keys > 0 {
+            replaced(kv, WholeKeys::new(reopen()?)).await?
         } else {
             Replaced::default()
         };
@@ -181,13 +198,12 @@ impl Preflight<'_> {
                 planned.next().into_iter().for_each(|it| it.records += u64::from(parcel.count));
                 return Ok(());
             }
-            (Piece::Outbox(OutboxPart::Group(group)), _)
-                if self.is_selection && !group.processed.is_empty() =>
-            {
-                if let Some(planned) = topics.planned.iter_mut().find(|it| it.name == group.topic)
-                    && !planned.paused_groups.contains(&group.position.name)
-                {
-                    planned.paused_groups.push(group.position.name);
+            (Piece::Outbox(OutboxPart::Group(group)), _) => {
+                let Some(groups) = topics.used.get_mut(&group.topic) else { return Ok(()) };
+                if self.log.topic(&group.topic).lineage(&group.position.name).await?.is_some() {
+                    groups.insert(group.position.name);
+                } else {
+                    topics.lacking_groups.insert(group.topic);
                 }
                 return Ok(());
             }
@@ -222,8 +238,11 @@ impl Preflight<'_> {
         place: Option<TopicPlace>,
     ) -> Result<(), ImportError> {
         let Self { kv, log, mode, .. } = *self;
-        if place.is_some() {
+        if let Some(place) = &place {
             zmesh_node::__private::require(kv, Feature::JobQueues).await?;
+            if is_dumped_here(&log.topic(name.clone()), place).await? {
+                topics.own.insert(name.clone());
+            }
         }
         topics.present =
             Restored::existing(log, name.clone(), options, mode.continues_topics()).await?;
@@ -239,6 +258,9 @@ impl Preflight<'_> {
         let age = age.map_or(u64::MAX, |it| it.as_millis().try_into().unwrap_or(u64::MAX));
         topics.expiry = kv.client().node().wall().unix_ms().saturating_sub(age);
         let exists = topics.present.is_some();
+        if topics.present.as_ref().is_some_and(Restored::is_used) {
+            topics.used.insert(name.clone(), BTreeSet::new());
+        }
         topics.planned.push(PlannedTopic { name: name.clone(), exists, ..PlannedTopic::default() });
         if let Some(index) = index {
             zmesh_node::__private::require(kv, Feature::Subjects).await?;
@@ -250,15 +272,39 @@ impl Preflight<'_> {
         Ok(())
     }
 
+    /// Decides which topics are held: those that get jobs, or a consumer group that would process them
+    /// again, while the store may have the effects of those jobs. Returns the topics that are
+    /// [intact](DumpPreview::intact).
+    async fn plan_holds(
+        &self,
+        topics: &mut CheckedTopics,
+        has_keys: bool,
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, kv::Error> {
+        let mut intact = BTreeMap::new();
+        for planned in &mut topics.planned {
+            let may_have_effects =
+                self.is_selection || has_keys && topics.own.contains(&planned.name);
+            let is_complete = planned.records == planned.existing_records && !self.is_repeated;
+            let may_repeat = !is_complete || topics.lacking_groups.contains(&planned.name);
+            planned.is_held =
+                may_have_effects && may_repeat && planned.records > 0 && !is_bucket(&planned.name);
+            if is_complete && self.mode == ImportMode::Keep {
+                intact.extend(topics.used.remove_entry(&planned.name));
+            }
+        }
+        if topics.planned.iter().any(|it| it.is_held) {
+            zmesh_node::__private::require(self.kv, Feature::HeldTopics).await?;
+        }
+        Ok(intact)
+    }
+
     /// Whoever selects a topic wants the records that it has lost.
     fn end_topic(&self, topics: &mut CheckedTopics) -> Result<(), ImportError> {
         match topics.present.take().filter(|it| it.removed > 0) {
-            Some(it) if self.is_selection && self.mode != ImportMode::Resume => {
-                Err(ImportError::TopicPassed {
-                    topic: it.topic.name().to_owned(),
-                    records: it.removed,
-                })
-            }
+            Some(it) if self.is_selection && !self.is_resumed => Err(ImportError::TopicPassed {
+                topic: it.topic.name().to_owned(),
+                records: it.removed,
+            }),
             Some(_) | None => Ok(()),
         }
     }
@@ -340,6 +386,12 @@ impl Needs {
             self.bytes += bytes;
         }
     }
+}
+
+/// Whether the dump's topic was in the Raft group that would have `topic`.
+async fn is_dumped_here(topic: &Topic, place: &TopicPlace) -> Result<bool, log::Error> {
+    let cluster = topic.client().await?.pinned().await?.cluster();
+    Ok(place.ancestry.first().map(|it| it.cluster) == cluster)
 }
 
 /// Whether a topic is being restored, and the dump's topic is that very one.

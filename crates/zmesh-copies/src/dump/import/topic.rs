@@ -99,6 +99,8 @@ pub(super) struct Restored {
     pub(super) removed: u64,
     /// Whether an earlier run has restored those, so that they are not omitted.
     pub(super) is_resumed: bool,
+    /// Whether the topic's own options stay, because it lacks nothing.
+    pub(super) keeps_options: bool,
     pub(super) index: Option<RestoredIndex>,
     placed: Option<PlacedTopic>,
     /// The state of the topic before the import.
@@ -158,10 +160,16 @@ impl Restored {
             last_scheduled: None,
             removed: 0,
             is_resumed: false,
+            keeps_options: false,
             index: None,
             placed: None,
             view: *view,
         }
+    }
+
+    /// Whether the topic has ever had a record.
+    pub(super) fn is_used(&self) -> bool {
+        self.end > 0
     }
 
     /// Makes it a topic whose records come with their offsets. Writes nothing.
@@ -358,7 +366,8 @@ impl Restored {
             (None, Some(placed)) => placed.end_records().await?,
             (None, None) => self.flush().await?,
         };
-        if self.index.is_none() && self.place >= self.end && self.present != self.options {
+        let keeps_options = self.keeps_options || self.index.is_some() || self.place < self.end;
+        if !keeps_options && self.present != self.options {
             self.topic.configure(self.options).await?;
             self.present = self.options;
         }

@@ -1,7 +1,7 @@
 //! Shell: Compares the keys of a dump with those of the store.
 //!
-//! A resumed restore keeps all keys that exist. A merge compares only those that a feed covers, so
-//! that the feed reports no change. A dump is sorted, so the store is read alongside it.
+//! A restore that keeps existing keys looks up all of them. A merge compares only those that a feed
+//! covers, so that the feed reports no change. A dump is sorted, so the store is read alongside it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -51,6 +51,10 @@ impl Present {
         }
     }
 
+    pub(super) async fn has(&mut self, name: &Bytes) -> Result<bool, kv::Error> {
+        Ok(self.find(name).await?.is_some())
+    }
+
     pub(super) async fn string(
         &mut self,
         name: &Bytes,
@@ -84,8 +88,11 @@ impl Present {
         let mut elements = view.elements(key);
         let mut sum = 0;
         while let Some(element) = elements.next().await? {
-            let pieces = line_of(header, &element).and_then(|line| builder.add(line).ok());
-            sum = pieces.into_iter().flatten().fold(sum, add);
+            let Some(line) = line_of(header, &element).transpose() else { continue };
+            let Ok(pieces) = line.and_then(|line| builder.add(line)) else {
+                return Ok(KeyPresence::Different);
+            };
+            sum = pieces.into_iter().fold(sum, add);
         }
         Ok(presence(key, expires_at, builder.finish().into_iter().fold(sum, add) == wanted))
     }

@@ -132,7 +132,7 @@ impl LogMachine {
     }
 
     fn delivering(&self, name: &Bytes) -> Option<&Groups> {
-        self.topics.get(name).filter(|_| !self.is_held(name)).map(|topic| &topic.groups)
+        self.topics.get(name).filter(|_| self.delivers(name)).map(|topic| &topic.groups)
     }
 
     pub(in crate::machine) fn due_work(&self, name: &Bytes) -> Result<DueWork, Refusal> {

@@ -21,7 +21,7 @@ pub(super) struct PartArgs {
     /// The same for a key-value bucket or an object store of JetStream.
     #[arg(long, value_name = "NAME")]
     bucket: Vec<String>,
-    /// The same for the keys with this prefix, each of which replaces the key of its name.
+    /// The same for the keys with this prefix, as far as the store lacks them.
     #[arg(long)]
     prefix: Vec<String>,
     /// Give the one selected part another name or prefix, so that the original stays as it is.
@@ -85,10 +85,10 @@ impl PartArgs {
     }
 }
 
-/// Describes what a restore will change, one line for each part. A `resumed` one keeps existing keys.
-pub(super) fn describe(plan: &ImportPlan, is_resumed: bool) -> Vec<String> {
+/// Describes what a restore will change, one line for each part.
+pub(super) fn describe(plan: &ImportPlan, replaces: bool) -> Vec<String> {
     let ImportPlan { keys, existing_keys, topics, .. } = plan;
-    let fate = if is_resumed { "kept" } else { "replaced" };
+    let fate = if replaces { "replaced" } else { "kept" };
     let keys =
         (*keys > 0).then(|| format!("keys: {} new, {existing_keys} {fate}", keys - existing_keys));
     let topic = |PlannedTopic { name, exists, records, existing_records, .. }: &PlannedTopic| {
