@@ -412,11 +412,19 @@ async fn dump_of_a_half_restored_topic_does_not_complete_it() {
 #[tokio::test(start_paused = true)]
 async fn standby_is_promoted_during_its_first_copy_only_by_force() {
     let Cell { mut story, clients: [_, standby], .. } = Cell::new(Sickness::Full, 0).await.unwrap();
-    let mut mirror = story.mirror(false);
-    while mirror::reports(&standby).await.unwrap().is_empty() {}
+    let mirror = story.mirror(false);
+    // A copy takes no virtual time, so the standby is also polled while time stands still.
+    for poll in 1_u64.. {
+        if !mirror::reports(&standby).await.unwrap().is_empty() {
+            break;
+        }
+        if poll.is_multiple_of(100) {
+            tokio::time::advance(ms(10)).await;
+        }
+    }
     mirror.kill().await.unwrap();
     let refused = mirror::promote_all(&standby).await;
-    assert!(matches!(refused, Err(mirror::MirrorError::Incomplete)), "{refused:?}");
+    assert!(matches!(refused, Err(MirrorError::Incomplete)), "{refused:?}");
     Kv::new(&standby).set("key", "value").await.unwrap_err();
     assert!(!mirror::force_promote_all(&standby).await.unwrap().is_consistent());
     Kv::new(&standby).set("key", "value").await.unwrap();
