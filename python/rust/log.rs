@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::prelude::*;
 use zmesh::log::groups::{Group, GroupError, GroupPolicy, Outcome};
 use zmesh::log::subjects::SubjectFilter;
-use zmesh::log::{self, QueueOptions, ReadLimits, Refusal, Start, Topic};
+use zmesh::log::{self, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
 
@@ -201,14 +201,16 @@ impl Log {
     fn queue(
         &self,
         topic: &str,
-        options: Option<(bool, bool)>,
+        options: Option<(Option<bool>, Option<bool>)>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
             let status = match options {
                 Some((until_consumed, rejects)) => {
-                    let options = QueueOptions::default().until_consumed(until_consumed);
-                    topic.configure_queue(options.rejects_when_full(rejects)).await?
+                    let mut options = zmesh::__private::queue_options_to_change(&topic).await?;
+                    options.until_consumed = until_consumed.unwrap_or(options.until_consumed);
+                    options.rejects_when_full = rejects.unwrap_or(options.rejects_when_full);
+                    topic.configure_queue(options).await?
                 }
                 None => topic.queue_status().await?,
             };
@@ -307,7 +309,7 @@ impl Log {
         &self,
         topic: &str,
         group: String,
-        settings: (GroupOptions, Option<Backoff>, bool, bool, Vec<String>),
+        settings: (GroupOptions, Option<Backoff>, Option<bool>, bool, Vec<String>),
         offset: Option<Unsigned>,
         only_new: bool,
         timeout: Option<Seconds>,
@@ -316,8 +318,16 @@ impl Log {
             let (options, backoff, ordered_by_key, updates, patterns) = settings;
             let group = topic.group(group);
             let start = start(offset, only_new);
-            let backoff = backoff.map(|backoff| backoff.0).unwrap_or_default();
-            let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(ordered_by_key);
+            let mut policy = GroupPolicy::default();
+            if updates {
+                use zmesh::ErrorCode::{GroupNotFound, TopicUnknown};
+                match group.policy_status().await {
+                    Err(error) if matches!(error.code(), GroupNotFound | TopicUnknown) => {}
+                    status => policy = status?.policy,
+                }
+            }
+            policy.backoff = backoff.map_or(policy.backoff, |backoff| backoff.0);
+            policy.ordered_by_key = ordered_by_key.unwrap_or(policy.ordered_by_key);
             if !patterns.is_empty() {
                 let filter = SubjectFilter::new(patterns);
                 return Ok(group.create_filtered(filter, start, options.0, policy).await?);

@@ -4,6 +4,7 @@
 mod dumps;
 mod flushes;
 mod mirrors;
+mod restores;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

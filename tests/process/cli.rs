@@ -38,6 +38,7 @@ mod nodes;
 mod permissions;
 mod privacy;
 mod publish;
+mod restore;
 mod sites;
 mod store;
 mod subjects;

@@ -130,6 +130,8 @@ features! {
     SparingFlush = 8,
     /// Restored topics that no consumer group reads until the operator resumes them.
     HeldTopics = 8,
+    /// Transactions that delete or list all keys of a range, or fail.
+    WholeRanges = 8,
 }
 
 impl Feature {

@@ -21,7 +21,7 @@ mod details;
 mod elements;
 mod export;
 mod group;
-mod import;
+pub(crate) mod import;
 mod jobs;
 mod leased;
 mod line;

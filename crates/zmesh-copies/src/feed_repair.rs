@@ -10,11 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use zmesh_base::erased;
 
-use crate::codec::Wire;
-use crate::kv::command::outbox::{Lane, LaneEntry};
+use crate::kv::command::outbox::Lane;
 use crate::kv::outbox::entry_rows;
 use crate::kv::whole::{KeyRows, PinnedView, concurrently};
-use crate::kv::{Condition, Error, Feed, Kv};
+use crate::kv::{Condition, Error, Feed, Kv, lane_entry};
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Topic};
 use crate::protocol::headers::Headers;
 
@@ -59,9 +58,10 @@ async fn find_gone(view: &PinnedView, topic: &Topic, feed: &Feed) -> Result<Vec<
     // has already been read from the topic.
     let mut rows = view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0)]);
     while let Some(row) = rows.next().await? {
-        let entry = LaneEntry::from_bytes(row.value).ok();
-        let records = entry.as_ref().and_then(|it| it.parcel()?.decode_records().ok());
-        records.iter().flatten().for_each(|it| reported.add(&it.record, &it.headers));
+        if let Some(parcel) = lane_entry(&row)?.parcel() {
+            let records = parcel.decode_records().map_err(log::Error::from)?;
+            records.iter().for_each(|it| reported.add(&it.record, &it.headers));
+        }
     }
     let mut gone = Vec::new();
     for keys in Vec::from_iter(reported.keys).chunks(LOOKUP_KEYS) {

@@ -23,6 +23,7 @@ mod capacity;
 mod costs;
 mod databases;
 mod expiry;
+mod flushes;
 mod gaps;
 mod keys;
 mod large;

@@ -115,7 +115,7 @@ impl<'a> Transactor<'a> {
     }
 
     fn has_whole_ranges(&self) -> bool {
-        self.keys.draft.supports(Feature::SparingFlush)
+        self.keys.draft.supports(Feature::WholeRanges)
     }
 
     fn step(&mut self, number: usize, step: &Step) -> Result<StepResult, Failure> {
@@ -128,6 +128,10 @@ impl<'a> Transactor<'a> {
             Step::Publish { key, shape, id } => self.keys.publish(key, *shape, *id),
             Step::Patch { key, shape, elements, trims } => {
                 self.keys.patch(key, *shape, elements, trims)
+            }
+            Step::SetCopy { key, value, writer } => {
+                self.keys.set_copy(key, value, *writer);
+                true
             }
         };
         self.named.extend(step.key().cloned());
@@ -353,7 +357,7 @@ impl<'a> Transactor<'a> {
             });
         };
         let stored = stored.filter(|_| !new.is_new);
-        let (created, version) = stored.map_or((self.revision, 0), |it| (it.created, it.version));
+        let (created, version) = stored.map_or((self.revision, 0), |it| (it.created, it.version()));
         let lease = Some(new.lease).filter(|lease| *lease != 0);
         Some(Entry {
             key: key.clone(),
@@ -380,9 +384,10 @@ fn priority(step: &Step) -> SpacePriority {
             }
         }
         Step::Expire { .. } => SpacePriority::Transient,
-        Step::Operation(Operation::Add { .. }) | Step::Patch { .. } | Step::Stage { .. } => {
-            SpacePriority::Ordinary
-        }
+        Step::Operation(Operation::Add { .. })
+        | Step::Patch { .. }
+        | Step::SetCopy { .. }
+        | Step::Stage { .. } => SpacePriority::Ordinary,
         Step::Operation(_)
         | Step::ClearAll { .. }
         | Step::Discard { .. }
@@ -424,7 +429,7 @@ fn holds<'a>(view: KeyView<'a>, present: Option<FoundKey<'a>>, condition: &Condi
                 Field::Created => version.created,
                 Field::Lease => version.lease,
                 Field::Revision => version.revision,
-                Field::Version => version.version,
+                Field::Version => version.version(),
             });
             comparison.holds(found, *number)
         }

@@ -12,6 +12,7 @@ from ._idempotency import IdempotencyKey, once
 from ._jobs import Job, PeriodicJob, encode_job
 from ._lanes import Lane
 from ._native import encoded
+from ._options import unless_missing
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
 from ._subjects import SubjectLog
@@ -304,21 +305,25 @@ class Log(SubjectLog):
         await self._runtime.wait(self._native.create(topic, options, timeout))
 
     async def configure(self, topic: str, options: TopicOptions, *, timeout: Duration | None = None) -> None:
-        """Replaces a topic's options.
+        """Changes the options that ``options`` names, and keeps the others. None removes a limit.
 
         >>> await log.configure("events", zmesh.TopicOptions(max_records=1_000))
         """
+        if present := await self.topic(topic, timeout=timeout):
+            options = options._applied_to(present.options)
         await self._runtime.wait(self._native.configure(topic, options, timeout))
 
     async def configure_queue(
         self,
         topic: str,
         *,
-        until_consumed: bool = True,
-        rejects_when_full: bool = True,
+        until_consumed: bool | None = None,
+        rejects_when_full: bool | None = None,
         timeout: Duration | None = None,
     ) -> QueueStatus:
         """Makes a topic a job queue, and creates it if it is missing.
+
+        An option that is not given is true for a new queue, and stays as it is for an existing one.
 
         :param until_consumed: discard a record once all consumer groups and cursors have finished it
         :param rejects_when_full: reject appends at ``max_bytes`` or ``max_records``, instead of dropping
@@ -327,7 +332,7 @@ class Log(SubjectLog):
         >>> (await log.configure_queue("events")).is_full
         False
         """
-        options = bool(until_consumed), bool(rejects_when_full)
+        options = until_consumed, rejects_when_full
         return _queue(await self._runtime.wait(self._native.queue(topic, options, timeout)))
 
     async def queue_status(self, topic: str, *, timeout: Duration | None = None) -> QueueStatus:
@@ -424,7 +429,7 @@ class Log(SubjectLog):
         *,
         start: int | Literal["first", "next"] = "first",
         backoff: Backoff | None = None,
-        ordered_by_key: bool = False,
+        ordered_by_key: bool | None = None,
         update: bool = False,
         filter: str | Iterable[str] = (),
         timeout: Duration | None = None,
@@ -434,7 +439,7 @@ class Log(SubjectLog):
         :param backoff: the delay before a failed record is retried
         :param ordered_by_key: deliver the records of one key one at a time and in order; a dead letter then
             blocks its key until it is retried or dropped
-        :param update: if it exists with other options or another backoff, change them while its consumers run
+        :param update: if it exists, change the options that this call names, while its consumers run
         :param filter: deliver only the subjects that match one of these patterns; see `configure_subjects`
 
         >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries_max=3), start="next")
@@ -443,7 +448,11 @@ class Log(SubjectLog):
         patterns = [filter] if isinstance(filter, str) else [*filter]
         if patterns and update:
             raise TypeError("`update` keeps the filter of a consumer group: omit `filter`")
-        settings = options, backoff, bool(ordered_by_key), bool(update), patterns
+        if update:
+            status = self.group_status(topic, group, timeout=timeout)
+            if present := await unless_missing(status, "GROUP_NOT_FOUND"):
+                options = options._applied_to(present.options)
+        settings = options, backoff, ordered_by_key, bool(update), patterns
         operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
 

@@ -234,6 +234,7 @@ async fn dump_below_level_4_has_version_1_and_every_key() {
 
 #[tokio::test]
 async fn abandoned_restore_frees_its_unfinished_collection() {
+    const MARK_BYTES_MAX: u64 = 1_000;
     let from = Store::start().await;
     let to = Store::start().await;
     from.fill("RPUSH app:long", 20_000, |number| number.to_string()).await;
@@ -245,11 +246,12 @@ async fn abandoned_restore_frees_its_unfinished_collection() {
     let mut progress = |_: &str, _: u64, _: u64| {};
     tokio::select! {
         biased;
-        () = async { while bytes().await == 0 {} } => {}
+        () = async { while bytes().await < MARK_BYTES_MAX {} } => {}
         done = import.run(open(), counts, &mut progress) => panic!("not interrupted: {done:?}"),
     }
     import.abandon().await;
-    until("an empty store", async || (bytes().await == 0).then_some(())).await;
+    let is_freed = async || (bytes().await < MARK_BYTES_MAX).then_some(());
+    until("a store with only the mark of the restore", is_freed).await;
 }
 
 #[tokio::test]

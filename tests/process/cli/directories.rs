@@ -373,7 +373,7 @@ fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     assert_eq!(served.run(&["log", "append", "orders", "a", "b", "c"]).exit, 0);
     assert_eq!(served.run(&["dump", "all.dump"]).exit, 0);
-    assert_eq!(served.run(&["log", "trim", "orders", "--before", "2"]).exit, 0);
+    assert_eq!(served.run(&["log", "trim", "orders", "--before", "2", "--yes"]).exit, 0);
     let merge = ["restore", "all.dump", "--merge"];
     assert_eq!(served.run(&merge).stdout, "restored 0 keys, 1 records of 1 topics\n");
     let run = served.run(&[&merge[..], &["--json"]].concat());
@@ -398,9 +398,15 @@ fn plan_of_a_restore_counts_the_records_that_are_still_scheduled() {
 fn restore_of_a_part_changes_nothing_else() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     let run = |command: &str| served.run(&Vec::from_iter(command.split(' ')));
-    let before = ["log append orders a b c", "log trim orders --before 1", "log append other x"];
+    let before =
+        ["log append orders a b c", "log trim orders --before 1 --yes", "log append other x"];
     let keys = ["kv set app/a 1", "kv set balance 100", "dump all.dump"];
-    let after = ["log delete orders", "log delete other", "kv set app/a 2", "kv set balance 40"];
+    let after = [
+        "log delete orders --yes",
+        "log delete other --yes",
+        "kv set app/a 2",
+        "kv set balance 40",
+    ];
     for command in [&before[..], &keys, &after].concat() {
         assert_eq!(run(command).exit, 0, "{command}");
     }

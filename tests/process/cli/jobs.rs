@@ -68,7 +68,7 @@ fn producer_gets_the_output_or_the_error_of_a_command() {
 }
 
 #[test]
-fn unprocessed_jobs_are_reported_and_scripts_continue() {
+fn unprocessed_jobs_are_reported_and_scripts_are_refused() {
     let served = serve();
     let status = || served.run(&["status"]).stdout;
     log(&served, "queue enable t");
@@ -80,9 +80,9 @@ fn unprocessed_jobs_are_reported_and_scripts_continue() {
     log(&served, "groups pause t g");
     assert!(!status().contains("no consumer"));
     assert_eq!(log(&served, "trim t --before 1 --yes"), done("OK first offset 1\n"));
-    assert_says(&log(&served, "trim t --before 2"), 0, "1 unprocessed job of consumer group g");
-    assert_says(&log(&served, "groups delete t g"), 0, "discards 3 unprocessed jobs");
-    assert_says(&log(&served, "delete t"), 0, "discards 3 unprocessed jobs");
+    assert_says(&log(&served, "trim t --before 2"), 2, "1 unprocessed job of consumer group g");
+    assert_says(&log(&served, "groups delete t g"), 2, "discards 4 unprocessed jobs");
+    assert_says(&log(&served, "delete t"), 2, "4 unprocessed jobs");
 }
 
 #[cfg(target_os = "linux")]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 use zmesh_testkit::processes::Processes;
@@ -50,7 +50,7 @@ impl Machines {
         let log = self.dir.path().join(format!("{name}.log"));
         let mut command = zmesh(self.dir.path());
         command.args(["serve", "--exit-with-parent", "--data-dir", name]);
-        command.args(flags.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        add_words(&mut command, flags).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::options().create(true).append(true).open(&log).unwrap());
         let mut child = command.spawn().unwrap();
         let mut ready = String::new();
@@ -78,7 +78,7 @@ impl Machines {
     pub(super) fn run(&self, line: &str) -> Run {
         let mut command = zmesh(self.dir.path());
         command.env("ZMESH_DATA_DIR", "a").env("ZMESH_TIMEOUT", "30s");
-        finish(command.args(line.split_whitespace()))
+        finish(add_words(&mut command, line))
     }
 
     pub(super) fn ok(&self, line: &str) -> String {
@@ -108,6 +108,19 @@ impl Machines {
         })
         .await;
     }
+}
+
+/// Adds the words of a line as arguments, but passes each secret in its variable.
+fn add_words<'a>(command: &'a mut Command, line: &str) -> &'a mut Command {
+    let mut words = line.split_whitespace();
+    while let Some(word) = words.next() {
+        match word {
+            "--cluster-secret" => command.env("ZMESH_CLUSTER_SECRET", words.next().unwrap()),
+            "--join-token" => command.env("ZMESH_JOIN_TOKEN", words.next().unwrap()),
+            _ => command.arg(word),
+        };
+    }
+    command
 }
 
 impl Drop for Machines {

@@ -247,7 +247,7 @@ def leaked_leases(lab: Lab) -> None:
 
 def full_store(lab: Lab) -> None:
     member = lab.single()
-    member.zmesh("kv limits --bytes-max 1MiB")
+    member.zmesh("kv limits --bytes-max 1MiB --yes")
     prometheus = Prometheus(lab, member)
     count = fill_store(member, b"x" * 10_000)
     prometheus.fires("ZmeshStoreFillsUp")
@@ -259,7 +259,7 @@ def full_store(lab: Lab) -> None:
 
 def evicting_store(lab: Lab) -> None:
     member = lab.single()
-    member.zmesh("kv limits --bytes-max 1MiB --eviction expiring")
+    member.zmesh("kv limits --bytes-max 1MiB --eviction expiring --yes")
     write(member)
     prometheus = Prometheus(lab, member)
 
@@ -578,7 +578,7 @@ def test_advice_on_lost_records_keeps_the_others(lab: Lab) -> None:
     advice = prometheus.fires("ZmeshRecordsSkipped")["next"]
     assert consume(member, "events") == RECORDS[-5:]
     assert "zmesh log configure" in advice
-    member.zmesh("log configure events --records 100")
+    member.zmesh("log configure events --records 100 --yes")
     prometheus.ends("ZmeshRecordsSkipped")
     assert member.zmesh("log read events").split() == RECORDS[-5:], advice
 
@@ -590,6 +590,6 @@ def test_single_loss_of_records_raises_an_alert(lab: Lab) -> None:
     member.zmesh("log append events -", "\n".join(RECORDS))
     member.zmesh("log groups pause events workers")
     prometheus = Prometheus(lab, member)
-    member.zmesh("log trim events --before 7")
+    member.zmesh("log trim events --before 7 --yes")
     prometheus.fires("ZmeshRecordsSkipped", topic="events", group="workers")
     assert prometheus.values("zmesh_group_skipped_records_total") == [7]

@@ -140,7 +140,7 @@ def test_kubernetes_cluster_keeps_its_data_whatever_happens_to_its_pods(
     print("-- all pods are replaced together")
     kubectl("delete", "pods", "--all")
     holds_its_data()
-    kubelet.containers["zmesh-2"].execute("sh", "-ec", "zmesh dump | zmesh restore --merge -")
+    kubelet.containers["zmesh-2"].execute("sh", "-ec", "zmesh dump | zmesh restore --merge --yes -")
 
     print("-- a fourth member")
     last = "zmesh-2@tcp://zmesh-2.$domain"

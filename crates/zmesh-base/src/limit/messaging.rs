@@ -51,7 +51,7 @@ limits! {
         "wait for each reply of a stream": "the request deadline" ("`Calling::timeout`");
     }
     "Publish/subscribe" {
-        "queue of a subscription": "10,000 messages and 64 MiB" ("`Subscribe::queue`");
+        "queue of a subscription": "64 MiB, counting about 200 bytes more per message" ("`Subscribe::queue`");
         "subscriptions per node": "about 130,000, and at most {}"
             ("one message, counting pattern, queue group and 43 bytes; `--payload-max`"),
             SUBSCRIPTIONS: usize = Count(200_000);
@@ -66,7 +66,8 @@ limits! {
         "unacknowledged messages of a publisher, each counted once plus about 100 bytes per node":
             "{}, or less under a memory budget" ("grows with a `queue_total` above 1 GiB"),
             PUBLISHER_POOL_BYTES: usize = Bytes(32 * MIB)
-            => "A sixteenth is evicted.";
+            => "Publishing waits for linked nodes, up to the ghost timeout. Then a sixteenth is \
+                evicted.";
         "wait of publications for a joining node's subscriptions":
             "1 s; in the publisher's first 10 s, that for every 10,000 subscriptions";
         "wait for an unresponsive node when subscribing": "1 s" ("`Subscribe::timeout`");

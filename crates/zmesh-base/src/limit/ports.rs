@@ -78,15 +78,13 @@ limits! {
         "buffered changes per watch": "{}, plus one change",
             HTTP_WATCH_BYTES: u32 = Bytes(64 << 10)
             => "It catches up from the history.";
-        "buffered messages per subscription": "1,000 and 4 MiB"
+        "buffered messages per subscription": "64 MiB"
             => "The oldest are dropped and reported as `missed`.";
         "wait for a reply, lock or delivery": "{}",
             HTTP_WAIT: Duration = Time(Duration::from_secs(300))
             => "400.";
-        "records per consumer group fetch; rows per page of `/v1/tree`": "{}; {}",
-            HTTP_FETCH_RECORDS: u32 = Count(100),
-            /// Also the default, and the most reads for one response.
-            HTTP_TREE_ROWS: usize = Count(100);
+        "records per consumer group fetch": "{}",
+            HTTP_FETCH_RECORDS: u32 = Count(100);
         "topics, consumer groups and cursors in `/metrics` and the console": "{} each",
             /// It bounds the cardinality of the series.
             REPORTED_ROWS: usize = Count(1_000)
@@ -175,7 +173,7 @@ limits! {
         "entries of the slow log": "128, and at most {}" ("`CONFIG SET slowlog-max-len`"),
             /// At this length, the entries take up to 20 MiB.
             REDIS_SLOW_LOG_ENTRIES: i64 = Count(4_096);
-        "lag of a subscriber": "{}, counting 128 bytes more per message",
+        "lag of a subscriber": "{}, counting about 200 bytes more per message",
             /// Redis's 32 MB, plus a margin for the overhead that a queue counts for each message.
             REDIS_LAG_BYTES: usize = Bytes(40 * MIB)
             => "Disconnected.";
@@ -266,7 +264,7 @@ limits! {
         "calls that wait for a worker, per pattern and node": "{}, each for half of its timeout",
             ZEROMQ_WAITING_CALLS: usize = Count(10_000)
             => "Tried elsewhere, then `BUSY`.";
-        "queued messages per SUB socket": "100,000 and 32 MiB"
+        "queued messages per SUB socket": "64 MiB"
             => "The oldest are dropped and counted.";
     }
     "Files" {

@@ -116,10 +116,9 @@ limits! {
             ("time per turn"),
             PAGE_ITEMS: u32 = Count(10_000),
             PAGE_BYTES: u32 = Bytes(1 << 20);
-        "keys of one `ClearRange` or `clear_prefix` in a transaction": "{}" ("time per turn"),
+        "keys of one `ClearRange` or `clear_prefix` below feature level 8": "{}" ("time per turn"),
             CLEARED_KEYS: usize = Count(4_096)
-            => "The result says that more are left. [Other range \
-             deletes](../guide/store.md#deleting-a-range) have no limit.";
+            => "The result says that more are left. Finish the upgrade.";
         "topics, and deliveries, per branch of a transaction": "{} each" ("format"),
             TRANSACTION_OUTPUTS: usize = Count(1_024)
             => "Refused. The records for one topic count as one batch.";

@@ -46,6 +46,7 @@ use crate::node::{HandlerError, Node};
 use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 use crate::service::Service;
+use crate::undecodable;
 use cut::Cut;
 use groups::Numbering;
 use outbox::OutboxExport;
@@ -443,7 +444,8 @@ async fn write_key<W: Write>(
         writer.start_collection(&key.name, header.kind, key.expires_at)?;
     }
     while let Some(element) = elements.next().await? {
-        let Some(line) = line_of(header, &element) else { continue };
+        let line = line_of(header, &element).map_err(|_| undecodable(&key.name))?;
+        let Some(line) = line else { continue };
         if !std::mem::replace(&mut is_started, true) {
             writer.start_collection(&key.name, header.kind, key.expires_at)?;
         }
@@ -472,9 +474,9 @@ async fn write_rows<W: Write>(
     let mut builder = CollectionBuilder::new(name, header.kind, expires_at);
     let mut elements = view.elements(key);
     while let Some(element) = elements.next().await? {
-        let Some(line) = line_of(header, &element) else { continue };
-        // Only a row that no Redis command has written is refused.
-        writer.write_rows(builder.add(line).unwrap_or_default(), id)?;
+        let line = line_of(header, &element).map_err(|_| undecodable(&key.name))?;
+        let Some(line) = line else { continue };
+        writer.write_rows(builder.add(line).map_err(|_| undecodable(&key.name))?, id)?;
     }
     Ok(writer.write_rows(builder.finish(), id)?)
 }
@@ -654,7 +656,7 @@ async fn read_range(
     let mut removed = 0;
     while offset < end {
         progress(&what, offset - start, end - start);
-        let (read, headers) = match topic.read_with_headers(offset, ReadLimits::default()).await {
+        let (read, headers) = match topic.read_with_headers(offset, ReadLimits::PAGE).await {
             Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                 removed += first.min(end).saturating_sub(offset);
                 offset = first;

@@ -151,6 +151,11 @@ impl<R: BufRead> Reader<R> {
         self.audit_records
     }
 
+    /// Returns the checksum of the lines read so far.
+    pub(super) fn checksum(&self) -> u32 {
+        self.checksum
+    }
+
     /// Returns the number of bytes read so far.
     pub fn bytes(&self) -> u64 {
         self.bytes

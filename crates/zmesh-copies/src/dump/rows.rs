@@ -97,9 +97,12 @@ impl<R: BufRead> WholeKeys<R> {
         let mut builder = CollectionBuilder::new(key, header.kind, header.expiry);
         let elements = self.elements.get(&header.id).into_iter().flatten();
         let elements = elements.filter(|element| !self.trims.hide(header, element));
-        for line in elements.filter_map(|element| line_of(header, element)) {
-            // Only a row that no Redis command has written is refused.
-            self.ready.extend(builder.add(line).unwrap_or_default());
+        for line in elements.filter_map(|element| line_of(header, element).transpose()) {
+            match line.and_then(|line| builder.add(line)) {
+                Ok(pieces) => self.ready.extend(pieces),
+                // No Redis command has written it, and the rest of an old dump must still restore.
+                Err(reason) => tracing::warn!(reason, "a row of the dump is not restored"),
+            }
         }
         self.ready.extend(builder.finish());
     }

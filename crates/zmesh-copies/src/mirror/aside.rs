@@ -12,8 +12,7 @@ use zmesh_base::erased;
 
 use super::checkpoint::{self, Promoted};
 use super::{MirrorError, What, target};
-use crate::codec::Wire;
-use crate::kv::command::outbox::{Lane, LaneEntry};
+use crate::kv::command::outbox::Lane;
 use crate::kv::outbox::{DELAYED, entry_rows};
 use crate::kv::whole::PinnedView;
 use crate::kv::{KeyRange, Kv};
@@ -135,10 +134,8 @@ pub(super) async fn move_waiting(
         aside.configure(TopicOptions { bytes: None, records: None, ..options }).await?;
     }
     while let Some(row) = rows.next().await? {
-        let entry = LaneEntry::from_bytes(row.value).ok();
-        if let Some(parcel) =
-            entry.as_ref().and_then(LaneEntry::parcel).filter(|it| it.topic == name)
-        {
+        let entry = crate::kv::lane_entry(&row)?;
+        if let Some(parcel) = entry.parcel().filter(|it| it.topic == name) {
             let records = parcel.decode_records().map_err(Error::from)?;
             let mut appended = aside.append_batch(records.clone()).await;
             // The records may have waited in the outbox because the topic's options refuse them.

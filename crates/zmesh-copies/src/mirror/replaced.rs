@@ -24,6 +24,7 @@ use zmesh_base::feature::Feature;
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};
 use super::{MirrorError, What};
+use crate::kv::command::ValueWriter;
 use crate::kv::command::edit::{Expiry, Step};
 use crate::kv::mirror::SET_ASIDE_FOR;
 use crate::kv::whole::{
@@ -143,7 +144,8 @@ impl Replacement {
         };
         let key = entry.key;
         let expires_at = attributes.expires_at;
-        Ok(serde_json::from_slice(&entry.value).ok().map(|it| Self { key, expires_at, ..it }))
+        let stored = serde_json::from_slice(&entry.value).map_err(|_| crate::undecodable(&key))?;
+        Ok(Some(Self { key, expires_at, ..stored }))
     }
 
     /// Whether keys were set aside, and the mirror has not been promoted since.
@@ -311,7 +313,7 @@ impl Replacement {
 
     /// The steps that write the manifest.
     fn steps(&self) -> Vec<Step> {
-        string_steps(self.key.clone(), self.to_bytes(), self.expires_at)
+        string_steps(self.key.clone(), self.to_bytes(), ValueWriter::Native, self.expires_at)
     }
 
     fn to_bytes(&self) -> Bytes {

@@ -213,8 +213,18 @@ impl Reader {
         let Publication { format, subject, payload, .. } = content;
         let offset = Some(stored.offset);
         let pattern = PatternId::FIRST;
-        let message =
-            Message { from, format, payload, headers, replaced: 0, offset, pattern, subject };
+        let sender = crate::node::Principal::default();
+        let message = Message {
+            from,
+            format,
+            payload,
+            headers,
+            replaced: 0,
+            offset,
+            pattern,
+            subject,
+            sender,
+        };
         (self.excluded != Some(origin)).then_some(message)
     }
 }

@@ -1,22 +1,21 @@
 //! `zmesh job`: enqueues, lists, shows, cancels and requeues background jobs.
 
+mod payload;
 mod print;
 
-use std::io::{self, Read};
 use std::time::SystemTime;
 
-use serde::de::IgnoredAny;
 use serde_json::json;
 use zmesh::config::Period;
 use zmesh::jobs::{Error, JobHandle, JobState, JobStatus};
+use zmesh::log::Record;
 use zmesh::log::groups::Outcome;
-use zmesh::log::{RECORD_BYTES_MAX, Record};
 use zmesh::{Effect, ErrorCode};
 use zmesh_base::timestamp::parse_due;
 
 use super::log::{LogFailure, LogSession, mistyped};
 use crate::cli::arguments::headers::HeaderArgs;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh job`.
@@ -135,8 +134,10 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
-    let record =
-        Record { key: args.key.clone().map(Into::into), value: payload(&args.payload)?.into() };
+    let record = Record {
+        key: args.key.clone().map(Into::into),
+        value: payload::read(&args.payload)?.into(),
+    };
     let record = record.with_headers(args.headers.headers()?);
     let session = LogSession::open(&args.connect).await?;
     mistyped::warn_if_mistyped(&session, &args.queue, context).await;
@@ -151,27 +152,6 @@ async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
         context.out.json(&json!({ "queue": args.queue, "id": id }))
     } else {
         context.out.text(&id)
-    }
-}
-
-/// Text that begins like JSON and is not, such as an object whose quotes the shell has taken, is a mistake.
-fn payload(argument: &str) -> Result<String, Failure> {
-    let mut text = argument.to_owned();
-    if argument == "-" {
-        text.clear();
-        let read = io::stdin().take(RECORD_BYTES_MAX as u64 + 1).read_to_string(&mut text);
-        read.map_err(|error| {
-            Failure::new(Exit::Usage, format!("cannot read the payload: {error}"))
-        })?;
-        text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned();
-    }
-    match serde_json::from_str::<IgnoredAny>(&text) {
-        Ok(IgnoredAny) => Ok(text),
-        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => {
-            Err(Failure::new(Exit::Usage, format!("the payload is invalid JSON: {error}"))
-                .next(r#"quote it for the shell, as in '{"to": "ada@example.com"}'"#))
-        }
-        Err(_) => Ok(json!(text).to_string()),
     }
 }
 
@@ -276,6 +256,7 @@ async fn requeue_all(args: &RequeueArgs, context: &Context) -> Result<(), Failur
         let mut outcomes = Vec::new();
         for group in topic.groups().await?.into_iter().filter(|it| it.dead > 0) {
             outcomes.extend(topic.group(group.name).requeue_all().await?);
+            note_change();
         }
         Ok::<_, Error>(outcomes)
     });

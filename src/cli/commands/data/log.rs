@@ -10,7 +10,7 @@ use zmesh::log::{Error, Log};
 use zmesh::{Effect, ErrorCode};
 
 use crate::cli::connect::client::Client;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::{Connect, Context, interrupted};
 
 mod append;
@@ -181,7 +181,7 @@ async fn changed<T, E: Into<LogFailure>>(
 ) -> Result<T, Failure> {
     tokio::select! {
         biased;
-        result = change => result.map_err(|error| error.into().change_failed(within)),
+        result = change => result.inspect(|_| note_change()).map_err(|error| error.into().change_failed(within)),
         () = interrupted() => Err(change_interrupted()),
     }
 }

@@ -21,6 +21,7 @@ use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 use super::unlinked;
 use crate::cli::commands::copies::backup;
 use crate::cli::commands::copies::mirror::STANDBY_FULL;
+use crate::cli::commands::copies::restore;
 use crate::cli::commands::data::kv::WHEN_FULL;
 use crate::cli::commands::data::log::unattended_remarks;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
@@ -58,6 +59,9 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut remarks = Vec::from_iter(mirrors.as_deref().and_then(mirror_remark));
     if has_log && mirrors.is_some() {
         remarks.extend(unattended_remarks(&Log::new(&client.node)).await);
+    }
+    if mirrors.is_some() {
+        remarks.extend(restore::remarks(&client.node, has_log).await);
     }
     client.close().await;
     let rows = overviews?.into_iter().map(|overview| {

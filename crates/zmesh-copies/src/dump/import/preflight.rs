@@ -376,7 +376,7 @@ impl Needs {
             }
             Piece::Detail(_) | Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,
-            Piece::String { key, value, expires_at } => {
+            Piece::String { key, value, expires_at, .. } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)
             }
         };

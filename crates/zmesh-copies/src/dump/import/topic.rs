@@ -312,7 +312,7 @@ impl Restored {
     /// mismatch: retention or compaction removed it.
     async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
         while self.found_to <= self.place {
-            let limits = ReadLimits::default();
+            let limits = ReadLimits::PAGE;
             let (read, headers) = match self.topic.read_with_headers(self.place, limits).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                     self.found_to = first;
@@ -402,7 +402,7 @@ impl Restored {
         let end = self.topic.view().await?.next;
         self.appended_to = self.appended_to.max(self.place);
         while self.appended_to < end {
-            let limits = ReadLimits::default();
+            let limits = ReadLimits::PAGE;
             self.appended_to = match self.topic.read_with_headers(self.appended_to, limits).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => first,
                 Err(error) => return Err(error.into()),

@@ -230,7 +230,7 @@ impl PinnedView {
         if end.len() > BOUND_BYTES_MAX {
             end = KeyRange::prefix(end.slice(..BOUND_BYTES_MAX)).end;
         }
-        self.rows.list(KeyRange::between(start, end)).at(self.revision)
+        self.rows.list(KeyRange::between(start, end)).at(self.revision).bytes_max(PAGE_BYTES_MAX)
     }
 
     pub(crate) fn rows<const COUNT: usize>(&self, ranges: [KeyRange; COUNT]) -> Rows {
@@ -329,6 +329,9 @@ impl Keys {
             let header = header.filter(|_| !is_shadowed);
             let string = take(string, &mut self.strings);
             let header = take(header, &mut self.headers);
+            if let Some(Some(row)) = &header {
+                Header::decode(&row.value).map_err(|_| crate::undecodable(&row.key))?;
+            }
             // The header of a staged collection has a reserved name.
             if name.is_empty() {
                 tracing::warn!("the Redis key with the empty name is not copied: RENAME it first");

@@ -43,6 +43,11 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Writer {
     kv: Kv,
     pub(crate) mark: Option<EditMark>,
+    is_restore: bool,
+    /// The pushes that apply only while a key is absent. They precede `steps` in the edit.
+    conditional: Vec<(Bytes, Vec<Step>)>,
+    /// How many of those were dropped, because the key existed.
+    kept: u64,
     steps: Vec<Step>,
     bytes: usize,
     /// The pushes in `steps`, and those that were applied.
@@ -73,13 +78,32 @@ pub(crate) struct Staged {
 
 impl Writer {
     pub(crate) fn new(kv: &Kv, mark: Option<EditMark>) -> Self {
-        let (steps, staged) = Default::default();
-        Self { kv: kv.clone(), mark, steps, bytes: 0, pending: 0, written: 0, staged }
+        Self {
+            kv: kv.clone(),
+            mark,
+            is_restore: false,
+            conditional: Vec::new(),
+            kept: 0,
+            steps: Vec::new(),
+            bytes: 0,
+            pending: 0,
+            written: 0,
+            staged: BTreeSet::new(),
+        }
+    }
+
+    /// Creates the writer of a restore, which may exceed the store's limit a little.
+    pub(crate) fn restoring(kv: &Kv) -> Self {
+        Self { is_restore: true, ..Self::new(&zmesh_node::__private::restoring(kv), None) }
     }
 
     /// Whether an edit may have thousands of keys. A mirror needs that to keep transactions whole.
     pub(crate) fn has_large_edits(&self) -> bool {
-        self.mark.is_some() && Feature::ClusterCopies.is_enabled_at(self.kv.client().agreed_level())
+        self.mark.is_some() && !self.is_restore && self.has(Feature::ClusterCopies)
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.kv.client().agreed_level())
     }
 
     /// Adds the steps of one key. Applies the earlier ones first if the edit is full.
@@ -89,19 +113,34 @@ impl Writer {
         Ok(())
     }
 
+    /// Like [`push`](Self::push), but the steps are dropped if the store has `key` by then.
+    pub(crate) async fn push_if_absent(
+        &mut self,
+        key: Bytes,
+        steps: Vec<Step>,
+    ) -> Result<(), Error> {
+        let count = steps.len();
+        self.push(steps).await?;
+        self.conditional.push((key, self.steps.split_off(self.steps.len() - count)));
+        Ok(())
+    }
+
     /// Like [`push`](Self::push), for a key that is already counted.
     pub(crate) async fn amend(&mut self, steps: Vec<Step>) -> Result<(), Error> {
         let has_writers = Feature::SparingFlush.is_enabled_at(self.kv.client().agreed_level());
         let steps =
             if has_writers { steps } else { steps.into_iter().map(without_writer).collect() };
         let bytes: usize = steps.iter().map(size).sum();
-        let count = self.steps.len() + steps.len() + MARK_STEPS;
+        let conditional: usize = self.conditional.iter().map(|(_, steps)| steps.len() + 1).sum();
+        // In a restore, these steps may get a condition.
+        let own = steps.len() + usize::from(self.is_restore);
+        let count = conditional + self.steps.len() + own + MARK_STEPS;
         let total = self.bytes + bytes;
         let fits = if self.has_large_edits() {
             count <= LARGE_STEPS_MAX && total + count * STEP_BYTES <= LARGE_EDIT_BYTES_MAX
         } else {
-            let is_plain =
-                self.steps.iter().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
+            let is_plain = !(self.is_restore && self.has(Feature::RestoreWrites))
+                && self.all_steps().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
             count <= if is_plain { OPERATIONS_MAX } else { STEPS_MAX } && total <= EDIT_BYTES_MAX
         };
         if !fits {
@@ -112,10 +151,14 @@ impl Writer {
         Ok(())
     }
 
+    fn all_steps(&self) -> impl Iterator<Item = &Step> {
+        self.conditional.iter().flat_map(|(_, steps)| steps).chain(&self.steps)
+    }
+
     /// Applies the steps that were pushed, if there are any.
     #[erased]
     pub(crate) async fn flush(&mut self) -> Result<(), Error> {
-        if self.steps.is_empty() {
+        if self.all_steps().next().is_none() {
             self.written += take(&mut self.pending);
             return Ok(());
         }
@@ -125,16 +168,32 @@ impl Writer {
     /// Applies the steps that were pushed, and the mark even if there are none.
     #[erased]
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        let mut edit = KvEdit::default();
-        let pending = take(&mut self.pending);
+        let published = Vec::from_iter(self.all_steps().filter_map(published_id));
+        while let Some(key) = self.apply().await? {
+            for (_, steps) in self.conditional.extract_if(.., |(absent, _)| *absent == key) {
+                let staged = steps.iter().filter_map(published_id);
+                self.steps.extend(staged.map(|id| Step::Discard { id }));
+                self.kept += 1;
+            }
+        }
+        self.conditional.clear();
+        self.steps.clear();
         self.bytes = 0;
+        self.staged.retain(|id| !published.contains(id));
+        self.written += take(&mut self.pending);
+        Ok(())
+    }
+
+    /// Applies the edit, unless a key that must be absent exists. Returns that key.
+    async fn apply(&mut self) -> Result<Option<Bytes>, Error> {
+        let mut edit = KvEdit::default();
+        edit.conditions
+            .extend(self.conditional.iter().map(|(key, _)| Condition::absent(key.clone())));
         if let Some(EditMark { key, revision, value }) = &self.mark {
             edit.conditions.push(Condition::revision(key.clone(), *revision));
             edit.then.push(Step::Operation(Operation::set(key.clone(), value.clone())));
         }
-        let id = |step: &Step| if let Step::Publish { id, .. } = step { Some(*id) } else { None };
-        let published: Vec<_> = self.steps.iter().filter_map(id).collect();
-        edit.then.append(&mut self.steps);
+        edit.then.extend(self.all_steps().cloned());
         self.require_level(&edit.then).await?;
         let settled = if self.has_large_edits() && edit.then.len() >= OPERATIONS_MAX {
             let edit = LargeEdit { conditions: edit.conditions, steps: edit.then };
@@ -143,14 +202,15 @@ impl Writer {
             Txn::of_edit(&self.kv, edit).await?
         };
         if let Some(unmet) = settled.unmet {
-            return Err(Error::Conflict { current: unmet.current });
+            return match self.conditional.get(usize::from(unmet.condition)) {
+                Some((key, _)) => Ok(Some(key.clone())),
+                None => Err(Error::Conflict { current: unmet.current }),
+            };
         }
         if let Some(mark) = &mut self.mark {
             mark.revision = settled.revision;
         }
-        self.staged.retain(|id| !published.contains(id));
-        self.written += pending;
-        Ok(())
+        Ok(None)
     }
 
     /// Returns the steps that make `name` a copy of `key`, which is read from `view`.
@@ -215,6 +275,7 @@ impl Writer {
 
     /// After an error, drops the steps that were not applied and frees what was staged.
     pub(crate) async fn abandon(&mut self) {
+        self.conditional = Vec::new();
         self.steps = Vec::new();
         self.bytes = 0;
         self.pending = 0;
@@ -231,6 +292,11 @@ impl Writer {
             zmesh_node::__private::require(&self.kv, Feature::LargeRedis).await?;
         }
         Ok(())
+    }
+
+    /// The number of pushes that were dropped because their key existed.
+    pub(crate) fn kept(&self) -> u64 {
+        self.kept
     }
 
     /// The number of pushes that are known to be applied.
@@ -286,6 +352,10 @@ fn without_writer(step: Step) -> Step {
 /// The step that sets or removes the expiry of a key.
 pub(crate) fn expire_step(key: Bytes, expires_at: Option<u64>) -> Step {
     Step::Expire { key, expiry: expires_at.map_or(Expiry::Never, Expiry::At) }
+}
+
+fn published_id(step: &Step) -> Option<u64> {
+    if let Step::Publish { id, .. } = step { Some(*id) } else { None }
 }
 
 fn size(step: &Step) -> usize {

@@ -32,13 +32,13 @@ pub(in crate::mirror) async fn tail(
         view.rows(HeldKind::OF_TOPICS.map(|kind| KeyRange::prefix(kind.of_topic(topic))));
     while let Some(row) = rows.next().await? {
         if let Some(name) = HeldName::parse(&row.key).filter(|_| !released.contains(&row.key)) {
-            lanes.entry(name.cluster).or_default().add(&name, row.value);
+            lanes.entry(name.cluster).or_default().add(&name, row)?;
         }
     }
     let mut tail = HeldTail::default();
     for (cluster, lane) in lanes {
         if let Some(revision) = revisions.get(&cluster) {
-            lane.add_to(&mut tail, cluster, *revision, end);
+            lane.add_to(&mut tail, cluster, *revision, end)?;
         }
     }
     Ok(tail)
@@ -66,7 +66,7 @@ pub(in crate::mirror) async fn trim(store: &Kv, topic: &str, end: u64) -> Result
     let mut placed = Vec::new();
     for entry in entries_of(store, HeldKind::Placements.of_topic(topic)).await? {
         let Some(name) = HeldName::parse(&entry.key) else { continue };
-        lanes.entry(name.cluster).or_default().add(&name, entry.value);
+        lanes.entry(name.cluster).or_default().add(&name, entry.clone())?;
         placed.push((name, entry.key));
     }
     let is_copied = |name: &HeldName, margin: u128| {

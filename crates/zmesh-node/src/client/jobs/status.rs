@@ -193,8 +193,9 @@ pub fn payload_to_json(bytes: &[u8]) -> String {
     let is_json =
         |text: &&str| format == Format::Raw && json::Shape::check(text.as_bytes()).is_ok();
     match str::from_utf8(bytes).ok().filter(is_json) {
-        // A tree would round large numbers. Valid JSON has line breaks only between its tokens.
-        Some(text) => text.replace(['\n', '\r'], " "),
+        // A tree would round large numbers. Valid JSON has line breaks only between its tokens,
+        // and likewise the tabs that start the marks of typed text.
+        Some(text) => text.replace(['\n', '\r'], " ").split('\t').map(str::trim_start).collect(),
         None => String::from_utf8_lossy(&json::to_text(format, bytes)).into_owned(),
     }
 }

@@ -1,7 +1,6 @@
 //! Handlers for queues: their numbers, and enqueueing, listing, showing, cancelling and requeuing jobs.
 
 use hyper::{Method, Response, StatusCode};
-use serde::de::IgnoredAny;
 use serde_json::json;
 use zmesh_base::erased;
 use zmesh_node::jobs::{Error, JobState, Jobs, QueueSummary};
@@ -17,6 +16,7 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Record;
+use crate::protocol::json::Shape;
 
 /// Lists the queues with the numbers of their jobs.
 #[erased]
@@ -65,7 +65,7 @@ async fn enqueue(request: &Request, jobs: &Jobs) -> Result<Response<Body>, HttpP
     let mut value = input::raw(request)?;
     if request.is_json() {
         value = value.slice(value.len() - input::text(request).len()..);
-        serde_json::from_slice::<IgnoredAny>(&value).map_err(input::invalid)?;
+        Shape::check(&value).map_err(input::invalid)?;
     }
     let parameters = request.query()?;
     let record = Record { key: parameters.bytes("key"), value };

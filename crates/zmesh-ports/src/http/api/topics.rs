@@ -95,9 +95,12 @@ pub(super) async fn queue(
         topic.existing().configure_queue(plain).await?
     } else {
         let parameters = request.query()?;
-        let is_on = |name| parameters.get(name)?.map_or(Ok(true), |_| parameters.flag(name));
-        let options = plain.until_consumed(is_on("until_consumed")?);
-        let options = options.rejects_when_full(is_on("rejects_when_full")?);
+        let given = |name| parameters.get(name)?.map(|_| parameters.flag(name)).transpose();
+        let until_consumed = given("until_consumed")?;
+        let rejects_when_full = given("rejects_when_full")?;
+        let mut options = zmesh_node::__private::queue_options_to_change(&topic).await?;
+        options.until_consumed = until_consumed.unwrap_or(options.until_consumed);
+        options.rejects_when_full = rejects_when_full.unwrap_or(options.rejects_when_full);
         topic.configure_queue(options).await?
     };
     Ok(response::json(StatusCode::OK, &status))

@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn elements_are_counted_as_in_a_payload() {
         let text = br#"{"a": [true, false, null, -1e-5, "[{:\"t"], "b": {}}"#;
-        let shape = Shape { bytes: text.len(), elements: 9, keys: 2, objects: 2 };
+        let shape = Shape { bytes: text.len(), elements: 9, keys: 2, objects: 2, depth: 2 };
         assert_eq!((Shape::of(text, 9), Shape::of(text, 8)), (Some(shape), None));
         assert_eq!(Shape::of(b"7", 0).map(|shape| shape.elements), Some(0));
     }

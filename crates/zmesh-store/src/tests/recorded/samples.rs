@@ -20,7 +20,7 @@ use crate::kv::command::{
     Annotation, Annotations, Command, Comparison, Condition, Entry, Event, EventQuery, Events,
     Eviction, Failure, Field, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,
     LogTime, Operation, Page, Position, Query, Response, Selection, Settled, State, StepResult,
-    Transaction, Unmet, Usage, VALUE_BYTES_MAX,
+    Transaction, Unmet, Usage, VALUE_BYTES_MAX, ValueWriter,
 };
 use crate::kv::table::*;
 use crate::log::Record;
@@ -165,6 +165,16 @@ pub(super) fn queries_of_level_6() -> Vec<Bytes> {
             timing: crate::kv::command::schedules::Timing::Every { millis: 1_000 },
         }),
     ]
+}
+
+pub(super) fn commands_of_level_8() -> Vec<Bytes> {
+    let then = vec![Step::SetCopy { key: K, value: V, writer: ValueWriter::Redis }];
+    vec![bytes(ApplyEdit { edit: KvEdit { then, ..KvEdit::default() } })]
+}
+
+pub(super) fn queries_of_level_8() -> Vec<Bytes> {
+    let query = bytes(ListKeys { selection: Selection::of(KeyRange::all()) });
+    vec![bytes(WithWriters { query })]
 }
 
 fn large_edits() -> Vec<Bytes> {

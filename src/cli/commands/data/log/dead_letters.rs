@@ -1,12 +1,8 @@
 //! The commands of `zmesh log groups` that list, inspect, requeue and discard dead letters.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use serde_json::json;
-use zmesh::log::groups::{
-    BATCH_MAX, DeadLetter, DeadRecord, Group, GroupError, JobFailure, Outcome,
-};
+use zmesh::log::groups::{DeadLetter, DeadRecord, Group, GroupError, JobFailure, Outcome};
 
 use super::unprocessed::{Consent, counted};
 use super::{Effect, ErrorCode, LogFailure, LogSession, print};
@@ -50,11 +46,8 @@ pub(super) enum Settle<'a> {
 
 /// Returns all dead letters with their last failures.
 pub(super) async fn list(group: &Group) -> Result<Vec<Dead>, GroupError> {
-    let letters = group.all_dead_letters().await?;
-    let mut failures = BTreeMap::new();
-    for page in letters.chunks(BATCH_MAX) {
-        failures.extend(group.failures(page[0].offset, BATCH_MAX).await?);
-    }
+    let letters = group.dead_letters(0).await?;
+    let mut failures = group.failures(0, None).await?;
     let dead = |letter: DeadLetter| Dead { letter, failure: failures.remove(&letter.offset) };
     Ok(letters.into_iter().map(dead).collect())
 }
@@ -70,11 +63,11 @@ pub(super) async fn inspect(args: &OffsetArgs, context: &Context) -> Result<(), 
             let dead = group.dead_record(offset).await.map_err(failed)?;
             print_record(&dead.ok_or_else(|| not_dead(args, offset))?, context.out)?;
         }
-        let mut next = args.all.then_some(0);
-        while let Some(from) = next {
-            let page = group.dead_records(from, BATCH_MAX).await.map_err(failed)?;
+        let mut letters = group.dead_records(0, None);
+        while args.all
+            && let Some(page) = letters.next_page().await.map_err(failed)?
+        {
             page.iter().try_for_each(|dead| print_record(dead, context.out))?;
-            next = page.last().map(|last| last.offset + 1);
         }
         Ok::<_, Failure>(())
     };

@@ -7,7 +7,7 @@ use zmesh::log::{Error, HolderKind, QueueOptions, QueueStatus, Refusal, Topic};
 
 use super::LogSession;
 use super::unprocessed::{self, Consent};
-use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::failure::{Exit, Failure, note_change};
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh log queue`.
@@ -84,6 +84,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
                     return Ok(None);
                 }
                 topic.release_hold(copy).await?;
+                note_change();
                 topic.queue_status().await.map(Some)
             };
             session.change(release).await?.ok_or_else(|| {

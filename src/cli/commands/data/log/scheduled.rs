@@ -5,9 +5,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::log::{
-    Appending, Error, PAGE_ROWS_MAX, Scheduled, ScheduledRecord, Scheduling, Topic, WithHeaders,
-};
+use zmesh::log::{Appending, Error, Scheduled, ScheduledRecord, Scheduling, WithHeaders};
 use zmesh_base::timestamp::parse_due;
 
 use super::LogSession;
@@ -44,9 +42,9 @@ pub(crate) struct ListArgs {
     /// Start after this id.
     #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
     after: u64,
-    /// List at most this many records.
-    #[arg(long, value_name = "N", default_value_t = 1_000)]
-    limit: usize,
+    /// List at most this many records [default: all].
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
     /// Include keys and values, and with --json headers.
     #[arg(long)]
     records: bool,
@@ -120,31 +118,23 @@ async fn cancel(args: &CancelArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
     let topic = session.long_running().topic(args.topic.clone());
-    let (rows, has_more) = session.read(rows(&topic, args)).await?;
-    context.out.table_or_json(&rows)?;
-    if let Some(Row(last)) = rows.last().filter(|_| has_more) {
-        tracing::warn!("more records are scheduled: continue with --after {}", last.id);
-    }
-    Ok(())
-}
-
-/// Returns the rows, and whether more follow.
-async fn rows(topic: &Topic, args: &ListArgs) -> Result<(Vec<Row>, bool), Error> {
-    let mut rows = Vec::new();
-    while rows.len() <= args.limit {
-        let after = rows.last().map_or(args.after, |Row(last)| last.id);
-        let page = if args.records {
-            topic.scheduled_with_records(after, PAGE_ROWS_MAX).await?
-        } else {
-            topic.scheduled(after, PAGE_ROWS_MAX).await?
-        };
-        if page.is_empty() {
-            return Ok((rows, false));
+    let pending = if args.records {
+        topic.scheduled_with_records(args.after, None)
+    } else {
+        topic.scheduled(args.after, None)
+    };
+    let mut pending = pending.limit(args.limit);
+    let mut rows = context.out.list();
+    let listing = async {
+        while let Some(page) = pending.next_page().await? {
+            if let Err(failure) = rows.extend(page.into_iter().map(Row)) {
+                return Ok(Err(failure));
+            }
         }
-        rows.extend(page.into_iter().map(Row));
-    }
-    rows.truncate(args.limit);
-    Ok((rows, true))
+        Ok::<_, Error>(Ok(()))
+    };
+    session.read(listing).await??;
+    rows.finish()
 }
 
 fn time(time: SystemTime) -> String {

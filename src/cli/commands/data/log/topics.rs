@@ -13,8 +13,8 @@ use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
-/// Rows per page.
-const PAGE: u16 = 1_000;
+/// The topics without compaction that are checked for gaps.
+const CHECKED_TOPICS: usize = 1_000;
 /// Maximum time spent counting the records of compacted topics and queues.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -81,7 +81,8 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
     // Count concurrently, so that a large topic does not use up the others' time.
     let mut counting = tokio::task::JoinSet::new();
     let may_have_gaps = |(number, row): &(usize, &Row)| {
-        row.view.options.compaction.is_some() || (*number < PAGE.into() && row.records.records > 1)
+        row.view.options.compaction.is_some()
+            || (*number < CHECKED_TOPICS && row.records.records > 1)
     };
     for (number, row) in rows.iter().enumerate().filter(may_have_gaps) {
         let topic = log.topic(row.topic.clone());
@@ -112,16 +113,8 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
 }
 
 pub(super) async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh::log::Error> {
-    let mut rows: Vec<Row> = Vec::new();
-    loop {
-        let after = rows.last().map_or("", |row| &row.topic);
-        let page = log.topics(prefix, after, PAGE).await?;
-        let is_last = page.len() < usize::from(PAGE);
-        rows.extend(page.into_iter().map(|(topic, view)| Row::new(topic, view)));
-        if is_last {
-            return Ok(rows);
-        }
-    }
+    let topics = log.topics(prefix, "", None).await?;
+    Ok(topics.into_iter().map(|(topic, view)| Row::new(topic, view)).collect())
 }
 
 /// Creates a topic.

@@ -11,6 +11,8 @@ use zmesh::access::{
 use zmesh::config::Size;
 use zmesh::keys::Role;
 
+use crate::cli::arguments::or_none::OrNone;
+
 use super::{Force, PolicySession};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
@@ -58,11 +60,11 @@ pub(crate) struct SetQuota {
     prefix: Option<String>,
     /// Maximum size of the keys, such as 100MiB. For an identity, of all keys that it may write.
     #[arg(long, value_name = "SIZE", group = "limit", requires = "scope")]
-    bytes: Option<Size>,
+    bytes: Option<OrNone<Size>>,
     /// Maximum operations per second on each node.
     #[arg(long, value_name = "N", group = "limit", requires = "scope")]
-    rate: Option<NonZeroU32>,
-    /// Remove the quota. Without this flag, the given limits replace both earlier ones.
+    rate: Option<OrNone<NonZeroU32>>,
+    /// Remove the quota. Otherwise a limit that is not given stays, and `none` removes one.
     #[arg(long, group = "limit", requires = "scope", conflicts_with_all = ["bytes", "rate"])]
     remove: bool,
     #[command(flatten)]
@@ -169,7 +171,10 @@ pub(super) async fn quota(args: &SetQuota, session: &PolicySession<'_>) -> Resul
     let quota = if args.remove {
         Quota::new(scope, None, None)
     } else {
-        Quota::new(scope, args.bytes.map(|bytes| bytes.0), args.rate)
+        let present = policy.quotas.iter().find(|it| it.scope == scope);
+        let bytes = OrNone::apply(args.bytes, present.and_then(|it| it.bytes), |size| size.0);
+        let rate = OrNone::apply(args.rate, present.and_then(|it| it.rate), |rate| rate);
+        Quota::new(scope, bytes, rate)
     };
     session.change_rules(&policy, vec![Change::SetQuota(quota)]).await
 }
