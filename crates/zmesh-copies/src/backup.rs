@@ -28,7 +28,7 @@ mod storage;
 mod target;
 mod worker;
 
-pub use choice::{Listing, RestoreChoice, choose};
+pub use choice::{BackupListing, RestoreChoice, choose};
 pub use location::Location;
 pub use manifest::Backup;
 pub use name::BackupName;

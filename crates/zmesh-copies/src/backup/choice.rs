@@ -14,14 +14,14 @@ use super::name::BackupName;
 
 /// The backups in a target, oldest first.
 #[derive(Debug, Default)]
-pub struct Listing {
+pub struct BackupListing {
     /// Those whose manifests were read.
     pub backups: Vec<Backup>,
     /// The others.
     pub unreadable: Vec<BackupName>,
 }
 
-impl Listing {
+impl BackupListing {
     /// The newest unreadable backup that might have been chosen instead of `chosen`. An older one of
     /// the same cluster is never that.
     pub fn rival(&self, chosen: Option<&Backup>) -> Option<BackupName> {
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn unreadable_backup_matters_only_if_it_might_be_the_one_to_restore() {
         let unreadable = backup(1, 20, 0, 0).name;
-        let listing = Listing { backups: Vec::new(), unreadable: vec![unreadable] };
+        let listing = BackupListing { backups: Vec::new(), unreadable: vec![unreadable] };
         assert_eq!(listing.rival(Some(&backup(1, 30, 9, 5))), None);
         assert_eq!(listing.rival(Some(&backup(2, 30, 9, 5))), None);
         assert_eq!(listing.rival(Some(&backup(1, 10, 9, 5))), Some(unreadable), "it is newer");

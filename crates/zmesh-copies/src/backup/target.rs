@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use uuid::Uuid;
 
-use super::choice::Listing;
+use super::choice::BackupListing;
 use super::directory::BackupDirectory;
 use super::location::Location;
 use super::manifest::Backup;
@@ -58,8 +58,8 @@ impl BackupTarget {
     /// # Errors
     ///
     /// The target cannot be listed.
-    pub fn backups(&self, name: Option<BackupName>) -> io::Result<Listing> {
-        let mut listing = Listing::default();
+    pub fn backups(&self, name: Option<BackupName>) -> io::Result<BackupListing> {
+        let mut listing = BackupListing::default();
         let catalog = self.catalog()?;
         for (name, files) in catalog.iter().filter(|(it, _)| name.is_none_or(|name| name == **it)) {
             match self.describe(*name, files) {

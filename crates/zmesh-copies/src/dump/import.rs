@@ -289,12 +289,12 @@ impl Import {
     }
 
     /// The progress after which a run continues.
-    fn earlier_progress(&self, mark: &RestoreMark) -> Result<mark::Progress, ImportError> {
+    fn earlier_progress(&self, mark: &RestoreMark) -> Result<mark::RestorePosition, ImportError> {
         let checksum = self.ahead.checksum;
         if self.is_resumed {
             mark.unfinished(checksum).ok_or(ImportError::NotInterrupted)
         } else {
-            Ok(mark::Progress { checksum, keys: 0 })
+            Ok(mark::RestorePosition { checksum, keys: 0 })
         }
     }
 

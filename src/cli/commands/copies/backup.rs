@@ -14,7 +14,7 @@ use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
 use zmesh_copies::backup::{
-    self, Backup, BackupName, BackupPhase, BackupState, BackupTarget, Listing, RestoreChoice,
+    self, Backup, BackupListing, BackupName, BackupPhase, BackupState, BackupTarget, RestoreChoice,
 };
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
@@ -100,7 +100,7 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
     Err(failure)
 }
 
-fn list(target: &BackupTarget, name: Option<BackupName>) -> Result<Listing, Failure> {
+fn list(target: &BackupTarget, name: Option<BackupName>) -> Result<BackupListing, Failure> {
     let failed = |error: io::Error| {
         Failure::new(Exit::Refused, format!("cannot read {}: {error}", target.location()))
     };

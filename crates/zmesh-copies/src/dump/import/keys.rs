@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::documents::{OpenDocuments, owner_of};
-use super::mark::{Progress, RestoreMark};
+use super::mark::{RestoreMark, RestorePosition};
 use super::unchanged::{KeyPresence, Present};
 use crate::kv::command::edit::{CollectionShape, Step};
 use crate::kv::command::{LogTime, ValueWriter};
@@ -33,7 +33,7 @@ pub(super) struct RestoredKeys {
     /// The collection whose elements are being read.
     staged: Option<Staged>,
     /// What earlier runs have done.
-    earlier: Progress,
+    earlier: RestorePosition,
     /// The keys of the dump that precede the current one.
     position: u64,
     kept: u64,
@@ -49,7 +49,7 @@ impl RestoredKeys {
             time,
             documents: OpenDocuments::default(),
             staged: None,
-            earlier: Progress::default(),
+            earlier: RestorePosition::default(),
             position: 0,
             kept: 0,
             expired: 0,
@@ -60,7 +60,7 @@ impl RestoredKeys {
     pub(super) async fn begin(
         &mut self,
         mark: &RestoreMark,
-        earlier: Progress,
+        earlier: RestorePosition,
     ) -> Result<(), Error> {
         self.earlier = earlier;
         let key = mark.key.clone();
@@ -165,7 +165,7 @@ impl RestoredKeys {
         self.position += 1;
         let keys = self.position.max(self.earlier.keys);
         if let Some(mark) = &mut self.writer.mark {
-            mark.value = Progress { keys, ..self.earlier }.to_bytes();
+            mark.value = RestorePosition { keys, ..self.earlier }.to_bytes();
         }
         Ok(())
     }

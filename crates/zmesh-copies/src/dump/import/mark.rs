@@ -17,7 +17,7 @@ const PREFIX: &str = "_mirror/restore/";
 
 /// The value of the key, as JSON.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Progress {
+pub(super) struct RestorePosition {
     /// The checksum of the dump, if that was checked.
     pub(super) checksum: Option<u32>,
     /// How many of the dump's keys are done.
@@ -30,7 +30,7 @@ pub(super) struct RestoreMark {
     pub(super) key: Bytes,
     /// 0 if the store does not have the key.
     pub(super) revision: u64,
-    progress: Option<Progress>,
+    progress: Option<RestorePosition>,
 }
 
 impl RestoreMark {
@@ -49,12 +49,12 @@ impl RestoreMark {
     }
 
     /// The progress of an unfinished restore of the dump with this checksum.
-    pub(super) fn unfinished(&self, checksum: Option<u32>) -> Option<Progress> {
+    pub(super) fn unfinished(&self, checksum: Option<u32>) -> Option<RestorePosition> {
         self.progress.filter(|it| it.checksum.zip(checksum).is_none_or(|(one, other)| one == other))
     }
 }
 
-impl Progress {
+impl RestorePosition {
     pub(super) fn to_bytes(self) -> Bytes {
         serde_json::to_vec(&self).expect("numbers can be serialized").into()
     }
