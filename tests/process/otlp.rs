@@ -109,6 +109,8 @@ impl Node {
     fn start(collector: SocketAddr, args: &[&str]) -> Self {
         let mut command = zmesh_testkit::command(zmesh_testkit::binary());
         command.args(["--json", "serve", "--otlp", &collector.to_string()]).args(args);
+        // A collector on loopback is reached directly, whatever proxy the machine has.
+        command.env("HTTP_PROXY", "http://127.0.0.1:1").env("HTTPS_PROXY", "http://127.0.0.1:1");
         command.env("OTEL_BSP_SCHEDULE_DELAY", "100").stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let mut line = String::new();

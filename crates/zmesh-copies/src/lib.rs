@@ -11,6 +11,8 @@ mod log;
 pub mod mirror;
 pub mod mutant;
 mod policy_copy;
+#[cfg(feature = "proxy")]
+pub mod proxy;
 mod subjects;
 
 pub use cuts::CopyService;

@@ -15,7 +15,7 @@ impl Machines {
 
     /// Whether the cluster accepts a token. Reading the rules needs none.
     fn works(&self, token: &str) -> bool {
-        self.run(&format!("access rules --join-token {token} --timeout 10s")).exit == 0
+        self.run(&format!("access rules ZMESH_JOIN_TOKEN={token} --timeout 10s")).exit == 0
     }
 
     async fn stops_working(&self, token: &str) {
@@ -75,7 +75,7 @@ async fn change_of_a_role_names_the_join_tokens_that_it_affects() {
     assert!(machines.run("access add orders --role admin").stderr.contains("no longer works"));
     machines.stops_working(&token).await;
     let refused = machines.run(&format!(
-        "kv get colour --join-token {token} --timeout 5s --connect {},{}",
+        "kv get colour ZMESH_JOIN_TOKEN={token} --timeout 5s --connect {},{}",
         machines.address("a"),
         machines.address("b")
     ));
@@ -118,7 +118,7 @@ async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
     let applied = machines.ok("access apply rules.json");
     assert!(applied.starts_with("enforce on\nwithdraw later read other/*\nOK"), "{applied}");
     assert_eq!(machines.ok("access apply rules.json --dry-run"), "");
-    machines.ok(&format!("kv get colour --join-token {token}"));
+    machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={token}"));
     assert!(machines.ok("access list").contains("later"));
 }
 
@@ -145,7 +145,7 @@ async fn rotation_keeps_the_rules_and_ends_old_credentials_after_the_overlap() {
     for old in [first, second, with_key_file] {
         machines.stops_working(&old).await;
     }
-    machines.ok(&format!("kv get colour --join-token {third}"));
+    machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={third}"));
     assert_eq!(machines.ok("access token list --json").lines().count(), 1);
 }
 
@@ -327,7 +327,7 @@ async fn denied_commands_say_so_and_have_no_effect() {
     let key = machines.ok("key new shop.key");
     machines.ok(&format!("key allow shop2 {key} --allow-list a/node.allow"));
     let of_file = format!("--connect {}#{node} --key-file shop.key", machines.address("a"));
-    for flags in [of_file, format!("--join-token {token}")] {
+    for flags in [of_file, format!("ZMESH_JOIN_TOKEN={token}")] {
         let allowed =
             async || (machines.run(&format!("publish shop.open {flags}")).exit == 0).then_some(());
         until("the key is allowed", allowed).await;
@@ -397,7 +397,7 @@ async fn name_returns_to_a_cluster_from_one_secret() {
     let mut machines = Machines::new();
     let peers = ["a", "b", "c"].map(|name| format!("{name}@{}", machines.address(name))).join(",");
     let flags = |name: &str| {
-        format!("--id {name} --log-groups 1 --peer {peers} --cluster-secret {}", "x".repeat(32))
+        format!("--id {name} --log-groups 1 --peer {peers} ZMESH_CLUSTER_SECRET={}", "x".repeat(32))
     };
     ["a", "b", "c"].into_iter().for_each(|name| machines.serve(name, &flags(name)));
     machines.voters(3).await;

@@ -43,7 +43,7 @@ impl Machines {
 
     pub(super) fn join(&mut self, name: &'static str, token: &str, more: &str) {
         let address = self.address(name);
-        self.serve(name, &format!("--id {name} --bind {address} --join-token {token} {more}"));
+        self.serve(name, &format!("--id {name} --bind {address} ZMESH_JOIN_TOKEN={token} {more}"));
     }
 
     pub(super) fn serve(&mut self, name: &'static str, flags: &str) {
@@ -110,14 +110,12 @@ impl Machines {
     }
 }
 
-/// Adds the words of a line as arguments, but passes each secret in its variable.
+/// Adds the words of a line as arguments, and each `ZMESH_NAME=value` among them as a variable.
 fn add_words<'a>(command: &'a mut Command, line: &str) -> &'a mut Command {
-    let mut words = line.split_whitespace();
-    while let Some(word) = words.next() {
-        match word {
-            "--cluster-secret" => command.env("ZMESH_CLUSTER_SECRET", words.next().unwrap()),
-            "--join-token" => command.env("ZMESH_JOIN_TOKEN", words.next().unwrap()),
-            _ => command.arg(word),
+    for word in line.split_whitespace() {
+        match word.split_once('=').filter(|(name, _)| name.starts_with("ZMESH_")) {
+            Some((name, value)) => command.env(name, value),
+            None => command.arg(word),
         };
     }
     command
@@ -140,7 +138,7 @@ async fn newcomer_becomes_a_voter_and_restarts_without_a_valid_token() {
     machines.join("b", &token, "");
     machines.ok("kv set colour green");
 
-    let config = machines.ok(&format!("config print --data-dir new --join-token {token}"));
+    let config = machines.ok(&format!("config print --data-dir new ZMESH_JOIN_TOKEN={token}"));
     let admin = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
     for text in [config, machines.log("a"), machines.log("b"), machines.ok("status --all --json")] {
         assert!(!text.contains(&token[4..40]) && !text.contains(&admin[4..40]), "{text}");
@@ -156,18 +154,19 @@ async fn commands_with_a_token_add_nothing_to_the_policy() {
     let token = machines.ok("token create --name deploy");
     machines.ok("access grant * read,write colour");
     let before = machines.ok("access show");
-    machines.ok(&format!("kv set colour green --join-token {token}"));
-    machines.refused(&format!("token create --join-token {token}"), "REFUSED");
+    machines.ok(&format!("kv set colour green ZMESH_JOIN_TOKEN={token}"));
+    machines.refused(&format!("token create ZMESH_JOIN_TOKEN={token}"), "REFUSED");
     assert_eq!(machines.ok("access show"), before);
 
     let once = machines.ok("token create --name laptop --single-use");
-    machines.ok(&format!("kv get colour --join-token {once} --key-file one.key"));
-    machines.refused(&format!("kv get colour --join-token {once} --key-file two.key"), "been used");
+    machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={once} --key-file one.key"));
+    machines
+        .refused(&format!("kv get colour ZMESH_JOIN_TOKEN={once} --key-file two.key"), "been used");
     assert!(machines.ok("token list").ends_with("used"));
     machines.ok(&format!("token revoke {once} --keep-admitted"));
-    machines.ok(&format!("kv get colour --join-token {once} --key-file one.key"));
+    machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={once} --key-file one.key"));
     machines.ok(&format!("token revoke {token}"));
-    machines.refused(&format!("kv get colour --join-token {token}"), "revoked");
+    machines.refused(&format!("kv get colour ZMESH_JOIN_TOKEN={token}"), "revoked");
 }
 
 #[tokio::test]
@@ -178,7 +177,7 @@ async fn expired_token_and_wrong_names_are_refused() {
     let expired = machines.ok("token create --role peer --ttl 1ms");
     let serve = |name: &str, token: &str| {
         let address = machines.address("b");
-        format!("serve --id {name} --data-dir b --bind {address} --join-token {token}")
+        format!("serve --id {name} --data-dir b --bind {address} ZMESH_JOIN_TOKEN={token}")
     };
     machines.refused(&serve("a", &token), "the name a is taken");
     machines.refused(&serve("operator", &token), "the name operator is taken");
@@ -190,13 +189,14 @@ async fn expired_token_and_wrong_names_are_refused() {
 #[test]
 fn errors_do_not_quote_secrets() {
     for line in [
-        "serve --join-token zmj_topsecret",
+        "serve ZMESH_JOIN_TOKEN=zmj_topsecret",
         "serve --join-token-file zmj_topsecret",
-        "serve --cluster-secret topsecret",
+        "serve ZMESH_CLUSTER_SECRET=topsecret",
         "serve --cluster-secret-file topsecret",
-        "kv get colour --join-token topsecret",
+        "kv get colour ZMESH_JOIN_TOKEN=topsecret",
     ] {
-        let run = super::run(&line.split(' ').collect::<Vec<_>>());
+        let dir = tempfile::tempdir().unwrap();
+        let run = finish(add_words(&mut zmesh(dir.path()), line));
         assert!(run.exit == 2 && !run.stderr.contains("topsecret"), "{line}: {run:?}");
     }
 }
@@ -235,7 +235,10 @@ async fn members_with_one_secret_form_a_cluster_and_replace_lost_disks() {
     let mut machines = Machines::new();
     let peers = ["a", "b", "c"].map(|name| format!("{name}@{}", machines.address(name))).join(",");
     let flags = |name: &str, secret: &str| {
-        format!("--id {name} --log-groups 1 --peer {peers} --cluster-secret {}", secret.repeat(32))
+        format!(
+            "--id {name} --log-groups 1 --peer {peers} ZMESH_CLUSTER_SECRET={}",
+            secret.repeat(32)
+        )
     };
     ["a", "b", "c"].into_iter().for_each(|name| machines.serve(name, &flags(name, "x")));
     machines.voters(3).await;
@@ -247,7 +250,7 @@ async fn members_with_one_secret_form_a_cluster_and_replace_lost_disks() {
         machines.serve(name, &flags(name, "x"));
         machines.promoted(name, times).await;
     }
-    assert_eq!(machines.ok(&format!("kv get colour --join-token {token}")), "green");
+    assert_eq!(machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={token}")), "green");
 
     let old = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
     ["a", "b", "c"].into_iter().for_each(|name| machines.kill(name));
@@ -279,7 +282,7 @@ async fn new_cluster_stays_usable_after_the_restore_of_an_old_one() {
     machines.voters(2).await;
     machines.ok("restore all.dump");
     let of_client = machines.ok("token create");
-    assert_eq!(machines.ok(&format!("kv get colour --join-token {of_client}")), "green");
+    assert_eq!(machines.ok(&format!("kv get colour ZMESH_JOIN_TOKEN={of_client}")), "green");
 }
 
 /// Starts `a` with the restricted identity `red`, and returns the flags of its commands.

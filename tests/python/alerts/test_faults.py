@@ -468,7 +468,8 @@ def moved_member(lab: Lab) -> None:
     member.restart()
     prometheus.fires("ZmeshTokenWithoutAddress", identity="billing")
     token = member.zmesh("access rotate billing --overlap 1h").split()[-1]
-    assert run(ZMESH, "kv", "get", "kept", f"--join-token={token}", f"--timeout={DEADLINE}s") == "value"
+    as_holder = ["env", f"ZMESH_JOIN_TOKEN={token}"]
+    assert run(*as_holder, ZMESH, "kv", "get", "kept", f"--timeout={DEADLINE}s") == "value"
     eventually("the alert to end", lambda: all(it.get("identity") != "billing" for it in prometheus.firing()))
 
 

@@ -6,7 +6,6 @@
 
 mod environment;
 mod http;
-mod proxy;
 
 use std::io;
 use std::ops::Range;

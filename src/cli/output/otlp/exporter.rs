@@ -20,10 +20,11 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+use ureq::{Agent, Proxy};
 
 use zmesh::NodeId;
+use zmesh_copies::proxy::Proxies;
 
 use super::settings::ExportSettings;
 use crate::cli::output::logging::Spans;
@@ -47,6 +48,7 @@ impl Exporter {
         let agent = Agent::config_builder()
             .timeout_global(Some(settings.timeout))
             .http_status_as_error(false)
+            .proxy(proxy(&settings.endpoint))
             .tls_config(tls(settings)?)
             .build();
         let exporter = SpanExporter::builder()
@@ -72,6 +74,13 @@ impl Exporter {
             tracing::warn!(%error, "the last spans were not sent");
         }
     }
+}
+
+/// The proxy of the environment for the collector. The exporter reports an invalid endpoint.
+fn proxy(endpoint: &str) -> Option<Proxy> {
+    let variables = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    Proxies::new(&variables.collect()).of(&endpoint.parse().ok()?).cloned()
 }
 
 /// The default attributes, unless the environment sets them.

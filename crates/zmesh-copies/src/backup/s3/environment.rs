@@ -15,7 +15,7 @@ use object_store::{BackoffConfig, RetryConfig};
 use ureq::http::Uri;
 
 use super::http::Connector;
-use super::proxy::Proxies;
+use crate::proxy::Proxies;
 
 /// Each set of variables that provides credentials.
 const CREDENTIALS: [&[&str]; 5] = [

@@ -18,7 +18,7 @@ use ureq::http::{HeaderMap, Method, Request, Response, StatusCode};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody, Proxy};
 
-use super::proxy::Proxies;
+use crate::proxy::Proxies;
 
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;

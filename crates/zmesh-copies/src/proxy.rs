@@ -12,7 +12,7 @@ use ureq::{Proxy, ProxyProtocol};
 
 /// The proxies of the environment.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Proxies {
+pub struct Proxies {
     http: Option<Proxy>,
     https: Option<Proxy>,
     /// The entries of `NO_PROXY`, in lower case.
@@ -20,8 +20,10 @@ pub(super) struct Proxies {
 }
 
 impl Proxies {
-    pub(super) fn new(variables: &BTreeMap<String, String>) -> Self {
-        let get = |name: &str| variables.get(&name.to_lowercase()).or_else(|| variables.get(name));
+    /// Reads the variables, in upper or lower case.
+    pub fn new(variables: &BTreeMap<String, String>) -> Self {
+        let given = |name: &str| variables.get(name).filter(|value| !value.is_empty());
+        let get = |name: &str| given(&name.to_lowercase()).or_else(|| given(name));
         let proxy = |name: &str| {
             let (name, url) =
                 [name, "ALL_PROXY"].into_iter().find_map(|it| Some((it, get(it)?)))?;
@@ -42,7 +44,8 @@ impl Proxies {
         }
     }
 
-    pub(super) fn of(&self, uri: &Uri) -> Option<&Proxy> {
+    /// The proxy for a request, or `None` for a direct connection.
+    pub fn of(&self, uri: &Uri) -> Option<&Proxy> {
         let authority = uri.authority()?.as_str().to_lowercase();
         let host = uri.host()?.trim_matches(['[', ']']).to_lowercase();
         let is_exception = |entry: &String| *entry == authority || covers(entry, &host);
