@@ -195,6 +195,32 @@ for it in node.subscribe("n", on_loss=lambda loss: print("lost", loss.count, flu
     assert {it for it in lines if it.startswith("lost")} == {"lost None\n"}
 
 
+def test_close_delivers_to_a_relayed_subscriber_that_resumes() -> None:
+    """After a pause of seconds, a node renews its routes, so it is unreachable for a moment."""
+    program = """
+import signal, sys, zmesh
+signal.alarm(120)  # Ends the test's wait for a line that never comes.
+for it in zmesh.Node(connect=sys.argv[1]).subscribe("n", on_loss=lambda loss: None):
+    print(it.payload[0], flush=True)
+"""
+    with zmesh.Node("relay", bind="tcp://127.0.0.1:0") as relay:
+        command = [sys.executable, "-c", program, str(relay.address)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
+            try:
+                with zmesh.Node("shop", connect=relay.address) as shop:
+                    wait_until(lambda: shop.publish("n", ["first"]))
+                    assert shop.flush(30) == []
+                    reader.send_signal(signal.SIGSTOP)
+                    threading.Timer(3, reader.send_signal, [signal.SIGCONT]).start()
+                    for number in range(5_000):
+                        shop.publish("n", [number, bytes(1_000)])
+                assert reader.stdout
+                numbers = (int(it) for it in reader.stdout if it[0].isdigit())
+                assert list(itertools.islice(numbers, 5_000)) == list(range(5_000))
+            finally:
+                reader.kill()
+
+
 def test_every_message_of_a_burst_is_a_whole_publication(shop: zmesh.Node, office: zmesh.Node) -> None:
     """Messages that have arrived already are built without the constructor."""
     sent = [(f"news.{it // 7 % 2}", it, {"n": str(it)} if it % 50 == 0 else {}) for it in range(2_000)]

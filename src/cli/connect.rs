@@ -40,6 +40,8 @@ pub(crate) struct Connect {
 pub(crate) struct ClientAccess {
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) insecure: bool,
+    /// Whether nodes without a link to the command must be able to send it requests.
+    pub(crate) needs_routes: bool,
     pub(crate) token: Option<Token>,
     /// Where a command that is refused looks for a replacement of `token`.
     pub(crate) token_file: Option<PathBuf>,
@@ -149,7 +151,7 @@ impl ConnectArgs {
             connect,
             cluster,
             timeout,
-            access: ClientAccess { key_file, insecure, token, token_file },
+            access: ClientAccess { key_file, insecure, needs_routes: false, token, token_file },
             development,
         })
     }
@@ -161,10 +163,14 @@ fn member_at<'a>(token: &'a Token, given: &Address) -> Option<&'a Address> {
     addresses.find(|address| *address == given || (*address).clone().with_key(None) == *given)
 }
 
+fn named_data_directory() -> Option<PathBuf> {
+    std::env::var_os("ZMESH_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
 /// The token file in `ZMESH_DATA_DIR`, or else in the default data directory, if there is one.
 fn administrator_token_file() -> Option<PathBuf> {
-    let named = std::env::var_os("ZMESH_DATA_DIR").filter(|dir| !dir.is_empty());
-    let dir = named.as_deref().map_or_else(|| Path::new(DEFAULT_DATA_DIR), Path::new);
+    let named = named_data_directory();
+    let dir = named.as_deref().unwrap_or_else(|| Path::new(DEFAULT_DATA_DIR));
     let file = dir.join(ADMIN_TOKEN_FILE);
     let is_usable = if named.is_some() { file.exists() } else { is_own(&file) };
     is_usable.then_some(file)

@@ -33,7 +33,7 @@ const LAYERS: &[&[&str]] = &[
     &["cuts", "join", "nats_streams", "redis_clients", "status", "relay"],
     &["scheduler"],
     &["host", "start"],
-    &["feed_repair", "policy_copy", "subjects"],
+    &["feed_repair", "policy_copy", "proxy", "subjects"],
     &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],

@@ -148,6 +148,27 @@ async fn leftovers_are_no_backups_and_are_deleted_unlike_foreign_files() {
 }
 
 #[tokio::test]
+async fn damaged_backup_blocks_only_the_restore_that_might_want_it() {
+    let target = tempfile::tempdir().unwrap();
+    let cluster = start(1, target.path(), &[]).await;
+    has_backup(&cluster, 0).await;
+    succeeds(&cluster, &["kv", "set", "colour", "green"]).await;
+    let dump = |name: &str| target.path().join(format!("{name}.jsonl"));
+    let oldest = backup_now(&cluster).await;
+    let intact = backup_now(&cluster).await;
+    let newest = backup_now(&cluster).await;
+    let restore = ["restore", target.path().to_str().unwrap(), "--prefix=c"];
+
+    std::fs::remove_file(dump(&oldest)).unwrap();
+    std::os::unix::fs::symlink(dump(&oldest), dump(&oldest)).unwrap();
+    assert!(succeeds(&cluster, &restore).await.contains(&newest));
+
+    std::fs::remove_file(dump(&newest)).unwrap();
+    assert!(fails(&cluster, &restore, 1).await.contains(&newest));
+    succeeds(&cluster, &[&restore[..], &["--backup", &intact]].concat()).await;
+}
+
+#[tokio::test]
 async fn only_an_administrator_requests_a_backup_and_it_has_the_policy_and_all_keys() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Processes::start_with_keys(1).await;

@@ -226,7 +226,7 @@ class Node:
         return self._latest.is_draining
 
     async def close(self) -> None:
-        """Leaves the mesh, once the linked subscribers have what was published.
+        """Leaves the mesh, once the subscribers have what was published.
 
         In-flight requests fail with an error, unless a `drain` is completing them.
         """
@@ -599,7 +599,7 @@ class Node:
     async def flush(self, timeout: Duration = 60.0) -> list[str]:
         """Waits until the subscribers have what was published so far. Returns the nodes that may not.
 
-        Unlike `close`, it also waits for a subscriber that is cut off. A crashed subscriber looks the same,
+        Unlike `close`, it waits beyond the ghost timeout. A crashed subscriber looks the same,
         but earlier waits for it count against ``timeout``.
 
         >>> await node.flush()

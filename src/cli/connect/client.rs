@@ -265,8 +265,9 @@ pub(crate) fn start_over(
 ) -> Result<Node, Failure> {
     let random = uuid::Uuid::new_v4().simple().to_string();
     let builder = Node::builder(format!("{COMMAND_PREFIX}{}", &random[..16])).cluster(cluster);
-    // The node is short-lived, so other sites need not learn of it.
-    let builder = builder.label(VISITOR_LABEL, "1").heartbeat(heartbeat());
+    // The node is short-lived, so usually nobody needs a route to it.
+    let builder = if access.needs_routes { builder } else { builder.label(VISITOR_LABEL, "1") };
+    let builder = builder.heartbeat(heartbeat());
     let builder = builder.transport_kind(transport).insecure(access.insecure);
     let builder = access.keys()?.into_iter().fold(builder, Builder::keys);
     let builder = addresses.iter().fold(builder, |builder, address| builder.connect(address));

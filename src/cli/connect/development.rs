@@ -50,6 +50,14 @@ pub(crate) enum Development {
 impl Development {
     /// Finds the cluster for a command that would otherwise dial `defaults`.
     pub(super) fn find(defaults: &[Address]) -> Self {
+        // With the right directory, its token would have led to another cluster.
+        let missing_data = super::named_data_directory().filter(|dir| is_missing(dir));
+        if let (Some(dir), None) = (missing_data, named_directory()) {
+            let dir = dir.display();
+            return Self::Missed(format!(
+                "ZMESH_DATA_DIR names {dir}, which does not exist, so the default address is used"
+            ));
+        }
         match directory() {
             None => Self::in_other_directory(defaults),
             // A script may export the variable for all its steps, and use `zmesh serve` in some.
@@ -166,7 +174,7 @@ impl Development {
             Failure::new(Exit::Unreachable, message)
         };
         if matches!(self, Self::Missed(_)) && labels.contains_key(MEMBER_LABEL) {
-            let next = "set ZMESH_CLUSTER_DIR to your cluster, or specify a node with --connect";
+            let next = "correct the variable in the warning, or specify a node with --connect";
             return Err(foreign().next(next));
         }
         let Some(dir) = self.stopped() else { return Ok(()) };

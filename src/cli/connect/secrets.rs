@@ -5,6 +5,7 @@
 
 use std::env::{self, VarError};
 use std::fmt;
+use std::io::{self, Read};
 use std::path::PathBuf;
 
 use clap::ArgMatches;
@@ -18,10 +19,25 @@ use crate::cli::output::failure::{Exit, Failure};
 
 pub(crate) const JOIN_TOKEN: &str = "ZMESH_JOIN_TOKEN";
 pub(crate) const CLUSTER_SECRET: &str = "ZMESH_CLUSTER_SECRET";
+/// Far more than the longest token.
+const INPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Text that `Debug` does not show.
 #[derive(Clone)]
-pub(crate) struct Hidden(pub(crate) String);
+pub(crate) struct Hidden(String);
+
+impl Hidden {
+    /// The text without surrounding whitespace. For `-`, it comes from standard input.
+    pub(crate) fn read(&self) -> Result<String, Failure> {
+        if self.0 != "-" {
+            return Ok(self.0.trim().to_owned());
+        }
+        let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX)).map_err(|error| {
+            Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
+        })?;
+        Ok(text.trim().to_owned())
+    }
+}
 
 impl From<String> for Hidden {
     fn from(text: String) -> Self {

@@ -34,3 +34,13 @@ async fn call_finds_its_server_through_another_node() {
     let unserved = served.run(&["call", "math.root", "4"]);
     assert!(unserved.exit != 0 && unserved.stderr.contains("NO_HANDLER"), "{unserved:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn stream_comes_from_a_server_that_does_not_listen() {
+    let served = Served::start(&[]);
+    let socket = format!("ipc://{}", served.dir().join("socket").display());
+    let math = Node::builder("math").connect(socket).start().unwrap();
+    math.serve_stream("math.count", count).unwrap();
+    math.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
+    assert_eq!(served.run(&["call", "math.count", "3", "--stream"]), done("1\n2\n3\n"));
+}

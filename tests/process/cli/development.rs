@@ -197,6 +197,10 @@ fn mistyped_directory_reaches_no_other_development_cluster() {
     machine.run("a", "kv set owner a");
     let run = machine.exits(3, "b", "kv clear owner ZMESH_CLUSTER_DIR=empty");
     assert_says(&run, "ZMESH_CLUSTER_DIR has no cluster");
+    for project in ["a", "b"] {
+        let run = machine.exits(3, project, "kv clear owner ZMESH_DATA_DIR=prdo");
+        assert_says(&run, "ZMESH_DATA_DIR names prdo");
+    }
     assert_eq!(machine.run("a", "kv get owner").stdout, "a");
 
     // A directory that cannot be entered may have a cluster. Permissions would not stop root.

@@ -51,6 +51,17 @@ fn status_shows_a_held_topic_until_the_printed_command_is_run() {
     assert!(!run(&served, "status").stdout.contains("held"));
 }
 
+#[test]
+fn queue_that_gets_no_job_back_is_not_held() {
+    let served = start(&[]);
+    let job = run(&served, "job enqueue q 1 --after 1h").stdout;
+    assert_eq!(run(&served, "dump d").exit, 0);
+    assert_eq!(run(&served, &format!("job cancel q {}", job.trim())).exit, 0);
+    let restored = run(&served, "restore d --topic q");
+    assert!(restored.stderr.contains("not restored"), "{restored:?}");
+    assert!(!run(&served, "status").stdout.contains("held"), "{restored:?}");
+}
+
 /// A dump without keys is accepted by a cluster that has some.
 #[test]
 fn whole_dump_holds_a_topic_that_returns_to_the_keys_of_its_own_cluster() {

@@ -54,9 +54,13 @@ impl Storage for BackupDirectory {
             let entry = entry?;
             let name = entry.file_name().into_string().ok().filter(|it| it.starts_with(PREFIX));
             let Some(name) = name else { continue };
-            // Another member may have just deleted it.
-            let found = if_found(fs::metadata(entry.path()))?;
-            files.extend(found.filter(fs::Metadata::is_file).map(|found| (name, found.len())));
+            match fs::metadata(entry.path()) {
+                Ok(found) => files.extend(found.is_file().then(|| (name, found.len()))),
+                // Another member has just deleted it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // As an empty file, it makes only its own backup unreadable.
+                Err(_) => files.push((name, 0)),
+            }
         }
         Ok(files)
     }

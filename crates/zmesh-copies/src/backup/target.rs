@@ -97,18 +97,16 @@ impl BackupTarget {
 
     /// Reads a manifest. One that cannot be read is logged, and must not block the other backups.
     pub(super) fn describe(&self, name: BackupName, files: &BackupFiles) -> Described {
-        let (Some(&dump), Some(&manifest)) =
-            (files.get(&BackupFile::Dump), files.get(&BackupFile::Manifest))
-        else {
-            return Described::Absent;
-        };
+        // A manifest is written last and deleted first, so one without its dump marks a loss.
+        let Some(&manifest) = files.get(&BackupFile::Manifest) else { return Described::Absent };
+        let dump = files.get(&BackupFile::Dump).copied().unwrap_or(0);
         match if_found(self.read_manifest(name, manifest, dump)) {
             Ok(Some(backup)) => Described::Readable(backup),
             // Retention has deleted it since the listing.
             Ok(None) => Described::Absent,
             Err(error) => {
                 let file = name.file(BackupFile::Manifest);
-                tracing::warn!(file, %error, "cannot read the manifest of a backup");
+                tracing::warn!(file, %error, "a backup is unreadable or incomplete");
                 Described::Unreadable
             }
         }
@@ -121,7 +119,7 @@ impl BackupTarget {
         let text = self.storage.read(name, BackupFile::Manifest, 0..bytes)?;
         let backup: Backup = serde_json::from_slice(&text)?;
         if backup.name != name || backup.bytes != dump_bytes {
-            return Err(io::Error::other("the backup does not match its manifest"));
+            return Err(io::Error::other("its dump is missing, or does not match its manifest"));
         }
         Ok(backup)
     }

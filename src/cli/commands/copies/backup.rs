@@ -108,7 +108,7 @@ fn list(target: &BackupTarget, name: Option<BackupName>) -> Result<BackupListing
 }
 
 fn unreadable(name: BackupName) -> Failure {
-    Failure::new(Exit::Refused, format!("cannot read the manifest of the backup {name}"))
+    Failure::new(Exit::Refused, format!("the backup {name} is unreadable or incomplete"))
 }
 
 /// Returns the backup to restore from `target`: the named one, or else the newest.
@@ -134,7 +134,7 @@ pub(crate) async fn find(
     };
     if let Some(rival) = rival {
         let next =
-            "make it readable, or choose another from `zmesh backup list` with --backup NAME";
+            "repair its files, or choose another from `zmesh backup list` with --backup NAME";
         return Err(unreadable(rival).next(next));
     }
     match choice {

@@ -27,7 +27,10 @@ pub(crate) struct Args {
 /// Sends the call and prints its replies.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let payload = args.content.payload()?;
-    let client = Client::connect(&args.connect).await?;
+    let mut connect = args.connect.clone();
+    // The replies of a stream are requests of its server.
+    connect.access.needs_routes = args.stream;
+    let client = Client::connect(&connect).await?;
     let printed = send(args, payload, &client, context.out).await;
     client.close().await;
     printed

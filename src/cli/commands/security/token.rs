@@ -67,7 +67,7 @@ pub(crate) struct ListArgs {
 /// Arguments of `zmesh token revoke`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokeArgs {
-    /// The token's id, as `zmesh token list` shows it, or the token itself.
+    /// The token's id, as `zmesh token list` shows it, or `-` to read the token from standard input.
     #[arg(value_name = "ID|TOKEN")]
     which: Hidden,
     /// Only retire the token: whoever it has admitted keeps access.
@@ -117,8 +117,8 @@ async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), F
     let (token, record) = issued.map_err(|error| {
         let Error::Rejected(Rejected::Name(name)) = &error else { return failed(&error) };
         failed(&error).next(format!(
-            "see `zmesh access list`: readmit a revoked identity with `zmesh access add {name}`, and free \
-             the name of a lost member with `zmesh access remove {name}`"
+            "choose another name, or see `zmesh access list`: readmit a revoked identity with `zmesh access \
+             add {name}`, and only if it is a lost member, free its name with `zmesh access remove {name}`"
         ))
     })?;
     if args.role == Role::Client {
@@ -152,13 +152,14 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
 }
 
 async fn revoke(args: &RevokeArgs, client: &Client, out: Output) -> Result<(), Failure> {
-    let which = args.which.0.trim();
+    let which = args.which.read()?;
     let key = which.parse::<Token>().ok().map(|token| token.applicant().public());
-    let is_meant = |it: &JoinToken| Some(it.key) == key || it.id().eq_ignore_ascii_case(which);
+    let is_meant = |it: &JoinToken| Some(it.key) == key || it.id().eq_ignore_ascii_case(&which);
     let Some(token) = read(client).await?.join_tokens.into_iter().find(is_meant) else {
-        let message = "the cluster has no such join token; it may have expired";
+        let message = "the cluster has no such join token, so nothing was revoked";
         return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message).next(
-            "see `zmesh token list`; `zmesh access rotate NAME` shuts out whoever it has admitted",
+            "see `zmesh token list`; for a bearer token use `zmesh access token revoke`, and after an \
+             expired one `zmesh access rotate NAME`",
         ));
     };
     let access = args.force.apply(client.node.access().with_timeout(client.time_left()));

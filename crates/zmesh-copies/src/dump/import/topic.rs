@@ -93,8 +93,8 @@ pub(super) struct Restored {
     appended_to: u64,
     /// The ids of scheduled records that the topic has passed without ever having them.
     skipped: Option<Range<u64>>,
-    /// The highest id of the records that the topic has scheduled, once it is read.
-    last_scheduled: Option<u64>,
+    /// The lowest id that the topic still accepts for a scheduled record, once it is read.
+    next_scheduled: Option<u64>,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
     /// Whether an earlier run has restored those, so that they are not omitted.
@@ -157,7 +157,7 @@ impl Restored {
             appended: BTreeSet::new(),
             appended_to: 0,
             skipped: None,
-            last_scheduled: None,
+            next_scheduled: None,
             removed: 0,
             is_resumed: false,
             keeps_options: false,
@@ -294,18 +294,16 @@ impl Restored {
         Ok(())
     }
 
-    /// Whether the topic is known to have had a scheduled record. Ids ascend, so it has had all
-    /// up to the last one that is still scheduled.
+    /// Whether the topic has had a scheduled record. It never accepts such an id again, even if the
+    /// record was delivered or cancelled.
     pub(super) async fn has_scheduled(&mut self, id: u64) -> Result<bool, ImportError> {
         self.check_scheduled(id).await?;
-        if self.last_scheduled.is_none() {
-            let mut after = 0;
-            while let Some(last) = self.topic.scheduled(after, u16::MAX).await?.last() {
-                after = last.id;
-            }
-            self.last_scheduled = Some(after);
-        }
-        Ok(Some(id) <= self.last_scheduled)
+        let next = match self.next_scheduled {
+            Some(next) => next,
+            None => self.topic.list_schedule(0, 0, false).await?.next_id,
+        };
+        self.next_scheduled = Some(next);
+        Ok(id < next)
     }
 
     /// Fails if the topic has a different record at this offset. A missing record is not a

@@ -531,9 +531,10 @@ impl Kv {
 }
 
 async fn lease_page(
-    (kv, after): (Kv, u64),
+    position: (Kv, u64),
     wanted: usize,
 ) -> Result<ListPart<Lease, (Kv, u64)>, Error> {
+    let (kv, after) = position;
     let limit = page_size(wanted, PAGE_LIMIT_MAX);
     let leases =
         kv.ask(Respondent::Leader, &ListLeases { after, limit }, 0, None).await?.found.leases;

@@ -123,8 +123,8 @@ impl Node {
     /// Requests that handlers are working on are not answered, and locks that are still held expire
     /// after their TTL: use [`drain`](Self::drain) to complete them.
     ///
-    /// First waits until the linked subscribers have acknowledged what this node has published. It
-    /// gives up on one that acknowledges nothing for the ghost timeout, and logs a warning.
+    /// First waits until the subscribers have acknowledged what this node has published. It gives
+    /// up on one that is away or acknowledges nothing for the ghost timeout, and logs a warning.
     ///
     /// Returns when everything is closed, within 2 s after that regardless of the peers. Idempotent.
     ///

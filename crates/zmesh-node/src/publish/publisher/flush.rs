@@ -32,8 +32,9 @@ impl IncompleteNodes {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::publish) enum FlushOf {
     All,
-    /// Each until it has acknowledged nothing for the stall timeout.
-    Linked,
+    /// Each until it has been away, or has acknowledged nothing, for the stall timeout. A node
+    /// that resumes after a pause may be away for a moment, while it renews its routes.
+    Recent,
 }
 
 /// A wait for the acknowledgements of all ticks so far.
@@ -94,12 +95,13 @@ impl Publisher {
             let peer = self.peers.get_mut(node).filter(|peer| peer.epoch == *epoch);
             let until = match peer {
                 Some(peer) if peer.outbox.acknowledged() >= *number => return false,
+                Some(peer) if flush.of == FlushOf::Recent => {
+                    let active = peer.progressed.max(flush.began);
+                    let active = peer.disconnected.map_or(active, |since| since.min(active));
+                    flush.until.min(active + self.stall_timeout)
+                }
                 Some(peer) => match peer.disconnected {
-                    None if flush.of == FlushOf::Linked => {
-                        flush.until.min(peer.progressed.max(flush.began) + self.stall_timeout)
-                    }
                     None => flush.until,
-                    Some(_) if flush.of == FlushOf::Linked => now,
                     Some(_) if peer.asking.timeouts > 0 => flush.until,
                     Some(since) => {
                         peer.flush_waited +=

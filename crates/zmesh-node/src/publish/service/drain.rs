@@ -54,7 +54,7 @@ impl Participant for Service {
             return None;
         }
         Some(Box::pin(async move {
-            let missing = self.acknowledged(&node, FlushOf::Linked, limit).await;
+            let missing = self.acknowledged(&node, FlushOf::Recent, limit).await;
             if !missing.is_empty() {
                 tracing::warn!(
                     nodes = names(&missing),

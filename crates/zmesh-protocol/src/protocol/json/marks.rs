@@ -1,8 +1,8 @@
 //! The marks of [typed text](typed_text) in JSON.
 //!
 //! Jobs and their results are stored as JSON, which any client may read unconverted. Whitespace is
-//! all that every parser skips, so the mark is a tab after the string. The zone of a time follows
-//! that tab bit by bit, as a space for 0 and a tab for 1.
+//! all that every parser skips, so the mark is a run of it after the string. The zone of a time
+//! follows the mark bit by bit, as a space for 0 and a tab for 1.
 //!
 //! Pure. Invariant: a mark changes neither the validity nor the value of JSON.
 
@@ -13,6 +13,9 @@ use bytes::Bytes;
 use super::parse::token_length;
 use crate::protocol::envelope::Format;
 use crate::protocol::payload::typed_text;
+
+/// No editor or formatter writes this, whereas a single tab after a string does occur.
+const MARK: &[u8] = b"\t \t\t  \t ";
 
 /// Copies the marks of a well-formed MessagePack value to the JSON of the same value.
 pub fn mark_json(json: Bytes, packed: &[u8]) -> Bytes {
@@ -28,10 +31,11 @@ pub fn mark_json(json: Bytes, packed: &[u8]) -> Bytes {
         let typed = if token.starts_with(b"\"") { strings.next().flatten() } else { None };
         match typed.map(typed_text::split_zone) {
             Some((time, Some(zone))) => {
-                marked.extend_from_slice(format!("\"{time}\"\t").as_bytes());
+                marked.extend_from_slice(format!("\"{time}\"").as_bytes());
+                marked.extend_from_slice(MARK);
                 marked.extend(whitespace_of_zone(zone));
             }
-            Some((_, None)) => marked.extend(token.iter().chain(b"\t")),
+            Some((_, None)) => marked.extend(token.iter().chain(MARK)),
             None => marked.extend_from_slice(token),
         }
     }
@@ -49,7 +53,7 @@ pub fn find_typed_text<'a>(
         return typed_text::is_marked(payload, string).then_some(Cow::Borrowed(string));
     }
     let (_, after) = typed_text::around(payload, string)?;
-    let zone = zone_of_whitespace(after.strip_prefix(b"\"\t")?)?;
+    let zone = zone_of_whitespace(after.strip_prefix(b"\"")?.strip_prefix(MARK)?)?;
     Some(if zone.is_empty() { string.into() } else { format!("{string}[{zone}]").into() })
 }
 
@@ -98,6 +102,15 @@ mod tests {
             let text = mark_json(serde_json::to_vec(&sent).unwrap().into(), &packed);
             let strings: Vec<&str> = serde_json::from_slice(&text).unwrap();
             prop_assert_eq!(&found(Format::Raw, &text, &strings), &expected);
+        }
+    }
+
+    #[test]
+    fn whitespace_that_people_write_is_no_mark() {
+        for space in ["\t", "\t\t", " \t", "\t ", "\t\t\t\t\t\t\t\t\t", "\t\n"] {
+            let text = format!("[\"01234\"{space}]");
+            let strings: Vec<&str> = serde_json::from_str(&text).unwrap();
+            assert_eq!(found(Format::Raw, text.as_bytes(), &strings), [None], "{space:?}");
         }
     }
 

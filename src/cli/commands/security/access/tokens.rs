@@ -9,9 +9,9 @@ use zmesh::keys::Role;
 use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
 use crate::cli::commands::security::grants::{GrantFlags, require_client, warn_of_rights};
-use crate::cli::output::TableRow;
+use crate::cli::connect::secrets::Hidden;
 use crate::cli::output::failure::Failure;
-use crate::cli::output::terminal;
+use crate::cli::output::{TableRow, terminal};
 
 /// Subcommands of `zmesh access token`.
 #[derive(Debug, clap::Subcommand)]
@@ -38,9 +38,9 @@ pub(crate) struct Issue {
 /// Arguments of `zmesh access token revoke`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokeBearerArgs {
-    /// Id of the token, as `list` prints it, or the token itself.
+    /// Id of the token, as `list` prints it, or `-` to read the token from standard input.
     #[arg(value_name = "ID|TOKEN")]
-    which: String,
+    which: Hidden,
 }
 
 #[derive(Debug, Serialize)]
@@ -106,11 +106,12 @@ async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
 }
 
 async fn revoke(args: &RevokeBearerArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
+    let which = args.which.read()?;
     // An id is hexadecimal, and a token is not.
-    let id = if args.which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        args.which.to_lowercase()
+    let id = if which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        which.to_lowercase()
     } else {
-        TokenHash::of(args.which.as_bytes()).id()
+        TokenHash::of(which.as_bytes()).id()
     };
     session.change(vec![Change::RevokeToken(id)]).await
 }
