@@ -159,11 +159,11 @@ async fn damaged_backup_blocks_only_the_restore_that_might_want_it() {
     let newest = backup_now(&cluster).await;
     let restore = ["restore", target.path().to_str().unwrap(), "--prefix=c"];
 
-    std::fs::remove_file(dump(&oldest)).unwrap();
+    fs::remove_file(dump(&oldest)).unwrap();
     std::os::unix::fs::symlink(dump(&oldest), dump(&oldest)).unwrap();
     assert!(succeeds(&cluster, &restore).await.contains(&newest));
 
-    std::fs::remove_file(dump(&newest)).unwrap();
+    fs::remove_file(dump(&newest)).unwrap();
     assert!(fails(&cluster, &restore, 1).await.contains(&newest));
     succeeds(&cluster, &[&restore[..], &["--backup", &intact]].concat()).await;
 }

@@ -22,7 +22,7 @@ impl Builder {
         let hubs = site::hubs(&builder, &sites)?;
         let policy_file = builder.policy_file.take();
         let token_file = builder.token_file.take();
-        let node = builder.start_node()?;
+        let (node, driver) = builder.build_node()?;
         node.attach(std::sync::Arc::new(crate::jobs::CheckedQueues::default()));
         replica::Locators::attach(&node);
         let handled = access::start_service(&node, policy_file)
@@ -31,6 +31,9 @@ impl Builder {
             .and_then(|()| call::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));
         debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
+        // On another thread, the driver could answer a peer before a service has its handlers. The
+        // peer would conclude that this node lacks the service, and never ask again.
+        tokio::spawn(driver);
         if let Some((token, is_temporary, seeds)) = token {
             let keys = if is_temporary { KeyOrigin::Generated } else { KeyOrigin::Given };
             HeldToken { token, file: token_file, seeds, keys }.maintain(&node);

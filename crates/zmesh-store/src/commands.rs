@@ -27,7 +27,6 @@ use crate::{KvMachine, capacity, failed};
 
 impl KvMachine {
     /// Returns the encoded response, or the refusal.
-    #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     pub(crate) fn run(
         &mut self,
         revision: u64,

@@ -64,8 +64,9 @@ class Options:
 class _LossLog:
     """Logs the losses that the program does not handle: the first immediately, and later ones together."""
 
-    def __init__(self, pattern: str) -> None:
-        self._pattern = pattern
+    def __init__(self, options: Options) -> None:
+        self._pattern = options.pattern
+        self._skips_on_purpose = options.on_slow == "keep_latest"
         self._logged_at = -math.inf
         self._unlogged: Loss | None = None
         """The last loss that has not been logged."""
@@ -73,6 +74,8 @@ class _LossLog:
         self._has_gap = False
 
     def __call__(self, loss: Loss) -> None:
+        if self._skips_on_purpose and loss.count:
+            return
         self._unlogged = loss
         self._count += loss.count or 0
         self._has_gap |= loss.count is None
@@ -112,7 +115,7 @@ class Subscription(Stream[Publication]):
         super().__init__(timeout)
         self._node, self._runtime, self._options = node, node._runtime, options
         self._is_closed, self._missed, self._connection = False, 0, node._connection
-        self._loss_log = _LossLog(options.pattern)
+        self._loss_log = _LossLog(options)
         self._on_loss = self._loss_log if options.on_loss is None else options.on_loss
 
     @property

@@ -87,6 +87,7 @@ impl Row {
         }
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a new row gets ten pages too")]
     fn items(self) -> usize {
         match self {
             // A topic has no more.

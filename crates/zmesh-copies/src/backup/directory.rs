@@ -55,7 +55,7 @@ impl Storage for BackupDirectory {
             let name = entry.file_name().into_string().ok().filter(|it| it.starts_with(PREFIX));
             let Some(name) = name else { continue };
             match fs::metadata(entry.path()) {
-                Ok(found) => files.extend(found.is_file().then(|| (name, found.len()))),
+                Ok(found) => files.extend(found.is_file().then_some((name, found.len()))),
                 // Another member has just deleted it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 // As an empty file, it makes only its own backup unreadable.

@@ -16,6 +16,7 @@ use super::library::{Clients, Outcome};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
+#[expect(clippy::too_many_lines, reason = "a table with one arm for each row")]
 pub(super) async fn fill(clients: &Clients, row: Row) -> Outcome<()> {
     let Clients { kv, log, topic, jobs, .. } = clients;
     // The members of a new cluster need a moment to agree on their feature level.
@@ -103,9 +104,12 @@ async fn append(Clients { topic, jobs, .. }: &Clients, row: Row, value: &Bytes) 
     if row == Row::Subjects {
         topic.configure_subjects(SubjectOptions::default()).await?;
     }
-    let record = |number: usize| match row {
-        Row::Subjects => Record::with_key(format!("{number:0width$}", width = value.len()), ""),
-        _ => Record::new(value.clone()),
+    let record = |number: usize| {
+        if row == Row::Subjects {
+            Record::with_key(format!("{number:0width$}", width = value.len()), "")
+        } else {
+            Record::new(value.clone())
+        }
     };
     for batch in batches(row) {
         let records = Vec::from_iter(batch.into_iter().map(record));

@@ -356,9 +356,11 @@ impl Builder {
         (self.heartbeat, self.request_timeout)
     }
 
-    /// Starts the bare node. Programs call [`start`](Self::start), which adds the built-in
-    /// services.
-    pub(crate) fn start_node(mut self) -> Result<Node, StartError> {
+    /// Builds the bare node and its driver, which the caller must spawn. Programs call
+    /// [`start`](Self::start), which adds the built-in services.
+    pub(crate) fn build_node(
+        mut self,
+    ) -> Result<(Node, impl Future<Output = ()> + Send), StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
         self.check()?;
@@ -401,7 +403,7 @@ impl Builder {
         let clock = Clock::start();
         let memory = Memory::new(self.memory_max, system_bytes_max(self.payload_bytes_max));
         let core = self.core(clock, identity, &memory, rng);
-        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime.clone()));
+        let shared = Arc::new(Shared::new(clock, core, self.events_max, runtime));
         let (finish, finished) = watch::channel(false);
         for seed in seeds {
             shared.with(|core, now| core.connect(now, seed))?;
@@ -428,8 +430,8 @@ impl Builder {
         if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
             node.set_system_label(super::RELAYED_LABEL, Some("1".to_owned()));
         }
-        runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
-        Ok(node)
+        let driver = Driver::new(node.weak(), transport, self.queue, busy_poll, finish);
+        Ok((node, driver))
     }
 
     /// Checks whether the node may dial this address of another site.

@@ -149,7 +149,7 @@ fn changed(args: &CreateArgs, present: TopicOptions) -> TopicOptions {
         Some(size) => u32::try_from(size.0).unwrap_or(u32::MAX),
         None => present.record_bytes_max,
     };
-    let is_compacted = args.compact.unwrap_or(present.compaction.is_some());
+    let is_compacted = args.compact.unwrap_or_else(|| present.compaction.is_some());
     TopicOptions {
         age: OrNone::apply(args.age, present.age, |period| period.0),
         bytes: OrNone::apply(args.bytes, present.bytes, |size| size.0),
