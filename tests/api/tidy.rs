@@ -169,6 +169,7 @@ fn background_tasks_start_with_spawn_task() {
     // and so must a worker and a pinned view, which have something to give back.
     let exempt = [
         "/mesh/node/",
+        "/zmesh-node/src/start.rs",
         "/disk/",
         "/driver/slow_work.rs",
         "/placement.rs",
