@@ -239,7 +239,7 @@ fn procedures() -> Vec<String> {
     let first = |verb: &str| commands(backup).find(|it| it.starts_with(verb)).expect(verb);
     let verbs = ["zmesh repair", "zmesh serve", "zmesh member", "zmesh recover"];
     let repairs = commands(repair).filter(|it| verbs.iter().any(|verb| it.starts_with(verb)));
-    let all = [first("zmesh dump"), first("zmesh restore backup.jsonl")].into_iter().chain(repairs);
+    let all = [first("zmesh dump"), "zmesh restore backup.jsonl"].into_iter().chain(repairs);
     all.map(|line| line.split(" #").next().unwrap().trim_end().to_owned()).collect()
 }
 
