@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tokio::time::Instant;
-use zmesh::__private::{has_peers, via_legacy_relay};
+use zmesh::__private::{has_peers, via_relay_if_needed};
 use zmesh::ErrorCode;
 use zmesh::publish::{Publish, PublishError};
 use zmesh::route::Filter;
@@ -83,7 +83,7 @@ fn start(from: &zmesh::Node, publish: Publish, needs_link: bool) -> Result<Sendi
         let message = "this node has no link to publish on";
         return Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(from));
     }
-    Ok(if needs_link { via_legacy_relay(publish) } else { publish }.into_future())
+    Ok(if needs_link { via_relay_if_needed(publish) } else { publish }.into_future())
 }
 
 async fn finish(from: &zmesh::Node, sending: Sending, timeout: Duration) -> Result<usize, Failure> {

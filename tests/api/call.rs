@@ -141,17 +141,6 @@ async fn serving_sends_nothing_until_a_node_calls_and_is_no_subscription() {
     assert_eq!(world.hub.publish("who.name", &()).await.unwrap(), 0);
 }
 
-/// Released Python nodes count an unknown system request as an error.
-#[tokio::test(start_paused = true)]
-async fn node_of_an_earlier_release_is_not_asked() {
-    let world = World::new();
-    let earlier = world.peer("earlier").await;
-    earlier.set_system_label("_publish", Some(earlier.incarnation().to_string()));
-    serve_name(&earlier, "who.name").await;
-    sleep(SECOND).await;
-    assert!(matches!(NAME.call(&world.hub, &()).await, Err(RequestError::NotServed { .. })));
-}
-
 #[tokio::test(start_paused = true)]
 async fn calls_prefer_the_zone_then_the_site_and_are_balanced_there() {
     let world = World::new();

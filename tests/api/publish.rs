@@ -256,8 +256,7 @@ async fn invalid_arguments_are_refused_immediately() {
     assert!(matches!(large, Err(PublishError::Invalid(_))));
 }
 
-/// Nothing is sent to a node that does not advertise support: an earlier release would drop and
-/// count it.
+/// Nothing is sent to a node that does not advertise support.
 #[tokio::test]
 async fn nodes_without_pubsub_support_receive_nothing() {
     let nodes = mesh(&["new", "old"]).await;

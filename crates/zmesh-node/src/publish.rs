@@ -19,7 +19,7 @@
 //!
 //! A message reaches the subscriptions that exist when it is published. To serve later subscribers,
 //! persist it in a topic of the log with [`Publish::keep`], and read it with
-//! [`Subscribe::history`]. Nodes of earlier builds do not support pub/sub, and are sent nothing.
+//! [`Subscribe::history`].
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -51,9 +51,9 @@ mod counters;
 mod error;
 mod inbox;
 mod kept;
-mod legacy;
 mod message;
 mod middleware;
+mod path;
 mod publisher;
 mod screening;
 mod sending;

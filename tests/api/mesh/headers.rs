@@ -77,5 +77,5 @@ async fn malformed_headers_are_refused() {
         large,
         RequestError::Invalid(InvalidMessage::Header(InvalidHeader::TooLarge { .. }))
     ));
-    assert_eq!(bounded(request().header("a", "b").require_headers()).await, Ok(1));
+    assert_eq!(bounded(request().header("a", "b")).await, Ok(1));
 }

@@ -306,7 +306,7 @@ async fn overlapping_publications_keep_their_order() {
         for number in 0..5000 {
             let publish = script.publish("event", &number);
             let publish =
-                if is_script { zmesh::__private::via_legacy_relay(publish) } else { publish };
+                if is_script { zmesh::__private::via_relay_if_needed(publish) } else { publish };
             tasks.spawn(publish.into_future());
             if number % 2 == 0 {
                 sleep(SECOND / 1000).await;

@@ -14,8 +14,6 @@
 //! - **Replies can be a stream**: see [`Node::serve_stream`] and [`Calling::stream`].
 //! - **A nested call inherits** the deadline and the trace of its handler: see [`Context`].
 //!
-//! Nodes of earlier releases announce no subjects: reach them with [`Node::request`].
-//!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {

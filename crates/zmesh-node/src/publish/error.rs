@@ -31,9 +31,8 @@ pub enum PublishError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The relay peer named by [`Publish::via`](super::Publish::via) runs an earlier build without
-    /// pub/sub.
-    #[error("{peer} runs a build that cannot publish: name another node")]
+    /// The relay peer named by [`Publish::via`](super::Publish::via) does not announce pub/sub.
+    #[error("{peer} does not support publishing: name another node")]
     TakesNoPart {
         /// The peer.
         peer: String,
@@ -77,7 +76,6 @@ impl From<TickError> for PublishError {
         match error {
             TickError::Invalid(invalid) => Self::Invalid(invalid),
             TickError::Full { .. }
-            | TickError::NoHeaders { .. }
             | TickError::NoNodesMatchFilter
             | TickError::NoPeer { .. }
             | TickError::Stopped => Self::Stopped,

@@ -289,17 +289,8 @@ impl Inbox {
     }
 
     /// The latest counts that a publisher has reported.
-    pub(super) fn announced(&self, feed: PublisherFeed) -> SentCounts {
+    fn announced(&self, feed: PublisherFeed) -> SentCounts {
         self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.announced)
-    }
-
-    /// Whether a publisher has announced messages that have not arrived.
-    pub(super) fn awaits(&self, feed: PublisherFeed) -> bool {
-        self.counts(feed).sent < self.announced(feed).sent
-    }
-
-    pub(super) fn has_failed(&self) -> bool {
-        self.ended.is_some()
     }
 
     pub(super) fn take_lossy(&mut self) -> Option<(Incarnation, NodeId)> {
@@ -521,7 +512,7 @@ fn feeds_of(publisher: Incarnation) -> RangeInclusive<PublisherFeed> {
     PublisherFeed { publisher, id: 0 }..=PublisherFeed { publisher, id: u64::MAX }
 }
 
-pub(super) fn size(message: &Message) -> usize {
+fn size(message: &Message) -> usize {
     let headers = message.headers.as_bytes();
     message.payload.len() + message.subject.as_bytes().len() + headers.len() + MESSAGE_BYTES
 }

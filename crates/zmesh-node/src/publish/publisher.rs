@@ -107,8 +107,6 @@ pub(super) struct LinkedNode {
     /// How many seconds its subscriptions may take; 0 if it never had any.
     pub(super) subscribes: u32,
     pub(super) distance: Distance,
-    /// Whether it runs a release whose ticks have no positions.
-    pub(super) is_legacy: bool,
 }
 
 #[derive(Debug)]
@@ -117,9 +115,9 @@ struct SubscribedNode {
     /// See [`Continuity::epoch`].
     epoch: u64,
     revision: u64,
-    /// If not, no tick is held or repeated either: such a client may not expect duplicates.
+    /// If not, no tick is held or repeated either. That is so for this node itself, which loses none,
+    /// and for a minimal client of the protocol, which may not expect duplicates.
     supports_bursts: bool,
-    is_legacy: bool,
     distance: Distance,
     /// Whose rights the subscriptions were checked against.
     subscriber: Principal,
@@ -328,7 +326,7 @@ impl Publisher {
         link: LinkedNode,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
-        let LinkedNode { incarnation, distance, is_legacy, .. } = link;
+        let LinkedNode { incarnation, distance, .. } = link;
         let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
@@ -344,7 +342,6 @@ impl Publisher {
             epoch: self.epochs,
             revision: 0,
             supports_bursts: interest.supports_bursts,
-            is_legacy,
             distance,
             subscriber: Principal::default(),
             disconnected: None,

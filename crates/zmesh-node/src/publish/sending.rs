@@ -9,7 +9,7 @@ use bytes::Buf;
 
 use super::error::PublishError;
 use super::kept;
-use super::legacy::PublishPath;
+use super::path::PublishPath;
 use super::publisher::{HoldFor, OfferedMessage};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
@@ -37,8 +37,7 @@ impl Publish {
     }
 
     /// Sends a header with the message, which subscribers find in
-    /// [`Message::headers`](super::Message). Subscribers with an earlier release of zmesh get the
-    /// message without headers.
+    /// [`Message::headers`](super::Message).
     ///
     /// The rules and the error are those of [`Request::header`](crate::node::Request::header).
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
@@ -47,7 +46,7 @@ impl Publish {
     }
 
     /// Relays the message through a peer, which publishes it to its own peers. A node that only
-    /// dials needs this to reach another such node only if that, or the peer, runs an earlier release.
+    /// dials needs this to reach another such node only if there is no route between them.
     ///
     /// This node remains the publisher: the message is not echoed back to it, and subscribers see
     /// it as the sender.
@@ -57,8 +56,8 @@ impl Publish {
     }
 
     /// Uses [`via`](Self::via) while some subscriber can only be reached that way.
-    pub(crate) fn via_legacy_relay(self) -> Self {
-        Self { path: Service::of(&self.node).legacy_path(&self.node), ..self }
+    pub(crate) fn via_relay_if_needed(self) -> Self {
+        Self { path: Service::of(&self.node).path(&self.node), ..self }
     }
 
     /// Appends the message to a topic of the log before sending it, for subscribers with a

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 use zmesh_protocol::access::Verb;
 
 use super::counters::{Publications, ReceivedTotals};
-use super::legacy::{self, PublishPath};
+use super::path::{PublishPath, RELAYED_MAX, needed_relay};
 use super::publisher::{
     BurstAudience, HoldFor, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch,
     SubscriberView, TickContent, pool_bytes,
@@ -29,7 +29,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::distance::{Distance, Reach};
 use crate::node::{
     Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError, follows_relays, has_acknowledgements,
+    SUBSCRIBES_LABEL, TickError,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -95,12 +95,10 @@ struct LinkedNodes {
     refreshed: Time,
     nodes: SmallMap<NodeId, LinkedNode>,
     announced: SmallMap<NodeId, RequiredLabel>,
-    /// The nodes that follow relays, which those of earlier releases do not.
-    current: Vec<NodeId>,
     own: OwnRights,
     /// Until when further nodes may become reachable through a relay.
     awaits_relay: Option<Time>,
-    legacy_relay: OnceLock<Option<NodeId>>,
+    needed_relay: OnceLock<Option<NodeId>>,
 }
 
 impl Service {
@@ -121,7 +119,7 @@ impl Service {
             deliverable: Notify::new(),
             pending: AtomicUsize::new(0),
             turns: Turns::default(),
-            relaying: Semaphore::new(legacy::RELAYED_MAX / 2),
+            relaying: Semaphore::new(RELAYED_MAX / 2),
             subscribing: Mutex::new(Subscribing::within(node.system_bytes_max())),
             work: Notify::new(),
             progressed: Notify::new(),
@@ -368,13 +366,13 @@ impl Service {
         publishing.links.announced.get(peer).cloned()
     }
 
-    /// See [`legacy`](super::legacy).
-    pub(super) fn legacy_path(&self, node: &Node) -> PublishPath {
+    /// The [path](super::path) on which a message reaches all subscribers.
+    pub(super) fn path(&self, node: &Node) -> PublishPath {
         let mut publishing = self.publishing.lock();
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
         }
-        match publishing.links.legacy_relay.get_or_init(|| legacy::relay(node)) {
+        match publishing.links.needed_relay.get_or_init(|| needed_relay(node)) {
             Some(relay) => PublishPath::Via(relay.as_str().into()),
             None if publishing.table.has_published() => PublishPath::Direct,
             None => PublishPath::Undecided,
@@ -402,7 +400,7 @@ impl Service {
             if matches!(path, PublishPath::Direct) || publishing.table.has_published() {
                 return Ok(None);
             }
-            Ok(legacy::relay(node).map(|peer| peer.as_str().into()))
+            Ok(needed_relay(node).map(|peer| peer.as_str().into()))
         })
         .await
     }
@@ -439,7 +437,7 @@ impl Service {
         let (mut found, restricted) = LinkedNodes::of(node, now);
         let incarnation = self.incarnation;
         let distance = Distance::default();
-        let own = LinkedNode { incarnation, subscribes: 0, distance, is_legacy: false };
+        let own = LinkedNode { incarnation, subscribes: 0, distance };
         found.nodes.insert(self.own.clone(), own);
         table.pool.bytes_max = Self::blocking_window(node, pool_bytes(node.queue_total()));
         table.stall_timeout = node.ghost_timeout();
@@ -514,9 +512,7 @@ fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
     match result {
         Ok(()) => Ok(SentBatch::Yes),
         Err(TickError::Full { .. }) => Ok(SentBatch::Full),
-        Err(
-            TickError::NoHeaders { .. } | TickError::NoNodesMatchFilter | TickError::NoPeer { .. },
-        ) => Ok(SentBatch::Gone),
+        Err(TickError::NoNodesMatchFilter | TickError::NoPeer { .. }) => Ok(SentBatch::Gone),
         Err(error @ (TickError::Invalid(_) | TickError::Stopped)) => Err(error),
     }
 }
@@ -527,18 +523,15 @@ impl LinkedNodes {
         let mut restricted = Vec::new();
         let mut nodes = Vec::new();
         let mut announced = Vec::new();
-        let mut current = Vec::new();
         let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
-            current.extend(follows_relays(labels).then(|| peer.clone()));
             let subscribes = labels.get(SUBSCRIBES_LABEL).map_or(0, |it| it.parse().unwrap_or(1));
             let incarnation = Incarnation(incarnation);
-            let is_legacy = !has_acknowledgements(labels);
-            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance, is_legacy }));
+            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance }));
             let label = PUBLISH_LABEL.into();
             announced.push((peer.clone(), RequiredLabel { label, value: value.as_str().into() }));
         });
@@ -547,10 +540,9 @@ impl LinkedNodes {
             refreshed: now,
             nodes: nodes.into_iter().collect(),
             announced: announced.into_iter().collect(),
-            current,
             own: node.own_rights(),
             awaits_relay: node.awaits_relay(),
-            legacy_relay: OnceLock::new(),
+            needed_relay: OnceLock::new(),
         };
         (links, restricted.into_iter().collect())
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Verb;
 
 use super::error::PublishError;
-use super::legacy::{PublishPath, RELAYED_MAX};
+use super::path::{PublishPath, RELAYED_MAX};
 use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
@@ -75,9 +75,12 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     })?;
     let receiver = Arc::clone(service);
     node.on_system(RECEIPT, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
-        let asked = PublishEnvelope::decode_burst(call.payload).map_err(malformed);
-        let reply = asked.map(|it| receiver.acknowledge(&call.peer.node(), call.peer.id(), &it));
-        std::future::ready(reply.map(|it| it.encode()))
+        let reply = PublishEnvelope::decode_burst(call.payload).and_then(|asked| {
+            let position = asked.position.ok_or(Malformed)?;
+            let node = call.peer.node();
+            Ok(receiver.acknowledge(&node, call.peer.id(), asked.origin, position).encode())
+        });
+        std::future::ready(reply.map_err(malformed))
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {

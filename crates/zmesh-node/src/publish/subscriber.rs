@@ -28,10 +28,8 @@ use crate::time::{Time, earliest};
 
 mod bridging;
 mod drain;
-mod legacy;
 mod publishers;
 
-use legacy::Reordering;
 use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
@@ -56,7 +54,6 @@ pub(super) struct Subscriber {
     departed: Departed,
     /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
     soonest: Option<Time>,
-    reordering: Reordering,
     /// When the subscriptions were last notified that this node had been given up.
     gap_reported: Option<Time>,
     /// The subscriptions with news for their readers, other than received messages.
@@ -130,8 +127,6 @@ enum CountedMessages {
     Settled,
     /// They will arrive, or a notice will.
     InTransit,
-    /// The publisher will never say.
-    Legacy,
 }
 
 /// An interest update for one publisher.
@@ -360,18 +355,12 @@ impl Subscriber {
                         Some(why) => Err(why),
                         None => Ok(message(from, screening, PatternId::new(id - owner), content)),
                     };
-                    match position {
-                        Some(_) => inbox.receive(sender, feed, counts, arrival),
-                        None => self.reordering.receive(now, inbox, sender, feed, counts, arrival),
-                    }
+                    inbox.receive(sender, feed, counts, arrival);
                 };
                 others.iter().for_each(|target| deliver(target, content.clone()));
                 deliver(last, content);
             }
             taken.push(owner);
-        }
-        if position.is_none() {
-            self.soonest = earliest(self.soonest, self.reordering.poll_timeout());
         }
         taken.iter().for_each(|subscription| self.note_progress(now, *subscription));
         taken
@@ -398,15 +387,10 @@ impl Subscriber {
             match counted {
                 CountedMessages::Settled => inbox.settle(node, feed, counts),
                 CountedMessages::InTransit => inbox.announce(node, feed, counts),
-                CountedMessages::Legacy => {
-                    inbox.announce(node, feed, counts);
-                    self.reordering.announced(now, inbox, node, feed);
-                }
             }
             self.note_progress(now, subscription);
             self.woken.push(subscription);
         }
-        self.soonest = earliest(self.soonest, self.reordering.poll_timeout());
     }
 
     /// Schedules the progress reports that a change of a subscription requires.
@@ -432,19 +416,13 @@ impl Subscriber {
 
     // ---- time ------------------------------------------------------------------------------
 
-    /// Reports the publishers that have vanished, and the overdue messages of earlier releases.
-    pub(super) fn handle_timeout(&mut self, now: Time) {
-        self.skip_overdue(now);
-        self.report_vanished(now);
-    }
-
-    /// When [`handle_timeout`](Self::handle_timeout) or [`poll_update`](Self::poll_update) is next
+    /// When [`report_vanished`](Self::report_vanished) or [`poll_update`](Self::poll_update) is next
     /// due.
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
         let updates =
             self.publishers.values().filter_map(|it| it.due(self.journal.revision())).min();
-        earliest(earliest(self.reordering.poll_timeout(), updates), self.departed.poll_timeout())
+        earliest(updates, self.departed.poll_timeout())
     }
 
     /// Whether work became due before `time` since the last [`poll_timeout`](Self::poll_timeout).

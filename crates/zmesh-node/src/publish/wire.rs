@@ -30,8 +30,7 @@ pub(super) const BURST: &str = "_publish.burst";
 /// The tick that says that the messages up to its counts have either arrived or are lost.
 pub(super) const NOTICE: &str = "_publish.notice";
 
-/// The id of the target that carries a tick's [`TickPosition`]. No subscription has it, so earlier
-/// releases ignore that target.
+/// The id of the target that carries a tick's [`TickPosition`]. No subscription has it.
 const POSITION_ID: u64 = 0;
 
 /// The typical size of a small message in a burst, from which their number is estimated.
@@ -70,10 +69,7 @@ pub(super) struct Acknowledgement {
     pub(super) losses: u64,
     /// The number up to which the ticks have arrived or are below the floor.
     pub(super) received: u64,
-    /// For each subscription that was asked about, the number up to which its messages have arrived
-    /// or are lost.
-    pub(super) counts: Vec<(u64, u64)>,
-    /// The size of the largest payload that the node accepts. Earlier releases do not report it.
+    /// The size of the largest payload that the node accepts.
     pub(super) bytes_max: Option<u64>,
 }
 
@@ -81,21 +77,21 @@ impl Acknowledgement {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.losses);
-        let counts = [&[(POSITION_ID, self.received)], &self.counts[..]].concat();
-        out.put_list(&counts, |out, count| {
-            out.put_u64_le(count.0);
-            out.put_u64_le(count.1);
+        out.put_list(&[self.received], |out, received| {
+            out.put_u64_le(POSITION_ID);
+            out.put_u64_le(*received);
         });
-        self.bytes_max.into_iter().for_each(|bytes| out.put_u64_le(bytes));
+        if let Some(bytes_max) = self.bytes_max {
+            out.put_u64_le(bytes_max);
+        }
         out.freeze()
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let losses = input.u64()?;
-        let mut counts = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
+        let counts = input.list(|input| Ok((input.u64()?, input.u64()?)))?;
         let Some(&(POSITION_ID, received)) = counts.first() else { return Err(Malformed) };
-        counts.remove(0);
-        Ok(Self { losses, received, counts, bytes_max: input.u64().ok() })
+        Ok(Self { losses, received, bytes_max: input.u64().ok() })
     }
 }
 
@@ -144,7 +140,7 @@ pub(super) struct ReadProgress {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Answer {
     /// The publisher applied the update, and returns its counts for each added or removed
-    /// subscription. Earlier releases and the Python client send no [`Continuity`].
+    /// subscription. A minimal client sends no [`Continuity`].
     Known(Vec<(u64, SentCounts)>, Option<Continuity>),
     /// The delta does not match the publisher's revision: it needs the full list.
     Unknown,
@@ -169,7 +165,7 @@ pub(super) struct Continuity {
 pub(super) struct PublishEnvelope {
     /// The incarnation of the sender, which maintains the counts in `targets`.
     pub(super) origin: Incarnation,
-    /// Earlier releases send none.
+    /// A minimal client sends none, and never repeats a tick.
     pub(super) position: Option<TickPosition>,
     /// The target subscription ids, each with its counts up to and including the first message.
     pub(super) targets: Vec<(u64, SentCounts)>,
@@ -574,8 +570,7 @@ mod tests {
             absences: 2,
             is_late: false,
         };
-        let acknowledgement =
-            Acknowledgement { losses: 1, received: 6, counts: Vec::new(), bytes_max: Some(4_096) };
+        let acknowledgement = Acknowledgement { losses: 1, received: 6, bytes_max: Some(4_096) };
         let continued = Answer::Known(counts.clone(), Some(continuity));
         let known = Answer::Known(counts, None);
         for (name, bytes) in [

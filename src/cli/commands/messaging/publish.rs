@@ -1,7 +1,7 @@
 //! `zmesh publish`: publishes one message to all subscribers of its subject.
 
 use serde_json::json;
-use zmesh::__private::via_legacy_relay;
+use zmesh::__private::via_relay_if_needed;
 use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::publish::PublishError;
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         None => message,
     };
     let sent =
-        if reaches_all { via_legacy_relay(message) } else { message.via(&client.peer) }.await;
+        if reaches_all { via_relay_if_needed(message) } else { message.via(&client.peer) }.await;
     let missing = match args.flush {
         Some(limit) => client.node.flush(limit.0).await,
         None => Vec::new(),

@@ -44,9 +44,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if context.out.is_json() {
         Ok(())
     } else {
-        unlinked::print(unlinked.iter().map(|it| (&status.node, it)), context.out)?;
-        let remarks = unlinked::dial_only_remark(&status).into_iter();
-        remarks.map(|remark| format!("\n{remark}")).try_for_each(|it| context.out.text(&it))
+        unlinked::print(unlinked.iter().map(|link| (&status.node, link)), context.out)
     }
 }
 

@@ -336,7 +336,6 @@ fn remarks(status: &Status) -> Vec<String> {
     if status.build.insecure && !status.encrypted {
         remarks.push(format!("{node} listens without encryption (--insecure)"));
     }
-    remarks.extend(unlinked::dial_only_remark(status));
     let drops = status.drops.iter().filter(|(_, count)| **count > 0);
     let drops: Vec<_> = drops.map(|(name, count)| format!("{name} {count}")).collect();
     if !drops.is_empty() {

@@ -220,7 +220,7 @@ impl Service {
             let is_ok = match update {
                 Ok(Ok(update)) => applied(&to, directory.apply(&to, update)).is_ok(),
                 Ok(Err(Malformed)) => false,
-                // A node of an earlier release has no servers.
+                // A program without the call protocol has no servers.
                 Err(error) => error.code() == ErrorCode::NoHandler,
             };
             directory.answered(clock.now(), &to, origin, is_ok);
@@ -373,9 +373,7 @@ impl State {
         let mut restricted = Vec::new();
         self.seen = Some(node.for_each_reachable(|peer, _, reach, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
-            if !reach.lacks_calls {
-                reachable.push((peer.clone(), reach));
-            }
+            reachable.push((peer.clone(), reach));
         }));
         self.reachable = reachable.into_iter().collect();
         self.directory.restrict(restricted.into_iter().collect());

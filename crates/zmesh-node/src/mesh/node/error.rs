@@ -51,13 +51,6 @@ pub enum RequestError {
         /// The decoding error.
         error: PayloadError,
     },
-    /// The request [requires](crate::node::Request::require_headers) headers, and the peer runs an
-    /// earlier release, which does not understand them. Nothing was sent.
-    #[error("{peer} runs an earlier release, without headers: update it, or do not require them")]
-    NoHeaders {
-        /// The peer.
-        peer: NodeId,
-    },
     /// No joined peer matches the filter. Nothing was sent.
     #[error("no joined peer matches the filter")]
     NoNodesMatchFilter,
@@ -110,7 +103,6 @@ impl RequestError {
             Self::Handler { code, .. } => *code,
             Self::Invalid(invalid) => invalid.code(),
             Self::InvalidReply { .. } => ErrorCode::InvalidPayload,
-            Self::NoHeaders { .. } => ErrorCode::Refused,
             Self::NoNodesMatchFilter => ErrorCode::NoNodesMatchFilter,
             Self::NoPeer { .. } => ErrorCode::NodeNotFound,
             Self::NotConnected { .. } => ErrorCode::ProtocolNotReady,
@@ -147,12 +139,6 @@ pub enum TickError {
     },
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
     Invalid(InvalidMessage),
-    /// The tick [requires](crate::node::TickWait::require_headers) headers, and the peer runs an
-    /// earlier release, which does not understand them.
-    NoHeaders {
-        /// The peer.
-        peer: NodeId,
-    },
     /// No joined peer matches the filter.
     NoNodesMatchFilter,
     /// No joined peer has this id.
@@ -180,7 +166,6 @@ impl TickError {
         match self.clone() {
             Self::Full { peer } => RequestError::Full { peer },
             Self::Invalid(invalid) => RequestError::Invalid(invalid),
-            Self::NoHeaders { peer } => RequestError::NoHeaders { peer },
             Self::NoNodesMatchFilter => RequestError::NoNodesMatchFilter,
             Self::NoPeer { peer } => RequestError::NoPeer { peer },
             Self::Stopped => RequestError::Stopped,

@@ -16,15 +16,14 @@ use crate::transport::{Address, LinkId, Route, RoutingId};
 /// pub/sub messages cannot reach another incarnation. Keys of any role may announce it.
 pub(crate) const PUBLISH_LABEL: &str = "_publish";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node supports calls.
-pub(super) const CALLS_WORD: &str = "calls";
-/// The word in the value of [`PUBLISH_LABEL`] that says that the node follows the access policy.
+const CALLS_WORD: &str = "calls";
+/// The word that says that the node follows the access policy.
 pub(crate) const POLICY_WORD: &str = "policy";
-/// The word in the value of [`PUBLISH_LABEL`] that says that the node follows relays if it only dials.
+/// The word that says that the node follows relays if it only dials.
 const RELAYS_WORD: &str = "relays";
-/// The word in the value of [`PUBLISH_LABEL`] that says that the node supports tunnels.
+/// The word that says that the node supports tunnels.
 const TUNNELS_WORD: &str = "tunnels";
-/// The word in the value of [`PUBLISH_LABEL`] that says that the node acknowledges publications, and
-/// takes part in the checks of silent links.
+/// The word that says that the node acknowledges publications.
 const ACKS_WORD: &str = "acks";
 /// The label of a node that misses links in its site. It names the neighbours that should relay.
 pub(crate) const UNLINKED_LABEL: &str = "_publish.unlinked";
@@ -36,7 +35,7 @@ pub(crate) const RELAYS_LABEL: &str = "_site.relays";
 /// for a node that misses links.
 pub(crate) const LEADS_LABEL: &str = "_site.leads";
 /// The label of a relay with a subscriber to which it can offer no route.
-pub(crate) const LEGACY_LABEL: &str = "_site.legacy";
+pub(crate) const UNROUTED_LABEL: &str = "_site.legacy";
 /// The label of a node whose allow-list has refused a route within its site.
 pub(crate) const REFUSES_LABEL: &str = "_publish.refuses";
 /// The label of a node that follows relays although it listens. Keys of any role may announce it.
@@ -61,21 +60,14 @@ pub(super) fn publish_label(incarnation: Incarnation) -> String {
     format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD} {ACKS_WORD}")
 }
 
-/// Whether the node with these labels follows relays if it only dials.
-pub(crate) fn follows_relays(labels: &Labels) -> bool {
-    has_word(labels, RELAYS_WORD)
-}
-
+/// Whether the node with these labels takes part in routing: it has tunnels, follows relays and
+/// answers the checks of silent links. Other programs that speak the wire protocol need not.
 pub(crate) fn has_tunnels(labels: &Labels) -> bool {
     has_word(labels, TUNNELS_WORD)
 }
 
-pub(crate) fn has_acknowledgements(labels: &Labels) -> bool {
-    has_word(labels, ACKS_WORD)
-}
-
-fn has_word(labels: &Labels, word: &str) -> bool {
-    labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|it| it == word))
+fn has_word(labels: &Labels, wanted: &str) -> bool {
+    labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|word| word == wanted))
 }
 
 #[derive(Debug)]
@@ -100,7 +92,7 @@ pub(crate) struct Remote {
     pub(crate) incarnation: Incarnation,
     /// The number of relays, including `via`.
     pub(crate) hops: u8,
-    /// The relays of each route that can carry a tunnel, best first.
+    /// The relays of each route, best first.
     pub(crate) paths: Vec<Vec<NodeId>>,
     pub(crate) labels: Labels,
 }

@@ -240,7 +240,7 @@ impl Service {
         });
     }
 
-    /// A hub of an earlier release would go on using the link, so that is closed instead.
+    /// A hub that has not confirmed would continue to use the link, so that is closed instead.
     fn leave(self: &Arc<Self>, node: &Node, hub: &NodeId, address: Address) {
         let request = node.system_request(hub, LEAVE, Bytes::new()).into_future();
         let service = Arc::clone(self);
@@ -447,7 +447,7 @@ fn withdraw_forbidden(node: &Node, neighbour: &NodeId, page: &mut RoutePage) -> 
 fn refusal(error: &RequestError) -> Option<JoinReply> {
     let RequestError::Handler { code, message, .. } = error else { return None };
     let text = if *code == ErrorCode::NoHandler {
-        "it runs a build that cannot be a hub".to_owned()
+        "it cannot be a hub".to_owned()
     } else {
         message.clone()
     };

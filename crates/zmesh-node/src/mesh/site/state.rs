@@ -14,8 +14,8 @@ use super::uplink::{UplinkView, Uplinks};
 use super::wire::HUBS_MAX;
 use crate::id::{Incarnation, NodeId};
 use crate::node::{
-    LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL, Node, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL,
-    SUBSCRIBES_LABEL, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
+    LEADS_LABEL, LISTENS_LABEL, Node, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, SUBSCRIBES_LABEL,
+    UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, for_other_sites, has_tunnels,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::transport::Address;
@@ -60,6 +60,7 @@ pub(super) struct SiteLink {
     relays_others: bool,
     may_relay: bool,
     is_member: bool,
+    /// Whether no route to the peer is offered: it is short-lived, or no tunnel can end there.
     is_visitor: bool,
     /// Whether the peer declines to act as a hub.
     is_no_hub: bool,
@@ -100,10 +101,11 @@ impl State {
                 address: link.address.cloned(),
                 uplink: link.uplink.cloned(),
                 wants_hub: link.labels.contains_key(UPLINK_LABEL),
-                may_relay: link.address.is_some() && follows_relays(link.labels),
+                may_relay: link.address.is_some() && has_tunnels(link.labels),
                 is_member: link.labels.contains_key(MEMBERS_LABEL),
                 leads: link.labels.contains_key(LEADS_LABEL),
-                is_visitor: link.labels.contains_key(VISITOR_LABEL),
+                is_visitor: link.labels.contains_key(VISITOR_LABEL)
+                    || !accepts_tunnels(link.labels),
                 is_no_hub: link.labels.contains_key(NO_HUB_LABEL),
             });
         });
@@ -141,7 +143,7 @@ impl State {
         let is_relay = node.address().is_some() && relays::is_relay(own, others);
         let relayed = inside().filter(|link| link.is_relayed()).map(|link| &link.node);
         set(RELAYS_LABEL, relays::label(relayed).filter(|_| is_relay));
-        set(LEGACY_LABEL, flag(is_relay && inside().any(SiteLink::is_unrouted_subscriber)));
+        set(UNROUTED_LABEL, flag(is_relay && inside().any(SiteLink::is_unrouted_subscriber)));
     }
 
     /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
@@ -220,6 +222,13 @@ impl State {
         let behind = behind.filter(|address| own.is_some_and(|own| is_shared(address, own)));
         of_site.chain(behind).take(HUBS_MAX).collect()
     }
+}
+
+/// Whether a tunnel can end at a node. A program that only speaks the wire protocol does not announce
+/// tunnels. Neither does a node whose own labels have displaced the optional ones, although it has them.
+fn accepts_tunnels(labels: &Labels) -> bool {
+    let may_have_dropped_labels = labels.len() > LABELS_MAX / 2;
+    has_tunnels(labels) || may_have_dropped_labels
 }
 
 /// The [`UplinkView`] of the node that is passed to [`Uplinks`].

@@ -59,7 +59,7 @@ pub(crate) enum SiteSide {
     Inside,
     /// Another site.
     Outside,
-    /// No site: the neighbour is connected only briefly, and is not advertised to other nodes.
+    /// No site: the neighbour is connected only briefly, or has no tunnels. It is not advertised.
     Visitor,
 }
 
@@ -476,10 +476,9 @@ impl RouteTable {
     /// The relays of the routes on which a tunnel reaches the same process as `chosen`. Each pair of
     /// nodes ranks equal routes differently, which spreads the traffic.
     fn tunnel_paths(&self, node: &NodeId, chosen: &RouteOffer) -> Vec<Vec<NodeId>> {
-        let routes = self.routes(node).filter(|it| {
-            it.carries_tunnels(node)
-                && it.offer.incarnation == chosen.incarnation
-                && it.offer.labels.get(IDENTITY_LABEL) == chosen.labels.get(IDENTITY_LABEL)
+        let routes = self.routes(node).filter(|route| {
+            route.offer.incarnation == chosen.incarnation
+                && route.offer.labels.get(IDENTITY_LABEL) == chosen.labels.get(IDENTITY_LABEL)
         });
         let mut paths = BTreeSet::from_iter(routes.map(|route| route.relays(node)));
         // A relay offers only its best route, but a node that misses links names all its relays.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::outbox::KeptTick;
 use super::{CAPACITY_POLL_INTERVAL, Publisher, SentBatch, SubscribedNode};
 use crate::id::NodeId;
-use crate::publish::wire::{Acknowledgement, PublishEnvelope, SentCounts, TickPosition};
+use crate::publish::wire::{Acknowledgement, PublishEnvelope, TickPosition};
 use crate::time::{Time, earliest};
 
 /// The time between two rounds, in which all nodes with unacknowledged ticks are asked.
@@ -46,8 +46,6 @@ pub(super) struct Asking {
 pub(in crate::publish) struct AckRequest {
     pub(in crate::publish) node: NodeId,
     pub(in crate::publish) position: TickPosition,
-    /// For a node of an earlier release, which knows no positions.
-    pub(in crate::publish) counts: Vec<(u64, SentCounts)>,
     pub(in crate::publish) timeout: Duration,
     epoch: u64,
     returns: u64,
@@ -56,7 +54,8 @@ pub(in crate::publish) struct AckRequest {
 /// Why a [`AckRequest`] got no [`Acknowledgement`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::publish) enum AckFailure {
-    /// The node runs one of the first releases. It has read what was sent before on that link.
+    /// The subscriber is this node itself, or a minimal client without receipts. It has read what
+    /// was sent before on that link.
     Unsupported,
     TimedOut,
     Failed,
@@ -105,7 +104,6 @@ impl SubscribedNode {
         Some(AckRequest {
             node: node.clone(),
             position,
-            counts: if self.is_legacy { self.outbox.counts_in_transit() } else { Vec::new() },
             timeout: doubled(REQUEST_TIMEOUT, asking.timeouts),
             epoch: self.epoch,
             returns: asking.returns,
@@ -114,15 +112,12 @@ impl SubscribedNode {
 
     /// The number up to which a reply shows that the ticks have arrived.
     fn received(&self, request: &AckRequest, reply: Option<&Acknowledgement>) -> u64 {
-        let is_whole = match reply {
-            Some(reply) if !self.is_legacy => return reply.received,
-            Some(reply) => {
-                let mut pairs = request.counts.iter().zip(&reply.counts);
-                pairs.all(|((_, sent), (_, arrived))| sent.sent <= *arrived)
-            }
-            None => !self.asking.is_resuming && request.returns == self.asking.returns,
-        };
-        if is_whole { request.position.number } else { 0 }
+        let is_same_link = !self.asking.is_resuming && request.returns == self.asking.returns;
+        match reply {
+            Some(reply) => reply.received,
+            None if is_same_link => request.position.number,
+            None => 0,
+        }
     }
 
     fn acknowledged(&mut self, now: Time, request: &AckRequest, reply: Option<&Acknowledgement>) {
@@ -214,9 +209,7 @@ impl Publisher {
             while !peer.asking.is_resuming
                 && let Some((position, tick)) = peer.outbox.next_unsent()
             {
-                // An earlier release would count a notice as a message without a handler.
-                let is_skipped = peer.is_legacy && tick.shared.is_none();
-                match if is_skipped { Some(SentBatch::Yes) } else { send(node, position, tick) } {
+                match send(node, position, tick) {
                     Some(SentBatch::Yes) => self.totals.sent += peer.advance(),
                     None if tick.shared.is_some() => peer.outbox.drop_next(),
                     None | Some(SentBatch::Gone) => {

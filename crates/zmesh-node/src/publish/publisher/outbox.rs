@@ -254,14 +254,6 @@ impl Outbox {
             }
         }
     }
-
-    /// The counts of the subscriptions after the ticks in transit.
-    pub(super) fn counts_in_transit(&self) -> Vec<(u64, SentCounts)> {
-        let in_transit = self.ticks.iter().take(self.in_transit());
-        let mut counts = BTreeMap::new();
-        in_transit.for_each(|tick| counts.extend(tick.last_counts()));
-        counts.into_iter().collect()
-    }
 }
 
 /// The memory of a tick besides its content.

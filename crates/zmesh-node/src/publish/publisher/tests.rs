@@ -16,7 +16,6 @@ fn link(incarnation: u64) -> LinkedNode {
         incarnation: Incarnation(incarnation),
         subscribes: 1,
         distance: Distance::default(),
-        is_legacy: false,
     }
 }
 
@@ -321,15 +320,13 @@ fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
 }
 
 /// A publisher with a pool of 100 kB, whose nodes each subscribe to their own name and to `all`.
-fn acknowledged_publisher(names: &[&str], is_legacy: bool) -> Publisher {
+fn acknowledged_publisher(names: &[&str]) -> Publisher {
     let mut publisher = Publisher::default();
     publisher.pool.bytes_max = 100_000;
     for name in names {
         let added = vec![wanted(1, name), wanted(2, "all")];
         let interest = Interest { supports_bursts: true, ..everything(added) };
-        publisher
-            .apply(secs(0), &node(name), LinkedNode { is_legacy, ..link(1) }, interest)
-            .unwrap();
+        publisher.apply(secs(0), &node(name), link(1), interest).unwrap();
     }
     publisher
 }
@@ -366,7 +363,7 @@ fn received(received: u64) -> Result<Acknowledgement, AckFailure> {
 
 #[test]
 fn only_a_reply_makes_ticks_be_repeated_or_forgotten() {
-    let mut publisher = acknowledged_publisher(&["a"], false);
+    let mut publisher = acknowledged_publisher(&["a"]);
     publish_large(&mut publisher, "a", 3);
     for (second, reply, repeated) in
         [(1, Err(AckFailure::TimedOut), ""), (1_000, received(1), "2 3"), (2_000, received(3), "")]
@@ -386,7 +383,7 @@ fn only_a_reply_makes_ticks_be_repeated_or_forgotten() {
 #[test]
 fn pool_evicts_from_its_largest_user_and_counts_a_shared_message_once() {
     let names = ["a", "b", "c", "d"];
-    let mut publisher = acknowledged_publisher(&names, false);
+    let mut publisher = acknowledged_publisher(&names);
     publisher.linked(secs(0), &SmallMap::new());
     publish_large(&mut publisher, "all", 3);
     publish_large(&mut publisher, "a", 1);
@@ -403,7 +400,7 @@ fn pool_evicts_from_its_largest_user_and_counts_a_shared_message_once() {
 /// Otherwise the stream would never get past it.
 #[test]
 fn tick_that_is_too_large_for_its_node_becomes_a_notice() {
-    let mut publisher = acknowledged_publisher(&["a"], false);
+    let mut publisher = acknowledged_publisher(&["a"]);
     publish_large(&mut publisher, "a", 1);
     publish(&mut publisher, secs(0), "a");
     let requests = deliver(&mut publisher, secs(1)).1;
@@ -413,26 +410,23 @@ fn tick_that_is_too_large_for_its_node_becomes_a_notice() {
 }
 
 #[test]
-fn node_of_an_earlier_release_gets_the_unconfirmed_ticks_again_when_it_returns() {
-    let lacks_one = Acknowledgement { counts: vec![(1, 1)], ..Acknowledgement::default() };
-    for reply in [Ok(lacks_one), Err(AckFailure::Unsupported)] {
-        let mut publisher = acknowledged_publisher(&["a"], true);
-        publish_large(&mut publisher, "a", 2);
-        publisher.linked(secs(0), &SmallMap::new());
-        publish_large(&mut publisher, "a", 1);
-        publisher.linked(secs(1), &[(node("a"), link(1))].into());
-        let (ticks, requests) = deliver(&mut publisher, secs(1));
-        assert_eq!((&*ticks, requests[0].counts[0].1.sent), ("", 2));
-        publisher.answered(secs(1), &requests[0], reply);
-        assert_eq!(deliver(&mut publisher, secs(1)).0, "1 2 3");
-    }
+fn client_without_receipts_gets_the_unconfirmed_ticks_again_when_it_returns() {
+    let mut publisher = acknowledged_publisher(&["a"]);
+    publish_large(&mut publisher, "a", 2);
+    publisher.linked(secs(0), &SmallMap::new());
+    publish_large(&mut publisher, "a", 1);
+    publisher.linked(secs(1), &[(node("a"), link(1))].into());
+    let (ticks, requests) = deliver(&mut publisher, secs(1));
+    assert_eq!(ticks, "");
+    publisher.answered(secs(1), &requests[0], Err(AckFailure::Unsupported));
+    assert_eq!(deliver(&mut publisher, secs(1)).0, "1 2 3");
 }
 
 /// A node that was silent before its link ended may only pause, and is waited for each time.
 #[test]
 fn crashed_subscriber_delays_only_the_first_flush() {
     for (was_silent, second_until) in [(false, None), (true, Some(secs(11)))] {
-        let mut publisher = acknowledged_publisher(&["a"], false);
+        let mut publisher = acknowledged_publisher(&["a"]);
         publish_large(&mut publisher, "a", 1);
         let requests = deliver(&mut publisher, secs(1)).1;
         let why = if was_silent { AckFailure::TimedOut } else { AckFailure::Failed };

@@ -76,14 +76,14 @@ impl Service {
         };
         let Some(announced) = links.announced.get(to) else { return Some(SentBatch::Gone) };
         match node.system_tick_with(to, subject, &bytes, headers, Some(announced)) {
-            Err(TickError::Invalid(_) | TickError::NoHeaders { .. }) => None,
+            Err(TickError::Invalid(_)) => None,
             result => Some(sent(result).unwrap_or(SentBatch::Gone)),
         }
     }
 
     fn ask(self: &Arc<Self>, node: &Node, links: &LinkedNodes, request: AckRequest) {
-        let AckRequest { node: to, position, counts, timeout, .. } = &request;
-        let asked = PublishEnvelope::head(self.incarnation, *position, counts, None);
+        let AckRequest { node: to, position, timeout, .. } = &request;
+        let asked = PublishEnvelope::head(self.incarnation, *position, &[], None);
         let response = (*to != self.own).then(|| {
             let request = node.system_request(to, RECEIPT, asked).timeout(*timeout);
             request.provided(links.announced.get(to).cloned()).into_future()

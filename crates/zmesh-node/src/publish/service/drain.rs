@@ -70,7 +70,7 @@ impl Participant for Service {
         let mut counts = SmallMap::from_iter(publishing.counted().final_counts());
         if self.has_task.load(Ordering::Acquire) {
             // The same tick tells the publishers that the subscriptions have ended.
-            for node in &links.current {
+            for node in links.announced.keys() {
                 counts.entry(node).or_default();
             }
         }

@@ -12,7 +12,7 @@ use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::Service;
-use crate::id::NodeId;
+use crate::id::{Incarnation, NodeId};
 use crate::link::greeting::LeaveReason;
 use crate::memory::Priority;
 use crate::node::{Behalf, Event, Events, Lagged, Node, RequestError, SUBSCRIBES_LABEL};
@@ -23,13 +23,13 @@ use crate::publish::inbox::MESSAGE_BYTES;
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
 use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
-use crate::publish::wire::{Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope};
+use crate::publish::wire::{
+    Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
+};
 use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// A busy machine may not run a process for a moment, which is no reason to report a gap.
-const LONG_PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The number of publishers that can fill a blocking subscription within the memory budget.
 const BLOCKED_FEEDS: usize = 4;
 /// How long a publisher may take to answer before the update is repeated.
@@ -263,18 +263,16 @@ impl Service {
         self.release(subscribing, &woken);
     }
 
-    /// The reply to a publisher that has `asked` what has arrived.
+    /// The reply to a publisher that asks what has arrived of its ticks up to `sent`.
     pub(in crate::publish) fn acknowledge(
         &self,
         node: &Node,
         from: &NodeId,
-        asked: &PublishEnvelope,
+        origin: Incarnation,
+        sent: TickPosition,
     ) -> Acknowledgement {
         let bytes_max = Some(node.system_bytes_max() as u64);
-        let reply = self.subscribing.lock().table.acknowledge(from, asked);
-        if asked.position.is_none() {
-            self.work.notify_one();
-        }
+        let reply = self.subscribing.lock().table.acknowledge(from, origin, sent);
         Acknowledgement { bytes_max, ..reply }
     }
 
@@ -309,7 +307,7 @@ impl Service {
         let mut subscribing = self.subscribing.lock();
         drop(publishing);
         subscribing.table.linked(now, &links.nodes);
-        subscribing.table.handle_timeout(now);
+        subscribing.table.report_vanished(now);
         // Each change of the label is sent on every link, so it only doubles.
         let size =
             (subscribing.table.pattern_count() / PATTERNS_PER_TIMEOUT + 1).next_power_of_two();
@@ -378,17 +376,14 @@ struct SubscribingTask(Arc<Service>);
 impl SubscribingTask {
     async fn run(self, node: Node, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
-        // The last ping may have been sent some time before a pause.
-        let long_pause = (node.ghost_timeout() / 5 * 4).max(LONG_PAUSE_MIN);
-        let mut last_turn = service.clock.now();
         loop {
-            let now = service.clock.now();
-            if now > std::mem::replace(&mut last_turn, now) + long_pause {
-                service.subscribing.lock().table.resumed(now, &service.own);
-            }
-            let until =
-                service.send_updates(&node).into_iter().fold(now + long_pause / 4, Time::min);
-            let sleep = tokio::time::sleep_until(service.clock.instant(until));
+            let wakes_at = service.send_updates(&node);
+            let sleep = async {
+                match wakes_at {
+                    Some(at) => tokio::time::sleep_until(service.clock.instant(at)).await,
+                    None => std::future::pending().await,
+                }
+            };
             tokio::select! {
                 biased;
                 changed = rights.changed() => match changed {

@@ -44,9 +44,8 @@ const REPORTS_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(super) struct RemotePublisher {
     pub(super) incarnation: Incarnation,
-    /// Whether it runs a release whose ticks have no positions; `None` until it has had a link. Its
-    /// ticks can arrive before that, or after a pause instead of it.
-    is_legacy: Option<bool>,
+    /// Whether it has had a link. Its ticks can arrive before that, or after a pause instead of it.
+    has_linked: bool,
     /// The number up to which its ticks have arrived, or will never arrive.
     received: u64,
     /// The subscription revision that this publisher is known to have.
@@ -65,7 +64,7 @@ pub(super) struct RemotePublisher {
     /// Whether every message is accounted for, because the publisher has stopped in order.
     has_finished: bool,
     /// See [`Acknowledgement::losses`].
-    pub(super) losses: u64,
+    losses: u64,
     /// See [`Continuity::absences`].
     absences: u64,
     retry_at: Option<Time>,
@@ -100,13 +99,13 @@ impl Subscriber {
             self.departed.recent.push_back((now, publisher.incarnation));
             self.departed.records.insert(publisher.incarnation, (now, node, publisher));
         }
-        for (node, &LinkedNode { incarnation, is_legacy, .. }) in linked {
+        for (node, &LinkedNode { incarnation, .. }) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| {
                 let before = self.departed.records.remove(&incarnation);
                 let before = before.filter(|(_, name, _)| name == node).map(|(.., it)| it);
                 let mut publisher =
                     before.unwrap_or_else(|| RemotePublisher::new(incarnation, self.established));
-                if publisher.is_legacy.replace(is_legacy).is_some() {
+                if std::mem::replace(&mut publisher.has_linked, true) {
                     self.departed.returned = Some(now);
                 }
                 publisher.relink();
@@ -127,14 +126,6 @@ impl Subscriber {
             publisher.has_rejoined = publisher.is_updating;
             publisher.unanswered = None;
             publisher.retry_at = None;
-        }
-    }
-
-    /// Handles a pause of this node after which its peers may have given it up. Those of earlier
-    /// releases do not say so.
-    pub(in crate::publish) fn resumed(&mut self, now: Time, own: &NodeId) {
-        if self.publishers.values().any(|it| it.is_legacy == Some(true)) {
-            self.report_absence(now, own);
         }
     }
 
@@ -170,8 +161,7 @@ impl Subscriber {
         publisher.has_finished = true;
         // If nothing has come from it, its counts may be for an earlier incarnation of this node.
         if publisher.epoch.is_some() || publisher.received > 0 {
-            let counted =
-                envelope.position.map_or(CountedMessages::Legacy, |_| CountedMessages::Settled);
+            let counted = CountedMessages::Settled;
             self.record_counts(now, node, envelope.origin, envelope.targets, counted);
         }
         self.take_woken()
@@ -207,25 +197,23 @@ impl Subscriber {
         }
     }
 
-    /// The reply to a publisher that has `asked` what has arrived.
+    /// The reply to a publisher that asks what has arrived of its ticks up to `sent`.
     pub(in crate::publish) fn acknowledge(
         &mut self,
         node: &NodeId,
-        asked: &PublishEnvelope,
+        incarnation: Incarnation,
+        sent: TickPosition,
     ) -> Acknowledgement {
-        let Some(TickPosition { number, floor }) = asked.position else {
-            return self.legacy_receipt(node, asked.origin, &asked.targets);
+        let Some(publisher) = self.publisher_mut(node, incarnation) else {
+            // Nothing has arrived. Without subscriptions, nothing needs to be repeated either.
+            let received = if self.subscriptions.is_empty() { sent.number } else { sent.floor };
+            return Acknowledgement { received, ..Acknowledgement::default() };
         };
-        let unknown = if self.subscriptions.is_empty() { number } else { floor };
-        let (received, losses) =
-            self.publisher_mut(node, asked.origin).map_or((unknown, 0), |it| {
-                it.received = it.received.max(floor);
-                (it.received, it.losses)
-            });
-        Acknowledgement { losses, received, ..Acknowledgement::default() }
+        publisher.received = publisher.received.max(sent.floor);
+        Acknowledgement { losses: publisher.losses, received: publisher.received, bytes_max: None }
     }
 
-    pub(super) fn publisher_mut(
+    fn publisher_mut(
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
@@ -238,7 +226,7 @@ impl Subscriber {
     }
 
     /// Reports the publishers that have not returned, and forgets the oldest.
-    pub(super) fn report_vanished(&mut self, now: Time) {
+    pub(in crate::publish) fn report_vanished(&mut self, now: Time) {
         let Departed { records, recent, earlier, .. } = &mut self.departed;
         while let Some(&(left, incarnation)) = recent.front()
             && now >= left + RETURN_GRACE
@@ -248,9 +236,7 @@ impl Subscriber {
             let Some((_, node, publisher)) = record else { continue };
             earlier.push_back((left, incarnation));
             for (id, subscription) in &mut self.subscriptions {
-                if publisher.is_legacy != Some(true) {
-                    subscription.inbox.stop_expecting(incarnation);
-                }
+                subscription.inbox.stop_expecting(incarnation);
                 if !publisher.has_finished && subscription.inbox.has_heard(incarnation) {
                     subscription.inbox.push_gap(node);
                     self.woken.push(*id);
@@ -359,12 +345,10 @@ impl Subscriber {
                 if was_unaware && publisher.epoch.is_none() {
                     publisher.confirmed = 0;
                 }
-                let is_legacy = publisher.is_legacy == Some(true);
                 if std::mem::replace(&mut publisher.absences, absences) < absences {
                     self.report_absence(now, own);
                 }
-                let counted =
-                    if is_legacy { CountedMessages::Legacy } else { CountedMessages::InTransit };
+                let counted = CountedMessages::InTransit;
                 self.record_counts(now, &update.node, update.incarnation, counts, counted);
                 self.report_uncounted(now, update, continuity);
             }
@@ -439,7 +423,7 @@ impl RemotePublisher {
     fn new(incarnation: Incarnation, confirmed: u64) -> Self {
         Self {
             incarnation,
-            is_legacy: None,
+            has_linked: false,
             received: 0,
             known: 0,
             confirmed,
@@ -459,17 +443,12 @@ impl RemotePublisher {
 
     /// Forgets the updates of an earlier link.
     fn relink(&mut self) {
-        let Self { incarnation, is_legacy, received, confirmed, epoch, losses, absences, .. } =
+        let Self { incarnation, has_linked, received, confirmed, epoch, losses, absences, .. } =
             *self;
         // A relay may still offer a publisher that has sent its final counts.
         let has_finished = self.has_finished && (epoch.is_some() || received > 0);
         let new = Self::new(incarnation, confirmed);
-        *self = Self { is_legacy, received, epoch, has_finished, losses, absences, ..new };
-    }
-
-    /// Whether it has yet to confirm the full list, and has been asked for less than `limit`.
-    pub(super) fn is_being_asked(&self, now: Time, limit: Duration) -> bool {
-        self.known == 0 && self.unanswered.is_none_or(|since| now < since + limit)
+        *self = Self { has_linked, received, epoch, has_finished, losses, absences, ..new };
     }
 
     /// When the next update to this publisher is due, if any.

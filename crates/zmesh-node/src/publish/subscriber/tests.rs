@@ -34,7 +34,7 @@ fn options(pattern: &str) -> Options {
 fn linked(name: &str, incarnation: u64) -> SmallMap<NodeId, LinkedNode> {
     let incarnation = Incarnation(incarnation);
     let distance = Distance::default();
-    [(node(name), LinkedNode { incarnation, subscribes: 0, distance, is_legacy: true })].into()
+    [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -51,7 +51,7 @@ fn confirm_next(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
     Some(update.interest)
 }
 
-/// The message with the number `sent` for a subscription, as an earlier release sends it.
+/// The message with the number `sent` for a subscription, as a minimal client sends it.
 fn message(id: u64, subject: &str, sent: u64) -> PublishEnvelope {
     PublishEnvelope {
         origin: Incarnation(1),
@@ -181,62 +181,18 @@ fn only_the_floor_of_a_stream_declares_a_tick_lost() {
         let position = Some(TickPosition { number, floor });
         let tick = PublishEnvelope { position, ..message(id, "a", number) };
         subscriber.receive(secs(0), &node("p"), tick, &Screening::default());
-        subscriber.handle_timeout(secs(1_000));
+        subscriber.report_vanished(secs(1_000));
         assert_eq!(drain(&mut subscriber, id), expected, "{number}");
     }
 }
 
+/// A minimal client repeats nothing, so there is nothing to wait for.
 #[test]
-fn messages_of_an_earlier_release_are_put_in_order_or_declared_lost() {
+fn gap_between_ticks_without_positions_is_a_loss_immediately() {
     let mut subscriber = subscriber();
     let id = subscriber.subscribe(options("a")).unwrap();
-    confirm_next(&mut subscriber, secs(0));
-    for sent in [2, 3, 1, 2, 6] {
+    for sent in [1, 4, 2] {
         subscriber.receive(secs(0), &node("p"), message(id, "a", sent), &Screening::default());
     }
-    assert_eq!(drain(&mut subscriber, id), "m m m");
-    subscriber.handle_timeout(secs(1));
-    subscriber.receive(secs(1), &node("p"), message(id, "a", 4), &Screening::default());
-    assert_eq!(drain(&mut subscriber, id), "-2 m");
-}
-
-/// Memory is bounded however many of a publisher's messages are out of order.
-#[test]
-fn early_messages_have_a_limit() {
-    let mut subscriber = subscriber();
-    let id = subscriber.subscribe(Options { messages_max: 10_000, ..options("a") }).unwrap();
-    for sent in 2..=1_026 {
-        assert_eq!(drain(&mut subscriber, id), "");
-        subscriber.receive(secs(0), &node("p"), message(id, "a", sent), &Screening::default());
-    }
-    assert!(drain(&mut subscriber, id).starts_with("-1 m m"));
-}
-
-/// The list that starts the replay may take a stale route first, while new messages already arrive.
-#[test]
-fn missing_messages_are_awaited_until_a_returned_publisher_has_answered() {
-    for (delay, is_whole) in [(3, true), (12, false)] {
-        let mut subscriber = subscriber();
-        let screening = Screening::default();
-        let id = subscriber.subscribe(options("a")).unwrap();
-        confirm_next(&mut subscriber, secs(0));
-        subscriber.joined(None);
-        let update = subscriber.poll_update(secs(0)).unwrap();
-        subscriber.receive(secs(0), &node("p"), message(id, "a", 2), &screening);
-        (0..delay).for_each(|second| subscriber.handle_timeout(secs(second)));
-        let counts = vec![(id, SentCounts { sent: 2, dropped: 0 })];
-        subscriber.answered(secs(delay), &node("me"), &update, Ok(Answer::Known(counts, None)));
-        subscriber.handle_timeout(secs(delay));
-        subscriber.receive(secs(delay), &node("p"), message(id, "a", 1), &screening);
-        assert_eq!(subscriber.take(|| secs(delay), id).unwrap().is_ok(), is_whole);
-    }
-}
-
-/// A node of an earlier release does not say that it has given this one up.
-#[test]
-fn long_pause_beside_an_earlier_release_is_a_possible_gap() {
-    let mut subscriber = subscriber();
-    let id = subscriber.subscribe(options("a")).unwrap();
-    subscriber.resumed(secs(20), &node("me"));
-    assert_eq!(drain(&mut subscriber, id), "-0");
+    assert_eq!(drain(&mut subscriber, id), "m -2 m");
 }

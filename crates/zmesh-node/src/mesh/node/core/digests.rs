@@ -1,5 +1,5 @@
 //! Exchanges digests and lists of the known nodes, as [`Gossip`](super::state::gossip::Gossip)
-//! schedules them. A peer of an earlier release gets the lists of [discovery](crate::link::discovery).
+//! schedules them. A program without digests gets the lists of [discovery](crate::link::discovery).
 
 use super::Core;
 use crate::id::NodeId;

@@ -84,8 +84,6 @@ pub(crate) struct Message<'a> {
     pub(crate) payload: &'a [u8],
     /// Sent only to peers that support headers.
     pub(crate) headers: &'a Headers,
-    /// Whether the message may only be sent to peers that support headers.
-    pub(crate) needs_headers: bool,
     /// Whether the caller is system code, which may use subjects that start with `_`.
     pub(crate) system: bool,
     /// The subject of the application's message that this system message carries.
@@ -98,17 +96,7 @@ impl<'a> Message<'a> {
     pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
         let format = Format::Raw;
         let headers = &NO_HEADERS;
-        let needs_headers = false;
-        Self {
-            subject,
-            format,
-            payload,
-            headers,
-            needs_headers,
-            system: true,
-            wraps: None,
-            behalf: None,
-        }
+        Self { subject, format, payload, headers, system: true, wraps: None, behalf: None }
     }
 
     /// A system message that carries this one.
@@ -138,22 +126,6 @@ pub(crate) struct OutgoingResponse<'a> {
     pub(crate) is_paced: bool,
     pub(crate) format: Format,
     pub(crate) payload: &'a [u8],
-}
-
-/// The send queue for a message, and its outer subject and payload if an earlier release forwards it.
-pub(super) struct FirstHop {
-    pub(super) peer: NodeId,
-    pub(super) route: Route,
-    pub(super) wrapped: Option<(&'static str, Bytes)>,
-}
-
-impl FirstHop {
-    pub(super) fn message<'a>(&'a self, message: Message<'a>) -> Message<'a> {
-        match &self.wrapped {
-            Some((subject, payload)) => message.wrapped(subject, payload),
-            None => message,
-        }
-    }
 }
 
 /// Returns `headers` without the reserved one, if an application has set it.

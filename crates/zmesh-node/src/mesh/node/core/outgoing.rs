@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use zmesh_base::limit::HANDLER_ERROR_BYTES;
 
-use super::message::{FirstHop, LOOPBACK, OutgoingResponse};
-use super::state::requests::{OpenRequest, RequestOrigin};
+use super::message::{LOOPBACK, OutgoingResponse};
+use super::state::requests::OpenRequest;
 use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
@@ -34,16 +34,11 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return self.request_itself(now, message, timeout, ticket);
         }
-        let first_hop = match self.find_first_hop(now, to, message) {
-            Ok(first_hop) => first_hop,
-            Err(error) => {
-                self.note_absence(now, message, matches!(error, RequestError::NoPeer { .. }));
-                return Err((ticket, error));
-            }
+        let (peer, route) = match self.route_request(now, to, message) {
+            Ok(found) => found,
+            Err(error) => return Err((ticket, error)),
         };
-        let route = first_hop.route;
-        let message = first_hop.message(message);
-        let request = self.start_request(now, route, first_hop.peer.clone(), timeout, ticket)?;
+        let request = self.start_request(now, route, peer, timeout, ticket)?;
         self.links.push_request(now, route, request, timeout, message);
         self.silence.sent(now);
         Ok(request)
@@ -59,45 +54,37 @@ impl<T> Core<T> {
         timeout: Duration,
         ticket: T,
     ) -> Result<RequestId, (T, RequestError)> {
-        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout };
-        self.requests.start(now, route, request, &mut self.peers).map_err(|full| {
-            match full.caller {
-                RequestOrigin::Local(ticket) => (ticket, RequestError::Full { peer: full.peer }),
-                RequestOrigin::Remote(_) => unreachable!("the caller is local"),
-            }
-        })
+        let request = OpenRequest { caller: ticket, peer, timeout };
+        let started = self.requests.start(now, route, request, &mut self.peers);
+        started.map_err(|refused| (refused.caller, RequestError::Full { peer: refused.peer }))
     }
 
     /// Logs a likely cause if an application message was addressed to a peer that has not joined.
-    fn note_absence(&mut self, now: Time, message: Message<'_>, is_absent: bool) {
-        if is_absent && !message.system {
+    fn note_absence(&mut self, now: Time, message: Message<'_>) {
+        if !message.system {
             self.note_no_receiver(now);
         }
     }
 
-    fn find_first_hop(
+    /// The recipient of a request and its send queue, if the request can be sent now.
+    fn route_request(
         &mut self,
         now: Time,
         to: &str,
         message: Message<'_>,
-    ) -> Result<FirstHop, RequestError> {
+    ) -> Result<(NodeId, Route), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
         self.check(message).map_err(RequestError::Invalid)?;
-        let no_peer = || RequestError::NoPeer { peer: to.to_owned() };
-        let first_hop =
-            self.first_hop(now, to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
-        if message.needs_headers && !self.supports_headers(first_hop.route) {
-            return Err(RequestError::NoHeaders { peer: first_hop.peer });
+        let Some((peer, route)) = self.route_to(now, to, message.subject) else {
+            self.note_absence(now, message);
+            return Err(RequestError::NoPeer { peer: to.to_owned() });
+        };
+        if !self.links.has_capacity(route, message) || !self.requests.has_capacity() {
+            return Err(RequestError::Full { peer });
         }
-        if self.links.has_capacity(first_hop.route, first_hop.message(message))
-            && self.requests.has_capacity()
-        {
-            Ok(first_hop)
-        } else {
-            Err(RequestError::Full { peer: first_hop.peer })
-        }
+        Ok((peer, route))
     }
 
     /// Sends a tick to the peer `to`.
@@ -116,19 +103,15 @@ impl<T> Core<T> {
             return self.tick_itself(message);
         }
         self.check(message).map_err(TickError::Invalid)?;
-        let Some(first_hop) = self.first_hop(now, to, message).map_err(TickError::Invalid)? else {
-            self.note_absence(now, message, true);
+        let Some((peer, route)) = self.route_to(now, to, message.subject) else {
+            self.note_absence(now, message);
             return Err(TickError::NoPeer { peer: to.to_owned() });
         };
-        if message.needs_headers && !self.supports_headers(first_hop.route) {
-            return Err(TickError::NoHeaders { peer: first_hop.peer });
-        }
-        let message = first_hop.message(message);
-        if !self.links.has_capacity(first_hop.route, message) {
+        if !self.links.has_capacity(route, message) {
             self.counters.ticks_refused_full += 1;
-            return Err(TickError::Full { peer: first_hop.peer });
+            return Err(TickError::Full { peer });
         }
-        self.links.push_tick(now, first_hop.route, message);
+        self.links.push_tick(now, route, message);
         self.silence.sent(now);
         Ok(())
     }
@@ -193,8 +176,7 @@ impl<T> Core<T> {
         self.links.held().contains(route)
     }
 
-    /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel
-    /// subject ignore it.
+    /// Cancels a request and notifies the node that handles it.
     pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
         let Some(route) = self.requests.route(request) else { return };
         self.requests.cancel(request, &mut self.peers);
@@ -229,11 +211,6 @@ impl<T> Core<T> {
         } else {
             Ok(())
         }
-    }
-
-    /// Whether the peer on this route understands headers.
-    fn supports_headers(&self, route: Route) -> bool {
-        route == LOOPBACK || self.links.supports_headers(route)
     }
 
     /// Whether a peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of that size
@@ -282,19 +259,9 @@ impl<T> Core<T> {
     }
 
     /// Passes the result of a request that has left the table to its caller.
-    pub(super) fn resolve(
-        &mut self,
-        caller: RequestOrigin<T>,
-        result: Result<Reply, RequestError>,
-    ) {
-        let output = match caller {
-            RequestOrigin::Local(ticket) => Output::Resolve(ticket, result),
-            RequestOrigin::Remote(to) => {
-                let answer = result.map(|reply| (reply.format, reply.payload));
-                Output::Answer(to, answer.map_err(|error| self.forwarding_error(error)))
-            }
-        };
-        self.outputs.push(output);
+    #[inline]
+    pub(super) fn resolve(&mut self, caller: T, result: Result<Reply, RequestError>) {
+        self.outputs.push(Output::Resolve(caller, result));
     }
 
     /// Whether a large reply can be queued on `route`, with space left for other traffic.
@@ -304,7 +271,7 @@ impl<T> Core<T> {
 
     /// This node's requests in flight, each with its recipient, its send time and its ticket.
     pub(crate) fn own_requests(&self) -> impl Iterator<Item = (RequestId, &NodeId, Time, &T)> {
-        self.requests.local()
+        self.requests.iter()
     }
 
     /// When anything last arrived on the link that carries the requests to `peer`.

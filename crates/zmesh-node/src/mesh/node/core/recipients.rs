@@ -147,8 +147,7 @@ impl<T> Core<T> {
 
     /// Whether the send queue to `to` has no capacity for this tick.
     pub(crate) fn is_full(&self, to: &str, message: Message<'_>) -> bool {
-        let route = self.queue_to(to).map(|it| it.1).or_else(|| Some(self.peers.first_hop(to)?.1));
-        route.is_some_and(|route| !self.links.has_capacity(route, message))
+        self.queue_to(to).is_some_and(|(_, route)| !self.links.has_capacity(route, message))
     }
 
     fn report_no_match(&mut self, now: Time) {

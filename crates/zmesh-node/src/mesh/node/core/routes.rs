@@ -1,4 +1,4 @@
-//! How a message reaches its node: on a link, in a tunnel, or as earlier releases forward it.
+//! How a message reaches its node: on a link, or in a tunnel.
 //!
 //! The `site` module learns the routes from relays and hubs, and sets them with
 //! [`Core::set_remote`]. This file also decides when a node needs them.
@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
-use super::message::FirstHop;
-use super::{Core, Message};
+use super::Core;
 use crate::id::NodeId;
-use crate::node::error::InvalidMessage;
 use crate::node::event::Event;
 use crate::node::event::unlinked::Unlinked;
 use crate::node::peers::{
     FarView, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, Linked, RELAYED_LABEL, RELAYS_LABEL,
-    Remote, RemoteChange, UNLINKED_LABEL, follows_relays, has_tunnels,
+    Remote, RemoteChange, UNLINKED_LABEL, has_tunnels,
 };
 use crate::node::permissions::Behalf;
 use crate::node::route::sticky_weight;
@@ -75,34 +73,22 @@ impl<T> Core<T> {
         self.peers.remote().map(current).collect()
     }
 
-    /// The first hop to the node with this name; `None` if there is no route.
+    /// The node with this name, and the link or tunnel for a message with this subject.
     #[inline(always)]
-    pub(super) fn first_hop(
+    pub(super) fn route_to(
         &mut self,
         now: Time,
         to: &str,
-        message: Message<'_>,
-    ) -> Result<Option<FirstHop>, InvalidMessage> {
+        subject: &str,
+    ) -> Option<(NodeId, Route)> {
         if let Some((peer, route)) = self.peers.direct(to) {
-            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
+            return Some((peer.clone(), route));
         }
-        self.first_hop_to_remote(now, to, message)
-    }
-
-    fn first_hop_to_remote(
-        &mut self,
-        now: Time,
-        to: &str,
-        message: Message<'_>,
-    ) -> Result<Option<FirstHop>, InvalidMessage> {
-        // These requests concern the link itself, even if that is surplus.
-        let is_for_link = message.subject.starts_with(SITE_PREFIX);
-        let found = if is_for_link { self.peers.route(to) } else { self.link_or_tunnel(now, to) };
-        match found {
-            Some((peer, route)) => Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None })),
-            None if is_for_link => Ok(None),
-            None => self.legacy_first_hop(to, message),
-        }
+        // The site protocol concerns the link itself, even if that is surplus.
+        let is_for_link = subject.starts_with(SITE_PREFIX);
+        let (peer, route) =
+            if is_for_link { self.peers.route(to)? } else { self.link_or_tunnel(now, to)? };
+        Some((peer.clone(), route))
     }
 
     /// Like [`queue_to`](Self::queue_to), but dials a tunnel if there is none.
@@ -253,7 +239,7 @@ impl<T> Core<T> {
             let is_gossiped = self.discovery.known(link.node).is_some();
             labels.insert(LISTENS_LABEL.to_owned(), u8::from(is_gossiped).to_string());
         }
-        if follows_relays(link.labels) {
+        if has_tunnels(link.labels) {
             let sender = self.cached(route, None, None);
             let identity = sender.identities().map_or("", Behalf::as_str);
             labels.insert(IDENTITY_LABEL.to_owned(), identity.to_owned());

@@ -13,7 +13,7 @@ use super::wiring::Handshake;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::NodeId;
 use crate::keys::Role;
-use crate::node::peers::has_acknowledgements;
+use crate::node::peers::has_tunnels;
 use crate::time::Time;
 use crate::transport::Route;
 
@@ -75,7 +75,7 @@ impl<T> Core<T> {
                 || self.peers.links(node).len() > 1 && !labels.contains_key(MEMBERS_LABEL);
             let route = self.peers.route(node.as_str());
             route.is_some_and(|(_, route)| links.is_unanswered(route))
-                && has_acknowledgements(labels)
+                && has_tunnels(labels)
                 && (has_relays || has_two_links())
         });
         let unanswered = able.filter_map(|(node, ..)| Some(self.peers.route(node.as_str())?.1));
@@ -95,9 +95,8 @@ impl<T> Core<T> {
 
     /// The links that lead to a peer besides its `silent` one.
     fn detours(&self, peer: &NodeId, silent: Route) -> Vec<Route> {
-        let is_able = |node: &NodeId, labels: &_| {
-            !self.is_member() && node != peer && has_acknowledgements(labels)
-        };
+        let is_able =
+            |node: &NodeId, labels: &_| !self.is_member() && node != peer && has_tunnels(labels);
         let relays = self.best_relays(is_able).into_iter();
         let relays = relays.filter_map(|relay| Some(self.peers.route(relay.as_str())?.1));
         self.peers.links(peer).into_iter().filter(|it| *it != silent).chain(relays).collect()
@@ -121,7 +120,7 @@ impl<T> Core<T> {
         };
         let is_relayed = origin != from;
         if !self.is_itself(target.as_str()) {
-            if !is_relayed && self.peers.labels_ref(target).is_some_and(has_acknowledgements) {
+            if !is_relayed && self.peers.labels_ref(target).is_some_and(has_tunnels) {
                 self.pass_check_on(now, target, &check);
             }
         } else if is_relayed && self.role(route) != Role::Peer {

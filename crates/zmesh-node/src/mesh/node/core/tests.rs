@@ -15,13 +15,12 @@ use crate::link::listener::ListenerEvent;
 use crate::node::error::{InvalidMessage, TickError};
 use crate::node::event::Direction;
 use crate::node::route::{Choice, Filter};
-use crate::protocol::envelope::{Kind, Outgoing};
+use crate::protocol::envelope::{Format, Kind, Outgoing};
 use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
 
 mod admission;
 mod authorization;
 mod growth;
-mod legacy;
 mod names;
 mod requests;
 mod tunnels;

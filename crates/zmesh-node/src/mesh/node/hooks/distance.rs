@@ -5,7 +5,7 @@ use zmesh_base::SmallSet;
 use crate::id::{Incarnation, NodeId};
 use crate::node::Node;
 use crate::node::core::DRAINING_LABEL;
-use crate::node::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
+use crate::node::peers::UPLINK_LABEL;
 use crate::node::permissions::Principal;
 use crate::node::route::ZONE_LABEL;
 use crate::protocol::system::Labels;
@@ -23,9 +23,6 @@ pub(crate) struct Reach {
     pub(crate) incarnation: Incarnation,
     pub(crate) distance: Distance,
     pub(crate) is_draining: bool,
-    /// Whether its labels show that it does not support calls. Such a node may count a question
-    /// about them as an error.
-    pub(crate) lacks_calls: bool,
 }
 
 impl Node {
@@ -48,9 +45,7 @@ impl Node {
                         && core.peers().relayed_identity(node).is_none(),
                 };
                 let is_draining = labels.contains_key(DRAINING_LABEL);
-                let words = labels.get(PUBLISH_LABEL).map(|value| value.split(' '));
-                let lacks_calls = words.is_some_and(|mut words| !words.any(|it| it == CALLS_WORD));
-                let reach = Reach { incarnation, distance, is_draining, lacks_calls };
+                let reach = Reach { incarnation, distance, is_draining };
                 see(node, labels, reach, core.restricted(node.as_str()));
             }
             core.peers().revision()
@@ -61,6 +56,6 @@ impl Node {
     pub(crate) fn own_reach(&self) -> Reach {
         let incarnation = self.incarnation();
         let is_draining = self.is_draining();
-        Reach { incarnation, distance: Distance::default(), is_draining, lacks_calls: false }
+        Reach { incarnation, distance: Distance::default(), is_draining }
     }
 }

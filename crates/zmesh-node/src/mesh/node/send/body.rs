@@ -15,8 +15,6 @@ pub(crate) struct MessageBody {
     pub(crate) format: Format,
     pub(crate) payload: Bytes,
     pub(crate) headers: Headers,
-    /// Whether the message may only be sent to a node that supports headers.
-    pub(crate) needs_headers: bool,
     pub(crate) behalf: Option<Behalf>,
 }
 
@@ -29,11 +27,11 @@ impl MessageBody {
         P: serde::Serialize + ?Sized,
     {
         let payload = payload::encode(value)?.into();
-        Ok(Self { format: Format::MessagePack, payload, headers, needs_headers: false, behalf })
+        Ok(Self { format: Format::MessagePack, payload, headers, behalf })
     }
 
     pub(crate) fn raw(payload: Bytes, headers: Headers, behalf: Option<Behalf>) -> Self {
-        Self { format: Format::Raw, payload, headers, needs_headers: false, behalf }
+        Self { format: Format::Raw, payload, headers, behalf }
     }
 
     /// Sets a header.
@@ -42,17 +40,11 @@ impl MessageBody {
         Ok(self)
     }
 
-    pub(crate) fn needing_headers(mut self) -> Self {
-        self.needs_headers = true;
-        self
-    }
-
     pub(crate) fn message<'a>(&'a self, subject: &'a str, system: bool) -> Message<'a> {
-        let Self { format, payload, headers, needs_headers, behalf } = self;
+        let Self { format, payload, headers, behalf } = self;
         let format = *format;
-        let needs_headers = *needs_headers;
         let behalf = behalf.as_ref();
-        Message { subject, format, payload, headers, needs_headers, system, wraps: None, behalf }
+        Message { subject, format, payload, headers, system, wraps: None, behalf }
     }
 }
 
@@ -60,8 +52,7 @@ impl MessageBody {
 macro_rules! header_methods {
     () => {
         /// Adds a header, which the handler reads from
-        /// [`Peer::headers`](crate::node::Peer::headers). A peer that runs an earlier release
-        /// receives the message without headers, unless they are [required](Self::require_headers).
+        /// [`Peer::headers`](crate::node::Peer::headers).
         ///
         /// The call fails with `Invalid`, and nothing is sent, if the name is malformed, the value
         /// has control characters, or the message would have more than 64 headers or 8 KiB of
@@ -74,13 +65,6 @@ macro_rules! header_methods {
         /// ```
         pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
             self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
-            self
-        }
-
-        /// Sends the message only to a peer that supports headers. Otherwise the call fails with
-        /// `NoHeaders`, and nothing is sent.
-        pub fn require_headers(mut self) -> Self {
-            self.body = self.body.map(MessageBody::needing_headers);
             self
         }
     };

@@ -91,5 +91,5 @@ pub(crate) fn may_fail_over(error: &RequestError) -> bool {
         return busy || absent || *code == ErrorCode::NoHandler;
     }
     let unsent = matches!(error, RequestError::Full { .. } | RequestError::NotConnected { .. });
-    unsent || matches!(error, RequestError::NoHeaders { .. } | RequestError::NoPeer { .. })
+    unsent || matches!(error, RequestError::NoPeer { .. })
 }

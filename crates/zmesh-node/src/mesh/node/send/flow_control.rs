@@ -3,8 +3,8 @@
 //!
 //! A flow-controlled tick is sent as a request to a system subject, and the receiver acknowledges
 //! it when the handler has started. A sender has a limited window of unacknowledged ticks per
-//! receiver and subject. Peers that run a release without this feature get ordinary ticks, and the
-//! sender then waits only for its own queue.
+//! receiver and subject. The wire protocol makes this optional: a program without it gets ordinary
+//! ticks, and the sender then waits only for its own queue.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -33,9 +33,7 @@ impl Node {
     /// node's send queue or the peer's handler queue is full.
     ///
     /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its
-    /// ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time. A peer with
-    /// an earlier release of zmesh does not report a slow handler; then only this node's queue
-    /// applies backpressure.
+    /// ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time.
     ///
     /// # Errors
     ///
@@ -146,9 +144,6 @@ async fn send_flow_controlled(
                     None
                 }
                 Err((_, RequestError::Invalid(invalid))) => Some(Err(TickError::Invalid(invalid))),
-                Err((_, RequestError::NoHeaders { peer })) => {
-                    Some(Err(TickError::NoHeaders { peer }))
-                }
                 Err((_, RequestError::Stopped)) => Some(Err(TickError::Stopped)),
                 Err(_) => Some(Err(TickError::NoPeer { peer: peer.to_string() })),
             }

@@ -12,11 +12,10 @@ use zmesh_base::limit::HOPS;
 
 use super::{Neighbour, Offering, RouteOffer, RoutePage, RouteTable, Seen, SiteRoute, SiteSide};
 use crate::id::NodeId;
-use crate::node::{IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL, has_tunnels};
+use crate::node::{IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL};
 use crate::protocol::system::{LABELS_MAX, Labels};
 
-/// The label of a route whose nodes all support tunnels. Its value is the length of the path, so a
-/// relay of an earlier release invalidates it by passing it on.
+/// The label that holds the length of a route's path. Nodes of 0.4.0 dial no tunnel without it.
 pub(super) const TUNNELS_LABEL: &str = "_site.tunnels";
 /// Maximum number of nodes in one response, and its approximate maximum size.
 const PAGE_NODES_MAX: usize = 1_000;
@@ -24,7 +23,7 @@ const PAGE_BYTES_MAX: usize = 256 * 1024;
 
 /// Whether a node of this site follows relays from its start, because it may have no dialable address.
 pub(crate) fn is_hidden(labels: &Labels) -> bool {
-    let is_unlisted = labels.get(LISTENS_LABEL).is_none_or(|it| it == "0" && has_tunnels(labels));
+    let is_unlisted = labels.get(LISTENS_LABEL).is_none_or(|is_gossiped| is_gossiped == "0");
     labels.contains_key(IDENTITY_LABEL) && (is_unlisted || labels.contains_key(RELAYED_LABEL))
 }
 
@@ -35,16 +34,6 @@ fn misses_links(labels: &Labels) -> bool {
 /// What the offers to a neighbour depend on.
 pub(super) fn needs(labels: &Labels) -> [bool; 2] {
     [is_hidden(labels), misses_links(labels)]
-}
-
-impl SiteRoute {
-    pub(super) fn carries_tunnels(&self, node: &NodeId) -> bool {
-        let RouteOffer { labels, path, .. } = &self.offer;
-        if self.via == *node {
-            return has_tunnels(labels);
-        }
-        labels.get(TUNNELS_LABEL).is_some_and(|it| it.parse() == Ok(path.len()))
-    }
 }
 
 impl RouteTable {
@@ -96,7 +85,7 @@ impl RouteTable {
         if asking.side == SiteSide::Outside {
             labels.retain(|name, _| name != IDENTITY_LABEL && name != LISTENS_LABEL);
         }
-        if route.carries_tunnels(node) && labels.len() < LABELS_MAX {
+        if labels.len() < LABELS_MAX {
             labels.insert(TUNNELS_LABEL.to_owned(), path.len().to_string());
         }
         Some(RouteOffer { incarnation: route.offer.incarnation, path, labels: Arc::new(labels) })
@@ -112,9 +101,8 @@ impl RouteTable {
         if !is_local {
             return self.is_outside(&route.via) || !is_linked && misses_links(&asking.labels);
         }
-        let can_tunnel = route.carries_tunnels(node) && has_tunnels(&asking.labels);
-        is_linked && is_hidden(labels) && is_hidden(&asking.labels)
-            || can_tunnel && (misses_links(labels) || misses_links(&asking.labels))
+        let are_both_hidden = is_linked && is_hidden(labels) && is_hidden(&asking.labels);
+        are_both_hidden || misses_links(labels) || misses_links(&asking.labels)
     }
 }
 

@@ -108,7 +108,7 @@ fn lost_hub_is_joined_whenever_it_returns() {
     }
 }
 
-/// A hub of an earlier release advertises such addresses.
+/// A gateway does not rely on its hub to leave such addresses out.
 #[test]
 fn private_addresses_of_other_sites_and_nodes_of_this_site_are_never_dialed() {
     let mut uplinks = uplinks(&["a"], None);

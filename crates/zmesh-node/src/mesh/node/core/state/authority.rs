@@ -2,8 +2,8 @@
 //! keys with which peers have joined.
 //!
 //! A node without an allow-list trusts every address in gossip. Discoverable nodes are dialed like
-//! peers but must not be trusted like them. So they travel in a second list, which earlier releases
-//! skip, and such a node remembers which keys came from that list.
+//! peers but must not be trusted like them. So they travel in a second list, and such a node
+//! remembers which keys came from that list.
 //!
 //! Pure. Invariant: only [`Authority::merge`] changes the effective allow-list.
 

@@ -564,10 +564,6 @@ impl Links {
         self.queues.peek(route)?.incarnation
     }
 
-    pub(crate) fn supports_headers(&self, route: Route) -> bool {
-        self.queues.peek(route).is_some_and(|link| link.supports_headers)
-    }
-
     #[inline]
     pub(crate) fn has_capacity(&self, route: Route, message: Message<'_>) -> bool {
         let headers = message.headers.as_bytes();

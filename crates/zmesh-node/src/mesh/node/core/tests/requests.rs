@@ -33,39 +33,33 @@ fn reply_resolves_its_request_once() {
     assert_eq!(world.nodes[0].core.in_flight(), 0);
 }
 
-/// A peer that runs an earlier release refuses envelopes with headers, so it is sent no headers.
+/// The wire protocol makes headers optional, and a program without them would drop the envelope.
 #[test]
 fn headers_are_sent_only_to_peers_that_understand_them() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
-    let with = |needs_headers| Message { headers: &headers, needs_headers, ..message("a.b", b"1") };
+    let tick = Message { headers: &headers, ..message("a.b", b"1") };
     let mut world = World::pair();
     let now = world.now;
     let core = &mut world.nodes[1].core;
-    for (node, is_released) in [("x", true), ("y", false)] {
+    for (node, is_minimal) in [("x", true), ("y", false)] {
         let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
         let (_, mut payload) = System::Hello(greeting).encode();
-        if is_released {
+        if is_minimal {
             // The handshake's first byte holds the number of elements, and its last element holds
             // the sender's features.
             payload.pop();
             payload[0] -= 1;
         }
         let hello = frame(Kind::Hello, |outgoing| outgoing.payload = payload.leak());
-        let route = Route::Downstream(RoutingId::new(Incarnation(666), u64::from(is_released)));
+        let route = Route::Downstream(RoutingId::new(Incarnation(666), u64::from(is_minimal)));
         let message = transport::Event::Message { route, sender: None, message: hello };
         core.handle_transport(now, message);
         while core.poll_send(Time::ZERO).is_some() {}
-        core.tick(now, node, with(false)).unwrap();
+        core.tick(now, node, tick).unwrap();
         let sent = core.poll_send(Time::ZERO).unwrap().frame;
         let limits = Limits::default();
         let (envelope, sent) = Envelope::decode_with_headers(sent, &limits).unwrap();
-        assert_eq!((envelope.subject.as_str(), sent == headers), ("a.b", !is_released));
-        let needed = core.tick(now, node, with(true));
-        let refused = TickError::NoHeaders { peer: node.parse().unwrap() };
-        assert_eq!(needed, if is_released { Err(refused) } else { Ok(()) });
-        let needed = core.request(now, node, with(true), Duration::from_secs(1), 7);
-        assert_eq!(needed.is_err(), is_released);
-        while core.poll_send(Time::ZERO).is_some() {}
+        assert_eq!((envelope.subject.as_str(), sent == headers), ("a.b", !is_minimal));
     }
 }
 

@@ -117,11 +117,10 @@ impl<T> Core<T> {
         // Every relay accepts this size, whatever its payload limit.
         let may_share = heads.len() > 1 && tail.len() <= SYSTEM_BYTES_MIN;
         let mut full = BTreeSet::new();
-        let mut legacy = Vec::new();
         let mut shared: BTreeMap<Route, Vec<Packet>> = BTreeMap::new();
         for (node, head) in heads {
             let Some((_, route)) = self.link_or_tunnel(now, node.as_str()) else {
-                legacy.push((node, head));
+                self.counters.reject("not_forwarded");
                 continue;
             };
             let payload = [&head[..], tail].concat();
@@ -143,7 +142,6 @@ impl<T> Core<T> {
                 self.links.push_packets(now, link, Message::of_system(TUNNEL_SUBJECT, &payload));
             }
         }
-        full.extend(self.spread_legacy(now, subject, legacy, tail, headers));
         self.counters.ticks_refused_full += full.len() as u64;
         full
     }
