@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use zmesh::link::greeting::LeaveReason;
+use zmesh::link::handshake::LeaveReason;
 use zmesh::publish::Subscription;
 use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::route::Filter;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use pyo3::prelude::*;
-use zmesh::link::greeting::LeaveReason;
+use zmesh::link::handshake::LeaveReason;
 use zmesh::{Direction, Event, Lagged, NodeId};
 
 use crate::node::Node;

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use zmesh::link::greeting::Identity;
+use zmesh::link::handshake::Identity;
 use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Outgoing};
 use zmesh::protocol::frame::{Envelopes, SHARED_BYTES_MAX};
 use zmesh::protocol::system::{
-    Greeting, KnownPeer, KnownPeers, Labels, LabelsUpdate, Ping, RefuseReason, System,
+    Handshake, KnownPeer, KnownPeers, Labels, LabelsUpdate, Ping, RefuseReason, System,
 };
 use zmesh::route::Filter;
 use zmesh::transport::RoutingId;
@@ -232,8 +232,8 @@ impl Attacker {
     }
 }
 
-fn handshake(id: &str, incarnation: u64) -> Greeting {
-    Identity::new("zmesh", id.parse().unwrap(), Incarnation(incarnation)).greeting()
+fn handshake(id: &str, incarnation: u64) -> Handshake {
+    Identity::new("zmesh", id.parse().unwrap(), Incarnation(incarnation)).handshake()
 }
 
 /// Inputs 15 and 16: a valid request with any header byte flipped, truncated at every length, or
@@ -422,8 +422,8 @@ async fn only_joined_peers_are_served() {
     for (hello, reason) in [
         (handshake("peer", 667), RefuseReason::DuplicateId),
         (handshake("target", 667), RefuseReason::DuplicateId),
-        (Greeting { cluster: "other".into(), ..handshake("x", 667) }, RefuseReason::Cluster),
-        (Greeting { version: 255, ..handshake("x", 667) }, RefuseReason::Version),
+        (Handshake { cluster: "other".into(), ..handshake("x", 667) }, RefuseReason::Cluster),
+        (Handshake { version: 255, ..handshake("x", 667) }, RefuseReason::Version),
     ] {
         unjoined.send_system(&System::Hello(hello));
         let System::Refuse(refusal) = unjoined.receive_system() else { panic!("{reason:?}") };

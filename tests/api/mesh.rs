@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use zmesh::keys::{AllowList, KeyPair};
-use zmesh::link::greeting::{Heartbeat, LeaveReason};
+use zmesh::link::handshake::{Heartbeat, LeaveReason};
 use zmesh::protocol::system::{Labels, RefuseReason};
 use zmesh::route::{Choice, Filter};
 use zmesh::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use zmesh::link::greeting::{Heartbeat, LeaveReason};
+use zmesh::link::handshake::{Heartbeat, LeaveReason};
 use zmesh::route::Filter;
 use zmesh::transport::memory::Network;
 use zmesh::transport::{self, Kind};

@@ -12,7 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 use zmesh::keys::{KeyPair, Role, read_key_pair, write_key_pair};
 use zmesh::kv::Kv;
-use zmesh::link::greeting::Identity;
+use zmesh::link::handshake::Identity;
 use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Outgoing};
 use zmesh::protocol::frame::Envelopes;
 use zmesh::protocol::system::System;
@@ -170,7 +170,7 @@ async fn send_raft_frame(pair: &KeyPair, address: &Address) {
         loop {
             match poll_fn(|cx| transport.poll_event(cx)).await {
                 Event::Ready { .. } => {
-                    let (kind, hello) = System::Hello(identity.greeting()).encode();
+                    let (kind, hello) = System::Hello(identity.handshake()).encode();
                     let frame = envelope(kind, Incarnation::UNKNOWN, "", &hello, 0);
                     transport.send(route, &frame).unwrap();
                 }

@@ -1,7 +1,7 @@
 //! Links between nodes: dialing, listening, failure detection and send queues.
 //!
 //! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a
-//! link is up from the [handshake](greeting) until a goodbye, a heartbeat timeout, or a new
+//! link is up from the [handshake] until a goodbye, a heartbeat timeout, or a new
 //! incarnation of the peer.
 //!
 //! Pure: time enters as `now`.
@@ -10,7 +10,7 @@
 pub mod assembly;
 pub mod dialer;
 pub mod discovery;
-pub mod greeting;
+pub mod handshake;
 mod heartbeat;
 pub mod listener;
 #[doc(hidden)]
@@ -21,6 +21,11 @@ pub mod send_queue;
 #[doc(hidden)]
 pub mod tick_count;
 pub mod trust;
+
+/// The path from which the examples of 0.4.0 import the heartbeat settings.
+pub mod greeting {
+    pub use super::heartbeat::Heartbeat;
+}
 
 /// Which side of a link dialed.
 #[derive(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
 use zmesh::protocol::frame::Envelopes;
-use zmesh::protocol::system::{Greeting, Labels, PROTOCOL_VERSION, Ping, System};
+use zmesh::protocol::system::{FEATURES, Handshake, Labels, PROTOCOL_VERSION, Ping, System};
 use zmesh::transport::libzmq::ZmqTransport;
 use zmesh::transport::{Event, LinkId, Options, Route, RoutingId, Transport};
 use zmesh::{Address, ErrorCode, Incarnation, RequestId};
@@ -49,7 +49,7 @@ impl Raw {
         let ticks = Vec::new();
         let mut raw = Self { transport, local, remote, sequence: 0, requests: 0, received, ticks };
         while !matches!(raw.event().await, Event::Ready { .. }) {}
-        let greeting = Greeting {
+        let handshake = Handshake {
             version: PROTOCOL_VERSION,
             cluster: "zmesh".to_owned(),
             node: name.parse().unwrap(),
@@ -57,8 +57,9 @@ impl Raw {
             address: None,
             labels: Labels::new(),
             revision: 0,
+            features: FEATURES,
         };
-        raw.send_system(&System::Hello(greeting));
+        raw.send_system(&System::Hello(handshake));
         loop {
             let envelope = raw.receive().await;
             assert_ne!(envelope.kind, Kind::Refuse, "{name}: {envelope:?}");

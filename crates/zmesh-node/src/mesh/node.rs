@@ -76,7 +76,7 @@ use self::route::Filter;
 use self::shared::Shared;
 use crate::id::{Incarnation, NodeId};
 use crate::keys::{AllowList, KeyPair};
-use crate::link::greeting::labels_within_limits;
+use crate::link::handshake::labels_within_limits;
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
 use crate::memory::Budget;

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use zmesh_base::backoff::{ExponentialBackoff, jitter};
 
-use super::greeting::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
+use super::handshake::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
 use crate::id::NodeId;
-use crate::protocol::system::{Greeting, KnownPeers, LabelsUpdate, Ping, RefuseReason, System};
+use crate::protocol::system::{Handshake, KnownPeers, LabelsUpdate, Ping, RefuseReason, System};
 use crate::time::Time;
 
 /// Number of time slots in a ping interval. Ping times are rounded down to a slot.
@@ -184,22 +184,22 @@ impl Dialer {
                 self.compare_revision(now, pong.revision);
             }
             System::Refuse(refusal) => self.refused(now, refusal.reason),
-            System::Welcome(greeting) => self.welcome(now, greeting),
+            System::Welcome(handshake) => self.welcome(now, handshake),
             // Only dialers send these; ignore them from a listener.
             System::Hello(_) | System::Ping(_) => {}
         }
     }
 
-    fn welcome(&mut self, now: Time, greeting: Greeting) {
-        if let Err(reason) = self.identity.admits(&greeting) {
+    fn welcome(&mut self, now: Time, handshake: Handshake) {
+        if let Err(reason) = self.identity.admits(&handshake) {
             // The listener considers us joined. Send a goodbye so that it need not wait for the
             // ghost timeout.
             self.send(System::Goodbye);
             self.refused(now, reason);
             return;
         }
-        let revision = greeting.revision;
-        let listener = PeerInfo::from(greeting);
+        let revision = handshake.revision;
+        let listener = PeerInfo::from(handshake);
         match &mut self.phase {
             Phase::Joined(joined) if same_incarnation(&joined.listener, &listener) => {
                 joined.ghost_at = self.heartbeat.ghost_at(now);
@@ -392,8 +392,8 @@ impl Dialer {
 
     fn hello(&mut self, now: Time) {
         self.last_hello = Some((now, Arc::clone(&self.identity)));
-        let greeting = self.identity.greeting();
-        self.send(System::Hello(greeting));
+        let handshake = self.identity.handshake();
+        self.send(System::Hello(handshake));
     }
 
     fn send(&mut self, message: System) {

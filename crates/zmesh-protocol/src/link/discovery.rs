@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use zmesh_base::{SmallMap, SmallSet};
 
-use super::greeting::PeerInfo;
+use super::handshake::PeerInfo;
 use super::trust::{NotDialed, Trust};
 use crate::id::NodeId;
 use crate::keys::PublicKey;

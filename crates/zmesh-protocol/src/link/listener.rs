@@ -32,10 +32,10 @@ use std::time::Duration;
 
 use zmesh_base::SmallMap;
 
-use super::greeting::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
+use super::handshake::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::{
-    Greeting, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
+    Handshake, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
 };
 use crate::time::{Time, earliest};
 use crate::transport::RoutingId;
@@ -214,7 +214,7 @@ impl Listener {
     fn system(&mut self, now: Time, route: RoutingId, message: System) {
         match message {
             System::Goodbye => self.leave(route, LeaveReason::Goodbye),
-            System::Hello(greeting) => self.hello(now, route, greeting),
+            System::Hello(handshake) => self.hello(now, route, handshake),
             System::Labels(update) => self.labels(now, route, update),
             System::Peers(known) => {
                 self.record_activity(now, route);
@@ -240,25 +240,25 @@ impl Listener {
         }
     }
 
-    fn hello(&mut self, now: Time, route: RoutingId, greeting: Greeting) {
+    fn hello(&mut self, now: Time, route: RoutingId, handshake: Handshake) {
         // After a pause, the connections are read in turn, so an abandoned one can come last.
-        if let Some((holder, _)) = self.peer(&greeting.node)
+        if let Some((holder, _)) = self.peer(&handshake.node)
             && route.is_older_than(holder)
             && !self.is_silent(now, holder)
         {
             return;
         }
-        match self.admit(now, route, &greeting) {
+        match self.admit(now, route, &handshake) {
             Err(reason) => {
-                self.refuse(route, greeting.node.clone(), reason);
+                self.refuse(route, handshake.node.clone(), reason);
                 if reason == RefuseReason::DuplicateId {
-                    self.probe(now, &greeting.node);
+                    self.probe(now, &handshake.node);
                 }
             }
             Ok(()) => {
-                let revision = greeting.revision;
-                self.join(now, route, PeerInfo::from(greeting), revision);
-                self.send(route, System::Welcome(self.identity.greeting()));
+                let revision = handshake.revision;
+                self.join(now, route, PeerInfo::from(handshake), revision);
+                self.send(route, System::Welcome(self.identity.handshake()));
             }
         }
     }
@@ -289,17 +289,22 @@ impl Listener {
         self.send(route, System::Refuse(Refusal { reason }));
     }
 
-    fn admit(&self, now: Time, route: RoutingId, greeting: &Greeting) -> Result<(), RefuseReason> {
+    fn admit(
+        &self,
+        now: Time,
+        route: RoutingId,
+        handshake: &Handshake,
+    ) -> Result<(), RefuseReason> {
         if self.stopping {
             return Err(RefuseReason::Stopping);
         }
-        self.identity.admits(greeting)?;
-        if self.options.denied.contains(&greeting.node) {
+        self.identity.admits(handshake)?;
+        if self.options.denied.contains(&handshake.node) {
             return Err(RefuseReason::Application);
         }
-        match self.peer(&greeting.node) {
-            Some((_, holder)) if holder.incarnation == greeting.incarnation => Ok(()),
-            Some(_) if self.has_replaced(&greeting.node, greeting.incarnation) => {
+        match self.peer(&handshake.node) {
+            Some((_, holder)) if holder.incarnation == handshake.incarnation => Ok(()),
+            Some(_) if self.has_replaced(&handshake.node, handshake.incarnation) => {
                 Err(RefuseReason::Stale)
             }
             Some((holder, _)) => {
@@ -406,7 +411,7 @@ impl Listener {
         let before = std::mem::replace(&mut self.identity, identity);
         // Only a handshake message carries an address; repeating it is harmless.
         if before.address != self.identity.address {
-            self.send_all(&System::Welcome(self.identity.greeting()));
+            self.send_all(&System::Welcome(self.identity.handshake()));
         } else if before.revision < self.identity.revision {
             self.send_all(&System::Labels(self.identity.labels_update()));
         }

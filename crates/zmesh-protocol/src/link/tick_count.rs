@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(tick_count.record_report(7), (0, 0));
         assert_eq!(tick_count.record_report(10), (0, 3));
         assert_eq!(tick_count.record_report(9), (3, 2));
-        assert_eq!(tick_count.record_report(0), (2, 0), "an older build reports no count");
+        assert_eq!(tick_count.record_report(0), (2, 0), "a minimal client reports no count");
     }
 
     /// Counts do not carry over to a new incarnation, and their memory use is bounded.

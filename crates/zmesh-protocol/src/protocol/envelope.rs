@@ -15,7 +15,7 @@
 //! 52 subject, then headers, then payload, then the end of the frame
 //! ```
 //!
-//! Headers are supported only by peers that [advertise the feature](super::system::features).
+//! Headers are supported only by peers that [advertise the feature](super::system::Handshake::features).
 //!
 //! Pure: bytes in, bytes out. Invariant: [`Envelope::decode_with_headers`] inverts
 //! [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
@@ -353,7 +353,7 @@ impl Outgoing<'_> {
     }
 
     /// Like [`encode`](Self::encode), but with headers, for a peer that
-    /// [supports](super::system::features) them.
+    /// [supports](super::system::Handshake::features) them.
     ///
     /// # Panics
     ///

@@ -38,9 +38,8 @@ pub const SYSTEM_PAYLOAD_BYTES_MAX: usize = 512 * 1024;
 /// Names that start with `_` are reserved for the system.
 pub type Labels = BTreeMap<String, String>;
 
-/// Feature bits for what this build supports beyond the first release; sent as the last element of
-/// a handshake message.
-const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
+/// The [feature bits](Handshake::features) of a zmesh node.
+pub const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
 /// The feature bit for envelopes with [headers](super::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
@@ -74,16 +73,7 @@ impl GossipDigest {
     }
 }
 
-/// The feature bits in the payload of a handshake message. Bits not defined in this module are
-/// meaningless to this build. Earlier builds send no bits, and skip them when they receive them.
-pub fn features(greeting: &[u8]) -> u64 {
-    type Skipped = IgnoredAny;
-    type Features = (Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, Skipped, u64);
-    decode_known::<Features>(greeting).map_or(0, |greeting| greeting.7)
-}
-
 /// Encodes gossip with a second list: nodes that are dialed, but must not be trusted as peers.
-/// Earlier builds, which would trust them, skip it.
 #[doc(hidden)]
 pub fn encode_gossip(peers: &[&KnownPeer], discoverable: &[&KnownPeer]) -> Vec<u8> {
     if discoverable.is_empty() { to_array(&(peers,)) } else { to_array(&(peers, discoverable)) }
@@ -121,7 +111,7 @@ pub enum System {
     /// Either side: a graceful disconnect.
     Goodbye,
     /// Dialer to listener: the dialer's identity and a request to join.
-    Hello(Greeting),
+    Hello(Handshake),
     /// Listener to dialer: the dialer is unknown and must repeat the handshake.
     HelloAgain,
     /// Either side: the sender's new labels.
@@ -135,7 +125,7 @@ pub enum System {
     /// Listener to dialer: the handshake is rejected.
     Refuse(Refusal),
     /// Listener to dialer: the handshake is accepted; carries the listener's identity.
-    Welcome(Greeting),
+    Welcome(Handshake),
 }
 
 impl System {
@@ -161,7 +151,7 @@ impl System {
     pub fn encode(&self) -> (Kind, Vec<u8>) {
         let payload = match self {
             Self::Goodbye | Self::HelloAgain => Vec::new(),
-            Self::Hello(greeting) | Self::Welcome(greeting) => greeting.to_array(),
+            Self::Hello(handshake) | Self::Welcome(handshake) => to_array(handshake),
             Self::Labels(update) => to_array(update),
             Self::Peers(peers) => to_array(peers),
             Self::Ping(ping) | Self::Pong(ping) => to_array(ping),
@@ -204,7 +194,7 @@ impl System {
     /// [`SystemError`] names the exceeded limit.
     pub fn check(&self) -> Result<(), SystemError> {
         match self {
-            Self::Hello(greeting) | Self::Welcome(greeting) => greeting.check(),
+            Self::Hello(handshake) | Self::Welcome(handshake) => handshake.check(),
             Self::Labels(update) => check_labels(&update.labels),
             Self::Peers(known) if known.peers.len() > KNOWN_PEERS_MAX => {
                 Err(SystemError::Peers { count: known.peers.len() })
@@ -219,7 +209,7 @@ impl System {
     }
 }
 
-impl Greeting {
+impl Handshake {
     fn check(&self) -> Result<(), SystemError> {
         if self.cluster.len() > CLUSTER_NAME_BYTES_MAX {
             return Err(SystemError::ClusterName { bytes: self.cluster.len() });
@@ -274,9 +264,9 @@ pub enum SystemError {
     },
 }
 
-/// The identity of a node, which both sides of a handshake send.
+/// What a node says about itself: the dialer in its `Hello`, and the listener in its `Welcome`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Greeting {
+pub struct Handshake {
     /// The sender's protocol version.
     pub version: u8,
     /// The mesh the sender belongs to.
@@ -292,14 +282,10 @@ pub struct Greeting {
     /// How many times the labels have changed in this incarnation [default: 0].
     #[serde(default)]
     pub revision: u64,
-}
-
-impl Greeting {
-    /// Encodes the fields in order, followed by this build's feature bits.
-    fn to_array(&self) -> Vec<u8> {
-        let Self { version, cluster, node, incarnation, address, labels, revision } = self;
-        to_array(&(version, cluster, node, incarnation, address, labels, revision, FEATURES))
-    }
+    /// The optional parts of the protocol that the sender supports [default: none]. Unknown bits are
+    /// ignored.
+    #[serde(default)]
+    pub features: u64,
 }
 
 /// Labels that changed at run time. An update is stale if its revision is lower than the last one

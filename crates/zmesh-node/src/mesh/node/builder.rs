@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::{Handle, Node};
 use crate::id::{Incarnation, NodeId};
 use crate::keys::{AllowList, KeyPair};
-use crate::link::greeting::{Heartbeat, Identity};
+use crate::link::handshake::{Heartbeat, Identity};
 use crate::link::send_queue::QueueLimits;
 use crate::link::trust::Trust;
 use crate::protocol::headers::Headers;
@@ -426,7 +426,7 @@ impl Builder {
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
         let node = Node { handle, headers: Headers::new(), behalf: None };
-        // A relay that got this only after the greeting would first send no routes.
+        // A relay that got this only after the handshake would first send no routes.
         if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
             node.set_system_label(super::RELAYED_LABEL, Some("1".to_owned()));
         }

@@ -10,6 +10,7 @@
 mod admission;
 mod authorization;
 mod digests;
+mod handshake;
 mod incoming;
 mod loopback;
 mod message;
@@ -62,7 +63,7 @@ use super::status::Counters;
 use crate::keys::AllowList;
 use crate::link::dialer;
 use crate::link::discovery::{self, Discovery};
-use crate::link::greeting::{Heartbeat, Identity};
+use crate::link::handshake::{Heartbeat, Identity};
 use crate::link::listener::{self, Listener};
 use crate::link::send_queue::{Outbound, QueueLimits, SendQueues};
 use crate::link::trust::{NotDialed, Trust};

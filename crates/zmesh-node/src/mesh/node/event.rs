@@ -8,7 +8,7 @@ use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 pub use crate::link::Direction;
 use crate::link::dialer::DialerEvent;
-use crate::link::greeting::{LeaveReason, PeerInfo};
+use crate::link::handshake::{LeaveReason, PeerInfo};
 use crate::link::listener::ListenerEvent;
 use crate::protocol::system::Labels;
 use crate::transport::Address;

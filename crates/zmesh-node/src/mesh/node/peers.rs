@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::event::Direction;
 use super::route::{Candidate, Filter};
 use crate::id::{Incarnation, NodeId};
-use crate::link::greeting::PeerInfo;
+use crate::link::handshake::PeerInfo;
 use crate::protocol::system::Labels;
 use crate::transport::{Address, LinkId, Route, RoutingId};
 

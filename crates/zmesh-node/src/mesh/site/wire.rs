@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::table::{RouteOffer, RoutePage, Seen};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::{Incarnation, NodeId};
-use crate::link::greeting::labels_within_limits;
+use crate::link::handshake::labels_within_limits;
 use crate::protocol::system::Labels;
 use crate::transport::Address;
 

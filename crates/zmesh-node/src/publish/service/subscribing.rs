@@ -13,7 +13,7 @@ use zmesh_protocol::access::{Denied, Verb};
 
 use super::Service;
 use crate::id::{Incarnation, NodeId};
-use crate::link::greeting::LeaveReason;
+use crate::link::handshake::LeaveReason;
 use crate::memory::Priority;
 use crate::node::{Behalf, Event, Events, Lagged, Node, RequestError, SUBSCRIBES_LABEL};
 use crate::protocol::system::LABELS_MAX;

@@ -20,7 +20,7 @@ fn dialer() -> Dialer {
 }
 
 fn welcome(incarnation: u64) -> Input {
-    Input::System(System::Welcome(identity("beta", incarnation).greeting()))
+    Input::System(System::Welcome(identity("beta", incarnation).handshake()))
 }
 
 fn drain(dialer: &mut Dialer) -> Vec<Output> {
@@ -68,13 +68,13 @@ fn server_left(reason: LeaveReason) -> Output {
 #[test]
 fn upstream_peer_lives_from_welcome_to_lost_connection() {
     let mut dialer = dialer();
-    let hello = System::Hello(identity("alpha", 1).greeting());
+    let hello = System::Hello(identity("alpha", 1).handshake());
     assert_eq!(
         feed(&mut dialer, 0.0, Input::Ready),
         [Output::Event(DialerEvent::Ready), Output::Send(hello.clone())]
     );
     assert_eq!(dialer.listener(), None, "the listener has no name before its welcome");
-    let beta = PeerInfo::from(identity("beta", 2).greeting());
+    let beta = PeerInfo::from(identity("beta", 2).handshake());
     let node = beta.node.clone();
     assert_eq!(
         feed(&mut dialer, 0.1, welcome(2)),
@@ -210,15 +210,15 @@ fn refusals_are_final_or_retried_by_their_reason() {
 /// The dialer validates the listener's handshake too, and notifies a listener that it refuses.
 #[test]
 fn unacceptable_welcome_is_refused_here() {
-    for (greeting, reason) in [
-        (Identity::new("other", "beta".parse().unwrap(), Incarnation(2)).greeting(), "Cluster"),
-        (Greeting { version: 2, ..identity("beta", 2).greeting() }, "Version"),
-        (identity("alpha", 1).greeting(), "Itself"),
-        (Greeting { incarnation: Incarnation(0), ..identity("beta", 2).greeting() }, "Malformed"),
+    for (handshake, reason) in [
+        (Identity::new("other", "beta".parse().unwrap(), Incarnation(2)).handshake(), "Cluster"),
+        (Handshake { version: 2, ..identity("beta", 2).handshake() }, "Version"),
+        (identity("alpha", 1).handshake(), "Itself"),
+        (Handshake { incarnation: Incarnation(0), ..identity("beta", 2).handshake() }, "Malformed"),
     ] {
         let mut dialer = dialer();
         feed(&mut dialer, 0.0, Input::Ready);
-        let outputs = feed(&mut dialer, 0.1, Input::System(System::Welcome(greeting)));
+        let outputs = feed(&mut dialer, 0.1, Input::System(System::Welcome(handshake)));
         assert_eq!(outputs[0], Output::Send(System::Goodbye));
         let Some(Output::GiveUp(given)) = outputs.last() else { panic!("{outputs:?}") };
         assert_eq!(format!("{given:?}"), reason);
@@ -281,7 +281,7 @@ fn own_labels_reach_the_server_whenever_they_change() {
     assert_eq!(outputs, [Output::Send(System::Labels(ours.labels_update()))]);
     ours.address = Some("tcp://10.0.0.1:1".parse().unwrap());
     let outputs = feed(&mut dialer, 0.4, Input::Identity(Arc::new(ours.clone())));
-    assert_eq!(outputs, [Output::Send(System::Hello(ours.greeting()))]);
+    assert_eq!(outputs, [Output::Send(System::Hello(ours.handshake()))]);
 }
 
 /// A stopped link sends a goodbye, so that the listener need not wait, and nothing after it.
@@ -307,11 +307,11 @@ fn lost_server_labels_are_requested_again() {
     let mut dialer = joined(0.0);
     let pong = |revision| Input::System(System::Pong(Ping { number: 1, revision, ticks: 0 }));
     assert_eq!(feed(&mut dialer, 2.0, pong(0)), []);
-    let hello = System::Hello(identity("alpha", 1).greeting());
+    let hello = System::Hello(identity("alpha", 1).handshake());
     assert_eq!(feed(&mut dialer, 4.0, pong(1)), [Output::Send(hello)]);
     let mut theirs = identity("beta", 2);
     theirs.set_labels(Labels::from([("role".to_owned(), "math".to_owned())]));
-    feed(&mut dialer, 4.1, Input::System(System::Welcome(theirs.greeting())));
+    feed(&mut dialer, 4.1, Input::System(System::Welcome(theirs.handshake())));
     assert_eq!(dialer.listener().unwrap().labels["role"], "math");
     assert_eq!(feed(&mut dialer, 6.0, pong(1)), [], "the labels are up to date");
 }
@@ -324,6 +324,6 @@ fn refused_namesake_lets_the_holder_return_to_a_restarted_listener_first() {
     feed(&mut dialer, 0.0, Input::System(System::Refuse(refusal)));
     feed(&mut dialer, 0.5, Input::NotReady);
     assert_eq!(feed(&mut dialer, 1.0, Input::Ready), [Output::Event(DialerEvent::Ready)]);
-    let hello = Output::Send(System::Hello(identity("alpha", 1).greeting()));
+    let hello = Output::Send(System::Hello(identity("alpha", 1).handshake()));
     assert_eq!(run(&mut dialer, 3.0), [(secs(3.0), hello)]);
 }

@@ -49,8 +49,8 @@ fn hello(
     node: &str,
     (incarnation, number): (u64, u64),
 ) -> Vec<Output> {
-    let greeting = identity(node, incarnation).greeting();
-    receive(listener, now, route(incarnation, number), System::Hello(greeting))
+    let handshake = identity(node, incarnation).handshake();
+    receive(listener, now, route(incarnation, number), System::Hello(handshake))
 }
 
 fn ping(listener: &mut Listener, now: f64, route: RoutingId) -> Vec<Output> {
@@ -103,7 +103,7 @@ fn silent_client_leaves_at_the_timeout_and_once() {
 #[test]
 fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
     let mut listener = listener();
-    let beta = PeerInfo::from(identity("beta", 2).greeting());
+    let beta = PeerInfo::from(identity("beta", 2).handshake());
     let route = route(2, 1);
     let node = id("beta");
     assert_eq!(
@@ -111,7 +111,7 @@ fn downstream_peer_joins_before_its_welcome_and_leaves_by_goodbye() {
         [
             Output::Joined { route, peer: beta.clone() },
             Output::Event(ListenerEvent::ClientJoined { node: node.clone() }),
-            Output::Send { route, message: System::Welcome(identity("hub", 1).greeting()) },
+            Output::Send { route, message: System::Welcome(identity("hub", 1).handshake()) },
         ]
     );
     assert_eq!(listener.peer(&node), Some((route, &beta)));
@@ -291,7 +291,7 @@ fn handshakes_are_refused_for_stated_reasons() {
     );
     assert_eq!(refusal(&hello(&mut listener, 0.0, "hub", (1, 1))), Some(RefuseReason::Itself));
     assert_eq!(refusal(&hello(&mut listener, 0.0, "hub", (8, 1))), Some(RefuseReason::DuplicateId));
-    let other = Identity::new("other", id("x"), Incarnation(7)).greeting();
+    let other = Identity::new("other", id("x"), Incarnation(7)).handshake();
     let outputs = receive(&mut listener, 0.0, route(7, 1), System::Hello(other));
     assert_eq!(refusal(&outputs), Some(RefuseReason::Cluster));
     assert!(listener.is_empty());
@@ -350,7 +350,7 @@ fn own_changes_are_sent_to_all_joined_peers() {
     assert_eq!(outputs, [to(route(2, 1)), to(route(3, 1))]);
     ours.address = Some("tcp://10.0.0.1:1".parse().unwrap());
     let outputs = feed(&mut listener, 1.0, Input::Identity(Arc::new(ours.clone())));
-    let welcome = System::Welcome(ours.greeting());
+    let welcome = System::Welcome(ours.handshake());
     assert_eq!(outputs[0], Output::Send { route: route(2, 1), message: welcome });
 }
 
@@ -400,8 +400,8 @@ fn joined_and_left_alternate_for_any_sequence() {
             let node = ["a", "b", "c", "d"][rng.usize(..4)];
             let input = match rng.u8(..10) {
                 0..=3 => {
-                    let greeting = identity(node, rng.u64(2..6)).greeting();
-                    Input::System { route, message: System::Hello(greeting) }
+                    let handshake = identity(node, rng.u64(2..6)).handshake();
+                    Input::System { route, message: System::Hello(handshake) }
                 }
                 4 => Input::System { route, message: System::Goodbye },
                 5 => Input::Unreachable { route },
@@ -436,7 +436,7 @@ fn lost_peer_labels_are_requested_again() {
     assert_eq!(receive(&mut listener, 1.0, at, System::Ping(ping)), [pong.clone(), again]);
     let mut theirs = identity("beta", 2);
     theirs.set_labels(Labels::from([("role".to_owned(), "math".to_owned())]));
-    receive(&mut listener, 1.1, at, System::Hello(theirs.greeting()));
+    receive(&mut listener, 1.1, at, System::Hello(theirs.handshake()));
     assert_eq!(listener.peer_at(at).unwrap().labels["role"], "math");
     assert_eq!(
         receive(&mut listener, 2.0, at, System::Ping(ping)),

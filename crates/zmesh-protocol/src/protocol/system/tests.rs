@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn greeting() -> Greeting {
-    Greeting {
+fn handshake() -> Handshake {
+    Handshake {
         version: PROTOCOL_VERSION,
         cluster: "demo".into(),
         node: NodeId::new("alpha").unwrap(),
@@ -11,6 +11,7 @@ fn greeting() -> Greeting {
         address: Some("tcp://127.0.0.1:7001".parse().unwrap()),
         labels: Labels::from([("role".into(), "math".into())]),
         revision: 3,
+        features: FEATURES,
     }
 }
 
@@ -26,14 +27,14 @@ fn every_message() -> Vec<System> {
     let labels = Labels::from([("zone".into(), "b".into())]);
     vec![
         System::Goodbye,
-        System::Hello(greeting()),
+        System::Hello(handshake()),
         System::HelloAgain,
         System::Labels(LabelsUpdate { revision: 1, labels }),
         System::Peers(KnownPeers { peers: vec![known_peer()] }),
         System::Ping(Ping { number: 1, revision: 0, ticks: 0 }),
         System::Pong(Ping { number: u64::MAX, revision: 0, ticks: 0 }),
         System::Refuse(Refusal { reason: RefuseReason::Capacity }),
-        System::Welcome(Greeting { address: None, ..greeting() }),
+        System::Welcome(Handshake { address: None, ..handshake() }),
     ]
 }
 
@@ -81,7 +82,7 @@ fn kinds_of_the_application_are_refused() {
 /// Both sides of every limit.
 #[test]
 fn limits_hold_on_both_sides() {
-    let with_labels = |labels| System::Hello(Greeting { labels, ..greeting() });
+    let with_labels = |labels| System::Hello(Handshake { labels, ..handshake() });
     let labels =
         |count: usize| with_labels((0..count).map(|n| (n.to_string(), String::new())).collect());
     assert!(decoded(&labels(LABELS_MAX)).is_ok());
@@ -96,7 +97,7 @@ fn limits_hold_on_both_sides() {
         assert!(matches!(refused, Err(SystemError::LabelBytes { bytes: 257 })));
     }
 
-    let cluster = |bytes| System::Welcome(Greeting { cluster: text(bytes), ..greeting() });
+    let cluster = |bytes| System::Welcome(Handshake { cluster: text(bytes), ..handshake() });
     assert!(decoded(&cluster(CLUSTER_NAME_BYTES_MAX)).is_ok());
     let refused = decoded(&cluster(CLUSTER_NAME_BYTES_MAX + 1));
     assert!(matches!(refused, Err(SystemError::ClusterName { bytes: 65 })));
@@ -119,7 +120,7 @@ fn largest_gossip_fits() {
 #[test]
 fn incarnation_zero_is_refused() {
     let zero = Incarnation::UNKNOWN;
-    let hello = System::Hello(Greeting { incarnation: zero, ..greeting() });
+    let hello = System::Hello(Handshake { incarnation: zero, ..handshake() });
     let peers = vec![KnownPeer { incarnation: zero, ..known_peer() }];
     for message in [hello, System::Peers(KnownPeers { peers })] {
         assert!(matches!(decoded(&message), Err(SystemError::Incarnation)));

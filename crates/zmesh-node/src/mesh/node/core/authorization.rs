@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::wiring::Handshake;
 use super::{Core, DRAINING_LABEL, Output};
 use crate::id::NodeId;
 use crate::keys::{AllowList, PublicKey, Role};
@@ -12,7 +11,7 @@ use crate::link::listener;
 use crate::link::trust::Trust;
 use crate::node::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
 use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{Labels, Refusal, RefuseReason, System};
+use crate::protocol::system::{Handshake, Labels, Refusal, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{LinkId, Route};
 
@@ -50,7 +49,7 @@ impl<T> Core<T> {
         self.update_discovery(now);
         self.reroute_tunnels(now, None);
         for (route, node) in self.outdated(&before) {
-            self.refuse(now, route, node, RefuseReason::Key, &Handshake::NONE);
+            self.refuse(now, route, node, RefuseReason::Key, None);
         }
     }
 
@@ -118,12 +117,12 @@ impl<T> Core<T> {
         route: Route,
         node: NodeId,
         reason: RefuseReason,
-        handshake: &Handshake,
+        cause: Option<&Handshake>,
     ) {
         match route {
             Route::Downstream(route) => {
                 self.listener.handle(now, listener::Input::Refused { route, node, reason });
-                self.drain_listener(now, handshake);
+                self.drain_listener(now, cause);
             }
             // Treat it as a refusal by the listener, so that the dialer backs off.
             Route::Upstream(link) => {
@@ -154,67 +153,45 @@ impl<T> Core<T> {
         }
     }
 
-    /// Filters a system message by its sender's permissions; `None` if it is dropped.
-    pub(super) fn authorized(
+    /// Whether the owner of a key may gossip addresses and set system labels.
+    pub(super) fn is_trusted(&self, key: Option<PublicKey>) -> bool {
+        self.authority.is_open() || self.authority.role_of(key.as_ref()) == Role::Peer
+    }
+
+    /// Returns whether a key may use the name `node`, and logs it if not.
+    pub(super) fn check_key(
         &mut self,
         now: Time,
         route: Route,
-        sender: Option<PublicKey>,
-        message: System,
-        handshake: &Handshake,
-    ) -> Option<System> {
-        if self.authority.is_open() {
-            return Some(message);
+        key: Option<PublicKey>,
+        node: &NodeId,
+    ) -> bool {
+        if self.authority.is_open() || self.authority.may_be(key.as_ref(), node) {
+            return true;
         }
-        let key = sender.or_else(|| self.key(route));
-        let is_peer = self.authority.role_of(key.as_ref()) == Role::Peer;
-        match message {
-            System::Hello(greeting) | System::Welcome(greeting)
-                if !self.authority.may_be(key.as_ref(), &greeting.node) =>
-            {
-                self.counters.reject("misnamed");
-                let node = greeting.node.clone();
-                self.drop_log.note(now, route, &Misnamed { key, node });
-                self.refuse(now, route, greeting.node, RefuseReason::Key, handshake);
-                None
-            }
-            System::Hello(mut greeting) => {
-                if let (Route::Downstream(route), Some(key)) = (route, key) {
-                    self.authority.remember_key(route, key);
-                }
-                drop_system_labels(is_peer, &mut greeting.labels);
-                // An address is dialed and gossiped with the role of its key.
-                greeting.address.take_if(|address| !is_peer && address.key() != key);
-                Some(System::Hello(greeting))
-            }
-            System::Welcome(mut greeting) if !is_peer => {
-                drop_system_labels(is_peer, &mut greeting.labels);
-                greeting.address = self.dialed_address(route);
-                Some(System::Welcome(greeting))
-            }
-            System::Labels(mut update) => {
-                drop_system_labels(is_peer, &mut update.labels);
-                Some(System::Labels(update))
-            }
-            // Only keys with the peer role may gossip addresses.
-            System::Peers(_) if !is_peer => None,
-            System::Goodbye
-            | System::HelloAgain
-            | System::Peers(_)
-            | System::Ping(_)
-            | System::Pong(_)
-            | System::Refuse(_)
-            | System::Welcome(_) => Some(message),
+        self.counters.reject("misnamed");
+        self.drop_log.note(now, route, &Misnamed { key, node: node.clone() });
+        false
+    }
+
+    /// Removes from a handshake what only a trusted key may announce.
+    pub(super) fn restrict(&self, route: Route, key: Option<PublicKey>, handshake: &mut Handshake) {
+        if self.is_trusted(key) {
+            return;
         }
+        drop_system_labels(&mut handshake.labels);
+        // An address is dialed and gossiped with the role of its key, so it must have the sender's.
+        handshake.address = match route {
+            Route::Downstream(_) => handshake.address.take().filter(|address| address.key() == key),
+            Route::Upstream(_) => self.dialed_address(route),
+        };
     }
 }
 
 /// System labels identify replicas and leaders, so only keys with the peer role may set them. Any
 /// key may use the labels for pub/sub, draining, uplinks, visitors and messages in parts.
-fn drop_system_labels(is_peer: bool, labels: &mut Labels) {
+pub(super) fn drop_system_labels(labels: &mut Labels) {
     let of_all = [DRAINING_LABEL, HUB_POLICY_LABEL, PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);
-    if !is_peer {
-        labels.retain(|name, _| !name.starts_with('_') || is_for_all(name));
-    }
+    labels.retain(|name, _| !name.starts_with('_') || is_for_all(name));
 }

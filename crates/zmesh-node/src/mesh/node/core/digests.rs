@@ -3,7 +3,6 @@
 
 use super::Core;
 use crate::id::NodeId;
-use crate::keys::Role;
 use crate::node::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels};
 use crate::protocol::envelope::Kind;
 use crate::protocol::system::{GossipDigest, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, System};
@@ -13,8 +12,7 @@ use crate::transport::Route;
 impl<T> Core<T> {
     /// Handles the join of a peer that understands digests.
     pub(super) fn partner_joined(&mut self, now: Time, route: Route, peer: &NodeId) {
-        let is_trusted = self.authority.is_open()
-            || self.authority.role_of(self.key(route).as_ref()) == Role::Peer;
+        let is_trusted = self.is_trusted(self.key(route));
         let is_seed = self.dialed_address(route).is_some_and(|it| self.discovery.is_seed(&it));
         let listens = is_seed || self.discovery.known(peer).is_some();
         self.gossip.joined(now, peer, is_trusted && listens);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::authorization::drop_system_labels;
 use super::message::{CHECK_SUBJECT, TUNNEL_SUBJECT};
 use super::routes::SITE_PREFIX;
 use super::state::requests::OpenRequest;
 use super::tunnels::tunnel_of;
-use super::wiring::Handshake;
 use super::{CALL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
 use crate::error::ErrorCode;
 use crate::id::Incarnation;
@@ -21,7 +21,9 @@ use crate::protocol::envelope::{Envelope, HEADER_BYTES, Kind, Limits, SUBJECT_BY
 use crate::protocol::frame::Envelopes;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::Part;
-use crate::protocol::system::{self, GossipDigest, Ping, Refusal, RefuseReason, System};
+use crate::protocol::system::{
+    self, GossipDigest, Handshake, KnownPeers, Ping, Refusal, RefuseReason, System,
+};
 use crate::time::Time;
 use crate::transport::Route;
 
@@ -142,16 +144,14 @@ impl<T> Core<T> {
             | Kind::Pong
             | Kind::Refuse
             | Kind::Welcome => {
+                // The message may end the link, so the next one looks its sender up again.
                 origin.joined = None;
                 self.accept_system(now, origin.route, origin.key, &envelope);
-                // Only now is the handshake queued, which must precede any packet.
-                if matches!(envelope.kind, Kind::Hello | Kind::Welcome) {
-                    self.reroute_tunnels(now, None);
-                }
             }
         }
     }
 
+    /// Handles a message of the link protocol.
     fn accept_system(
         &mut self,
         now: Time,
@@ -159,75 +159,97 @@ impl<T> Core<T> {
         sender: Option<PublicKey>,
         envelope: &Envelope,
     ) {
+        let Some(message) = self.decode_system(now, route, envelope) else { return };
+        // A dialed link names no sender: its key is in the address.
+        let key = sender.or_else(|| self.key(route));
+        match message {
+            System::Hello(handshake) | System::Welcome(handshake) => {
+                self.accept_handshake(now, route, key, handshake);
+            }
+            System::Ping(ping) | System::Pong(ping) => {
+                if self.joined_as(route).is_some() {
+                    self.links.record_tick_report(route, ping.ticks, &mut self.counters);
+                }
+                self.pass_to_link(now, route, message, None);
+            }
+            System::Labels(mut update) => {
+                if !self.is_trusted(key) {
+                    drop_system_labels(&mut update.labels);
+                }
+                self.pass_to_link(now, route, System::Labels(update), None);
+            }
+            System::Peers(known) => self.accept_gossip(now, route, key, known, &envelope.payload),
+            System::Refuse(refusal) => self.accept_refusal(now, route, refusal),
+            System::Goodbye | System::HelloAgain => self.pass_to_link(now, route, message, None),
+        }
+    }
+
+    /// The system message in an envelope; `None` if it is malformed, or not valid on this route.
+    fn decode_system(&mut self, now: Time, route: Route, envelope: &Envelope) -> Option<System> {
         let message = match System::decode(envelope.kind, &envelope.payload) {
             Ok(message) => message,
             Err(error) => {
                 self.counters.reject("system_payload");
                 self.drop_log.note(now, route, &error);
+                // Without an answer, the dialer would repeat the same handshake forever.
                 if envelope.kind == Kind::Hello {
                     let refusal = Refusal { reason: RefuseReason::Malformed };
                     self.send_system(now, route, &System::Refuse(refusal));
                 }
-                return;
+                return None;
             }
         };
         if !self.is_valid_from(route, &message, envelope) {
-            return self.counters.reject("system_not_allowed");
+            self.counters.reject("system_not_allowed");
+            return None;
         }
-        if let System::Ping(ping) | System::Pong(ping) = message
-            && self.joined_as(route) == Some(envelope.from)
-        {
-            self.links.record_tick_report(route, ping.ticks, &mut self.counters);
-        }
-        if matches!(message, System::Peers(_))
-            && self.joined_as(route) == Some(envelope.from)
-            && let Some(digest) = GossipDigest::of(&envelope.payload)
-        {
+        Some(message)
+    }
+
+    /// Handles gossip. Its `payload` may hold a digest or further lists besides the `known` peers.
+    fn accept_gossip(
+        &mut self,
+        now: Time,
+        route: Route,
+        key: Option<PublicKey>,
+        mut known: KnownPeers,
+        payload: &Bytes,
+    ) {
+        if let Some(digest) = GossipDigest::of(payload) {
             return self.digest_received(now, route, digest);
         }
-        let handshake = &Handshake::of(&message, &envelope.payload);
-        let Some(mut message) = self.authorized(now, route, sender, message, handshake) else {
+        // Any peer may ask for addresses, but this node dials only those that a trusted key names.
+        if !self.is_trusted(key) {
             return;
-        };
-        if let System::Peers(known) = &mut message {
-            self.isolation.awaits_list = false;
-            self.authority.add_discoverable(known, &envelope.payload, &self.discovery);
-            self.expect_dialers(now, &system::dialing_subscribers(&envelope.payload));
         }
-        let Some(message) = self.check_name_conflict(now, route, message, handshake) else {
-            return;
-        };
-        if matches!(message, System::Hello(_) | System::Welcome(_)) {
-            self.note_repeated_handshake(route);
-        }
+        self.isolation.awaits_list = false;
+        self.authority.add_discoverable(&mut known, payload, &self.discovery);
+        self.expect_dialers(now, &system::dialing_subscribers(payload));
+        self.pass_to_link(now, route, System::Peers(known), None);
+    }
+
+    /// Passes a system message to the state machine of its link, and performs what that decides.
+    pub(super) fn pass_to_link(
+        &mut self,
+        now: Time,
+        route: Route,
+        message: System,
+        cause: Option<&Handshake>,
+    ) {
         match route {
             Route::Upstream(link) => {
-                let is_replaced =
-                    message == System::Refuse(Refusal { reason: RefuseReason::Stale });
                 self.dialers.handle(now, link, dialer::Input::System(message));
-                self.drain_dialer(now, link, handshake);
-                if is_replaced && self.role(route) == Role::Peer && !self.is_outside(route) {
-                    self.yield_name(now, link);
-                }
+                self.drain_dialer(now, link, cause);
             }
             Route::Downstream(id) => {
                 self.listener.handle(now, listener::Input::System { route: id, message });
-                self.drain_listener(now, handshake);
+                self.drain_listener(now, cause);
+                // A key is remembered only while its peer has joined.
                 if self.joined_as(route).is_none() {
                     self.authority.forget_key(id);
                 }
             }
         }
-    }
-
-    /// A peer that repeats its handshake may have given this node up, with all that it had queued
-    /// for it, also as a relay. After a pause of this node, nothing else shows that.
-    fn note_repeated_handshake(&mut self, route: Route) {
-        let Some(peer) = self.links.peer(route) else { return };
-        let remote = self.peers.remote().map(|it| it.node);
-        let relayed =
-            remote.filter(|it| self.peers.paths(it).iter().any(|path| path.contains(peer)));
-        self.outputs.push(Output::Interrupted(relayed.chain([peer.clone()]).collect()));
     }
 
     /// The incarnation that has joined on this route.
@@ -240,8 +262,8 @@ impl<T> Core<T> {
         let from_client = matches!(route, Route::Downstream(_));
         let joined = self.joined_as(route);
         match message {
-            System::Hello(greeting) => from_client && greeting.incarnation == envelope.from,
-            System::Welcome(greeting) => !from_client && greeting.incarnation == envelope.from,
+            System::Hello(handshake) => from_client && handshake.incarnation == envelope.from,
+            System::Welcome(handshake) => !from_client && handshake.incarnation == envelope.from,
             System::HelloAgain | System::Refuse(_) => !from_client,
             // A ping from a peer that has not joined triggers a new handshake. A joined peer's ping
             // must carry the incarnation that joined.

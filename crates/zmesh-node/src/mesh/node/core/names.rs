@@ -10,9 +10,8 @@
 //! can apply it without coordination.
 
 use super::Core;
-use super::wiring::Handshake;
 use crate::id::NodeId;
-use crate::protocol::system::{Greeting, KnownPeer, KnownPeers, RefuseReason, System};
+use crate::protocol::system::{Handshake, KnownPeer, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{LinkId, Route};
 
@@ -20,69 +19,46 @@ use crate::transport::{LinkId, Route};
 const YIELDED_PINGS: u32 = 3;
 
 impl<T> Core<T> {
-    /// Checks a handshake for a name conflict, and returns `None` if the handshake is refused.
-    /// Other messages are returned unchanged.
-    pub(super) fn check_name_conflict(
-        &mut self,
-        now: Time,
-        route: Route,
-        message: System,
-        handshake: &Handshake,
-    ) -> Option<System> {
-        let (System::Hello(greeting) | System::Welcome(greeting)) = &message else {
-            return Some(message);
-        };
-        // The dialer and listener handle all other handshake errors.
-        if self.settings.identity.admits(greeting).is_err() {
-            return Some(message);
+    /// Returns whether the sender of a handshake may have its name. If so, any other process with that
+    /// name is evicted. If not, the sender is refused.
+    pub(super) fn claim_name(&mut self, now: Time, route: Route, handshake: &Handshake) -> bool {
+        let Handshake { node, incarnation, address, .. } = handshake;
+        let cause = Some(handshake);
+        // The dialer and the listener refuse such a handshake themselves, and it must evict nobody.
+        if self.settings.identity.admits(handshake).is_err() {
+            return true;
         }
-        if matches!(route, Route::Downstream(_))
-            && self.name_conflicts.stays_away_from(now, greeting.address.as_ref())
-        {
-            self.refuse(now, route, greeting.node.clone(), RefuseReason::DuplicateId, handshake);
-            return None;
+        let is_inbound = |route: Route| matches!(route, Route::Downstream(_));
+        if is_inbound(route) && self.name_conflicts.stays_away_from(now, address.as_ref()) {
+            self.refuse(now, route, node.clone(), RefuseReason::DuplicateId, cause);
+            return false;
         }
-        let others = self.peers.others(&greeting.node, greeting.incarnation);
+        let mut rivals = self.peers.others(node, *incarnation);
+        let is_stale = !rivals.is_empty() && self.listener.has_replaced(node, *incarnation);
         // The listener resolves conflicts between two inbound links itself.
-        let is_elsewhere = |other: &Route| match (route, other) {
-            (Route::Downstream(_), Route::Downstream(_)) => false,
-            (_, other) => route != *other,
-        };
-        let is_taken = !others.is_empty();
-        let others: Vec<Route> = others.into_iter().filter(is_elsewhere).collect();
-        let reason = if is_taken && self.listener.has_replaced(&greeting.node, greeting.incarnation)
-        {
-            RefuseReason::Stale
-        } else if others.iter().any(|other| self.is_held(now, *other, greeting)) {
-            RefuseReason::DuplicateId
-        } else {
-            let successor = greeting.address.clone().map(|address| KnownPeer {
-                node: greeting.node.clone(),
-                incarnation: greeting.incarnation,
-                address,
-            });
-            for other in others {
-                self.evict(
-                    now,
-                    other,
-                    &greeting.node,
-                    RefuseReason::Stale,
-                    successor.clone(),
-                    handshake,
+        rivals.retain(|rival| *rival != route && !(is_inbound(route) && is_inbound(*rival)));
+        let is_held = rivals.iter().any(|rival| self.is_held(now, *rival, handshake));
+        if is_stale || is_held {
+            let reason = if is_stale { RefuseReason::Stale } else { RefuseReason::DuplicateId };
+            let holder = self.discovery.known(node).cloned();
+            self.evict(now, route, node, reason, holder, cause);
+            if let Some(dialed) = self.dialed_address(route) {
+                let why = format!(
+                    "the process at this address uses the name {node}, which another process holds"
                 );
+                self.not_linked(now, &dialed, why, false);
             }
-            return Some(message);
-        };
-        let holder = self.discovery.known(&greeting.node).cloned();
-        self.evict(now, route, &greeting.node, reason, holder, handshake);
-        if let Some(address) = self.dialed_address(route) {
-            let cause = format!(
-                "the process at this address uses the name {}, which another process holds",
-                greeting.node
-            );
-            self.not_linked(now, &address, cause, false);
+            return false;
         }
-        None
+        let successor = address.clone().map(|address| KnownPeer {
+            node: node.clone(),
+            incarnation: *incarnation,
+            address,
+        });
+        for rival in rivals {
+            self.evict(now, rival, node, RefuseReason::Stale, successor.clone(), cause);
+        }
+        true
     }
 
     /// Leaves all peers, because the one on `link` has given this node's name to another process.
@@ -100,21 +76,21 @@ impl<T> Core<T> {
         for other in Vec::from_iter(self.dialers.iter().map(|(other, _)| other)) {
             let wait = if other == link { wait - ping_interval } else { wait };
             self.dialers.update(other, |dialer| dialer.step_aside(now, wait));
-            self.drain_dialer(now, other, &Handshake::NONE);
+            self.drain_dialer(now, other, None);
         }
         for peer in peers {
             for route in self.peers.links(&peer) {
-                self.refuse(now, route, peer.clone(), RefuseReason::DuplicateId, &Handshake::NONE);
+                self.refuse(now, route, peer.clone(), RefuseReason::DuplicateId, None);
             }
         }
     }
 
-    /// Whether the process on `route` still holds the name that `greeting` claims. If the new
+    /// Whether the process on `route` still holds the name that `handshake` claims. If the new
     /// process listens at the same address, the old process must be gone, and no longer holds the
     /// name.
-    fn is_held(&self, now: Time, route: Route, greeting: &Greeting) -> bool {
-        let address = self.peers.address(&greeting.node);
-        if address.is_some() && address == greeting.address.as_ref() {
+    fn is_held(&self, now: Time, route: Route, handshake: &Handshake) -> bool {
+        let address = self.peers.address(&handshake.node);
+        if address.is_some() && address == handshake.address.as_ref() {
             return false;
         }
         match route {
@@ -131,10 +107,10 @@ impl<T> Core<T> {
         node: &NodeId,
         reason: RefuseReason,
         holder: Option<KnownPeer>,
-        handshake: &Handshake,
+        cause: Option<&Handshake>,
     ) {
         if matches!(route, Route::Downstream(_)) {
-            return self.refuse(now, route, node.clone(), reason, handshake);
+            return self.refuse(now, route, node.clone(), reason, cause);
         }
         // We dialed this link, and the listener has accepted us. A dialer cannot refuse a
         // handshake, but it can report which process holds the name.
@@ -143,7 +119,7 @@ impl<T> Core<T> {
         }
         self.send_system(now, route, &System::Goodbye);
         // Treat the eviction as a lasting refusal, so that the dialer backs off.
-        self.refuse(now, route, node.clone(), RefuseReason::Stale, handshake);
+        self.refuse(now, route, node.clone(), RefuseReason::Stale, cause);
     }
 
     /// Checks gossip for names that other nodes associate with a different process than we do.
@@ -161,7 +137,7 @@ impl<T> Core<T> {
                 for route in self.peers.others(&peer.node, peer.incarnation) {
                     let reason = RefuseReason::Stale;
                     let holder = Some(peer.clone());
-                    self.evict(now, route, &peer.node, reason, holder, &Handshake::NONE);
+                    self.evict(now, route, &peer.node, reason, holder, None);
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::link::discovery;
-use crate::link::greeting::{Identity, PeerInfo};
+use crate::link::handshake::{Identity, PeerInfo};
 use crate::link::trust::NotDialed;
 use crate::node::peers::{HUB_POLICY_LABEL, Linked, PUBLISH_LABEL, UPLINK_LABEL};
 use crate::protocol::part::PARTS_LABEL;

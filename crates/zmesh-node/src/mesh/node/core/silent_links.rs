@@ -9,7 +9,6 @@ use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 use super::Core;
 use super::message::{CHECK_SUBJECT, Message};
 use super::state::silence::SilenceCheck;
-use super::wiring::Handshake;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::NodeId;
 use crate::keys::Role;
@@ -168,11 +167,11 @@ impl<T> Core<T> {
             match link {
                 Route::Downstream(route) => {
                     self.listener.give_up(route);
-                    self.drain_listener(now, &Handshake::NONE);
+                    self.drain_listener(now, None);
                 }
                 Route::Upstream(link) => {
                     self.dialers.update(link, |dialer| dialer.give_up(now));
-                    self.drain_dialer(now, link, &Handshake::NONE);
+                    self.drain_dialer(now, link, None);
                 }
             }
         }

@@ -16,7 +16,7 @@ use crate::node::error::{InvalidMessage, TickError};
 use crate::node::event::Direction;
 use crate::node::route::{Choice, Filter};
 use crate::protocol::envelope::{Format, Kind, Outgoing};
-use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
+use crate::protocol::system::{Handshake, Ping, RefuseReason, System};
 
 mod admission;
 mod authorization;
@@ -491,7 +491,7 @@ fn stop_sends_goodbye_to_thousands() {
     for number in 0..peers {
         let incarnation = Incarnation(1_000 + number as u64);
         let id = format!("peer-{number}").parse().unwrap();
-        let hello = System::Hello(Identity::new("test", id, incarnation).greeting());
+        let hello = System::Hello(Identity::new("test", id, incarnation).handshake());
         let route = Route::Downstream(RoutingId::new(incarnation, 1));
         let message = violations::system_frame(incarnation, &hello);
         core.handle_transport(now, transport::Event::Message { route, sender: None, message });

@@ -1,5 +1,8 @@
 //! Connects the dialers, the listener and discovery within a node: their outputs become messages,
 //! entries of the peer table and events.
+//!
+//! Outputs do not repeat the feature bits or the address of the handshake that has caused them, so
+//! that is passed along as their `cause`.
 
 use super::state::links::{LeftPeer, direction};
 use super::{Core, Output};
@@ -7,34 +10,12 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::link::dialer::{self, Dialer, DialerEvent};
 use crate::link::discovery;
-use crate::link::greeting::{LeaveReason, PeerInfo};
+use crate::link::handshake::{LeaveReason, PeerInfo};
 use crate::link::listener::{self, ListenerEvent};
 use crate::node::event::{Event, Source};
-use crate::protocol::system::{self, KnownPeers, RefuseReason, System};
+use crate::protocol::system::{self, Handshake, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{Address, LinkId, Route, RoutingId};
-
-/// What the outputs of a dialer or the listener do not repeat of the handshake that caused them.
-pub(super) struct Handshake {
-    features: u64,
-    /// The listen address in a `Hello`.
-    address: Option<Address>,
-}
-
-impl Handshake {
-    /// For outputs that have another cause.
-    pub(super) const NONE: Self = Self { features: 0, address: None };
-
-    /// The handshake in a system message, which was decoded from `payload`.
-    pub(super) fn of(message: &System, payload: &[u8]) -> Self {
-        let (System::Hello(greeting) | System::Welcome(greeting)) = message else {
-            return Self::NONE;
-        };
-        let is_hello = matches!(message, System::Hello(_));
-        let address = greeting.address.as_ref().filter(|_| is_hello).cloned();
-        Self { features: system::features(payload), address }
-    }
-}
 
 impl<T> Core<T> {
     /// Reports an event to the subscribers, unless the node has stopped.
@@ -54,7 +35,7 @@ impl<T> Core<T> {
         self.links.open(Route::Upstream(link));
         let is_uplink = self.leads_outside(link);
         self.outputs.push(Output::Dial { link, address, routing_id, is_uplink });
-        self.drain_dialer(now, link, &Handshake::NONE);
+        self.drain_dialer(now, link, None);
     }
 
     /// Redials with a new routing id. A listener that has not noticed the end of the previous
@@ -119,19 +100,19 @@ impl<T> Core<T> {
 
     pub(super) fn dialer_input(&mut self, now: Time, link: LinkId, input: dialer::Input) {
         self.dialers.handle(now, link, input);
-        self.drain_dialer(now, link, &Handshake::NONE);
+        self.drain_dialer(now, link, None);
     }
 
-    pub(super) fn drain_dialer(&mut self, now: Time, link: LinkId, handshake: &Handshake) {
+    pub(super) fn drain_dialer(&mut self, now: Time, link: LinkId, cause: Option<&Handshake>) {
         while let Some(output) = self.dialers.poll_output(link) {
             // Events are reported from the lowest layer up. The dialer emits its own event after a
             // join or leave, so handle that event first, before the node's.
             if matches!(output, dialer::Output::Joined(_) | dialer::Output::Left(_))
                 && let Some(report) = self.dialers.poll_output(link)
             {
-                self.dialer_output(now, link, report, handshake);
+                self.dialer_output(now, link, report, cause);
             }
-            self.dialer_output(now, link, output, handshake);
+            self.dialer_output(now, link, output, cause);
         }
     }
 
@@ -140,7 +121,7 @@ impl<T> Core<T> {
         now: Time,
         link: LinkId,
         output: dialer::Output,
-        handshake: &Handshake,
+        cause: Option<&Handshake>,
     ) {
         let route = Route::Upstream(link);
         match output {
@@ -157,7 +138,7 @@ impl<T> Core<T> {
             dialer::Output::GiveUp(reason) => self.give_up(now, link, reason),
             dialer::Output::Joined(info) => {
                 let info = self.seen_by(link, info);
-                self.joined(now, route, info, handshake.features);
+                self.joined(now, route, info, cause);
             }
             dialer::Output::Labels(peer) => {
                 let peer = self.seen_by(link, peer);
@@ -189,31 +170,32 @@ impl<T> Core<T> {
 
     pub(super) fn listener_input(&mut self, now: Time, input: listener::Input) {
         self.listener.handle(now, input);
-        self.drain_listener(now, &Handshake::NONE);
+        self.drain_listener(now, None);
     }
 
-    pub(super) fn drain_listener(&mut self, now: Time, handshake: &Handshake) {
+    pub(super) fn drain_listener(&mut self, now: Time, cause: Option<&Handshake>) {
         while let Some(output) = self.listener.poll_output() {
             // As in `drain_dialer`, report the listener's own event before the node's.
             if matches!(output, listener::Output::Joined { .. } | listener::Output::Left { .. })
                 && let Some(report) = self.listener.poll_output()
             {
-                self.listener_output(now, report, handshake);
+                self.listener_output(now, report, cause);
             }
-            self.listener_output(now, output, handshake);
+            self.listener_output(now, output, cause);
         }
     }
 
-    fn listener_output(&mut self, now: Time, output: listener::Output, handshake: &Handshake) {
+    fn listener_output(&mut self, now: Time, output: listener::Output, cause: Option<&Handshake>) {
         match output {
             listener::Output::Event(event) => {
                 if let ListenerEvent::ClientRefused { node, reason } = &event {
-                    self.missing_links.refused(now, node, handshake.address.as_ref(), *reason);
+                    let address = cause.and_then(|handshake| handshake.address.as_ref());
+                    self.missing_links.refused(now, node, address, *reason);
                 }
                 self.event(Event::Server(event));
             }
             listener::Output::Joined { route, peer } => {
-                self.joined(now, Route::Downstream(route), peer, handshake.features);
+                self.joined(now, Route::Downstream(route), peer, cause);
             }
             listener::Output::Labels { peer, .. } => self.relabeled(now, peer),
             listener::Output::Left { route, reason, .. } => {
@@ -272,7 +254,8 @@ impl<T> Core<T> {
 
     // ---- the peer table --------------------------------------------------------------------
 
-    fn joined(&mut self, now: Time, route: Route, info: PeerInfo, features: u64) {
+    fn joined(&mut self, now: Time, route: Route, info: PeerInfo, cause: Option<&Handshake>) {
+        let features = cause.map_or(0, |handshake| handshake.features);
         let direction = direction(route);
         let dialed = self.dialed_address(route);
         self.discovery.handle(now, discovery::Input::Joined { dialed, peer: info.clone() });

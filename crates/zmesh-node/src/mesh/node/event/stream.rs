@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::broadcast;
 
-use crate::link::greeting::PeerInfo;
+use crate::link::handshake::PeerInfo;
 use crate::node::Event;
 use crate::pending::Pending;
 

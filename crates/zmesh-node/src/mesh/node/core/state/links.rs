@@ -15,7 +15,7 @@ use super::held_replies::HeldReplies;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
 use crate::link::assembly::Added;
-use crate::link::greeting::{LeaveReason, PeerInfo};
+use crate::link::handshake::{LeaveReason, PeerInfo};
 use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
 use crate::link::tick_count::{TickCount, TickCounts};
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};

@@ -51,7 +51,7 @@ fn key_of_a_token_can_only_apply_and_only_at_a_limited_rate() {
 
     let now = world.now;
     world.nodes[0].core.accept_applications(now);
-    let hello = Identity::new("zmesh", name(1), Incarnation(666)).greeting();
+    let hello = Identity::new("zmesh", name(1), Incarnation(666)).handshake();
     present(&mut world, 7, system_frame(Incarnation(666), &System::Hello(hello)));
     present(&mut world, 7, request("_kv.command", 100));
     present(&mut world, 7, request("_join", 2_000));

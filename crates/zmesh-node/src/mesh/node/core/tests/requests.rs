@@ -42,8 +42,8 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
     let now = world.now;
     let core = &mut world.nodes[1].core;
     for (node, is_minimal) in [("x", true), ("y", false)] {
-        let greeting = Identity::new("test", node.parse().unwrap(), Incarnation(666)).greeting();
-        let (_, mut payload) = System::Hello(greeting).encode();
+        let handshake = Identity::new("test", node.parse().unwrap(), Incarnation(666)).handshake();
+        let (_, mut payload) = System::Hello(handshake).encode();
         if is_minimal {
             // The handshake's first byte holds the number of elements, and its last element holds
             // the sender's features.

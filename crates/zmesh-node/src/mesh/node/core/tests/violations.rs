@@ -50,8 +50,8 @@ pub(super) fn decode(frame: &Bytes) -> Envelope {
     Envelope::decode(frame, &crate::protocol::envelope::Limits::default()).expect("our own frame")
 }
 
-fn greeting(node: &str, incarnation: u64, cluster: &str) -> Greeting {
-    Identity::new(cluster, node.parse().unwrap(), Incarnation(incarnation)).greeting()
+fn handshake(node: &str, incarnation: u64, cluster: &str) -> Handshake {
+    Identity::new(cluster, node.parse().unwrap(), Incarnation(incarnation)).handshake()
 }
 
 /// Delivers one frame to a node and returns its responses.
@@ -114,16 +114,16 @@ fn conflicting_handshakes_are_refused() {
     let a = incarnation(&world, 0);
     let b = incarnation(&world, 1);
     world.take_events(1);
-    let again = System::Hello(greeting("a", a, "test"));
+    let again = System::Hello(handshake("a", a, "test"));
     let route = world.route(1, 0);
     world.inject(1, route, system_frame(Incarnation(a), &again));
     assert!(world.take_events(1).is_empty(), "nobody joined or left");
     for (hello, reason) in [
-        (greeting("a", 666, "test"), RefuseReason::DuplicateId),
-        (greeting("b", 666, "test"), RefuseReason::DuplicateId),
-        (greeting("b", b, "test"), RefuseReason::Itself),
-        (greeting("x", 666, "other"), RefuseReason::Cluster),
-        (Greeting { version: 9, ..greeting("x", 666, "test") }, RefuseReason::Version),
+        (handshake("a", 666, "test"), RefuseReason::DuplicateId),
+        (handshake("b", 666, "test"), RefuseReason::DuplicateId),
+        (handshake("b", b, "test"), RefuseReason::Itself),
+        (handshake("x", 666, "other"), RefuseReason::Cluster),
+        (Handshake { version: 9, ..handshake("x", 666, "test") }, RefuseReason::Version),
     ] {
         let from = hello.incarnation;
         let hello = system_frame(from, &System::Hello(hello));
@@ -139,7 +139,7 @@ fn conflicting_handshakes_are_refused() {
     world.settle();
     assert_eq!(world.peers(1), ["a"], "the joined peer stays");
     // The envelope and its `Hello` disagree about the sender.
-    let forged = system_frame(Incarnation(667), &System::Hello(greeting("x", 666, "test")));
+    let forged = system_frame(Incarnation(667), &System::Hello(handshake("x", 666, "test")));
     assert!(answers(&mut world, 1, unjoined_route(3), forged).is_empty());
     assert_eq!(rejected(&world, 1, "system_not_allowed"), 1);
 }
@@ -152,7 +152,7 @@ fn one_route_is_one_peer() {
     world.nodes[0].paused = true;
     world.take_events(1);
     let route = world.route(1, 0);
-    let hello = System::Hello(greeting("x", 666, "test"));
+    let hello = System::Hello(handshake("x", 666, "test"));
     world.inject(1, route, system_frame(Incarnation(666), &hello));
     let take_events = [
         "listener: dialer a left, superseded",
@@ -176,7 +176,7 @@ fn replaced_incarnation_is_refused() {
     world.connect(0, 1);
     world.run_for(3.0);
     assert_eq!(world.peers(1), ["a"]);
-    let hello = System::Hello(greeting("a", old, "test"));
+    let hello = System::Hello(handshake("a", old, "test"));
     let answers = answers(&mut world, 1, unjoined_route(4), system_frame(Incarnation(old), &hello));
     let refusal = System::decode(answers[0].kind, &answers[0].payload).unwrap();
     let System::Refuse(refusal) = refusal else { panic!("{refusal:?}") };

@@ -9,7 +9,7 @@ use std::fmt;
 pub use super::heartbeat::{Heartbeat, InvalidHeartbeat};
 use crate::id::{Incarnation, NodeId};
 use crate::protocol::system::{
-    CLUSTER_NAME_BYTES_MAX, Greeting, LABEL_BYTES_MAX, LABELS_MAX, Labels, LabelsUpdate,
+    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, LABEL_BYTES_MAX, LABELS_MAX, Labels, LabelsUpdate,
     PROTOCOL_VERSION, RefuseReason,
 };
 use crate::transport::Address;
@@ -45,17 +45,18 @@ impl Identity {
     }
 
     /// The handshake message that announces this identity.
-    pub fn greeting(&self) -> Greeting {
-        Greeting {
+    pub fn handshake(&self) -> Handshake {
+        Handshake {
             version: PROTOCOL_VERSION,
             cluster: self.cluster.clone(),
             node: self.node.clone(),
             incarnation: self.incarnation,
             // Omit an address with an IPv6 zone: on another host the zone would name a different
-            // network, and the released build cannot parse it.
+            // network.
             address: self.address.clone().filter(|address| !address.has_zone()),
             labels: self.labels.clone(),
             revision: self.revision,
+            features: FEATURES,
         }
     }
 
@@ -64,26 +65,26 @@ impl Identity {
         LabelsUpdate { revision: self.revision, labels: self.labels.clone() }
     }
 
-    /// Checks whether the handshake message `greeting` permits a link to its sender.
+    /// Checks whether a handshake permits a link to its sender.
     ///
     /// # Errors
     ///
     /// The first reason for refusal that applies. The version is checked first, since the other
     /// fields may have a different meaning in another version.
-    pub fn admits(&self, greeting: &Greeting) -> Result<(), RefuseReason> {
-        if greeting.version != PROTOCOL_VERSION {
+    pub fn admits(&self, handshake: &Handshake) -> Result<(), RefuseReason> {
+        if handshake.version != PROTOCOL_VERSION {
             return Err(RefuseReason::Version);
         }
-        if greeting.cluster.len() > CLUSTER_NAME_BYTES_MAX
-            || greeting.incarnation == Incarnation::UNKNOWN
-            || !labels_within_limits(&greeting.labels)
+        if handshake.cluster.len() > CLUSTER_NAME_BYTES_MAX
+            || handshake.incarnation == Incarnation::UNKNOWN
+            || !labels_within_limits(&handshake.labels)
         {
             return Err(RefuseReason::Malformed);
         }
-        if greeting.cluster != self.cluster {
+        if handshake.cluster != self.cluster {
             return Err(RefuseReason::Cluster);
         }
-        match (greeting.node == self.node, greeting.incarnation == self.incarnation) {
+        match (handshake.node == self.node, handshake.incarnation == self.incarnation) {
             (true, true) => Err(RefuseReason::Itself),
             (true, false) => Err(RefuseReason::DuplicateId),
             (false, _) => Ok(()),
@@ -110,13 +111,13 @@ pub struct PeerInfo {
     pub labels: Labels,
 }
 
-impl From<Greeting> for PeerInfo {
-    fn from(greeting: Greeting) -> Self {
+impl From<Handshake> for PeerInfo {
+    fn from(handshake: Handshake) -> Self {
         Self {
-            node: greeting.node,
-            incarnation: greeting.incarnation,
-            address: greeting.address.filter(Address::is_dialable),
-            labels: greeting.labels,
+            node: handshake.node,
+            incarnation: handshake.incarnation,
+            address: handshake.address.filter(Address::is_dialable),
+            labels: handshake.labels,
         }
     }
 }
@@ -175,16 +176,16 @@ mod tests {
     #[test]
     fn handshake_is_refused_for_the_first_reason_that_applies() {
         let ours = Identity::new("c", "a".parse().unwrap(), Incarnation(1));
-        let theirs = Identity::new("c", "b".parse().unwrap(), Incarnation(2)).greeting();
+        let theirs = Identity::new("c", "b".parse().unwrap(), Incarnation(2)).handshake();
         assert_eq!(ours.admits(&theirs), Ok(()));
-        let other = Greeting { version: 9, cluster: "d".into(), ..theirs.clone() };
+        let other = Handshake { version: 9, cluster: "d".into(), ..theirs.clone() };
         assert_eq!(ours.admits(&other), Err(RefuseReason::Version));
-        let other = Greeting { cluster: "d".into(), ..theirs.clone() };
+        let other = Handshake { cluster: "d".into(), ..theirs.clone() };
         assert_eq!(ours.admits(&other), Err(RefuseReason::Cluster));
-        assert_eq!(ours.admits(&ours.greeting()), Err(RefuseReason::Itself));
-        let other = Greeting { node: ours.node.clone(), ..theirs.clone() };
+        assert_eq!(ours.admits(&ours.handshake()), Err(RefuseReason::Itself));
+        let other = Handshake { node: ours.node.clone(), ..theirs.clone() };
         assert_eq!(ours.admits(&other), Err(RefuseReason::DuplicateId));
-        let other = Greeting { incarnation: Incarnation::UNKNOWN, ..theirs.clone() };
+        let other = Handshake { incarnation: Incarnation::UNKNOWN, ..theirs.clone() };
         assert_eq!(ours.admits(&other), Err(RefuseReason::Malformed));
         let labels = |count: usize, bytes: usize| -> Labels {
             (0..count).map(|i| (i.to_string(), "x".repeat(bytes))).collect()
@@ -194,7 +195,7 @@ mod tests {
             (labels(65, 1), Err(RefuseReason::Malformed)),
             (labels(1, 257), Err(RefuseReason::Malformed)),
         ] {
-            assert_eq!(ours.admits(&Greeting { labels, ..theirs.clone() }), expected);
+            assert_eq!(ours.admits(&Handshake { labels, ..theirs.clone() }), expected);
         }
     }
 
@@ -203,8 +204,8 @@ mod tests {
     fn wildcard_address_of_a_peer_is_not_kept() {
         let mut theirs = Identity::new("c", "b".parse().unwrap(), Incarnation(2));
         theirs.address = Some("tcp://0.0.0.0:7".parse().unwrap());
-        assert_eq!(PeerInfo::from(theirs.greeting()).address, None);
+        assert_eq!(PeerInfo::from(theirs.handshake()).address, None);
         theirs.address = Some("tcp://10.0.0.1:7".parse().unwrap());
-        assert_eq!(PeerInfo::from(theirs.greeting()).address, theirs.address);
+        assert_eq!(PeerInfo::from(theirs.handshake()).address, theirs.address);
     }
 }
