@@ -10,6 +10,7 @@ use zmesh::transport::memory::{Faults, Network};
 use zmesh::{
     Address, Builder, Effect, ErrorCode, HandlerError, Node, Peer, RequestError, TickError,
 };
+use zmesh_testkit::raw::Raw;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listen(name: &str) -> Builder {
@@ -431,4 +432,21 @@ async fn hub_speaks_only_for_the_nodes_in_the_allow_list() {
     assert_eq!((refused.code(), refused.effect()), (ErrorCode::Refused, Effect::None), "{refused}");
     assert!(refused.to_string().contains("hub refused"), "{refused}");
     assert!(hub.reachable().iter().all(|remote| remote.node.as_str() != "mole"));
+}
+
+/// Neither announces tunnels, but only the other program has none.
+#[tokio::test]
+async fn node_at_the_label_limit_is_reached_from_another_site_and_a_minimal_client_is_not_offered()
+{
+    let Sites { hub, api: _api, gateway: _gateway, till } = sites().await;
+    let _minimal = Raw::join("minimal", &address(&hub)).await;
+    let mut crowded = Node::builder("crowded").connect(address(&hub));
+    for number in 0..64 {
+        crowded = crowded.label(format!("label-{number}"), "x");
+    }
+    let crowded = crowded.start().unwrap();
+    serve_greet(&crowded);
+    wait_reachable(&till, &["crowded"]).await;
+    assert_eq!(greet(&till, "crowded").await.unwrap(), "crowded greets till");
+    assert!(till.reachable().iter().all(|remote| remote.node.as_str() != "minimal"));
 }

@@ -523,6 +523,7 @@ fn retry_wait(reason: RefuseReason, heartbeat: &Heartbeat) -> Option<Duration> {
         RefuseReason::Application
         | RefuseReason::Capacity
         | RefuseReason::Key
+        | RefuseReason::Outdated
         | RefuseReason::Stale
         | RefuseReason::Stopping => Some(REFUSED_WAIT),
         RefuseReason::Cluster

@@ -366,6 +366,10 @@ pub enum RefuseReason {
     /// The listener is stopping.
     #[error("the node is stopping")]
     Stopping,
+    /// The other node runs a release before 0.4.0. It is sent `Version`, a reason that it knows.
+    #[error("the node runs a release of zmesh before 0.4.0: upgrade it")]
+    #[serde(rename(serialize = "Version"), skip_deserializing)]
+    Outdated,
 }
 
 /// The body of a refusal.

@@ -66,6 +66,13 @@ pub(crate) fn has_tunnels(labels: &Labels) -> bool {
     has_word(labels, TUNNELS_WORD)
 }
 
+/// Whether these are the labels of a release before 0.4.0. Other programs may leave out any word, or
+/// the whole label, so a missing word alone proves nothing. Nor can 0.1.0, which announces no words,
+/// be told from them.
+pub(crate) fn is_outdated(labels: &Labels) -> bool {
+    has_word(labels, CALLS_WORD) && has_word(labels, POLICY_WORD) && !has_word(labels, ACKS_WORD)
+}
+
 fn has_word(labels: &Labels, wanted: &str) -> bool {
     labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|word| word == wanted))
 }

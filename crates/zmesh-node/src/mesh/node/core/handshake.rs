@@ -7,6 +7,7 @@
 
 use super::{Core, Output};
 use crate::keys::{PublicKey, Role};
+use crate::node::peers::is_outdated;
 use crate::protocol::system::{Handshake, Refusal, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::Route;
@@ -23,6 +24,13 @@ impl<T> Core<T> {
         let node = handshake.node.clone();
         if !self.check_key(now, route, key, &node) {
             return self.refuse(now, route, node, RefuseReason::Key, Some(&handshake));
+        }
+        if is_outdated(&handshake.labels) {
+            // A listener has accepted this node already, and need not wait for the ghost timeout.
+            if let Route::Upstream(_) = route {
+                self.send_system(now, route, &System::Goodbye);
+            }
+            return self.refuse(now, route, node, RefuseReason::Outdated, Some(&handshake));
         }
         self.restrict(route, key, &mut handshake);
         if !self.claim_name(now, route, &handshake) {

@@ -21,6 +21,7 @@ use crate::protocol::system::{Handshake, Ping, RefuseReason, System};
 mod admission;
 mod authorization;
 mod growth;
+mod handshake;
 mod names;
 mod requests;
 mod tunnels;
