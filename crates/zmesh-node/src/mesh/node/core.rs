@@ -24,6 +24,7 @@ mod routes;
 mod senders;
 mod silent_links;
 mod state;
+mod timers;
 mod tunnels;
 mod unlinked;
 mod wiring;
@@ -70,7 +71,7 @@ use crate::link::trust::{NotDialed, Trust};
 use crate::memory::Budget;
 use crate::protocol::headers::Headers;
 use crate::protocol::system::Labels;
-use crate::time::{Time, earliest};
+use crate::time::Time;
 use crate::transport::{self, Address, LinkId, Route, RoutingId, SendError};
 
 /// The settings of a node, fixed before it starts.
@@ -282,7 +283,7 @@ impl<T> Core<T> {
         self.stopped = true;
     }
 
-    // ---- transport events and timers -------------------------------------------------------
+    // ---- the transport and the shell -------------------------------------------------------
 
     /// Handles one transport event.
     pub(crate) fn handle_transport(&mut self, now: Time, event: transport::Event) {
@@ -297,43 +298,6 @@ impl<T> Core<T> {
             transport::Event::Ready { link } => self.transport_ready(now, link),
             transport::Event::Writable { route } => self.links.writable(route),
         }
-    }
-
-    /// Does all work that is due.
-    pub(crate) fn handle_timeout(&mut self, now: Time) {
-        while let Some(request) = self.requests.poll_expired(now, &mut self.peers) {
-            let error = RequestError::Timeout { peer: request.peer, after: request.timeout };
-            self.resolve(request.caller, Err(error));
-        }
-        if self.listener.poll_timeout().is_some_and(|due| due <= now) {
-            self.listener_input(now, listener::Input::Timeout);
-        }
-        while let Some(link) = self.dialers.poll_expired(now) {
-            self.dialer_input(now, link, dialer::Input::Timeout);
-        }
-        while let Some(link) = self.dialers.poll_hang_up(now) {
-            self.close_link(link);
-        }
-        if self.discovery.poll_timeout().is_some_and(|due| due <= now) {
-            self.discovery.handle(now, discovery::Input::Timeout);
-            self.drain_discovery(now);
-        }
-        self.compare_lists(now);
-        self.check_silent_links(now);
-        self.check_unreached(now);
-        self.check_tunnels(now);
-    }
-
-    /// When [`handle_timeout`](Self::handle_timeout) is next due.
-    pub(crate) fn poll_timeout(&mut self) -> Option<Time> {
-        if self.stopped {
-            return None;
-        }
-        let presence = earliest(self.listener.poll_timeout(), self.dialers.poll_timeout());
-        let gossip = earliest(self.discovery.poll_timeout(), self.gossip.poll_timeout());
-        let routes = earliest(self.unreached.poll_timeout(), self.tunnels.poll_timeout());
-        let routes = earliest(routes, self.silence.poll_timeout());
-        earliest(earliest(presence, gossip), earliest(routes, self.requests.next_deadline()))
     }
 
     /// Takes all effects by swapping in an empty queue, which avoids copying the large values.

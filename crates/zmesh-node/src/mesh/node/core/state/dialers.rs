@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::link::dialer::{self, Dialer};
-use crate::time::{Time, earliest};
+use crate::time::Time;
 use crate::transport::{Address, LinkId};
 
 /// How long a link stays open so that its goodbye can be sent.
@@ -102,10 +102,14 @@ impl Dialers {
         self.hang_ups.pop_front().map(|(_, link)| link)
     }
 
-    /// When the next timer expires, or the next link is to be closed.
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        let due = |(due, _): &(Time, LinkId)| *due;
-        earliest(self.timeouts.first().map(due), self.hang_ups.front().map(due))
+    /// When the next timer of a dialer expires.
+    pub(crate) fn next_timeout(&self) -> Option<Time> {
+        self.timeouts.first().map(|(due, _)| *due)
+    }
+
+    /// When the next link is to be closed.
+    pub(crate) fn next_hang_up(&self) -> Option<Time> {
+        self.hang_ups.front().map(|(due, _)| *due)
     }
 
     pub(crate) fn address(&self, link: LinkId) -> Option<&Address> {
