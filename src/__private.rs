@@ -13,7 +13,7 @@ pub use crate::values::has_ambiguous_unit;
 pub use zmesh_node::__private::{
     Discarding, JobHandler, MirrorRequest, Turns, WorkerLane, discarded_by, discarding, fail_job,
     first_policy, ghost_timeout, has_peers, health_of, job_lost, queue_options_to_change,
-    recipients, split_job_payload, start_worker, timing, via_legacy_relay, workers_of,
+    recipients, split_job_payload, start_worker, timing, via_relay_if_needed, workers_of,
 };
 pub use zmesh_protocol::codec::Wire;
 

@@ -10,9 +10,9 @@ use zmesh::protocol::envelope::{HEADER_BYTES, SUBJECT_BYTES_MAX};
 use zmesh::protocol::frame::SHARED_BYTES_MAX;
 use zmesh::protocol::payload::{self, DEPTH_MAX, ELEMENTS_MAX, PayloadError};
 use zmesh::protocol::system::{
-    CLUSTER_NAME_BYTES_MAX, Greeting, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, LABEL_BYTES_MAX,
-    LABELS_MAX, Labels, LabelsUpdate, PROTOCOL_VERSION, Ping, Refusal, RefuseReason,
-    SYSTEM_PAYLOAD_BYTES_MAX, System,
+    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, KNOWN_PEERS_MAX, KnownPeer, KnownPeers,
+    LABEL_BYTES_MAX, LABELS_MAX, Labels, LabelsUpdate, PROTOCOL_VERSION, Ping, Refusal,
+    RefuseReason, SYSTEM_PAYLOAD_BYTES_MAX, System,
 };
 use zmesh::replica::session::{Inquiry, Outcome, SessionError, Sessions, Submission};
 use zmesh::replica::{CommandId, Machine};
@@ -95,9 +95,9 @@ fn from_beta(envelope: Envelope) -> Envelope {
     Envelope { from: BETA, to: ALPHA, ..envelope }
 }
 
-fn handshakes() -> [Greeting; 2] {
+fn handshakes() -> [Handshake; 2] {
     let node = |name: &str| NodeId::new(name).unwrap();
-    let alpha = Greeting {
+    let alpha = Handshake {
         version: PROTOCOL_VERSION,
         cluster: "demo".into(),
         node: node("alpha"),
@@ -105,9 +105,10 @@ fn handshakes() -> [Greeting; 2] {
         address: None,
         labels: Labels::from([("role".into(), "math".into())]),
         revision: 0,
+        features: FEATURES,
     };
     let address = Some("tcp://127.0.0.1:7001".parse().unwrap());
-    let beta = Greeting {
+    let beta = Handshake {
         node: node("beta"),
         incarnation: BETA,
         address,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::{Command, KvMachine, Query};
-use zmesh::link::greeting::Identity;
+use zmesh::link::handshake::Identity;
 use zmesh::log::groups::{GroupCommand, GroupQuery};
 use zmesh::log::{Append, LogMachine, TopicOptions};
 use zmesh::protocol::envelope::{Format, Kind, Outgoing};
@@ -170,12 +170,12 @@ fn systems() -> Vec<Vec<u8>> {
     let update = LabelsUpdate { revision: 3, labels: identity.labels.clone() };
     let messages = [
         (0, System::Goodbye),
-        (1, System::Hello(identity.greeting())),
+        (1, System::Hello(identity.handshake())),
         (3, System::Labels(update)),
         (4, System::Peers(KnownPeers { peers: vec![known] })),
         (5, System::Ping(Ping { number: 9, revision: 0, ticks: 0 })),
         (7, System::Refuse(Refusal { reason: RefuseReason::Key })),
-        (8, System::Welcome(identity.greeting())),
+        (8, System::Welcome(identity.handshake())),
     ];
     messages.iter().map(|(kind, message)| [vec![*kind], message.encode().1].concat()).collect()
 }

@@ -78,6 +78,11 @@ limits! {
             HOPS: u8 = Count(8);
         "unacknowledged bytes to one relayed node": "{}; more wait in its send queue",
             TUNNEL_WINDOW_BYTES: usize = Bytes(4 * MIB);
+        "requests in flight that are forwarded without a tunnel":
+            "{} per link and {} in total; then `BUSY`",
+            /// A site that calls a slow site must leave capacity for the others.
+            LINK_FORWARDED_REQUESTS: usize = Count(4_096),
+            FORWARDED_REQUESTS: usize = Count(16_384);
         "nodes reachable through one neighbor": "{}",
             NEIGHBOR_ROUTES: usize = Count(10_000);
         "wait for a hub before the next is tried": "{}",

@@ -10,6 +10,7 @@
 mod admission;
 mod authorization;
 mod digests;
+mod forwarding;
 mod handshake;
 mod incoming;
 mod loopback;
@@ -56,7 +57,7 @@ use self::state::requests::RequestTable;
 use self::state::silence::Silence;
 use self::state::unreached::Unreached;
 use self::tunnels::{Tunnels, tunnel_of};
-use super::error::RequestError;
+use super::error::{HandlerError, RequestError};
 use super::event::{Event, Source};
 use super::peers::Peers;
 use super::route::Chooser;
@@ -69,6 +70,7 @@ use crate::link::listener::{self, Listener};
 use crate::link::send_queue::{Outbound, QueueLimits, SendQueues};
 use crate::link::trust::{NotDialed, Trust};
 use crate::memory::Budget;
+use crate::protocol::envelope::Format;
 use crate::protocol::headers::Headers;
 use crate::protocol::system::Labels;
 use crate::time::Time;
@@ -96,6 +98,8 @@ pub(crate) struct Settings {
 pub(crate) enum Output<T> {
     /// Only accept peers on this list.
     Allow(Arc<AllowList>),
+    /// Answer a forwarded request.
+    Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
     /// Answer the lookups of join tokens with these keys of the cluster.
     AnswerLookups(crate::id::NodeId, Vec<crate::keys::KeyPair>),
     /// Dispatch a request or a tick to the handlers.
@@ -394,6 +398,11 @@ impl<T> Core<T> {
 
     pub(crate) fn in_flight(&self) -> usize {
         self.requests.len()
+    }
+
+    /// The number of requests in flight that this node forwarded for others.
+    pub(crate) fn forwarded(&self) -> usize {
+        self.requests.forwarded_count()
     }
 
     pub(crate) fn counters(&self) -> Counters {

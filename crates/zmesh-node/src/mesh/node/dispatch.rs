@@ -219,6 +219,11 @@ impl Dispatcher {
         );
     }
 
+    /// Answers a forwarded request with the outcome from the remote node.
+    pub(crate) fn answer_forwarded(&mut self, to: ReplyTo, outcome: Outcome) {
+        self.outcomes.push((to, outcome));
+    }
+
     /// Handles cancellations, drop reports and flow-control probes. Returns false for any other
     /// message.
     fn handle_control(&mut self, delivery: &Inbound) -> bool {

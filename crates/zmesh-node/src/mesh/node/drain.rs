@@ -177,10 +177,11 @@ impl Node {
         shared.lifecycle.advance(Phase::Draining);
         let complete = async {
             steps.await;
-            // Wait for replies queued for slow readers, and for the handlers of ticks that have
-            // arrived in the meantime.
+            // Wait for replies queued for slow readers, for forwarded requests, and for the
+            // handlers of ticks that have arrived in the meantime.
+            let is_done = |core: &Core<_>| core.forwarded() == 0 && core.is_drained();
             loop {
-                shared.until(|core, _| core.is_drained().then_some(())).await;
+                shared.until(|core, _| is_done(core).then_some(())).await;
                 if shared.unfinished.messages() == 0 {
                     break;
                 }
@@ -194,7 +195,7 @@ impl Node {
             Ok(None) => shared.unfinished.messages(),
             Err(_) => {
                 tracing::warn!(?limit, "timed out waiting for in-flight work to finish");
-                let queued = shared.read(|core| core.unsent_messages());
+                let queued = shared.read(|core| core.forwarded() + core.unsent_messages());
                 shared.unfinished.messages() + queued
             }
         };

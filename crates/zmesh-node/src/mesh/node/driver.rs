@@ -172,6 +172,7 @@ impl Driver {
         {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
+                Output::Answer(to, outcome) => self.dispatcher.answer_forwarded(to, outcome),
                 Output::AnswerLookups(name, keys) => self.transport.answer_lookups(&name, keys),
                 Output::Deliver(delivery) => {
                     self.delivered = true;
@@ -435,6 +436,7 @@ impl Drop for Driver {
                 | Output::Interrupted(_)
                 | Output::Lost { .. }
                 | Output::RightsChanged(_)
+                | Output::Answer(..)
                 | Output::AnswerLookups(..)
                 | Output::Deliver(_)
                 | Output::Dial { .. }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::authorization::drop_system_labels;
+use super::forwarding::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
 use super::message::{CHECK_SUBJECT, TUNNEL_SUBJECT};
+use super::refusal::refused_by;
 use super::routes::SITE_PREFIX;
 use super::state::requests::OpenRequest;
 use super::tunnels::tunnel_of;
-use super::{CALL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
+use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
 use crate::error::ErrorCode;
 use crate::id::Incarnation;
 use crate::keys::{PublicKey, Role};
@@ -335,17 +337,26 @@ impl<T> Core<T> {
             return self.accept_packets(now, route, &envelope.payload, &headers, lateness);
         }
         let Some(peer) = self.links.peer(route).cloned() else { return };
-        if envelope.subject.is_system() {
-            let subject = envelope.subject.as_str();
+        let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
+        match of_system {
+            "" => {}
             // The site protocol is spoken between neighbours, so a tunnel must not carry it.
-            if tunnel_of(route).is_some() && subject.starts_with(SITE_PREFIX) {
+            _ if tunnel_of(route).is_some() && of_system.starts_with(SITE_PREFIX) => {
                 return self.counters.reject("not_forwarded");
             }
-            if subject == CHECK_SUBJECT && envelope.kind == Kind::Tick {
+            FORWARD_SUBJECT | RELAYED_SUBJECT => {
+                return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
+            }
+            SPREAD_SUBJECT if envelope.kind == Kind::Tick => {
+                return self.accept_spread(now, route, &peer, envelope.payload, &headers);
+            }
+            CHECK_SUBJECT if envelope.kind == Kind::Tick => {
                 return self.accept_check(now, route, &peer, envelope.payload);
             }
+            CANCEL_SUBJECT if self.cancel_forwarded(now, route, &envelope.payload) => return,
+            _ => {}
         }
-        let sender = self.sender(route, &mut headers);
+        let sender = self.sender(route, None, &mut headers);
         self.outputs.push(Output::Deliver(Inbound {
             peer,
             sender,
@@ -414,6 +425,12 @@ impl<T> Core<T> {
         let result = if envelope.kind == Kind::Error {
             let code = ErrorCode::from_number(envelope.code);
             let message = String::from_utf8_lossy(&envelope.payload).into_owned();
+            // If the request was forwarded to a relay, the text names the node that has refused it.
+            let relay = self.links.peer(route).filter(|neighbour| **neighbour != peer);
+            let (peer, message) = match relay {
+                Some(relay) => refused_by(relay, &message),
+                None => (peer, message),
+            };
             Err(RequestError::Handler { peer, code, message })
         } else {
             Ok(Reply { peer, format: envelope.format, payload: envelope.payload })

@@ -65,7 +65,7 @@ impl<T> Core<T> {
         message: Message<'_>,
     ) {
         let mut headers = message.headers.clone();
-        let sender = self.sender(LOOPBACK, &mut headers);
+        let sender = self.sender(LOOPBACK, None, &mut headers);
         self.outputs.push_loopback(Inbound {
             peer: self.settings.identity.node.clone(),
             sender,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use zmesh_base::limit::HANDLER_ERROR_BYTES;
 
 use super::message::{LOOPBACK, OutgoingResponse};
-use super::state::requests::OpenRequest;
+use super::state::requests::{OpenRequest, RequestOrigin};
 use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
@@ -54,9 +54,12 @@ impl<T> Core<T> {
         timeout: Duration,
         ticket: T,
     ) -> Result<RequestId, (T, RequestError)> {
-        let request = OpenRequest { caller: ticket, peer, timeout };
+        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout };
         let started = self.requests.start(now, route, request, &mut self.peers);
-        started.map_err(|refused| (refused.caller, RequestError::Full { peer: refused.peer }))
+        started.map_err(|refused| match refused.caller {
+            RequestOrigin::Local(ticket) => (ticket, RequestError::Full { peer: refused.peer }),
+            RequestOrigin::Remote(_) => unreachable!("the caller is local"),
+        })
     }
 
     /// Logs a likely cause if an application message was addressed to a peer that has not joined.
@@ -259,9 +262,21 @@ impl<T> Core<T> {
     }
 
     /// Passes the result of a request that has left the table to its caller.
-    #[inline]
-    pub(super) fn resolve(&mut self, caller: T, result: Result<Reply, RequestError>) {
-        self.outputs.push(Output::Resolve(caller, result));
+    pub(super) fn resolve(
+        &mut self,
+        caller: RequestOrigin<T>,
+        result: Result<Reply, RequestError>,
+    ) {
+        let output = match (caller, result) {
+            (RequestOrigin::Local(ticket), result) => Output::Resolve(ticket, result),
+            (RequestOrigin::Remote(to), Ok(reply)) => {
+                Output::Answer(to, Ok((reply.format, reply.payload)))
+            }
+            (RequestOrigin::Remote(to), Err(error)) => {
+                Output::Answer(to, Err(self.forwarding_error(error)))
+            }
+        };
+        self.outputs.push(output);
     }
 
     /// Whether a large reply can be queued on `route`, with space left for other traffic.
@@ -271,7 +286,7 @@ impl<T> Core<T> {
 
     /// This node's requests in flight, each with its recipient, its send time and its ticket.
     pub(crate) fn own_requests(&self) -> impl Iterator<Item = (RequestId, &NodeId, Time, &T)> {
-        self.requests.iter()
+        self.requests.local()
     }
 
     /// When anything last arrived on the link that carries the requests to `peer`.
@@ -292,6 +307,9 @@ impl<T> Core<T> {
 
 /// The longest prefix of `text` that has at most `bytes_max` bytes.
 fn truncate(text: &str, bytes_max: usize) -> &str {
-    let end = (0..=bytes_max.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-    &text[..end.unwrap_or(0)]
+    let mut end = bytes_max.min(text.len());
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
 }

@@ -45,14 +45,20 @@ impl<T> Core<T> {
 
     // ---- incoming --------------------------------------------------------------------------
 
-    /// The sender of a message that arrived on `route`. Removes the reserved header.
+    /// The sender of a message that arrived on `route`, possibly forwarded for `remote`. Removes
+    /// the reserved header.
     #[inline]
-    pub(super) fn sender(&self, route: Route, headers: &mut Headers) -> Principal {
+    pub(super) fn sender(
+        &self,
+        route: Route,
+        remote: Option<&NodeId>,
+        headers: &mut Headers,
+    ) -> Principal {
         if headers.is_empty() {
-            return self.cached(route, None, None);
+            return self.cached(route, remote, None);
         }
         let behalf = headers.get(BEHALF_HEADER);
-        let sender = self.cached(route, None, behalf);
+        let sender = self.cached(route, remote, behalf);
         if behalf.is_some() {
             *headers = headers.without(BEHALF_HEADER);
         }

@@ -15,11 +15,12 @@ use crate::link::listener::ListenerEvent;
 use crate::node::error::{InvalidMessage, TickError};
 use crate::node::event::Direction;
 use crate::node::route::{Choice, Filter};
-use crate::protocol::envelope::{Format, Kind, Outgoing};
+use crate::protocol::envelope::{Kind, Outgoing};
 use crate::protocol::system::{Handshake, Ping, RefuseReason, System};
 
 mod admission;
 mod authorization;
+mod forwarding;
 mod growth;
 mod handshake;
 mod names;

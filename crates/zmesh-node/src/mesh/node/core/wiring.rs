@@ -329,6 +329,7 @@ impl<T> Core<T> {
         self.fail_requests(route, &peer);
         self.reroute_tunnels(now, None);
         self.unreached.link_changed(now, &peer);
+        self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
         if self.peers.route(peer.as_str()).is_none() {
             self.gossip.left(&peer);

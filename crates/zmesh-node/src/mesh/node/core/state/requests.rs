@@ -1,37 +1,57 @@
-//! The requests that a node has in flight.
+//! The requests that a node has in flight: its own, and those that it forwards for others.
 //!
-//! Pure. Invariant: a request counts towards its peer's load exactly while it is in the table.
+//! Pure. Invariant: a request counts towards its peer's load, and towards the limits of forwarding,
+//! exactly while it is in the table.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use zmesh_base::SmallSet;
+use zmesh_base::limit::{FORWARDED_REQUESTS, LINK_FORWARDED_REQUESTS};
 
 use crate::id::{NodeId, RequestId};
-use crate::node::core::message::LOOPBACK;
+use crate::node::core::message::{LOOPBACK, ReplyTo};
 use crate::node::peers::Peers;
 use crate::protocol::requests::{Counters, Requests};
 use crate::time::Time;
 use crate::transport::Route;
 
-/// The requests in flight. `T` identifies the caller.
+/// The requests in flight. `T` identifies a local caller.
 pub(crate) struct RequestTable<T> {
     /// This node's name.
     own: NodeId,
     requests: Requests<OpenRequest<T>>,
+    /// Maps the inbound route and id of each forwarded request to its id in this table.
+    forwarded: BTreeMap<Route, BTreeMap<RequestId, RequestId>>,
+    forwarded_count: usize,
     /// The load of this node itself, which is not in the peer table.
     loopback_count: usize,
 }
 
 /// A caller that waits for a reply, and the details needed to report an error.
 pub(crate) struct OpenRequest<T> {
-    pub(crate) caller: T,
+    pub(crate) caller: RequestOrigin<T>,
     pub(crate) peer: NodeId,
     pub(crate) timeout: Duration,
 }
 
+/// Who waits for the reply to a request.
+pub(crate) enum RequestOrigin<T> {
+    /// A caller on this node.
+    Local(T),
+    /// Another node, whose request was forwarded.
+    Remote(ReplyTo),
+}
+
 impl<T> RequestTable<T> {
     pub(crate) fn new(own: NodeId, in_flight_max: usize, first_generation: u32) -> Self {
-        Self { own, requests: Requests::new(in_flight_max, first_generation), loopback_count: 0 }
+        Self {
+            own,
+            requests: Requests::new(in_flight_max, first_generation),
+            forwarded: BTreeMap::new(),
+            forwarded_count: 0,
+            loopback_count: 0,
+        }
     }
 
     /// Adds a request that is about to be sent on `route`, or returns it if the table is full.
@@ -48,8 +68,17 @@ impl<T> RequestTable<T> {
         } else {
             peers.request_started(&request.peer);
         }
+        let reply_to = match request.caller {
+            RequestOrigin::Local(_) => None,
+            RequestOrigin::Remote(to) => Some(to),
+        };
         let inserted = self.requests.insert(now + request.timeout, route, request);
-        inserted.map_err(|full| self.ended(full.ticket, peers))
+        let id = inserted.map_err(|full| self.ended(full.ticket, peers))?;
+        if let Some(to) = reply_to {
+            let former = self.forwarded.entry(to.route).or_default().insert(to.request, id);
+            self.forwarded_count += usize::from(former.is_none());
+        }
+        Ok(id)
     }
 
     /// Removes the request that a reply on `route` answers.
@@ -96,6 +125,15 @@ impl<T> RequestTable<T> {
         } else {
             peers.request_ended(&request.peer);
         }
+        if let RequestOrigin::Remote(to) = request.caller
+            && let Some(of_link) = self.forwarded.get_mut(&to.route)
+            && of_link.remove(&to.request).is_some()
+        {
+            self.forwarded_count -= 1;
+            if of_link.is_empty() {
+                self.forwarded.remove(&to.route);
+            }
+        }
         request
     }
 
@@ -103,11 +141,28 @@ impl<T> RequestTable<T> {
         self.requests.has_room()
     }
 
-    /// All requests, each with its recipient, its send time and its ticket.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (RequestId, &NodeId, Time, &T)> {
-        self.requests.iter().map(|(id, deadline, request)| {
+    /// Whether another request that arrived on `inbound` may be forwarded.
+    pub(crate) fn may_forward_from(&self, inbound: Route) -> bool {
+        let of_link = self.forwarded.get(&inbound).map_or(0, BTreeMap::len);
+        of_link < LINK_FORWARDED_REQUESTS && self.forwarded_count < FORWARDED_REQUESTS
+    }
+
+    /// The id under which a request that arrived on `inbound` was forwarded.
+    pub(crate) fn forwarded_as(&self, inbound: Route, id: RequestId) -> Option<RequestId> {
+        self.forwarded.get(&inbound)?.get(&id).copied()
+    }
+
+    /// The ids under which the requests that arrived on `inbound` were forwarded.
+    pub(crate) fn forwarded_from(&self, inbound: Route) -> Vec<RequestId> {
+        self.forwarded.get(&inbound).into_iter().flat_map(BTreeMap::values).copied().collect()
+    }
+
+    /// This node's own requests, each with its recipient, its send time and its ticket.
+    pub(crate) fn local(&self) -> impl Iterator<Item = (RequestId, &NodeId, Time, &T)> {
+        self.requests.iter().filter_map(|(id, deadline, request)| {
+            let RequestOrigin::Local(ticket) = &request.caller else { return None };
             let sent = Time::from_start(deadline.since_start().saturating_sub(request.timeout));
-            (id, &request.peer, sent, &request.caller)
+            Some((id, &request.peer, sent, ticket))
         })
     }
 
@@ -127,6 +182,10 @@ impl<T> RequestTable<T> {
 
     pub(crate) fn len(&self) -> usize {
         self.requests.len()
+    }
+
+    pub(crate) fn forwarded_count(&self) -> usize {
+        self.forwarded_count
     }
 
     pub(crate) fn loopback_count(&self) -> usize {

@@ -260,6 +260,14 @@ impl World {
                 }
                 Output::Allow(list) => sim.allowed = list,
                 Output::AnswerLookups(..) | Output::ReplaceKeys(_) => {}
+                Output::Answer(to, Ok((format, payload))) => {
+                    sim.core.reply(self.now, to, format, &payload);
+                }
+                Output::Answer(to, Err(error)) => {
+                    let code = error.code;
+                    let message = error.message;
+                    sim.core.reply_error(self.now, to.route, to.request, code, &message);
+                }
                 Output::Denied(_)
                 | Output::Interrupted(_)
                 | Output::Lost { .. }
