@@ -9,8 +9,8 @@
 
 mod admission;
 mod authorization;
-mod digests;
 mod forwarding;
+mod gossip;
 mod handshake;
 mod incoming;
 mod loopback;
@@ -37,24 +37,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Policy};
 
+use self::gossip::Gossip;
 pub(crate) use self::message::{
     CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, LOOPBACK, Message, Reply, ReplyTo,
 };
+use self::names::NameConflicts;
 pub(crate) use self::outside::for_other_sites;
 pub(crate) use self::recipients::DRAINING_LABEL;
+use self::silent_links::Silence;
 use self::state::authority::Authority;
 use self::state::barred::BarredNodes;
 use self::state::dialers::Dialers;
 use self::state::drop_log::DropLog;
-use self::state::gossip::Gossip;
 use self::state::isolation::Isolation;
 use self::state::links::Links;
 use self::state::missing_links::MissingLinks;
-use self::state::name_conflicts::NameConflicts;
 use self::state::outputs::OutputQueue;
 use self::state::principals::Principals;
 use self::state::requests::RequestTable;
-use self::state::silence::Silence;
 use self::state::unreached::Unreached;
 use self::tunnels::{Tunnels, tunnel_of};
 use super::error::{HandlerError, RequestError};
