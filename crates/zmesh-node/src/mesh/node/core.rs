@@ -330,7 +330,9 @@ impl<T> Core<T> {
     pub(crate) fn sent(&mut self, now: Time, outbound: Outbound, result: Result<(), SendError>) {
         let route = outbound.route;
         let Some(lost) = self.links.sent(outbound, &result, &mut self.counters) else { return };
-        lost.iter().for_each(|queued| self.unsent(queued));
+        for queued in &lost {
+            self.unsent(queued);
+        }
         if result == Err(SendError::NotConnected) {
             self.unreachable(now, route);
         }

@@ -75,8 +75,9 @@ impl<T> Core<T> {
             return false;
         }
         let seeds = self.unlinked(now);
-        let refusing = seeds.iter().filter(|it| refusals.is_lasting(&it.address)).count();
-        refusing > if self.authority.is_refused { 0 } else { seeds.len() / 2 }
+        let refusing = seeds.iter().filter(|seed| refusals.is_lasting(&seed.address)).count();
+        let tolerated = if self.authority.is_refused { 0 } else { seeds.len() / 2 };
+        refusing > tolerated
     }
 
     /// Reports why the seeds without a link have none.
@@ -103,17 +104,19 @@ impl<T> Core<T> {
         frame: &Bytes,
     ) {
         let limits = Limits { payload_bytes_max: APPLICATION_BYTES_MAX };
-        let is_application =
-            |it: &Envelope| it.kind == Kind::Request && it.subject.as_str() == SUBJECT;
-        let Some(envelope) = Envelope::decode(frame, &limits).ok().filter(is_application) else {
+        let Ok(envelope) = Envelope::decode(frame, &limits) else {
             return self.counters.reject("foreign_key");
         };
+        if envelope.kind != Kind::Request || envelope.subject.as_str() != SUBJECT {
+            return self.counters.reject("foreign_key");
+        }
         if !self.authority.take_application(now, token) {
             self.counters.over_rate += 1;
             let message = "the join token is presented too often";
             return self.reply_error(now, route, envelope.request, ErrorCode::Busy, message);
         }
         let time_left = envelope.time_left.unwrap_or(Duration::MAX).min(APPLICATION_TIME_MAX);
+        debug_assert!(self.joined_as(route).is_none(), "the key of a join token never joins");
         self.outputs.push(Output::Deliver(Inbound {
             peer: self.settings.identity.node.clone(),
             sender: Principal::default(),

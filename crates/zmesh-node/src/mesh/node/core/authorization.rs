@@ -83,9 +83,11 @@ impl<T> Core<T> {
     /// Stops dialing the keys that the policy has revoked, although a seed may name them.
     fn disconnect_revoked(&mut self, now: Time) {
         let is_revoked = |key| self.authority.policy().definition().revoked_keys.contains(&key);
-        let revoked = self.discovery.dialed().filter(|it| it.key().is_some_and(is_revoked));
-        let revoked: Vec<_> = revoked.cloned().collect();
-        revoked.iter().for_each(|address| self.disconnect(now, address));
+        let revoked =
+            self.discovery.dialed().filter(|address| address.key().is_some_and(is_revoked));
+        for address in Vec::from_iter(revoked.cloned()) {
+            self.disconnect(now, &address);
+        }
     }
 
     pub(crate) fn allow_list(&self) -> Arc<AllowList> {
@@ -100,15 +102,17 @@ impl<T> Core<T> {
     /// Joined peers that the current allow-list would refuse, or whose system labels it would drop.
     fn outdated(&self, before: &AllowList) -> Vec<(Route, NodeId)> {
         let dialed = self.dialers.iter().map(|(link, _)| Route::Upstream(link));
-        let routes = self.authority.inbound_routes().chain(dialed);
-        let named = routes.filter_map(|route| Some((route, self.links.peer(route)?.clone())));
-        let is_outdated = |(route, node): &(Route, NodeId)| {
-            let key = self.key(*route);
+        let mut outdated = Vec::new();
+        for route in self.authority.inbound_routes().chain(dialed) {
+            let Some(node) = self.links.peer(route) else { continue };
+            let key = self.key(route);
             let was_peer = key.is_some_and(|key| before.role(&key) == Role::Peer);
-            !self.authority.may_be(key.as_ref(), node)
-                || was_peer && self.authority.role_of(key.as_ref()) != Role::Peer
-        };
-        named.filter(is_outdated).collect()
+            let is_demoted = was_peer && self.authority.role_of(key.as_ref()) != Role::Peer;
+            if is_demoted || !self.authority.may_be(key.as_ref(), node) {
+                outdated.push((route, node.clone()));
+            }
+        }
+        outdated
     }
 
     pub(super) fn refuse(

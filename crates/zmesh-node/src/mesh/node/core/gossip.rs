@@ -26,7 +26,8 @@ impl<T> Core<T> {
     /// Handles the join of a peer that understands digests.
     pub(super) fn partner_joined(&mut self, now: Time, route: Route, peer: &NodeId) {
         let is_trusted = self.is_trusted(self.key(route));
-        let is_seed = self.dialed_address(route).is_some_and(|it| self.discovery.is_seed(&it));
+        let dialed = self.dialed_address(route);
+        let is_seed = dialed.is_some_and(|address| self.discovery.is_seed(&address));
         let listens = is_seed || self.discovery.known(peer).is_some();
         self.gossip.joined(now, peer, is_trusted && listens);
         if is_seed {
@@ -60,11 +61,16 @@ impl<T> Core<T> {
             self.gossip.compare_soon(now, &peer);
         }
         let is_wanted = differs && (ours.count >= theirs.count || theirs.is_to_seed);
-        if !((is_wanted || theirs.is_to_seed) && self.gossip.grant_list(now, &peer)) {
+        // A new node waits for the answer of its seed, even if that is empty.
+        let is_answered = is_wanted || theirs.is_to_seed;
+        if !is_answered || !self.gossip.grant_list(now, &peer) {
             return;
         }
-        // A new node waits for the answer of its seed, even if that is empty.
-        let mut peers = Vec::from_iter(self.known_except(&peer).filter(|_| is_wanted).cloned());
+        let mut peers = Vec::new();
+        if is_wanted {
+            peers.extend(self.known_except(&peer).cloned());
+        }
+        // If the list is too long for one message, each answer has another part of it.
         self.rng.shuffle(&mut peers);
         peers.truncate(KNOWN_PEERS_MAX);
         let is_dialed = theirs.is_to_seed && self.discovery.known(&peer).is_some();
@@ -80,7 +86,7 @@ impl<T> Core<T> {
     fn dialing_subscribers(&self) -> Vec<NodeId> {
         let subscribers = self.peers.linked().filter(|(node, _, labels)| {
             let is_inside =
-                [UPLINK_LABEL, VISITOR_LABEL].iter().all(|it| !labels.contains_key(*it));
+                !labels.contains_key(UPLINK_LABEL) && !labels.contains_key(VISITOR_LABEL);
             labels.contains_key(SUBSCRIBES_LABEL)
                 && is_inside
                 && has_tunnels(labels)
@@ -93,10 +99,14 @@ impl<T> Core<T> {
     fn announce(&mut self, now: Time, node: &NodeId, is_to_all: bool) {
         let Some(known) = self.discovery.known(node).cloned() else { return };
         let message = System::Peers(KnownPeers { peers: vec![known] });
-        let others = self.gossip.partners().filter(|peer| *peer != node);
-        let others = others.filter(|peer| is_to_all || self.peers.address(peer).is_none());
-        let routes = others.filter_map(|peer| Some(self.peers.route(peer.as_str())?.1));
-        for route in Vec::from_iter(routes) {
+        let mut routes = Vec::new();
+        for peer in self.gossip.partners() {
+            let is_told = peer != node && (is_to_all || self.peers.address(peer).is_none());
+            if is_told && let Some((_, route)) = self.peers.route(peer.as_str()) {
+                routes.push(route);
+            }
+        }
+        for route in routes {
             self.send_system(now, route, &message);
         }
     }
@@ -108,11 +118,13 @@ impl<T> Core<T> {
     }
 
     fn digest_for(&self, peer: &NodeId) -> GossipDigest {
-        self.known_except(peer).fold(GossipDigest::default(), |digest, known| GossipDigest {
-            sum: digest.sum.wrapping_add(known.incarnation.0),
-            count: digest.count + 1,
-            ..digest
-        })
+        let mut digest = GossipDigest::default();
+        for known in self.known_except(peer) {
+            // Incarnations are random, so their sum identifies the set, in any order.
+            digest.sum = digest.sum.wrapping_add(known.incarnation.0);
+            digest.count += 1;
+        }
+        digest
     }
 
     fn send_digest(&mut self, now: Time, route: Route, digest: GossipDigest) {
@@ -188,11 +200,15 @@ impl Gossip {
 
     /// Makes this peer the next to compare with, if it is a source.
     fn compare_soon(&mut self, now: Time, peer: &NodeId) {
-        if self.partners.get(peer).is_some_and(|it| it.is_source) {
-            let at =
-                self.next.as_ref().map_or_else(|| (now + DEBOUNCE).max(self.not_before), |it| it.1);
-            self.next = Some((peer.clone(), at));
+        if !self.partners.get(peer).is_some_and(|partner| partner.is_source) {
+            return;
         }
+        // A planned comparison keeps its time, so that a series of joins cannot postpone it.
+        let at = match &self.next {
+            Some((_, planned)) => *planned,
+            None => (now + DEBOUNCE).max(self.not_before),
+        };
+        self.next = Some((peer.clone(), at));
     }
 
     /// Compares soon after a lost link, to learn whether others still have one to that node.
@@ -202,8 +218,12 @@ impl Gossip {
 
     /// Whether a peer may be sent the list now.
     fn grant_list(&mut self, now: Time, peer: &NodeId) -> bool {
-        let partner = self.partners.get_mut(peer).filter(|it| it.next_list <= now);
-        partner.map(|it| it.next_list = now + LIST_GAP).is_some()
+        let Some(partner) = self.partners.get_mut(peer) else { return false };
+        if now < partner.next_list {
+            return false;
+        }
+        partner.next_list = now + LIST_GAP;
+        true
     }
 
     fn poll(&mut self, now: Time, rng: &mut fastrand::Rng) -> Option<DueComparison> {
@@ -212,8 +232,10 @@ impl Gossip {
             return Some(DueComparison { peer, is_repair: false });
         }
         self.repair_at.take_if(|at| *at <= now)?;
-        let sources = self.partners.iter().filter(|(_, it)| it.is_source);
-        let peer = rng.choice(Vec::from_iter(sources))?.0.clone();
+        let sources = self.partners.iter().filter(|(_, partner)| partner.is_source);
+        // Without a source, the repairs pause until one joins.
+        let (peer, _) = rng.choice(Vec::from_iter(sources))?;
+        let peer = peer.clone();
         self.repair_at = Some(now + jitter(self.repair_interval, rng.f64()));
         Some(DueComparison { peer, is_repair: true })
     }

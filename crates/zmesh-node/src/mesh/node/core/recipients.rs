@@ -111,7 +111,7 @@ impl<T> Core<T> {
         let mut barred = std::mem::take(&mut self.barred);
         let is_barred = |node: &&NodeId| {
             let restricted = self.restricted(node.as_str());
-            restricted.is_some_and(|it| !it.rights().allows(Verb::Serve, subject))
+            restricted.is_some_and(|server| !server.rights().allows(Verb::Serve, subject))
         };
         barred.refill(self.peers.matching(filter).map(|peer| peer.node).filter(is_barred));
         self.barred = barred;
@@ -137,12 +137,11 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return Ok((identity.node.clone(), identity.incarnation));
         }
-        let first_hop =
-            self.peers.first_hop(to).map(|(node, _, incarnation)| (node.clone(), incarnation));
-        if first_hop.is_none() {
-            self.note_no_receiver(now);
+        if let Some((node, _, incarnation)) = self.peers.first_hop(to) {
+            return Ok((node.clone(), incarnation));
         }
-        first_hop.ok_or_else(|| TickError::NoPeer { peer: to.to_owned() })
+        self.note_no_receiver(now);
+        Err(TickError::NoPeer { peer: to.to_owned() })
     }
 
     /// Whether the send queue to `to` has no capacity for this tick.

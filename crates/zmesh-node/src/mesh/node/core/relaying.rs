@@ -66,7 +66,7 @@ impl<T> Core<T> {
                 }
                 Ok(NextStep::Forward(next, behalf)) => {
                     let to = (next, behalf);
-                    match onward.iter_mut().find(|it| it.0 == to) {
+                    match onward.iter_mut().find(|(onward_to, _)| *onward_to == to) {
                         Some((_, packets)) => packets.push(packet),
                         None => onward.push((to, vec![packet])),
                     }
@@ -85,7 +85,10 @@ impl<T> Core<T> {
     }
 
     fn forward(&mut self, now: Time, link: Route, behalf: Option<&Behalf>, payload: &[u8]) {
-        let headers = behalf.map_or_else(|| Ok(Headers::new()), |it| it.add_to(&Headers::new()));
+        let headers = match behalf {
+            Some(behalf) => behalf.add_to(&Headers::new()),
+            None => Ok(Headers::new()),
+        };
         let Ok(headers) = &headers else { return self.counters.reject("not_forwarded") };
         let tick = Message { headers, ..Message::of_system(TUNNEL_SUBJECT, payload) };
         if self.links.has_capacity(link, tick) {
@@ -117,15 +120,21 @@ impl<T> Core<T> {
         headers: &Headers,
     ) -> Result<NextStep, Bounce> {
         let own = &self.settings.identity;
-        let position = packet.path.position(&own.node, packet.is_to_dialer);
-        let (position, neighbour) = position.zip(self.links.peer(link)).ok_or_else(malformed)?;
-        if position.previous != Some(neighbour.as_str()) || packet.is_local && self.is_outside(link)
-        {
+        let position =
+            packet.path.position(&own.node, packet.is_to_dialer).ok_or_else(malformed)?;
+        let neighbour = self.links.peer(link).ok_or_else(malformed)?;
+        let follows_path = position.previous == Some(neighbour.as_str());
+        if !follows_path || packet.is_local && self.is_outside(link) {
             return Err(malformed());
         }
         let is_first = position.from == neighbour.as_str();
         let from = if is_first { neighbour.clone() } else { self.node_id(position.from)? };
-        let behalf = headers.get(BEHALF_HEADER).filter(|_| packet.is_local && !is_first);
+        // The first sender is known by its key. After that, a relay vouches for its identity or its name.
+        let (named, behalf) = match (is_first, packet.is_local) {
+            (true, _) => (None, None),
+            (false, true) => (None, headers.get(BEHALF_HEADER)),
+            (false, false) => (Some(&from), None),
+        };
         // A report is from a relay, and carries no message.
         let is_report = !matches!(packet.kind, PacketKind::Close | PacketKind::Data);
         if !(self.trusts_relay(neighbour, &from, behalf)
@@ -133,17 +142,14 @@ impl<T> Core<T> {
         {
             return Err((PacketKind::Refused, format!("{neighbour} may not speak for {from}")));
         }
-        let sender =
-            self.cached(link, Some(&from).filter(|_| !packet.is_local && !is_first), behalf);
+        let sender = self.cached(link, named, behalf);
         match position.next {
             None if packet.to.incarnation == own.incarnation => Ok(NextStep::Deliver(from, sender)),
             None => Err((PacketKind::Gone, format!("{} has restarted", own.node))),
             Some(next) => {
                 let next = self.next_link(link, &from, next, position.to, packet)?;
-                Ok(NextStep::Forward(
-                    next,
-                    sender.identities().filter(|_| packet.is_local).cloned(),
-                ))
+                let vouched = if packet.is_local { sender.identities().cloned() } else { None };
+                Ok(NextStep::Forward(next, vouched))
             }
         }
     }
@@ -159,7 +165,7 @@ impl<T> Core<T> {
     ) -> Result<Route, Bounce> {
         let is_last = next == to;
         let is_meant = |link| !is_last || self.joined_as(link) == Some(packet.to.incarnation);
-        let Some((next, link)) = self.peers.route(next).filter(|it| is_meant(it.1)) else {
+        let Some((next, link)) = self.peers.route(next).filter(|(_, link)| is_meant(*link)) else {
             let kind = if is_last { PacketKind::Gone } else { PacketKind::Broken };
             return Err((kind, format!("{to} is not reachable from here")));
         };
@@ -174,14 +180,18 @@ impl<T> Core<T> {
             }
             self.may_speak_for(next, &to)
         };
-        may_speak
-            .then_some(link)
-            .ok_or_else(|| (PacketKind::Refused, format!("{next} may not speak for {to}")))
+        if !may_speak {
+            return Err((PacketKind::Refused, format!("{next} may not speak for {to}")));
+        }
+        Ok(link)
     }
 
     /// Allocates only for a name that this node does not know.
     fn node_id(&self, name: &str) -> Result<NodeId, Bounce> {
-        self.peers.id(name).cloned().or_else(|| NodeId::new(name).ok()).ok_or_else(malformed)
+        match self.peers.id(name) {
+            Some(known) => Ok(known.clone()),
+            None => NodeId::new(name).map_err(|_| malformed()),
+        }
     }
 
     /// Whether a linked node may relay messages from and to a name.
@@ -199,14 +209,17 @@ impl<T> Core<T> {
         node: &NodeId,
         identity: Option<&str>,
     ) -> bool {
+        if self.may_speak_for(neighbour, node) {
+            return true;
+        }
+        if !self.has_peer_role(neighbour) {
+            return false;
+        }
+        let Some(Ok(identity)) = identity.map(str::parse::<Identity>) else { return false };
         // No member can pose as another in Raft.
-        let is_accepted = |it: Identity| {
-            (it.role() != Role::Peer || it.name() == node && !self.is_member())
-                && self.authority.accepts(&it)
-        };
-        self.may_speak_for(neighbour, node)
-            || self.has_peer_role(neighbour)
-                && identity.and_then(|it| it.parse().ok()).is_some_and(is_accepted)
+        let may_use_name =
+            identity.role() != Role::Peer || identity.name() == node && !self.is_member();
+        may_use_name && self.authority.accepts(&identity)
     }
 
     pub(crate) fn has_peer_role(&self, neighbour: &NodeId) -> bool {

@@ -167,8 +167,9 @@ impl<T> Core<T> {
     /// Announces which neighbours should relay for this node, while it misses links.
     pub(super) fn check_unreached(&mut self, now: Time) {
         let is_routed = |node: &NodeId| self.peers.via(node).is_some();
-        let needs = self.unreached.poll(now, self.isolation.last_joined(), is_routed);
-        let Some(needs_relays) = needs.map(|needs| needs && !self.is_member()) else { return };
+        let last_joined = self.isolation.last_joined();
+        let Some(misses_links) = self.unreached.poll(now, last_joined, is_routed) else { return };
+        let needs_relays = misses_links && !self.is_member();
         let relays = self.best_relays(|_, labels| has_tunnels(labels));
         let names = Vec::from_iter(relays.iter().map(NodeId::as_str));
         let mut labels = self.settings.identity.labels.clone();
@@ -183,8 +184,9 @@ impl<T> Core<T> {
 
     /// Until when a node that has just started waits for a link or a route to those that its seed lists.
     pub(super) fn awaits_unreached(&self, now: Time) -> Option<Time> {
-        let is_any = || self.unreached.nodes().any(|node| self.peers.via(node).is_none());
-        self.isolation.starting_until(now).filter(|_| is_any())
+        let until = self.isolation.starting_until(now)?;
+        let is_any_missing = self.unreached.nodes().any(|node| self.peers.via(node).is_none());
+        is_any_missing.then_some(until)
     }
 
     /// Until when a node waits for the nodes that its seed lists, and for the routes of a linked relay.
@@ -195,26 +197,41 @@ impl<T> Core<T> {
         if !is_hidden && (self.is_member() || !self.discovery.has_seeds()) {
             return None;
         }
-        let is_listing = || {
-            self.isolation.awaits_list
-                || self.discovery.has_unlinked_finds()
-                || self.unlinked(now).iter().any(Unlinked::is_untried)
-        };
-        let listing = self.isolation.listing_until(now).filter(|_| is_listing());
-        let with = |label| self.peers.linked().filter(move |it| it.2.contains_key(label));
-        let misses_routes = || with(LEADS_LABEL).any(|it| !self.peers.has_routes_from(it.0));
         let starting = self.isolation.starting_until(now);
-        if listing.or_else(|| self.awaits_unreached(now)).is_some()
-            || starting.is_some() && misses_routes()
-        {
+        if self.is_listing(now) || self.awaits_unreached(now).is_some() {
             return starting;
         }
-        let until = starting.max(is_hidden.then(|| self.isolation.last_joined() + ROUTES_WAIT))?;
-        let has_routes =
-            until <= now || with(RELAYS_LABEL).any(|it| self.peers.has_routes_from(it.0));
+        let has_sent_routes = |(node, _): (&NodeId, &str)| self.peers.has_routes_from(node);
+        // A neighbour that leads to other sites has routes for every node, whether hidden or not.
+        if starting.is_some() && !self.linked_with(LEADS_LABEL).all(has_sent_routes) {
+            return starting;
+        }
+        // A hidden node depends on routes, so it also waits after each later join.
+        let after_join = is_hidden.then(|| self.isolation.last_joined() + ROUTES_WAIT);
+        let until = starting.max(after_join)?;
+        if until <= now || self.linked_with(RELAYS_LABEL).any(has_sent_routes) {
+            return None;
+        }
+        // A relay whose label names only this node has no routes to offer.
         let is_offered =
-            || with(RELAYS_LABEL).any(|it| it.2[RELAYS_LABEL] != identity.node.as_str());
-        (!has_routes && self.follows_relays() && is_offered()).then_some(until)
+            self.linked_with(RELAYS_LABEL).any(|(_, relayed)| relayed != identity.node.as_str());
+        (is_offered && self.follows_relays()).then_some(until)
+    }
+
+    /// Whether a new node still waits for the list of its seed, or has yet to dial the nodes on it.
+    fn is_listing(&self, now: Time) -> bool {
+        if self.isolation.listing_until(now).is_none() {
+            return false;
+        }
+        self.isolation.awaits_list
+            || self.discovery.has_unlinked_finds()
+            || self.unlinked(now).iter().any(Unlinked::is_untried)
+    }
+
+    /// The linked nodes that have a label, each with its value.
+    fn linked_with(&self, label: &'static str) -> impl Iterator<Item = (&NodeId, &str)> {
+        let linked = self.peers.linked();
+        linked.filter_map(move |(node, _, labels)| Some((node, labels.get(label)?.as_str())))
     }
 
     /// Makes a service use relays even if it listens.
@@ -233,8 +250,10 @@ impl<T> Core<T> {
     /// The labels that a relay adds to the route to a linked node of its site.
     pub(crate) fn relay_labels(&self, link: &Linked<'_>) -> Labels {
         let mut labels = Labels::new();
-        let route = self.peers.route(link.node.as_str()).filter(|it| !self.is_outside(it.1));
-        let Some((_, route)) = route else { return labels };
+        let Some((_, route)) = self.peers.route(link.node.as_str()) else { return labels };
+        if self.is_outside(route) {
+            return labels;
+        }
         if link.address.is_some() {
             let is_gossiped = self.discovery.known(link.node).is_some();
             labels.insert(LISTENS_LABEL.to_owned(), u8::from(is_gossiped).to_string());

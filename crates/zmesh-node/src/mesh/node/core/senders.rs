@@ -88,12 +88,13 @@ impl<T> Core<T> {
         }
         let (node, route, _) = self.peers.first_hop(node)?;
         let sender = match self.peers.relayed_identity(node) {
-            Some(identity) => self.cached(route, None, Some(identity).filter(|it| !it.is_empty())),
-            None => {
-                self.cached(route, self.peers.direct(node.as_str()).is_none().then_some(node), None)
-            }
+            // The relay knows no identity for the node, which then has the relay's own rights.
+            Some("") => self.cached(route, None, None),
+            Some(identity) => self.cached(route, None, Some(identity)),
+            None if self.peers.direct(node.as_str()).is_some() => self.cached(route, None, None),
+            None => self.cached(route, Some(node), None),
         };
-        Some(sender).filter(|it| !it.rights().is_unrestricted())
+        if sender.rights().is_unrestricted() { None } else { Some(sender) }
     }
 
     /// Whether this node may forward messages from or to `node`, which is behind `route`. The next
@@ -131,7 +132,7 @@ impl<T> Core<T> {
             _ if self.is_unnamed(route) => Vec::new(),
             Some(Some(vouched)) => {
                 let vouched = vouched.iter().flat_map(Behalf::all);
-                vouched.map(|it| current(it, self.authority.policy())).collect()
+                vouched.map(|identity| current(identity, self.authority.policy())).collect()
             }
             Some(None) => vec![unknown(Role::Revoked)],
             None => {
@@ -180,7 +181,9 @@ impl<T> Core<T> {
             return Ok(());
         }
         self.principals.own().of(behalf).check(Verb::Call, subject)?;
-        self.restricted(to).map_or(Ok(()), |server| server.rights().check(Verb::Serve, subject))?;
+        if let Some(server) = self.restricted(to) {
+            server.rights().check(Verb::Serve, subject)?;
+        }
         // The first hop to any other node can change within a revision.
         if behalf.is_none() && self.peers.direct(to).is_some() {
             self.principals.remember_allowed(to, subject, &self.peers);

@@ -77,38 +77,58 @@ impl<T> Core<T> {
         if !self.silence.is_due(now) {
             return;
         }
-        let links = &self.links;
-        let has_relays = !self.is_member() && self.peers.len() > 1;
-        let able = self.peers.linked().filter(|(node, _, labels)| {
-            let has_two_links =
-                || self.peers.links(node).len() > 1 && !labels.contains_key(MEMBERS_LABEL);
-            let route = self.peers.route(node.as_str());
-            route.is_some_and(|(_, route)| links.is_unanswered(route))
-                && has_tunnels(labels)
-                && (has_relays || has_two_links())
-        });
-        let unanswered = able.filter_map(|(node, ..)| Some(self.peers.route(node.as_str())?.1));
-        for (route, check) in self.silence.scan(now, unanswered, |route| links.heard(route)) {
+        let unanswered = self.unanswered_links();
+        let due = self.silence.scan(now, unanswered, |route| self.links.heard(route));
+        for (route, check) in due {
             let Some(peer) = self.links.peer(route).cloned() else { continue };
+            // An uplink is the only path to its site, so nothing could replace it.
+            if self.is_outside(route) {
+                continue;
+            }
             let (kind, round, routes) = match check {
-                _ if self.is_outside(route) => continue,
                 SilenceCheck::Direct => (PROBE, 0, vec![route]),
                 SilenceCheck::Relayed { round } => (ASK, round, self.detours(&peer, route)),
             };
             let asker = self.settings.identity.node.clone();
             let is_upstream = matches!(route, Route::Upstream(_));
             let check = Check { kind, round, asker, peer, is_upstream, silent_ms: 0 };
-            routes.into_iter().for_each(|route| self.send_check(now, route, &check));
+            for route in routes {
+                self.send_check(now, route, &check);
+            }
         }
+    }
+
+    /// The links on which nothing has arrived since their last message, if a relay or a second link
+    /// could ask the peer about it.
+    fn unanswered_links(&self) -> Vec<Route> {
+        let has_relays = !self.is_member() && self.peers.len() > 1;
+        let mut unanswered = Vec::new();
+        for (node, _, labels) in self.peers.linked() {
+            let Some((_, route)) = self.peers.route(node.as_str()) else { continue };
+            if !self.links.is_unanswered(route) || !has_tunnels(labels) {
+                continue;
+            }
+            let has_two_links =
+                || self.peers.links(node).len() > 1 && !labels.contains_key(MEMBERS_LABEL);
+            if has_relays || has_two_links() {
+                unanswered.push(route);
+            }
+        }
+        unanswered
     }
 
     /// The links that lead to a peer besides its `silent` one.
     fn detours(&self, peer: &NodeId, silent: Route) -> Vec<Route> {
         let is_able =
             |node: &NodeId, labels: &_| !self.is_member() && node != peer && has_tunnels(labels);
-        let relays = self.best_relays(is_able).into_iter();
-        let relays = relays.filter_map(|relay| Some(self.peers.route(relay.as_str())?.1));
-        self.peers.links(peer).into_iter().filter(|it| *it != silent).chain(relays).collect()
+        let mut detours = self.peers.links(peer);
+        detours.retain(|link| *link != silent);
+        for relay in self.best_relays(is_able) {
+            if let Some((_, route)) = self.peers.route(relay.as_str()) {
+                detours.push(route);
+            }
+        }
+        detours
     }
 
     fn send_check(&mut self, now: Time, route: Route, check: &Check) {
@@ -129,6 +149,7 @@ impl<T> Core<T> {
         };
         let is_relayed = origin != from;
         if !self.is_itself(target.as_str()) {
+            // A check passes at most one relay, so it cannot circle.
             if !is_relayed && self.peers.labels_ref(target).is_some_and(has_tunnels) {
                 self.pass_check_on(now, target, &check);
             }
@@ -154,12 +175,18 @@ impl<T> Core<T> {
 
     fn answer_check(&mut self, now: Time, detour: Route, mut check: Check) {
         let mut links = self.peers.links(&check.asker).into_iter();
-        let link = links.find(|it| matches!(it, Route::Downstream(_)) == check.is_upstream);
-        let heard = link.and_then(|link| self.links.heard(link));
-        let silent_ms = heard.and_then(|at| now.saturating_since(at).as_millis().try_into().ok());
+        // The link that the asker has dialed is an inbound one here.
+        let link = links.find(|link| matches!(link, Route::Downstream(_)) == check.is_upstream);
+        let silent_ms = match link.and_then(|link| self.links.heard(link)) {
+            Some(heard) => {
+                u32::try_from(now.saturating_since(heard).as_millis()).unwrap_or(u32::MAX)
+            }
+            None => u32::MAX,
+        };
         check.kind = ECHO;
-        link.into_iter().for_each(|link| self.send_check(now, link, &check));
-        let silent_ms = silent_ms.unwrap_or(u32::MAX);
+        if let Some(link) = link {
+            self.send_check(now, link, &check);
+        }
         self.send_check(now, detour, &Check { kind: ANSWER, silent_ms, ..check });
     }
 
@@ -257,20 +284,20 @@ impl Silence {
     fn scan(
         &mut self,
         now: Time,
-        unanswered: impl Iterator<Item = Route>,
+        unanswered: Vec<Route>,
         heard: impl Fn(Route) -> Option<Time>,
     ) -> Vec<(Route, SilenceCheck)> {
         // Once the peer has answered a relay, only its next answer shows that both directions work.
-        self.suspects.retain(|route, it| {
-            let has_strikes = matches!(it.stage, Stage::Relayed { strikes: 1.. });
-            heard(*route).is_some_and(|heard| heard < it.since || has_strikes)
+        self.suspects.retain(|route, suspect| {
+            let has_strikes = matches!(suspect.stage, Stage::Relayed { strikes: 1.. });
+            heard(*route).is_some_and(|heard| heard < suspect.since || has_strikes)
         });
         for route in unanswered {
             let suspect = Suspect { since: now, step_at: now + STEP, stage: Stage::Waiting };
             self.suspects.entry(route).or_insert(suspect);
         }
         self.scan_at = (!self.suspects.is_empty()).then_some(now + SCAN_INTERVAL);
-        let due = self.suspects.iter_mut().filter(|(_, it)| it.step_at <= now);
+        let due = self.suspects.iter_mut().filter(|(_, suspect)| suspect.step_at <= now);
         due.map(|(route, suspect)| (*route, suspect.step(now))).collect()
     }
 
@@ -284,11 +311,12 @@ impl Silence {
         silent_for: Duration,
         heard: Time,
     ) -> bool {
-        let suspect = self.suspects.get_mut(&route);
-        let Some(suspect) = suspect.filter(|it| it.stage == Stage::Relayed { strikes: round })
-        else {
+        let Some(suspect) = self.suspects.get_mut(&route) else { return false };
+        // Several relays may bring the same answer, which must count only once.
+        if suspect.stage != (Stage::Relayed { strikes: round }) {
             return false;
-        };
+        }
+        debug_assert!(round < STRIKES_MAX, "a suspect is removed with its last strike");
         let works = heard >= suspect.since && silent_for < now.saturating_since(suspect.since);
         let strikes = round + 1;
         suspect.stage = Stage::Relayed { strikes };

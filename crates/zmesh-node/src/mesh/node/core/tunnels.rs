@@ -44,12 +44,12 @@ impl<T> Core<T> {
     /// Dials a tunnel to a remote node, unless it has one or no path supports it.
     pub(super) fn dial_tunnel(&mut self, now: Time, to: &str) {
         let Some((peer, _, incarnation)) = self.peers.first_hop(to) else { return };
+        if self.tunnels.dialed.contains_key(to) {
+            return;
+        }
         let paths = self.paths_to(peer, incarnation);
         let peer = peer.clone();
-        let Some(path) = paths.first().filter(|_| !self.tunnels.dialed.contains_key(to)) else {
-            return;
-        };
-        let path = path.clone();
+        let Some(path) = paths.first().cloned() else { return };
         let ends = [self.new_endpoint(), Endpoint { incarnation, id: 0 }];
         let is_local = self.peers.relayed_identity(&peer).is_some();
         let owner = self.offered_owner(&peer);
@@ -64,14 +64,18 @@ impl<T> Core<T> {
     /// those links, a ping is that of the end that has dialed.
     fn report_ticks(&mut self, now: Time, id: u64) {
         let Tunnel { peer, other, .. } = &self.tunnels.all[&id];
-        let sent = |direction| self.links.ticks_sent(&(peer.clone(), direction), other.incarnation);
-        let report = |direction| {
-            let ticks = sent(direction);
-            (ticks > 0).then_some(Ping { number: 0, revision: 0, ticks })
-        };
-        let ping = report(Direction::Upstream);
-        let pong = report(Direction::Downstream);
-        for report in ping.map(System::Ping).into_iter().chain(pong.map(System::Pong)) {
+        let peer = peer.clone();
+        let incarnation = other.incarnation;
+        for direction in [Direction::Upstream, Direction::Downstream] {
+            let ticks = self.links.ticks_sent(&(peer.clone(), direction), incarnation);
+            if ticks == 0 {
+                continue;
+            }
+            let ping = Ping { number: 0, revision: 0, ticks };
+            let report = match direction {
+                Direction::Upstream => System::Ping(ping),
+                Direction::Downstream => System::Pong(ping),
+            };
             let (kind, payload) = report.encode();
             self.links.push_system(now, route_of(id), kind, &payload, &mut self.counters);
         }
@@ -103,7 +107,7 @@ impl<T> Core<T> {
     /// The usable paths to one incarnation of a node, best first.
     fn paths_to(&self, peer: &NodeId, incarnation: Incarnation) -> Vec<Path> {
         let path = |relays: &[NodeId]| Path::new(&self.settings.identity.node, relays, peer);
-        if self.peers.first_hop(peer.as_str()).is_none_or(|(.., it)| it != incarnation) {
+        if self.peers.first_hop(peer.as_str()).is_none_or(|(.., current)| current != incarnation) {
             return Vec::new();
         }
         if self.peers.direct(peer.as_str()).is_some() {
@@ -131,14 +135,15 @@ impl<T> Core<T> {
     /// The link on which this node's packets start along a path.
     fn link_of(&self, path: &Path, is_dialed: bool) -> Option<Route> {
         let next = path.position(&self.settings.identity.node, !is_dialed)?.next?;
-        Some(self.peers.route(next)?.1)
+        let (_, link) = self.peers.route(next)?;
+        Some(link)
     }
 
     /// Adapts the tunnels to a change of the links, the routes or the allow-list. `node` names the
     /// only node that has changed.
     pub(super) fn reroute_tunnels(&mut self, now: Time, node: Option<&NodeId>) {
-        let is_affected = |it: &&Tunnel| node.is_none_or(|node| it.peer == *node);
-        let affected = self.tunnels.all.values().filter(is_affected).map(|it| it.own.id);
+        let is_affected = |tunnel: &&Tunnel| node.is_none_or(|node| tunnel.peer == *node);
+        let affected = self.tunnels.all.values().filter(is_affected).map(|tunnel| tunnel.own.id);
         for id in Vec::from_iter(affected) {
             self.reroute(now, id);
         }
@@ -150,21 +155,29 @@ impl<T> Core<T> {
         let incarnation = tunnel.other.incarnation;
         let paths = self.paths_to(peer, incarnation);
         let link = self.link_of(&tunnel.path, tunnel.is_dialed);
-        let is_replaced = self.peers.first_hop(peer.as_str()).is_some_and(|it| it.2 != incarnation)
-            || tunnel.owner.clone().zip(self.offered_owner(peer)).is_some_and(|it| it.0 != it.1);
+        let has_restarted =
+            self.peers.first_hop(peer.as_str()).is_some_and(|(.., current)| current != incarnation);
+        let has_new_owner = match (&tunnel.owner, self.offered_owner(peer)) {
+            (Some(owner), Some(offered)) => *owner != offered,
+            (None, _) | (_, None) => false,
+        };
+        // An open tunnel outlasts its paths, because another one may yet appear.
+        let cannot_open = paths.is_empty() && !tunnel.is_open();
         // A tunnel that has moved to a direct link closes with that link.
         let is_cut = link.is_none() && tunnel.path.relays() == 0;
-        if is_cut || tunnel.is_dialed && (is_replaced || paths.is_empty() && !tunnel.is_open()) {
+        if is_cut || tunnel.is_dialed && (has_restarted || has_new_owner || cannot_open) {
             return self.close_tunnel(now, id);
         }
         let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
         let is_new = paths.first() != tunnel.paths.first();
         let is_relinked = std::mem::replace(&mut tunnel.link, link) != link;
         let moves = tunnel.is_dialed && (is_new || !paths.contains(&tunnel.path));
-        let best = paths.first().filter(|_| moves).cloned();
+        let best = if moves { paths.first().cloned() } else { None };
         tunnel.is_detached |= link.is_none();
         // The time to find another route starts now, however long a relay has hung.
-        tunnel.asked.take_if(|_| is_new && paths.is_empty());
+        if is_new && paths.is_empty() {
+            tunnel.asked = None;
+        }
         tunnel.paths = paths;
         match best {
             Some(path) => self.move_tunnel(now, id, path),
@@ -187,7 +200,9 @@ impl<T> Core<T> {
         if is_direct {
             // Later messages take the link itself, and must not overtake these.
             tunnel.window.go_back();
-            link.into_iter().for_each(|link| self.links.set_ordered(link));
+            if let Some(link) = link {
+                self.links.set_ordered(link);
+            }
             self.flush_tunnel(now, id);
         }
         self.probe(now, id);
@@ -195,8 +210,8 @@ impl<T> Core<T> {
 
     /// Probes the tunnels that wait, and closes those that are idle or lost.
     pub(super) fn check_tunnels(&mut self, now: Time) {
-        if self.tunnels.check_at.take_if(|due| *due <= now).is_none() || self.tunnels.all.is_empty()
-        {
+        let is_due = self.tunnels.check_at.take_if(|due| *due <= now).is_some();
+        if !is_due || self.tunnels.all.is_empty() {
             return;
         }
         self.tunnels.check_at = Some(now + IDLE_CHECK_INTERVAL);
@@ -241,10 +256,12 @@ impl<T> Core<T> {
         for id in self.tunnels.ids() {
             let tunnel = &self.tunnels.all[&id];
             let may_repeat = tunnel.is_open() && self.is_unsettled(id);
-            let mut others = tunnel.paths.iter().map(|it| (it.clone(), self.link_of(it, true)));
-            let other = others.find(|it| may_repeat && tunnel.is_dialed && it.1 != tunnel.link);
-            for (path, link) in [(tunnel.path.clone(), tunnel.link)].into_iter().chain(other) {
-                if let Some(tunnel) = self.tunnels.all.get_mut(&id).filter(|_| may_repeat) {
+            let current = (tunnel.path.clone(), tunnel.link);
+            // Only the dialer chooses paths.
+            let second =
+                if may_repeat && tunnel.is_dialed { self.second_path(tunnel) } else { None };
+            for (path, link) in [current].into_iter().chain(second) {
+                if may_repeat && let Some(tunnel) = self.tunnels.all.get_mut(&id) {
                     tunnel.path = path;
                     tunnel.link = link;
                     tunnel.window.go_back();
@@ -252,18 +269,29 @@ impl<T> Core<T> {
                 self.flush_tunnel(now, id);
                 self.say_close(now, id);
             }
+            let Some(tunnel) = self.tunnels.remove(id) else { continue };
             let is_unanswered =
-                |it: &Tunnel| it.is_hurried && it.asked.is_some() || it.link.is_none();
-            if let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id).filter(is_unanswered)
-                && !window.is_empty()
-            {
-                let messages: usize =
-                    window.into_unacknowledged().iter().map(|it| it.messages).sum();
+                tunnel.is_hurried && tunnel.asked.is_some() || tunnel.link.is_none();
+            if is_unanswered && !tunnel.window.is_empty() {
+                let Tunnel { peer, window, .. } = tunnel;
+                let segments = window.into_unacknowledged();
+                let messages: usize = segments.iter().map(|segment| segment.messages).sum();
                 self.counters.dropped_not_connected += messages as u64;
                 tracing::warn!(%peer, "stopping without an acknowledgement: relayed messages may be lost");
             }
             self.links.close(route_of(id));
         }
+    }
+
+    /// The best path of a dialed tunnel that does not start on its current link.
+    fn second_path(&self, tunnel: &Tunnel) -> Option<(Path, Option<Route>)> {
+        for path in &tunnel.paths {
+            let link = self.link_of(path, true);
+            if link != tunnel.link {
+                return Some((path.clone(), link));
+            }
+        }
+        None
     }
 
     fn close_tunnel(&mut self, now: Time, id: u64) {
@@ -281,18 +309,25 @@ impl<T> Core<T> {
     fn end_tunnel(&mut self, id: u64, ending: &TunnelEnd) {
         let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id) else { return };
         tracing::debug!(%peer, "tunnel closed");
-        let queued = self.links.close(route_of(id)).into_iter().filter(|it| !it.is_system());
-        let mut unsent = Vec::from_iter(queued.map(|it| it.request));
+        let mut unsent = Vec::new();
+        for queued in self.links.close(route_of(id)) {
+            if !queued.is_system() {
+                unsent.push(queued.request);
+            }
+        }
         let mut dropped = unsent.len();
         for segment in window.into_unacknowledged() {
             dropped += segment.messages;
-            let mut envelopes = Envelopes::new(segment.frame);
-            while let (TunnelEnd::Closed, Some(envelope)) = (ending, envelopes.next()) {
-                unsent.extend(Envelope::partial_request_id(&envelope));
+            // Only a final acknowledgement proves that the requests in a segment have not arrived.
+            if let TunnelEnd::Closed = ending {
+                for envelope in Envelopes::new(segment.frame) {
+                    unsent.extend(Envelope::partial_request_id(&envelope));
+                }
             }
         }
         for request in unsent {
             let Some(request) = self.requests.cancel(request, &mut self.peers) else { continue };
+            // The caller gets an error, so the request is not counted as dropped.
             dropped -= 1;
             let error = match ending {
                 TunnelEnd::Refused(error) => error.clone(),

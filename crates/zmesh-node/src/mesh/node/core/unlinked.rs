@@ -41,11 +41,12 @@ impl<T> Core<T> {
     /// Until when the node's first links, or a route in place of a silent link, may be coming up.
     pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
         let starting = self.isolation.linking_until(now, &self.discovery);
-        let is_missing = |node: &str| self.peers.first_hop(node).is_none();
-        let rerouting = self.unreached.rerouting(now).filter(|it| is_missing(it.0.as_str()));
-        starting
-            .or_else(|| self.awaits_unreached(now))
-            .or_else(|| rerouting.map(|(_, until)| until))
+        if let Some(until) = starting.or_else(|| self.awaits_unreached(now)) {
+            return Some(until);
+        }
+        let (node, until) = self.unreached.rerouting(now)?;
+        let is_missing = self.peers.first_hop(node.as_str()).is_none();
+        is_missing.then_some(until)
     }
 
     pub(crate) fn started(&self) -> Time {

@@ -48,7 +48,8 @@ impl<T> Core<T> {
     }
 
     fn hang_up(&mut self, now: Time, address: &Address) {
-        let Some((link, _)) = self.dialers.iter().find(|(_, it)| *it == address) else { return };
+        let found = self.dialers.iter().find(|(_, dialed)| *dialed == address);
+        let Some((link, _)) = found else { return };
         self.dialer_input(now, link, dialer::Input::Stop);
         self.dialers.hang_up_soon(now, link);
         self.forget_link(link);
@@ -242,9 +243,11 @@ impl<T> Core<T> {
                     Route::Downstream(_) => true,
                     Route::Upstream(link) => !self.leads_outside(*link),
                 });
-                let asks =
-                    |route| self.links.peer(route).is_some_and(|it| self.gossip.is_partner(it));
-                let recipients = Vec::from_iter(part.choose(inside).filter(|it| !asks(*it)));
+                let mut recipients = Vec::from_iter(part.choose(inside));
+                // A peer that understands digests asks for the list when it needs one.
+                recipients.retain(|route| {
+                    !self.links.peer(*route).is_some_and(|peer| self.gossip.is_partner(peer))
+                });
                 for route in recipients {
                     self.send_system(now, route, &message);
                 }
@@ -267,9 +270,12 @@ impl<T> Core<T> {
         // that the old link leaves before the new one joins.
         let is_hang_up = |effect: &_| matches!(effect, discovery::Output::HangUp { .. });
         let (hang_ups, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_hang_up);
-        hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
+        for effect in hang_ups {
+            self.discovery_output(now, effect);
+        }
         self.listener.began(&info.node, info.incarnation);
         self.links.join(route, info.clone(), features, &mut self.peers);
+        debug_assert!(self.peers.route(info.node.as_str()).is_some(), "a joined peer is routable");
         self.isolation.joined(now);
         self.unreached.link_changed(now, &info.node);
         if features & system::DIGESTS_FEATURE != 0 && !self.is_outside(route) {
@@ -279,7 +285,9 @@ impl<T> Core<T> {
         }
         tracing::info!(peer = %info.node, ?direction, "peer joined");
         self.event(Event::PeerJoined { peer: info, direction });
-        others.into_iter().for_each(|effect| self.discovery_output(now, effect));
+        for effect in others {
+            self.discovery_output(now, effect);
+        }
     }
 
     pub(super) fn dialed_address(&self, route: Route) -> Option<Address> {
@@ -319,7 +327,12 @@ impl<T> Core<T> {
         }
         let direction = direction(route);
         tracing::info!(%peer, ?direction, %reason, "peer left");
+        debug_assert!(
+            !self.peers.links(&peer).contains(&route),
+            "a link that has left is no route"
+        );
         for queued in unsent {
+            // A refusal or a goodbye must still reach the peer that has just been removed.
             if queued.is_system() {
                 self.links.push_stray(route, queued, &mut self.counters);
             } else {

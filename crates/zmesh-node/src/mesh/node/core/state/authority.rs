@@ -115,9 +115,13 @@ impl Authority {
         let policy = &*self.policy;
         let mut list = own.clone();
         list.imply_all(&self.introduced);
-        let entry =
-            |it: Identity| Allowed { node: it.name().clone(), role: it.role(), until: None };
-        let is_admitted = |(_, it): &(_, Identity)| !self.is_shut_out || it.role() == Role::Peer;
+        let entry = |identity: Identity| Allowed {
+            node: identity.name().clone(),
+            role: identity.role(),
+            until: None,
+        };
+        let is_admitted =
+            |(_, identity): &(_, Identity)| !self.is_shut_out || identity.role() == Role::Peer;
         let keys = policy.keys().filter(is_admitted);
         for (key, identity) in keys.filter(|(key, _)| !own.is_explicit(key)) {
             list.insert(key, entry(identity));
@@ -128,7 +132,7 @@ impl Authority {
         for (key, identity) in policy.guests().filter(is_admitted) {
             // A token gives no access to an identity that only this node's own list has.
             let is_local = |key: &PublicKey| policy.identify_key(key).is_none();
-            if !own.iter().any(|(key, it)| it.node == *identity.name() && is_local(key)) {
+            if !own.iter().any(|(key, allowed)| allowed.node == *identity.name() && is_local(key)) {
                 list.imply(key, entry(identity));
             }
         }
@@ -137,7 +141,9 @@ impl Authority {
             debug_assert!(allowed.is_ok(), "the policy and the list have the same syntax");
         }
         if self.accepts_applications {
-            policy.join_tokens().for_each(|token| list.add_applicant(token.key));
+            for token in policy.join_tokens() {
+                list.add_applicant(token.key);
+            }
         }
         list
     }
@@ -241,11 +247,17 @@ impl Authority {
 
     /// Whether an identity could connect with its role.
     pub(crate) fn accepts(&self, identity: &Identity) -> bool {
-        let is_meant = |it: &Allowed| it.node == *identity.name();
-        let listed = self.own.iter().filter(|(key, it)| is_meant(it) && self.own.is_explicit(key));
-        let stored = || self.policy.identity(identity.name().as_str()).map(|it| it.role());
-        listed.map(|(_, it)| it.role).max().or_else(stored)
-            >= Some(identity.role().max(Role::Client))
+        let name = identity.name();
+        let listed = self.own.iter();
+        let listed =
+            listed.filter(|(key, allowed)| allowed.node == *name && self.own.is_explicit(key));
+        // As for a link, the application's own list overrides the policy.
+        let granted = match listed.map(|(_, allowed)| allowed.role).max() {
+            Some(role) => Some(role),
+            None => self.policy.identity(name.as_str()).map(|stored| stored.role()),
+        };
+        let needed = identity.role().max(Role::Client);
+        granted.is_some_and(|granted| granted >= needed)
     }
 
     pub(crate) fn owner(&self, key: &PublicKey) -> Option<Identity> {
@@ -271,7 +283,7 @@ impl Authority {
             Some(list) => list.speaks_for(linked.name(), remote),
             None => {
                 let speakers = self.policy.definition().identities.get(linked.name());
-                let mut names = speakers.into_iter().flat_map(|it| &it.speaks_for);
+                let mut names = speakers.into_iter().flat_map(|speaker| &speaker.speaks_for);
                 linked.is_admin() || names.any(|names| names.matches(remote.as_str()))
             }
         };
@@ -286,7 +298,7 @@ impl Authority {
 
     /// Encodes gossip, with the nodes that are not peers in the second list.
     pub(crate) fn encode_gossip(&self, known: &KnownPeers, subscribers: &[NodeId]) -> Vec<u8> {
-        let is_peer = |it: &&KnownPeer| self.role_of(it.address.key().as_ref()) == Role::Peer;
+        let is_peer = |peer: &&KnownPeer| self.role_of(peer.address.key().as_ref()) == Role::Peer;
         let (peers, discoverable): (Vec<_>, Vec<_>) = known.peers.iter().partition(is_peer);
         if subscribers.is_empty() {
             system::encode_gossip(&peers, &discoverable)
@@ -312,7 +324,8 @@ impl Authority {
             for key in known.peers.iter().filter_map(|peer| peer.address.key()) {
                 self.discoverable.remove(&key);
             }
-            let keyed = nodes.iter().filter_map(|it| Some((it.address.key()?, it.node.clone())));
+            let keyed =
+                nodes.iter().filter_map(|peer| Some((peer.address.key()?, peer.node.clone())));
             self.discoverable.extend(keyed);
         }
         known.peers.extend(nodes);

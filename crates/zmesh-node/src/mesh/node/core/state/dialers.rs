@@ -81,6 +81,7 @@ impl Dialers {
             if let Some(new) = timeout {
                 self.timeouts.insert((new, link));
             }
+            debug_assert!(self.timeouts.len() <= self.by_link.len(), "one timeout for each dialer");
         }
         None
     }

@@ -68,25 +68,25 @@ impl HeldReplies {
         bytes_max: usize,
     ) -> bool {
         let OutgoingResponse { request, error, format, is_paced, payload } = response;
-        let (own, unpaced) =
-            self.links.get(&route).map_or((0, 0), |it| (it.bytes, it.unpaced_bytes));
+        let (own, unpaced) = match self.links.get(&route) {
+            Some(link) => (link.bytes, link.unpaced_bytes),
+            None => (0, 0),
+        };
         let bytes = weight(payload);
-        let fits = (is_paced || unpaced + bytes <= HEADROOM_BYTES)
-            && (error.is_some() || self.bytes - own <= bytes_max);
-        if fits {
-            let link = self.links.entry(route).or_default();
-            link.replies.push_back(HeldReply {
-                request,
-                error,
-                format,
-                is_paced,
-                payload: payload.into(),
-            });
-            link.unpaced_bytes += if is_paced { 0 } else { bytes };
-            link.bytes += bytes;
-            self.bytes += bytes;
+        if !is_paced && unpaced + bytes > HEADROOM_BYTES {
+            return false;
         }
-        fits
+        // An error is small, and tells the caller of a refused reply what has happened.
+        if error.is_none() && self.bytes - own > bytes_max {
+            return false;
+        }
+        let link = self.links.entry(route).or_default();
+        let payload = payload.into();
+        link.replies.push_back(HeldReply { request, error, format, is_paced, payload });
+        link.unpaced_bytes += if is_paced { 0 } else { bytes };
+        link.bytes += bytes;
+        self.bytes += bytes;
+        true
     }
 
     /// Takes the oldest response of a link whose queue `fits` its size.
@@ -96,13 +96,14 @@ impl HeldReplies {
     ) -> Option<(Route, HeldReply)> {
         let mut links = self.links.iter_mut();
         let (&route, link) =
-            links.find(|(route, it)| fits(**route, it.replies[0].payload.len()))?;
+            links.find(|(route, link)| fits(**route, link.replies[0].payload.len()))?;
         let reply = link.replies.pop_front()?;
         let bytes = weight(&reply.payload);
         link.unpaced_bytes -= if reply.is_paced { 0 } else { bytes };
         link.bytes -= bytes;
         self.bytes -= bytes;
         if link.replies.is_empty() {
+            debug_assert_eq!(link.bytes, 0, "only held replies are counted");
             self.links.remove(&route);
         }
         Some((route, reply))

@@ -87,8 +87,10 @@ impl Links {
     /// Removes a link, and returns its queued messages.
     pub(crate) fn close(&mut self, route: Route) -> VecDeque<Queued> {
         let mut unsent = self.queues.close(route);
-        unsent
-            .extend(self.held.remove(route).iter().map(|_| Queued::new(Bytes::new(), Kind::Reply)));
+        // The caller only counts the held replies, so they are not encoded.
+        for _ in self.held.remove(route) {
+            unsent.push_back(Queued::new(Bytes::new(), Kind::Reply));
+        }
         unsent
     }
 
@@ -117,9 +119,10 @@ impl Links {
         link.incarnation = Some(info.incarnation);
         link.supports_parts = info.labels.contains_key(PARTS_LABEL);
         link.supports_headers = features & HEADERS_FEATURE != 0;
-        let first = peers.route(info.node.as_str()).and_then(|it| self.queues.peek(it.1));
-        let is_in_use =
-            first.is_some_and(|it| it.is_ordered && it.incarnation == Some(info.incarnation));
+        // Messages on the new link could overtake those that the peer's first link has carried.
+        let first = peers.route(info.node.as_str()).and_then(|(_, first)| self.queues.peek(first));
+        let is_in_use = first
+            .is_some_and(|first| first.is_ordered && first.incarnation == Some(info.incarnation));
         peers.joined(route, info, is_in_use);
     }
 
@@ -143,6 +146,7 @@ impl Links {
         }
         let link = self.queues.link(route)?;
         let peer = link.peer.take()?;
+        debug_assert!(link.incarnation.is_some(), "a link names its peer with the incarnation");
         link.incarnation = None;
         let incarnation = peers.left(&peer, route);
         self.tick_counts.keep((peer.clone(), direction(route)), incarnation, link.end_tick_count());
@@ -181,7 +185,9 @@ impl Links {
 
     /// Records that bytes have arrived on a link.
     pub(crate) fn note_heard(&mut self, now: Time, route: Route) {
-        self.queues.link(route).into_iter().for_each(|link| link.note_heard(now));
+        if let Some(link) = self.queues.link(route) {
+            link.note_heard(now);
+        }
     }
 
     /// Records a packet of a tunnel, which may have opened its window. Its time counts as a sample,
@@ -228,10 +234,8 @@ impl Links {
         peers: &Peers,
         counters: &mut Counters,
     ) {
-        let Some((peer, incarnation)) = self.peer(tunnel).cloned().zip(self.joined_as(tunnel))
-        else {
-            return;
-        };
+        let Some(peer) = self.peer(tunnel).cloned() else { return };
+        let Some(incarnation) = self.joined_as(tunnel) else { return };
         if let Some(route) = peers.link(&peer, direction, incarnation) {
             return self.record_tick_report(route, ticks, counters);
         }
@@ -286,7 +290,9 @@ impl Links {
         if self.takes_signal(route) {
             self.push_packets(now, route, tick);
         }
-        self.queues.link(route).into_iter().for_each(|link| link.is_unanswered = was_unanswered);
+        if let Some(link) = self.queues.link(route) {
+            link.is_unanswered = was_unanswered;
+        }
     }
 
     /// Encodes a tick as the next envelope of a link, without queueing it.

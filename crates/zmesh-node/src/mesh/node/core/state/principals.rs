@@ -86,7 +86,8 @@ impl Principals {
     pub(crate) fn is_allowed(&self, to: &str, subject: &str, peers: &Peers) -> bool {
         let slot = CacheSlot::of(to.as_bytes(), subject.as_bytes());
         let revision = peers.revision();
-        let is_recipient = |it: &AllowedRecipient| it.revision == Some(revision) && it.name == to;
+        let is_recipient =
+            |cached: &AllowedRecipient| cached.revision == Some(revision) && cached.name == to;
         self.allowed.contains(slot, subject.as_bytes(), is_recipient)
     }
 

@@ -76,6 +76,7 @@ impl<T> RequestTable<T> {
         let id = inserted.map_err(|full| self.ended(full.ticket, peers))?;
         if let Some(to) = reply_to {
             let former = self.forwarded.entry(to.route).or_default().insert(to.request, id);
+            // The sender chooses the id, and may repeat one.
             self.forwarded_count += usize::from(former.is_none());
         }
         Ok(id)

@@ -32,7 +32,8 @@ pub(crate) struct Unreached {
 impl Unreached {
     pub(crate) fn listed(&mut self, now: Time, node: &NodeId) {
         if self.nodes.len() < TARGETS_MAX {
-            self.nodes.entry(node.clone()).or_insert((now, now)).1 = now;
+            let (_, last) = self.nodes.entry(node.clone()).or_insert((now, now));
+            *last = now;
             self.check_at = earliest(self.check_at, Some(now + DIAL_WAIT));
         }
     }
@@ -60,7 +61,9 @@ impl Unreached {
 
     /// The node that a relay may soon offer instead of a link, and until when.
     pub(crate) fn rerouting(&self, now: Time) -> Option<(&NodeId, Time)> {
-        self.ghost.as_ref().map(|(node, at)| (node, *at + REROUTE_WAIT)).filter(|it| now < it.1)
+        let (node, silent_at) = self.ghost.as_ref()?;
+        let until = *silent_at + REROUTE_WAIT;
+        (now < until).then_some((node, until))
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
@@ -76,11 +79,15 @@ impl Unreached {
     ) -> Option<bool> {
         self.check_at.take_if(|due| *due <= now)?;
         self.nodes.retain(|node, (_, last)| {
-            *last = if is_routed(node) { now } else { *last };
+            if is_routed(node) {
+                *last = now;
+            }
             now < *last + GONE_AFTER
         });
         let first = self.nodes.values().map(|(first, _)| *first).min();
-        let due = first.map(|it| (it.max(last_joined) + DIAL_WAIT).min(it + DIAL_WAIT_MAX));
+        // While other links keep coming up, the dial may only be waiting for its turn.
+        let due =
+            first.map(|first| (first.max(last_joined) + DIAL_WAIT).min(first + DIAL_WAIT_MAX));
         self.needs_relays = due.is_some_and(|due| self.needs_relays || due <= now);
         self.check_at = if self.needs_relays { Some(now + GONE_AFTER / 3) } else { due };
         Some(self.needs_relays)

@@ -153,9 +153,11 @@ impl<T> Core<T> {
 
     /// Handles the report that a packet has not reached the other end of its tunnel.
     fn bounced(&mut self, id: u64, packet: &Packet) {
-        let tunnel = self.tunnels.all.get_mut(&id);
-        let is_reset = packet.kind == PacketKind::Reset;
-        let Some(tunnel) = tunnel.filter(|it| is_reset || it.path == packet.path) else { return };
+        let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
+        // A relay's report concerns only its own path, whereas a reset comes from the other end.
+        if packet.kind != PacketKind::Reset && packet.path != tunnel.path {
+            return;
+        }
         let refusal = |code| {
             let (peer, message) = refused_by(&tunnel.peer, &String::from_utf8_lossy(&packet.data));
             TunnelEnd::Refused(RequestError::Handler { peer, code, message })
@@ -165,7 +167,10 @@ impl<T> Core<T> {
             PacketKind::Reset => TunnelEnd::Lost,
             _ if !tunnel.is_open() && tunnel.paths.len() <= 1 => refusal(ErrorCode::NodeNotFound),
             PacketKind::Gone if tunnel.paths.is_empty() && !tunnel.is_detached => TunnelEnd::Lost,
-            PacketKind::Broken => return tunnel.is_detached = true,
+            PacketKind::Broken => {
+                tunnel.is_detached = true;
+                return;
+            }
             PacketKind::Close | PacketKind::Data | PacketKind::Gone => return,
         };
         self.end_tunnel(id, &ending);

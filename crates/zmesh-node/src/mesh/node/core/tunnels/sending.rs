@@ -60,7 +60,10 @@ impl<T> Core<T> {
     }
 
     fn next_packet(&mut self, now: Time, id: u64, extra: usize) -> Option<(Route, Packet)> {
-        let tunnel = self.tunnels.all.get_mut(&id).filter(|it| it.window.has_space(extra))?;
+        let tunnel = self.tunnels.all.get_mut(&id)?;
+        if !tunnel.window.has_space(extra) {
+            return None;
+        }
         let link = tunnel.link?;
         let (mut progress, frame) = tunnel.window.next()?;
         progress.asks |= tunnel.is_hurried;
@@ -136,8 +139,10 @@ impl<T> Core<T> {
             }
         }
         for (link, packets) in shared {
+            // The packets of a tick must fit into what a system payload may have beyond the tail.
             let largest = packets.iter().map(Packet::bytes).fold(1, usize::max);
-            for packets in packets.chunks((SYSTEM_BYTES_EXTRA / 2 / largest).max(1)) {
+            let per_tick = (SYSTEM_BYTES_EXTRA / 2 / largest).max(1);
+            for packets in packets.chunks(per_tick) {
                 let payload = Packet::encode(packets, tail);
                 self.links.push_packets(now, link, Message::of_system(TUNNEL_SUBJECT, &payload));
             }

@@ -143,7 +143,7 @@ impl Tunnel {
         let is_busy = is_busy || !self.window.is_empty();
         // While there is a route, the relays vouch that the other end lives.
         let is_unrouted = self.paths.is_empty();
-        let is_lost = is_unrouted && self.asked.is_some_and(|it| it + ghost_timeout <= now);
+        let is_lost = is_unrouted && self.asked.is_some_and(|asked| asked + ghost_timeout <= now);
         if is_lost || self.is_dialed && !is_busy && self.moved + IDLE_MAX <= now {
             TunnelUpkeep::Close
         } else if !(is_busy || is_unrouted || self.heard + 2 * IDLE_MAX <= now) {
@@ -171,7 +171,8 @@ impl Tunnels {
         let peer = tunnel.peer.clone();
         let id = tunnel.own.id;
         if tunnel.is_dialed {
-            self.dialed.insert(peer, id);
+            let former = self.dialed.insert(peer, id);
+            debug_assert!(former.is_none(), "at most one tunnel is dialed to each name");
         } else {
             self.accepted.insert((peer, tunnel.other.id), id);
         }
@@ -202,7 +203,10 @@ impl Tunnels {
 
     /// The dialed tunnel to a node, while a path leads there.
     pub(crate) fn route(&self, to: &str) -> Option<(&NodeId, Route)> {
-        let tunnel = self.all.get(self.dialed.get(to)?).filter(|it| !it.paths.is_empty())?;
+        let tunnel = self.all.get(self.dialed.get(to)?)?;
+        if tunnel.paths.is_empty() {
+            return None;
+        }
         Some((&tunnel.peer, route_of(tunnel.own.id)))
     }
 
@@ -219,7 +223,10 @@ impl Tunnels {
 
     /// Whether the responsive nodes have acknowledged everything.
     pub(crate) fn is_drained(&self) -> bool {
-        let is_silent = |it: &Tunnel| it.asked.is_some_and(|at| at + SILENT_AFTER <= it.moved);
-        self.all.values().all(|it| it.window.is_empty() || is_silent(it))
+        self.all.values().all(|tunnel| {
+            // Each probe advances `moved`, which thus stands for the current time.
+            let is_silent = tunnel.asked.is_some_and(|asked| asked + SILENT_AFTER <= tunnel.moved);
+            tunnel.window.is_empty() || is_silent
+        })
     }
 }

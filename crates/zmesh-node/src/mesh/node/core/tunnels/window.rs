@@ -190,13 +190,13 @@ mod tests {
         for seed in 0..100 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let frames =
-                Vec::from_iter((0..100).map(|it| Bytes::from(vec![it; rng.usize(1..9_000)])));
+                Vec::from_iter((0..100).map(|byte| Bytes::from(vec![byte; rng.usize(1..9_000)])));
             let mut sender = Window::new();
             let mut receiver = Window::new();
             let mut got = Vec::new();
-            frames
-                .iter()
-                .for_each(|it| sender.push(SentSegment { frame: it.clone(), messages: 1 }));
+            for frame in &frames {
+                sender.push(SentSegment { frame: frame.clone(), messages: 1 });
+            }
             let mut paths = [const { VecDeque::new() }; 3];
             let mut path = 0;
             let mut answers = Vec::new();

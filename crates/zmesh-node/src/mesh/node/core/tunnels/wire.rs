@@ -140,7 +140,9 @@ impl Packet {
         let bytes: usize = packets.iter().map(Self::bytes).sum();
         let mut out = Vec::with_capacity(4 + bytes + tail.len());
         out.put_uint_le(packets.len() as u64, 4);
-        packets.iter().for_each(|packet| packet.write(&mut out));
+        for packet in packets {
+            packet.write(&mut out);
+        }
         out.extend_from_slice(tail);
         out
     }
@@ -161,8 +163,12 @@ impl Packet {
             fields.put_u64_le(end.incarnation.0);
             fields.put_u64_le(end.id);
         }
-        [number, received].into_iter().for_each(|it| fields.put_u64_le(it));
-        [round, missed, self.epoch, self.sent_ms].into_iter().for_each(|it| fields.put_u32_le(it));
+        fields.put_u64_le(number);
+        fields.put_u64_le(received);
+        fields.put_u32_le(round);
+        fields.put_u32_le(missed);
+        fields.put_u32_le(self.epoch);
+        fields.put_u32_le(self.sent_ms);
         fields.put_uint_le(self.path.0.len() as u64, 2);
         fields.put_uint_le(self.data.len() as u64, 4);
         out.extend_from_slice(&fixed);
@@ -182,8 +188,12 @@ impl Packet {
             incarnation: Incarnation(fields.get_u64_le()),
             id: fields.get_u64_le(),
         });
-        let [number, received] = [(); 2].map(|()| fields.get_u64_le());
-        let [round, missed, epoch, sent_ms] = [(); 4].map(|()| fields.get_u32_le());
+        let number = fields.get_u64_le();
+        let received = fields.get_u64_le();
+        let round = fields.get_u32_le();
+        let missed = fields.get_u32_le();
+        let epoch = fields.get_u32_le();
+        let sent_ms = fields.get_u32_le();
         Ok(Self {
             kind,
             is_to_dialer: flags & TO_DIALER != 0,
