@@ -219,6 +219,7 @@ impl Dialer {
 
     /// Stores the listener and schedules pings before the join is reported.
     fn join(&mut self, now: Time, listener: PeerInfo, revision: u64) {
+        debug_assert!(self.listener().is_none(), "`Joined` and `Left` alternate");
         self.unanswered = 0;
         self.is_name_taken = false;
         self.phase = Phase::Joined(JoinedListener {
@@ -263,18 +264,20 @@ impl Dialer {
     /// because the listener is assumed to be unchanged until its `Welcome` shows otherwise. This
     /// does not count as activity, so a listener that never sends `Welcome` still times out.
     fn hello_again(&mut self, now: Time) {
-        let recently = |at: Time| now.saturating_since(at) < self.heartbeat.ping_interval / 2;
-        if self.listener().is_some()
-            && !self.last_hello.as_ref().is_some_and(|(at, _)| recently(*at))
-        {
+        // One handshake answers all the requests for it that were already on their way.
+        let pause = self.heartbeat.ping_interval / 2;
+        let is_recent =
+            self.last_hello.as_ref().is_some_and(|(at, _)| now.saturating_since(*at) < pause);
+        if self.listener().is_some() && !is_recent {
             self.hello(now);
         }
     }
 
     /// Repeats the handshake if a labels update was lost; the next welcome carries the labels.
     fn compare_revision(&mut self, now: Time, revision: u64) {
-        let is_behind = |joined: &JoinedListener| joined.revision < revision;
-        if matches!(&self.phase, Phase::Joined(joined) if is_behind(joined)) {
+        if let Phase::Joined(joined) = &self.phase
+            && joined.revision < revision
+        {
             self.hello_again(now);
         }
     }
@@ -397,6 +400,7 @@ impl Dialer {
     }
 
     fn send(&mut self, message: System) {
+        debug_assert!(!self.is_ended(), "a link that has ended sends nothing");
         self.outputs.push_back(Output::Send(message));
     }
 

@@ -197,7 +197,9 @@ impl Discovery {
     }
 
     fn seeds(&self) -> impl Iterator<Item = &DialTarget> {
-        let seeds = self.targets.iter().filter(|(at, it)| it.is_wanted() && !self.is_outside(at));
+        let targets = self.targets.iter();
+        let seeds =
+            targets.filter(|(address, target)| target.is_wanted() && !self.is_outside(address));
         seeds.map(|(_, seed)| seed)
     }
 
@@ -229,8 +231,10 @@ impl Discovery {
 
     /// Whether an address that gossip has named leads to no linked node.
     pub fn has_unlinked_finds(&self) -> bool {
-        let is_open = |it: &DialTarget| !matches!(it.state, State::Linked | State::Ourselves);
-        self.targets.values().any(|it| !it.seed && is_open(it) && !it.is_reached(&self.linked))
+        self.targets.values().any(|target| {
+            let is_open = !matches!(target.state, State::Linked | State::Ourselves);
+            !target.seed && is_open && !target.is_reached(&self.linked)
+        })
     }
 
     fn add_seed(&mut self, now: Time, address: Address) {
@@ -318,6 +322,7 @@ impl Discovery {
         let state = State::Waiting { dial_at };
         let target = DialTarget { node: Some(node), state, ..DialTarget::new(now) };
         self.targets.insert(address, target);
+        debug_assert!(self.targets.len() <= TARGETS_MAX, "only seeds exceed the limit");
         true
     }
 
@@ -461,17 +466,30 @@ impl Discovery {
     fn forget(&mut self, now: Time) {
         let over = |target: &DialTarget| target.forget_at().is_some_and(|at| now >= at);
         if self.targets.values().any(over) && self.is_stranded() {
-            // The first node of a mesh has no seed, and is not cut off while others dial it.
-            let is_cut_off = self.linked.is_empty() || self.has_seeds();
-            let lost = self.targets.values_mut().filter(|it| it.lost.is_some() && !it.seed);
-            let lost = lost.filter(|it| is_cut_off || !it.has_stopped);
-            let mut lost = Vec::from_iter(lost.filter(|it| !it.is_reached(&self.linked)));
-            lost.sort_by_key(|target| target.lost);
-            lost.into_iter().rev().take(WAYS_BACK_MAX).for_each(|target| target.mentioned = now);
+            self.keep_ways_back(now);
         }
         let targets = self.targets.iter().filter(|(_, target)| over(target));
         let forgotten: Vec<_> = targets.map(|(address, _)| address.clone()).collect();
-        forgotten.iter().for_each(|address| self.remove(address));
+        for address in &forgotten {
+            self.remove(address);
+        }
+    }
+
+    /// Postpones the forgetting of the addresses whose links were lost last.
+    fn keep_ways_back(&mut self, now: Time) {
+        // The first node of a mesh has no seed, and is not cut off while others dial it.
+        let is_cut_off = self.linked.is_empty() || self.has_seeds();
+        let mut lost = Vec::new();
+        for target in self.targets.values_mut() {
+            let is_lost = target.lost.is_some() && !target.is_reached(&self.linked);
+            if is_lost && !target.seed && (is_cut_off || !target.has_stopped) {
+                lost.push(target);
+            }
+        }
+        lost.sort_by_key(|target| target.lost);
+        for target in lost.into_iter().rev().take(WAYS_BACK_MAX) {
+            target.mentioned = now;
+        }
     }
 
     /// Whether no seed connects this node to the mesh.
@@ -499,8 +517,10 @@ impl Discovery {
                 self.outputs.push_back(Output::Dial { address: address.clone() });
             }
         }
-        let is_paced = under_way.len() >= HANDSHAKES_MAX;
-        under_way.into_iter().min().filter(|_| is_paced).unwrap_or(Time::ZERO)
+        if under_way.len() < HANDSHAKES_MAX {
+            return Time::ZERO;
+        }
+        under_way.into_iter().min().unwrap_or(Time::ZERO)
     }
 
     fn gossip(&mut self, now: Time) {

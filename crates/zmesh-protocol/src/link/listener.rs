@@ -268,15 +268,15 @@ impl Listener {
         let Some(&route) = self.routes.get(node) else { return };
         let Some(peer) = self.peers.get_mut(&route) else { return };
         // A dialer that has just repeated its handshake does not answer.
-        if now.saturating_since(peer.last_seen) >= self.heartbeat.ping_interval {
-            peer.probed = peer.probed.filter(|at| *at > peer.last_seen).or(Some(now));
+        let would_answer = now.saturating_since(peer.last_seen) >= self.heartbeat.ping_interval;
+        if would_answer && peer.unanswered_probe().is_none() {
+            peer.probed = Some(now);
         }
         self.send(route, System::HelloAgain);
     }
 
     fn has_ignored_probe(&self, now: Time, route: RoutingId) -> bool {
-        let probed =
-            self.peers.get(&route).and_then(|it| it.probed.filter(|at| *at > it.last_seen));
+        let probed = self.peers.get(&route).and_then(JoinedDialer::unanswered_probe);
         probed.is_some_and(|at| now.saturating_since(at) >= self.heartbeat.ping_interval / 4)
     }
 
@@ -352,6 +352,7 @@ impl Listener {
             entry: expiry,
         };
         self.peers.insert(route, peer);
+        self.assert_consistent();
         let node = info.node.clone();
         self.outputs.push_back(Output::Joined { route, peer: info });
         self.event(ListenerEvent::ClientJoined { node });
@@ -378,13 +379,21 @@ impl Listener {
         let node = peer.info.node;
         self.routes.remove(&node);
         self.expiries.remove(&(peer.entry, route));
+        self.assert_consistent();
         self.outputs.push_back(Output::Left { route, node: node.clone(), reason });
         self.event(ListenerEvent::ClientLeft { node, reason });
     }
 
     fn leave_all(&mut self, reason: LeaveReason) {
         let routes: Vec<_> = self.routes.values().copied().collect();
-        routes.into_iter().for_each(|route| self.leave(route, reason));
+        for route in routes {
+            self.leave(route, reason);
+        }
+    }
+
+    fn assert_consistent(&self) {
+        debug_assert_eq!(self.routes.len(), self.peers.len(), "a peer is known by route and by id");
+        debug_assert_eq!(self.expiries.len(), self.peers.len(), "each peer has one expiry");
     }
 
     fn labels(&mut self, now: Time, route: RoutingId, update: LabelsUpdate) {
@@ -455,6 +464,7 @@ impl Listener {
         let Some(due) = self.poll_timeout().filter(|due| now >= *due) else { return };
         self.checked = now;
         let was_paused = now.saturating_since(due) > self.heartbeat.ping_interval;
+        // Never twice in a row, or a node that is always late would find no ghost.
         self.deferred = was_paused && !self.deferred;
         if self.deferred {
             // This process was paused, so the peers may only seem silent. Give them time to send.
@@ -634,6 +644,13 @@ struct JoinedDialer {
     probed: Option<Time>,
     /// The time in the peer's entry in `expiries`.
     entry: Time,
+}
+
+impl JoinedDialer {
+    /// When the peer was probed, unless it has sent anything since.
+    fn unanswered_probe(&self) -> Option<Time> {
+        self.probed.filter(|probed| *probed > self.last_seen)
+    }
 }
 
 /// The replaced incarnations of each node. Nodes are evicted in the order of their first join.

@@ -44,6 +44,7 @@ impl<V> RouteMap<V> {
         if let Some((moved, _)) = self.entries.get(place) {
             self.places.insert(*moved, place);
         }
+        debug_assert_eq!(self.places.len(), self.entries.len(), "each entry has its position");
         if self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to_fit();
         }

@@ -92,7 +92,10 @@ impl Queued {
 
     fn is_publication(&self) -> bool {
         self.is_tick()
-            && self.message.get(HEADER_BYTES..).is_some_and(|it| it.starts_with(b"_publish."))
+            && self
+                .message
+                .get(HEADER_BYTES..)
+                .is_some_and(|subject| subject.starts_with(b"_publish."))
     }
 
     fn is_tick(&self) -> bool {
@@ -244,6 +247,7 @@ impl SendQueue {
         self.queued_bytes -= queued.message.len();
         self.publications -= usize::from(queued.is_publication());
         self.queued_system -= usize::from(queued.is_system());
+        debug_assert!(!self.queue.is_empty() || self.queued_bytes == 0, "only queued bytes count");
         Some(queued)
     }
 
@@ -468,13 +472,15 @@ impl SendQueues {
     #[doc(hidden)]
     pub fn all_writable(&mut self) {
         let routes: Vec<Route> = self.queues.keys().collect();
-        routes.into_iter().for_each(|route| self.writable(route));
+        for route in routes {
+            self.writable(route);
+        }
     }
 
     /// The number of queued messages, without those of the link protocol.
     #[doc(hidden)]
     pub fn application_messages(&self) -> usize {
-        self.queues.values().flat_map(|link| &link.queue).filter(|it| !it.is_system()).count()
+        self.queues.values().map(|link| link.queue.len() - link.queued_system).sum()
     }
 
     /// Whether a frame is ready for the transport.

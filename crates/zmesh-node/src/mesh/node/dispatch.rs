@@ -148,7 +148,9 @@ impl Dispatcher {
 
     /// Passes the messages that were delivered in this turn to their runners.
     pub(crate) fn hand_off(&mut self) {
-        self.handoff.iter_mut().for_each(Handoff::flush);
+        if let Some(handoff) = &mut self.handoff {
+            handoff.flush();
+        }
     }
 
     /// Runs the handlers of one message.
@@ -183,14 +185,17 @@ impl Dispatcher {
         if !delivery.subject.is_system()
             && let Err(error) = self.admit(&delivery.sender, &delivery.subject)
         {
-            let outcome = (reply_to.request != RequestId::NONE).then_some((reply_to, Err(error)));
-            return self.outcomes.extend(outcome);
+            if reply_to.request != RequestId::NONE {
+                self.outcomes.push((reply_to, Err(error)));
+            }
+            return;
         }
         let middleware = self.find(verb, delivery.subject.as_str());
         if self.found.iter().any(|handler| handler.needs > delivery.sender.role()) {
             self.found.clear();
             return self.forbidden(reply_to, &delivery);
         }
+        // The last handler, usually the only one, gets the message itself. The others get clones.
         let Some(last) = self.found.pop() else {
             return self.unhandled(reply_to, delivery.subject.as_str());
         };
@@ -260,7 +265,7 @@ impl Dispatcher {
             return charge();
         }
         let slot = CacheSlot::of(&sender.address().to_le_bytes(), subject);
-        if self.allowed.contains(slot, subject, |it| it.address() == sender.address()) {
+        if self.allowed.contains(slot, subject, |cached| cached.address() == sender.address()) {
             return charge();
         }
         guard.admit(rights, access::Verb::Call, subject)?;
@@ -273,7 +278,10 @@ impl Dispatcher {
     fn may_serve(&self, handler: &Handler, subject: &str) -> bool {
         let Some(behalf) = &handler.behalf else { return true };
         let checked = behalf.rights(&self.policy).check(access::Verb::Serve, subject);
-        checked.inspect_err(|denied| self.shared.guard.denied(denied)).is_ok()
+        if let Err(denied) = &checked {
+            self.shared.guard.denied(denied);
+        }
+        checked.is_ok()
     }
 
     /// Puts the handlers for a message into `found`, and returns their middleware.
@@ -285,11 +293,19 @@ impl Dispatcher {
         } else {
             (&registry.handlers, Some(&registry.middleware))
         };
-        let clone = |(_, handler): (_, &Handler)| handler.clone();
         let mut found = std::mem::take(&mut self.found);
+        debug_assert!(found.is_empty(), "the previous message has used up its handlers");
         match verb {
-            Verb::Request => found.extend(table.request_handler(subject).map(clone)),
-            Verb::Tick => table.tick_handlers(subject).for_each(|it| found.push(clone(it))),
+            Verb::Request => {
+                if let Some((_, handler)) = table.request_handler(subject) {
+                    found.push(handler.clone());
+                }
+            }
+            Verb::Tick => {
+                for (_, handler) in table.tick_handlers(subject) {
+                    found.push(handler.clone());
+                }
+            }
         }
         found.retain(|handler| self.may_serve(handler, subject));
         self.found = found;
@@ -325,7 +341,10 @@ impl Dispatcher {
             return self.backlog.busy(&job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);
-        if let Some(handoff) = self.handoff.as_mut().filter(|_| !job.is_system()) {
+        // Runners keep the application's handlers from blocking the driver. Ours need none.
+        if let Some(handoff) = &mut self.handoff
+            && !job.is_system()
+        {
             handoff.push(order, &id, &queue, QueuedJob::new(&self.shared, &self.payloads, job));
         } else if queue.enter() {
             self.start(order, &queue, job);
@@ -352,7 +371,8 @@ impl Dispatcher {
         match future.poll(&self.shared, &mut Context::from_waker(Waker::noop())) {
             Poll::Ready((outcome, ended)) => {
                 self.ended = ended;
-                let is_large = outcome.as_ref().is_ok_and(|it| it.1.len() > BATCHED_BYTES_MAX);
+                let is_large =
+                    outcome.as_ref().is_ok_and(|(_, reply)| reply.len() > BATCHED_BYTES_MAX);
                 if reply_to.request != RequestId::NONE || outcome.is_err() {
                     self.outcomes.push((reply_to, outcome));
                 }
@@ -404,7 +424,7 @@ impl Dispatcher {
                 handoff.prune(|id| self.queues.get(id).is_some_and(|queue| queue.is_busy()));
             }
             let has_runner =
-                |id: &QueueId| self.handoff.as_ref().is_some_and(|it| it.has_runner(id));
+                |id: &QueueId| self.handoff.as_ref().is_some_and(|handoff| handoff.has_runner(id));
             self.queues.retain(|id, queue| has_runner(id) || queue.is_busy());
         }
         let limits = self.payloads.limits();
@@ -465,7 +485,11 @@ impl BusyQueues {
                 }
             }
             Pushed::Replaced(older) => self.refuse(&older.job),
-            Pushed::Dropped(dropped) => dropped.iter().for_each(|it| self.busy(&it.job)),
+            Pushed::Dropped(dropped) => {
+                for message in &dropped {
+                    self.busy(&message.job);
+                }
+            }
         }
         None
     }
@@ -500,7 +524,9 @@ fn flow_controlled_subject(delivery: &Inbound) -> Option<Subject> {
         return None;
     }
     let subject = delivery.subject.as_bytes().strip_prefix(FLOW_CONTROL_PREFIX.as_bytes())?;
-    Subject::new(str::from_utf8(subject).ok()?).ok().filter(|subject| !subject.is_system())
+    let subject = Subject::new(str::from_utf8(subject).ok()?).ok()?;
+    // Only the application sends such ticks, so the prefix must not lead to a system handler.
+    if subject.is_system() { None } else { Some(subject) }
 }
 
 /// Drives a pending handler to completion, then runs the messages queued for its slot.

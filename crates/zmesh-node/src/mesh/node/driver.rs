@@ -118,6 +118,7 @@ impl Driver {
     /// Runs one turn with at most `events_max` events; returns whether anything happened.
     fn turn(&mut self, cx: &mut Context<'_>, events_max: usize) -> bool {
         let mut busy = false;
+        // While the handlers are behind, nothing more is read, which slows the senders down.
         if self.outputs.is_empty() {
             self.receive(cx, events_max);
             busy = !self.incoming.is_empty();
@@ -128,7 +129,8 @@ impl Driver {
         if busy {
             self.shared.moved();
         }
-        busy | self.flush()
+        let has_sent = self.flush();
+        busy || has_sent
     }
 
     /// Polls the transport, which also makes it write what it has accepted.
@@ -156,15 +158,18 @@ impl Driver {
         for report in self.reports.drain(..) {
             state.core.handle_report(now, report);
         }
+        // Timers come after the messages, or a pause of this process would make the peers ghosts.
         if state.core.poll_timeout().is_some_and(|due| due <= now) {
             state.core.handle_timeout(now);
         }
+        debug_assert!(self.outputs.is_empty(), "a swap would reorder the outputs that are left");
         state.core.swap_outputs(&mut self.outputs);
         if let Some(pause) = state.pause.take() {
             self.busy_poll.expect_pause(pause, self::now);
         }
     }
 
+    /// Performs the core's outputs in order, as far as the dispatcher has capacity.
     fn perform(&mut self) {
         let is_any = !self.outputs.is_empty();
         while self.dispatcher.has_capacity()
@@ -193,15 +198,14 @@ impl Driver {
                 Output::Event(event) => self.publish(event),
                 Output::HangUp(link) => self.transport.hang_up(link),
                 Output::Interrupted(nodes) => {
-                    self.shared
-                        .lifecycle
-                        .participants()
-                        .iter()
-                        .for_each(|it| it.interrupted(&nodes));
+                    for participant in self.shared.lifecycle.participants() {
+                        participant.interrupted(&nodes);
+                    }
                 }
                 Output::Lost { node, was_silent } => {
-                    let participants = self.shared.lifecycle.participants();
-                    participants.iter().for_each(|it| it.lost(&node, was_silent));
+                    for participant in self.shared.lifecycle.participants() {
+                        participant.lost(&node, was_silent);
+                    }
                 }
                 Output::ReplaceKeys(keys) => self.transport.replace_keys(*keys),
                 Output::Resolve(ticket, result) => {
@@ -275,10 +279,12 @@ impl Driver {
         let due = state.core.poll_timeout();
         state.wakes_at = due;
         drop(state);
-        self.arm(match self.drained {
+        // A stopped node waits only for its goodbyes.
+        let wake_at = match self.drained {
             Some(drained) => Some(drained + GOODBYE_GRACE),
             None => self.end.or(due),
-        });
+        };
+        self.arm(wake_at);
         self.timer_due.is_none() || self.timer.as_mut().poll(cx).is_pending()
     }
 

@@ -149,8 +149,7 @@ impl Peer {
     }
 
     /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its
-    /// request, or the link to the caller is lost. Never completes for a tick. A caller with an
-    /// earlier release of zmesh does not report that it dropped its request.
+    /// request, or the link to the caller is lost. Never completes for a tick.
     ///
     /// A handler is not stopped automatically, since it may be in the middle of an operation.
     ///

@@ -371,13 +371,14 @@ impl Chooser {
     ) -> Option<&'a NodeId> {
         match choice {
             Choice::LeastInFlight => {
-                let pick =
-                    candidates.min_by_key(|c| (c.in_flight, self.last_choice(c.node), c.node));
+                // The name decides last, so that the order of the candidates does not.
+                let pick = candidates
+                    .min_by_key(|peer| (peer.in_flight, self.last_choice(peer.node), peer.node));
                 self.mark(pick)
             }
             Choice::Random => self.random(candidates),
             Choice::RoundRobin => {
-                let pick = candidates.min_by_key(|c| (self.last_choice(c.node), c.node));
+                let pick = candidates.min_by_key(|peer| (self.last_choice(peer.node), peer.node));
                 self.mark(pick)
             }
             Choice::Sticky(key) => {
@@ -399,6 +400,7 @@ impl Chooser {
     fn mark<'a>(&mut self, pick: Option<Candidate<'a>>) -> Option<&'a NodeId> {
         let node = pick?.node;
         self.choices += 1;
+        // Unlike `entry`, this clones the name only for a peer that is chosen for the first time.
         match self.chosen.get_mut(node) {
             Some(last) => *last = self.choices,
             None => drop(self.chosen.insert(node.clone(), self.choices)),
@@ -557,7 +559,9 @@ fn parse_condition(text: &str) -> Result<Filter, InvalidFilter> {
     let name_end = text.find(|c| "=!<>~*".contains(c)).unwrap_or(text.len());
     let name = text[..name_end].trim();
     let rest = &text[name_end..];
-    if let (true, Some(missing)) = (name.is_empty(), rest.strip_prefix('!')) {
+    if name.is_empty()
+        && let Some(missing) = rest.strip_prefix('!')
+    {
         return match missing.trim() {
             "" => Err(error("no label is named")),
             name if name.contains(|c| "=!<>~*@".contains(c)) => Err(error("no label is named")),

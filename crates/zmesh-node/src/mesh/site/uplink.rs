@@ -136,12 +136,12 @@ pub(super) struct Uplinks {
     own: Option<Address>,
     /// The index of the current hub in the concatenation of `configured` and `advertised`.
     at: usize,
+    // The next three fields outlast a change of the state, because a failover passes through
+    // `Dialing` and `Joining` once for each hub that it tries.
     /// The hubs that stay dialed in addition to the current one, in order of preference.
     kept: Vec<Address>,
     /// The draining hub that is being replaced. Its link stays until it stops.
     former: Option<(NodeId, Address)>,
-    /// When the link to the hub is closed, while this node stands by.
-    hang_up_at: Option<Time>,
     /// The hub that was lost and when, until another route exists.
     outage: Option<(Address, Time)>,
     /// The number of consecutive refusals.
@@ -171,6 +171,8 @@ enum State {
     StandingBy {
         hub: NodeId,
         until: Option<Time>,
+        /// When the surplus link to the hub is closed; `None` once it is.
+        hang_up_at: Option<Time>,
     },
 }
 
@@ -183,6 +185,7 @@ struct UplinkCycle {
 
 impl UplinkCycle {
     fn new(now: Time, route: Vec<NodeId>, jitter: f64) -> Self {
+        // The route starts at this node, whose turn comes after those of all greater names.
         let turn = route.iter().filter(|node| Some(*node) > route.first()).count();
         let leave_at = now + SECOND_ROUTE_GRACE + LEAVE_TURN.mul_f64(turn as f64 + jitter / 2.0);
         Self { route, leave_at }
@@ -199,7 +202,6 @@ impl Uplinks {
             at: 0,
             kept: Vec::new(),
             former: None,
-            hang_up_at: None,
             outage: None,
             refusals: 0,
             state: State::Resting { until: Time::ZERO },
@@ -235,7 +237,10 @@ impl Uplinks {
     pub(super) fn step(&mut self, now: Time, view: &impl UplinkView) -> Vec<UplinkAction> {
         let mut actions = Vec::from_iter(self.forget_former(now, view));
         let is_linked = view.linked(self.address()).is_some();
-        if self.hang_up_at.take_if(|at| now >= *at || !is_linked).is_some() {
+        if let State::StandingBy { hang_up_at, .. } = &mut self.state
+            && hang_up_at.is_some_and(|at| now >= at || !is_linked)
+        {
+            *hang_up_at = None;
             actions.push(UplinkAction::HangUp(self.address().clone()));
         }
         actions.extend(self.advance(now, view));
@@ -284,11 +289,13 @@ impl Uplinks {
             State::Joining { .. } => Vec::new(),
             State::Joined { hub, renew_at, cycle } => {
                 let hub = hub.clone();
-                *cycle = view.other_route(&hub).map(|route| {
-                    let same = cycle.take().filter(|it| it.route == route);
-                    same.unwrap_or_else(|| UplinkCycle::new(now, route, self.rng.f64()))
-                });
-                if cycle.as_ref().is_some_and(|it| now >= it.leave_at) {
+                *cycle = match (view.other_route(&hub), cycle.take()) {
+                    (None, _) => None,
+                    (Some(route), Some(known)) if known.route == route => Some(known),
+                    // A changed route may be a passing one too, so its wait starts anew.
+                    (Some(route), _) => Some(UplinkCycle::new(now, route, self.rng.f64())),
+                };
+                if cycle.as_ref().is_some_and(|cycle| now >= cycle.leave_at) {
                     self.stand_by(now, hub.clone(), BACKOFF);
                     return vec![UplinkAction::Leave(hub, address)];
                 }
@@ -299,13 +306,20 @@ impl Uplinks {
                 vec![UplinkAction::Join(hub)]
             }
             State::Resting { until } if now >= *until => self.dial(now),
-            State::StandingBy { hub, until } if until.is_none_or(|until| now >= until) => {
-                if view.other_route(hub).is_none() {
-                    let joined = self.hang_up_at.take().and_then(|_| self.join_first(view));
-                    return joined.unwrap_or_else(|| self.dial(now));
+            State::StandingBy { hub, until, hang_up_at }
+                if until.is_none_or(|until| now >= until) =>
+            {
+                if view.other_route(hub).is_some() {
+                    *until = None;
+                    return Vec::new();
                 }
-                *until = None;
-                Vec::new()
+                // The other route is lost. The surplus link can take over, if it is still open.
+                if hang_up_at.is_some()
+                    && let Some(actions) = self.join_first(view)
+                {
+                    return actions;
+                }
+                self.dial(now)
             }
             State::Resting { .. } | State::StandingBy { .. } => Vec::new(),
         }
@@ -313,8 +327,8 @@ impl Uplinks {
 
     /// Leaves the hub to another route, and checks after `wait` that there is one.
     fn stand_by(&mut self, now: Time, hub: NodeId, wait: Duration) {
-        self.state = State::StandingBy { hub, until: Some(now + wait) };
-        self.hang_up_at = Some(now + SURPLUS_LINGER);
+        let hang_up_at = Some(now + SURPLUS_LINGER);
+        self.state = State::StandingBy { hub, until: Some(now + wait), hang_up_at };
         self.outage = None;
     }
 
@@ -338,16 +352,26 @@ impl Uplinks {
 
     /// Joins the first dialed hub that is linked, and hangs up on the others.
     fn join_first(&mut self, view: &impl UplinkView) -> Option<Vec<UplinkAction>> {
-        let is_former = |it: &Address| self.former.as_ref().is_some_and(|(_, old)| old == it);
-        let dialed = self.kept.iter().chain([self.address()]).filter(|it| !is_former(it));
-        let dialed = Vec::from_iter(dialed.cloned());
-        let (address, hub) = dialed.iter().find_map(|it| Some((it, view.linked(it)?)))?;
+        let mut dialed = self.kept.clone();
+        dialed.push(self.address().clone());
+        // The draining hub is linked, but it is the one to replace.
+        if let Some((_, draining)) = &self.former {
+            dialed.retain(|address| address != draining);
+        }
+        let (address, hub) =
+            dialed.iter().find_map(|address| Some((address, view.linked(address)?)))?;
         let at = self.hubs().position(|known| known == address)?;
         self.at = at;
         self.kept.clear();
         self.state = State::Joining { hub: hub.clone() };
-        let others = dialed.iter().filter(|other| *other != address).cloned();
-        Some(others.map(UplinkAction::HangUp).chain([UplinkAction::Join(hub)]).collect())
+        let mut actions = Vec::new();
+        for other in &dialed {
+            if other != address {
+                actions.push(UplinkAction::HangUp(other.clone()));
+            }
+        }
+        actions.push(UplinkAction::Join(hub));
+        Some(actions)
     }
 
     fn stays_dialed(&self, hub: &Address) -> bool {
@@ -383,8 +407,10 @@ impl Uplinks {
                 let renew_at = now + RENEW_INTERVAL;
                 self.state = State::Joined { hub: hub.clone(), renew_at, cycle: None };
             }
-            let outage = self.outage.take().map(|(_, since)| now.saturating_since(since));
-            return outage.map(|outage| UplinkAction::Restored(hub, outage)).into_iter().collect();
+            return match self.outage.take() {
+                Some((_, since)) => vec![UplinkAction::Restored(hub, now.saturating_since(since))],
+                None => Vec::new(),
+            };
         };
         let refused = UplinkAction::Refused { address: address.clone(), reason, text };
         let mut actions = match reason {
@@ -407,10 +433,14 @@ impl Uplinks {
         };
         self.advertised = hubs.into_iter().filter(is_usable).take(HUBS_MAX).collect();
         let place = self.hubs().position(|hub| hub == present);
-        self.at = place.unwrap_or_else(|| {
+        if let Some(place) = place {
+            self.at = place;
+        } else {
+            // A hub does not advertise itself, but must stay in the list while it is in use.
             self.advertised.insert(0, present.clone());
-            self.configured.len()
-        });
+            self.at = self.configured.len();
+        }
+        debug_assert_eq!(self.address(), present, "the current hub stays the same");
     }
 
     fn refused(&mut self, now: Time, address: Address) -> Vec<UplinkAction> {
@@ -461,11 +491,11 @@ impl Uplinks {
         match &self.state {
             State::Dialing { until } => self.hubs().nth(1).map(|_| *until),
             State::Joined { renew_at, cycle, .. } => {
-                earliest(Some(*renew_at), cycle.as_ref().map(|it| it.leave_at))
+                earliest(Some(*renew_at), cycle.as_ref().map(|cycle| cycle.leave_at))
             }
             State::Joining { .. } => None,
             State::Resting { until } => Some(*until),
-            State::StandingBy { until, .. } => earliest(*until, self.hang_up_at),
+            State::StandingBy { until, hang_up_at, .. } => earliest(*until, *hang_up_at),
         }
     }
 }

@@ -377,7 +377,7 @@ fn gossip_that_is_due_when_a_peer_joins_follows_the_join() {
 fn gossiped_addresses_are_dialed_as_handshakes_complete_and_dead_ones_do_not_block() {
     let mut node = discovery();
     let names = Vec::from_iter((0..100).map(|number| format!("n{number}")));
-    feed(&mut node, 0.0, known(&Vec::from_iter(names.iter().map(|it| (&**it, &**it)))));
+    feed(&mut node, 0.0, known(&Vec::from_iter(names.iter().map(|name| (&**name, &**name)))));
     let first = run(&mut node, 0.3);
     assert_eq!(first.len(), HANDSHAKES_MAX);
     let name = first[0].1.strip_prefix("dial inproc://").unwrap();

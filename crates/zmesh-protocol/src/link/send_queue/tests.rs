@@ -148,7 +148,9 @@ fn large_message_is_sent_in_parts() {
     let large = Bytes::from(vec![7; 2 * PART_BYTES_MAX + 1]);
     let request = RequestId(1);
     let message = || Queued { message: large.clone(), request, kind: Kind::Request };
-    [queued(1), message(), queued(2)].into_iter().for_each(|it| queues.push(route(1), it));
+    for next in [queued(1), message(), queued(2)] {
+        queues.push(route(1), next);
+    }
     let mut frames = Vec::new();
     for turn in 0.. {
         let Some(next) = queues.next_frame() else { break };
@@ -171,7 +173,7 @@ fn large_message_is_sent_in_parts() {
     let begun = queues.next_frame().unwrap();
     queues.sent(&begun);
     let next = queues.next_frame().unwrap();
-    let lost: Vec<RequestId> = queues.unsent(next).iter().map(|it| it.request).collect();
+    let lost: Vec<RequestId> = queues.unsent(next).iter().map(|queued| queued.request).collect();
     assert_eq!(lost, [request]);
     queues.push(route(1), message());
     assert!(queues.next_frame().unwrap().frame == first, "the next message starts at offset 0");

@@ -64,9 +64,12 @@ impl Handoff {
 
     /// Passes the batch to its runner.
     pub(super) fn flush(&mut self) {
-        if let Some(runner) = self.runner.as_ref().filter(|_| !self.batch.is_empty()) {
+        if !self.batch.is_empty()
+            && let Some(runner) = &self.runner
+        {
             runner.append(&mut self.batch, std::mem::take(&mut self.weight));
         }
+        debug_assert!(self.batch.is_empty(), "a batch always has a runner");
     }
 
     /// Removes the idle runners, except those that `keeps` selects.

@@ -138,7 +138,7 @@ impl HandlerRunner {
 
     /// Takes messages until none is left or another task has taken over.
     async fn run(self: Arc<Self>, generation: u64) {
-        while let Some(message) = self.take() {
+        while let Some(message) = self.take(generation) {
             self.flush();
             // The tasks that this worker has woken must not wait for a handler.
             blocked_worker::requeue().await;
@@ -168,8 +168,9 @@ impl HandlerRunner {
     }
 
     /// Takes the next message. If there is none, the task must end.
-    fn take(&self) -> Option<QueuedJob> {
+    fn take(&self, generation: u64) -> Option<QueuedJob> {
         let mut state = self.state.lock();
+        debug_assert_eq!(state.generation, generation, "a task that was replaced takes no message");
         state.is_running = !state.messages.is_empty();
         state.take()
     }
@@ -194,7 +195,10 @@ impl HandlerRunner {
     fn end(&self, generation: u64) -> bool {
         let mut state = self.state.lock();
         let is_current = state.generation == generation;
-        state.in_handler &= !is_current;
+        // Otherwise the flag belongs to the task that has taken over.
+        if is_current {
+            state.in_handler = false;
+        }
         is_current
     }
 
@@ -282,13 +286,17 @@ impl HandlerRunner {
         let taken = std::mem::take(&mut state.taken);
         drop(state);
         self.arrivals.remove(taken);
-        let (replies, holds): (Vec<_>, Vec<_>) =
-            replies.into_iter().map(|it| ((it.to, it.outcome), it.hold)).unzip();
-        if !replies.is_empty() {
-            self.backlog.shared.with(|core, now| {
-                replies.into_iter().for_each(|(to, outcome)| reply(core, now, to, outcome));
-            });
+        if replies.is_empty() {
+            return;
         }
+        // The holds end after the core is unlocked, and only once it has the replies.
+        let mut holds = Vec::with_capacity(replies.len());
+        self.backlog.shared.with(|core, now| {
+            for Reply { to, outcome, hold, .. } in replies {
+                reply(core, now, to, outcome);
+                holds.push(hold);
+            }
+        });
         drop(holds);
     }
 
@@ -376,7 +384,9 @@ impl Arrivals {
         let before = self.weight.fetch_sub(weight, Ordering::SeqCst);
         if before > self.weight_max && before - weight <= self.weight_max {
             let driver = self.driver.lock().take();
-            driver.into_iter().for_each(Waker::wake);
+            if let Some(driver) = driver {
+                driver.wake();
+            }
         }
     }
 }

@@ -78,8 +78,11 @@ impl Failover {
         if !may_fail_over(&error) || self.deadline <= shared.clock.now() {
             return Err(error);
         }
-        let is_exhausted = |next: &RequestError| *next == RequestError::NoNodesMatchFilter;
-        self.send(shared).map_err(|next| if is_exhausted(&next) { error } else { next })
+        match self.send(shared) {
+            // No node is left to try. The last one's error says more than that.
+            Err(RequestError::NoNodesMatchFilter) => Err(error),
+            sent => sent,
+        }
     }
 }
 
@@ -90,6 +93,8 @@ pub(crate) fn may_fail_over(error: &RequestError) -> bool {
         let absent = matches!(code, ErrorCode::ProtocolNotReady | ErrorCode::ShuttingDown);
         return busy || absent || *code == ErrorCode::NoHandler;
     }
-    let unsent = matches!(error, RequestError::Full { .. } | RequestError::NotConnected { .. });
-    unsent || matches!(error, RequestError::NoPeer { .. })
+    matches!(
+        error,
+        RequestError::Full { .. } | RequestError::NoPeer { .. } | RequestError::NotConnected { .. }
+    )
 }

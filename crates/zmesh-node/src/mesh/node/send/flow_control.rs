@@ -95,8 +95,10 @@ impl TickWait {
                 shared.until(send).await
             }
         };
-        let late = |_| Err(TickError::Full { peer: peer.clone() });
-        tokio::time::timeout(timeout, send).await.unwrap_or_else(late)
+        match tokio::time::timeout(timeout, send).await {
+            Ok(sent) => sent,
+            Err(_elapsed) => Err(TickError::Full { peer: peer.clone() }),
+        }
     }
 }
 

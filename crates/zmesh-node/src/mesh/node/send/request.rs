@@ -118,7 +118,10 @@ impl<R> Request<R> {
                     deadline,
                     tried,
                 });
-                let state = failover.send(&shared).map_or_else(State::Failed, State::Waiting);
+                let state = match failover.send(&shared) {
+                    Ok(in_flight) => State::Waiting(in_flight),
+                    Err(error) => State::Failed(error),
+                };
                 return Response { decode, state, failover: Some(failover), span };
             }
         };
@@ -129,8 +132,10 @@ impl<R> Request<R> {
             None => Ticket::Caller(caller),
         };
         let sent = shared.with(|core, now| {
-            let announces = |announced| core.peers().announces(&to, announced);
-            if self.provided.as_ref().and_then(announces) == Some(false) {
+            // Checked under the same lock as the sending, so that the peer cannot change in between.
+            if let Some(required) = &self.provided
+                && core.peers().announces(&to, required) == Some(false)
+            {
                 return Err(RequestError::NoNodesMatchFilter);
             }
             let sent = core.request(now, &to, message, timeout, ticket);

@@ -290,7 +290,10 @@ fn replies_to_a_requester_that_does_not_read_are_held() {
     assert!(matches!(world.nodes[2].resolved[..], [(1, Ok(_))]), "another peer is served");
     world.unblock(1);
     world.settle();
-    assert_eq!(world.nodes[0].resolved.iter().filter(|it| it.1.is_ok()).count() as u64, asked);
+    assert_eq!(
+        world.nodes[0].resolved.iter().filter(|(_, result)| result.is_ok()).count() as u64,
+        asked
+    );
 }
 
 #[test]

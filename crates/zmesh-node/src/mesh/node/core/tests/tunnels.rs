@@ -50,7 +50,7 @@ fn garble(frame: &Bytes, rng: &mut fastrand::Rng) -> Bytes {
         let start = rng.usize(..packets.len().min(90));
         let count = [1, 1, 4, 8][rng.usize(..4)];
         let value = [0, 1, 2, 3, 4, 5, u8::MAX, rng.u8(..)][rng.usize(..8)];
-        packets[start..].iter_mut().take(count).for_each(|it| *it = value);
+        packets[start..].iter_mut().take(count).for_each(|byte| *byte = value);
         let outgoing = Outgoing {
             kind: envelope.kind,
             format: envelope.format,

@@ -313,7 +313,10 @@ impl World {
             Route::Upstream(_) => (connection.listener, Route::Downstream(connection.route)),
         };
         if !connection.silent {
-            let message = self.tamper.as_mut().map_or_else(|| message.clone(), |it| it(message));
+            let message = match &mut self.tamper {
+                Some(tamper) => tamper(message),
+                None => message.clone(),
+            };
             let sender = match route {
                 Route::Downstream(_) => self.nodes[from].key,
                 Route::Upstream(_) => None,
