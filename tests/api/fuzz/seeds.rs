@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::{Command, KvMachine, Query};
-use zmesh::link::handshake::Identity;
+use zmesh::link::greeting::Identity;
 use zmesh::log::groups::{GroupCommand, GroupQuery};
 use zmesh::log::{Append, LogMachine, TopicOptions};
 use zmesh::protocol::envelope::{Format, Kind, Outgoing};

@@ -55,9 +55,9 @@ pub(crate) use self::lifecycle::panic_message;
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView, RelayReason};
 pub(crate) use self::peers::{
-    HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, POLICY_LABEL, POLICY_WORD,
-    PUBLISH_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote, RequiredLabel,
-    SUBSCRIBES_LABEL, UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels,
+    HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, POLICY_LABEL, PUBLISH_LABEL,
+    REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
+    UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;

@@ -18,7 +18,7 @@ pub(crate) const PUBLISH_LABEL: &str = "_publish";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node supports calls.
 const CALLS_WORD: &str = "calls";
 /// The word that says that the node follows the access policy.
-pub(crate) const POLICY_WORD: &str = "policy";
+const POLICY_WORD: &str = "policy";
 /// The word that says that the node follows relays if it only dials.
 const RELAYS_WORD: &str = "relays";
 /// The word that says that the node supports tunnels.
