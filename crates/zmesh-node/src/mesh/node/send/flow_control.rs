@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::body::{Encoded, MessageBody, header_methods};
+use super::body::{Encoded, header_methods};
 use crate::id::{Incarnation, NodeId};
 use crate::node::Node;
 use crate::node::core::{FLOW_CONTROL_PREFIX, Message};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::body::{Encoded, MessageBody, header_methods};
+use super::body::{Encoded, header_methods};
 use super::failover::Failover;
 use crate::id::NodeId;
 use crate::node::core::Reply;
