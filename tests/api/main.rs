@@ -16,6 +16,7 @@ mod document;
 mod dump;
 mod env;
 mod failover;
+mod feature_levels;
 mod fuzz;
 mod group_changes;
 mod hostile_mesh;

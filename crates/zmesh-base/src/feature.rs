@@ -2,12 +2,16 @@
 //!
 //! Members of different builds apply the same log and must reach the same state. So a member treats
 //! a feature as unknown until all have agreed on its level. Code asks for a feature, and only this
-//! table knows the numbers.
+//! table knows the numbers. Only the state machines ask for those up to [`LEVEL_FLOOR`], because
+//! they replay stored entries.
 //!
 //! Pure.
 
-/// The feature level of the first release, which members use until they agree on a higher one.
+/// The feature level of the first release, at which every log begins.
 pub const LEVEL_MIN: u32 = 1;
+/// The lowest feature level at which a member serves. Lower levels occur only while stored entries
+/// are replayed.
+pub const LEVEL_FLOOR: u32 = 7;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
 pub const LEVEL_MAX: u32 = 8;

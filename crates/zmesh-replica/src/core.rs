@@ -270,6 +270,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.observe_contact();
         self.observe_lag();
         self.answer_transfer_requests();
+        self.propose_floor();
         self.run_clock();
         self.propose_due_timers();
         self.propose_mark();

@@ -126,6 +126,7 @@ pub async fn run<M: Machine + Send + 'static>(
         old_promise_expiry: shared.clock.now() + former.unwrap_or_default(),
         resigning: Vec::new(),
         names: HashMap::new(),
+        builds: inputs::PeerBuilds::default(),
         agreed: 0,
         levels_due: Time::ZERO,
     };
@@ -230,6 +231,7 @@ struct ReplicaDriver<'a, M, N> {
     resigning: Vec<oneshot::Sender<()>>,
     /// Node names by Raft id; reloaded on a miss.
     names: HashMap<u64, NodeId>,
+    builds: inputs::PeerBuilds,
     /// The agreed feature level that was last announced.
     agreed: u32,
     /// When a leader next checks which levels the others announce.
@@ -459,15 +461,14 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     }
 
     /// Raises the agreed feature level as soon as all members announce a newer one. A new leader
-    /// checks immediately.
+    /// checks immediately. One below the floor checks in every turn, to skip the floor if it can.
     fn check_levels(&mut self) {
         let now = self.shared.clock.now();
         if !self.core.may_raise_level() {
             self.levels_due = now;
-        } else if self.levels_due <= now {
+        } else if self.levels_due <= now || self.core.awaits_floor() {
             self.levels_due = now + LEVELS_INTERVAL;
-            let cluster = self.core.consensus().cluster().to_string();
-            self.core.announced(&self.mesh.announced_levels(&cluster));
+            self.core.announced(&self.mesh.announced_levels());
         }
     }
 

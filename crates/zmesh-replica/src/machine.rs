@@ -16,7 +16,7 @@ use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
 use crate::account::{DiskUse, Footprint, Growth, Horizon};
-use crate::feature::{Feature, LEVEL_MAX, LEVEL_MIN};
+use crate::feature::{Feature, LEVEL_FLOOR, LEVEL_MAX, LEVEL_MIN};
 
 mod copying;
 
@@ -316,17 +316,8 @@ pub struct Alarm {
 
 /// The newest feature level that this build supports.
 ///
-/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. Each
-/// level adds these features:
-///
-/// | level | |
-/// |---|---|
-/// | 1 | the first release |
-/// | 2 | [raising assigned numbers](crate::submission::Submission::Above); commands bound to one incarnation of a topic |
-/// | 3 | [named](CommandId) commands; mirrors; records with headers |
-/// | 4 | the store's replicated clock; expiry, typed keys and eviction; promotion of mirrors |
-/// | 5 | idempotency keys that last for a time; limits that follow memory instead of counts; merged operations |
-/// | 6 | cuts and standbys of a whole cluster |
+/// The members of a cluster [agree](Effects::level) on a level when all of them announce it. New
+/// commands are applied at level 7 or later. Lower levels occur only in stored entries.
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {
@@ -335,8 +326,13 @@ thread_local! {
 
 /// Limits the feature level that replicas on this thread support, for tests of clusters with
 /// members of different builds.
+///
+/// # Panics
+///
+/// If no member can run at that level.
 #[doc(hidden)]
 pub fn understand_only(level: u32) {
+    assert!((LEVEL_FLOOR..=LEVEL_MAX).contains(&level), "no member runs at level {level}");
     OWN_LEVEL.set(level);
 }
 

@@ -3,12 +3,15 @@
 use super::changes::done;
 use super::*;
 use zmesh::replica::Sessions;
-use zmesh::replica::session::{Outcome, SessionError, Submission};
+use zmesh::replica::session::{Outcome, Submission};
 use zmesh::replica::{FEATURE_LEVEL, MemberChange};
+use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_node::kv::table::PinState;
 use zmesh_protocol::codec::Row;
 
 type Counted = ClusterOf<Sessions<KvMachine>>;
+
+const STEP: Duration = Duration::from_millis(50);
 
 fn elected(voters: u64) -> (Counted, u64) {
     let mut cluster = Counted::of(|| Sessions::new(KvMachine::new()), voters, &changes::options());
@@ -18,62 +21,95 @@ fn elected(voters: u64) -> (Counted, u64) {
     (cluster, leader)
 }
 
+/// Three members whose logs end with these entries, which none of them knows to be committed.
+fn stopped_at_level_1(stored: &[Submission]) -> Counted {
+    let machine = || Sessions::new(KvMachine::new());
+    let mut cluster = Counted::of(machine, 3, &Options::default());
+    cluster.announces_level = false;
+    let entry = |(index, submission): (u64, &Submission)| wal::Entry {
+        term: Bootstrap::TERM,
+        index,
+        kind: wal::EntryKind::Normal,
+        data: submission.encode(),
+    };
+    for NodeOf { core, mut store, disk, .. } in std::mem::take(&mut cluster.nodes) {
+        drop(core);
+        let entries = (Bootstrap::INDEX + 1..).zip(stored).map(entry).collect();
+        store.persist(&Persist { number: 0, hard_state: None, entries }).unwrap();
+        cluster.nodes.push(open_with(machine(), store, disk, Options::default(), Time::ZERO));
+    }
+    cluster
+}
+
 impl Counted {
+    fn levels(&self) -> Vec<u32> {
+        self.nodes.iter().map(|node| node.core.level()).collect()
+    }
+
     /// Passes the announced levels to the leader, and returns each member's resulting agreed level.
     fn announce(&mut self, leader: u64, levels: &[(u64, u32)]) -> Vec<u32> {
         self.at(leader).core.announced(&levels.iter().copied().collect());
         self.pass(SECOND);
-        self.nodes.iter().map(|node| node.core.level()).collect()
+        self.levels()
     }
 
     fn submit(&mut self, raft_id: u64, submission: &Submission, ticket: u32) -> Outcome {
         let deadline = self.now + 5 * SECOND;
         self.at(raft_id).core.propose(submission.encode(), deadline, ticket);
         self.pass(SECOND);
+        self.outcome(raft_id, ticket)
+    }
+
+    fn outcome(&mut self, raft_id: u64, ticket: u32) -> Outcome {
         Outcome::decode(&self.answer(raft_id, ticket).unwrap().unwrap().response).unwrap()
     }
 }
 
-/// A single member that runs the first release, or is disconnected, holds the level back.
+/// A single member that runs the last release, or is disconnected, holds the level at the floor.
 #[test]
-fn level_rises_only_when_every_member_announces_it() {
+fn level_rises_above_the_floor_only_when_every_member_announces_it() {
     let (mut cluster, leader) = elected(3);
     let one = leader % 3 + 1;
     let other = (leader + 1) % 3 + 1;
-    assert_eq!(cluster.announce(leader, &[(one, 2)]), [1, 1, 1], "one member is disconnected");
-    assert_eq!(cluster.announce(leader, &[(one, 2), (other, 1)]), [1, 1, 1]);
-    assert_eq!(cluster.announce(one, &[(leader, 2), (other, 2)]), [1, 1, 1], "it does not lead");
+    let floor = [LEVEL_FLOOR; 3];
+    assert_eq!(cluster.announce(leader, &[(one, FEATURE_LEVEL)]), floor, "one is disconnected");
+    assert_eq!(cluster.announce(leader, &[(one, FEATURE_LEVEL), (other, LEVEL_FLOOR)]), floor);
+    let to_follower = [(leader, FEATURE_LEVEL), (other, FEATURE_LEVEL)];
+    assert_eq!(cluster.announce(one, &to_follower), floor, "it does not lead");
+
+    let newest = [FEATURE_LEVEL; 3];
     let newer = FEATURE_LEVEL + 1;
-    assert_eq!(cluster.announce(leader, &[(one, 2), (other, newer)]), [2, 2, 2]);
-    assert_eq!(cluster.announce(leader, &[(one, 1), (other, 1)]), [2, 2, 2], "it never falls");
+    assert_eq!(cluster.announce(leader, &[(one, FEATURE_LEVEL), (other, newer)]), newest);
+    assert_eq!(cluster.announce(leader, &[(one, 1), (other, 1)]), newest, "it never falls");
 }
 
 /// A learner applies all entries too, and receives the level with its snapshot.
 #[test]
 fn learners_count_and_get_the_level_from_snapshots() {
-    let (mut cluster, leader) = elected(1);
-    let new = cluster.join(1);
+    let (mut cluster, leader) = elected(3);
+    let new = cluster.join(3);
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };
     assert!(done(cluster.change(leader, add, 1)));
-    assert_eq!(cluster.announce(leader, &[]), [1, 1]);
-    assert_eq!(cluster.announce(leader, &[(new, 2)]), [2, 2]);
+    let all = [1, 2, 3, new].map(|raft_id| (raft_id, FEATURE_LEVEL));
+    assert_eq!(cluster.announce(leader, &all[..3]), [LEVEL_FLOOR; 4]);
+    assert_eq!(cluster.announce(leader, &all), [FEATURE_LEVEL; 4]);
     for ticket in 10..40 {
         cluster.submit(leader, &Submission::Mark, ticket);
     }
-    let late = cluster.join(1);
+    let late = cluster.join(3);
     let add = MemberChange::AddLearner { node: name(late), raft_id: late };
     assert!(done(cluster.change(leader, add, 2)));
     cluster.pass(SECOND);
     assert_eq!(cluster.at(late).core.status().snapshots.installed, 1);
-    assert_eq!(cluster.at(late).core.level(), 2);
+    assert_eq!(cluster.at(late).core.level(), FEATURE_LEVEL);
 }
 
 /// The membership must not change between checking the members' levels and raising the level.
 #[test]
 fn level_and_members_do_not_change_concurrently() {
-    let (mut cluster, leader) = elected(1);
-    let new = cluster.join(1);
-    cluster.at(leader).core.announced(&BTreeMap::new());
+    let (mut cluster, leader) = elected(3);
+    let new = cluster.join(3);
+    cluster.at(leader).core.announced(&[1, 2, 3].map(|raft_id| (raft_id, FEATURE_LEVEL)).into());
     let add = MemberChange::AddLearner { node: name(new), raft_id: new };
     let refused = cluster.change(leader, add.clone(), 1);
     assert_eq!(refused, Some(Err(ReplicaError::ChangePending)));
@@ -122,39 +158,78 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
     }
 }
 
-/// Older members reject a newer submission without effect, so all members do until the level is
-/// raised.
+/// Level 1 refuses the submission `Above`. If a replica applied the stored one by later rules, the
+/// key would get a revision above 1,000.
 #[test]
-fn newer_submission_is_unknown_until_the_level_has_risen() {
-    let (mut cluster, leader) = elected(1);
-    let above = Submission::Above { number: 1_000 };
-    let before = cluster.at(leader).core.machine().clone();
-    let refused = cluster.submit(leader, &above, 1);
-    assert_eq!(refused, Outcome::Refused(SessionError::Malformed));
-    assert_eq!(cluster.at(leader).core.machine(), &before);
-    cluster.announce(leader, &[]);
-    assert!(matches!(cluster.submit(leader, &above, 2), Outcome::Done { .. }));
-    let opened = cluster.submit(leader, &Submission::Open { idle: SECOND }, 3);
-    assert!(matches!(opened, Outcome::Done { index: 1_001.., .. }), "{opened:?}");
+fn majority_applies_stored_entries_by_their_old_rules_and_then_reaches_the_floor() {
+    let stored = [Submission::Above { number: 1_000 }, Submission::Once { command: set("old") }];
+    let mut cluster = stopped_at_level_1(&stored);
+    cluster.down.push(3);
+    cluster.pass(2 * SECOND);
+    let leader = cluster.leader();
+    assert_eq!(cluster.levels(), [LEVEL_FLOOR, LEVEL_FLOOR, 1]);
+    let above = cluster.submit(leader, &stored[0], 1);
+    assert!(matches!(above, Outcome::Done { .. }), "{above:?}");
+
+    cluster.down.clear();
+    let new = cluster.join(3);
+    let add = MemberChange::AddLearner { node: name(new), raft_id: new };
+    assert!(done(cluster.change(leader, add, 2)));
+    cluster.pass(SECOND);
+    assert_eq!(cluster.levels(), [LEVEL_FLOOR; 4]);
+    let state = cluster.at(leader).core.machine().clone();
+    assert_eq!(state.inner().value(b"key"), Some((Bootstrap::INDEX + 2, &b"old"[..])));
+    for node in &cluster.nodes {
+        assert_eq!(node.core.machine(), &state);
+    }
 }
 
-/// Clients learn the level from any member, and a follower may apply it before a leader whose disk
-/// is slow. What they send then follows the level in the log, and so needs a stamp.
+/// Below the floor, the first command would be refused as unknown, and so would the second without
+/// its stamp.
 #[test]
-fn command_that_overtakes_the_level_is_stamped() {
-    let (mut cluster, leader) = elected(3);
-    let now = cluster.now;
-    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    cluster.nodes.iter_mut().for_each(|node| node.core.set_wall(now, 1_800_000_000_000));
-    cluster.at(leader).write_time = Duration::from_millis(100);
-    cluster.at(leader).core.announced(&followers.map(|it| (it, FEATURE_LEVEL)).into());
-    cluster.pass(Duration::from_millis(100));
-    let levels = [leader, followers[0]].map(|it| cluster.at(it).core.level());
-    assert_eq!(levels, [1, FEATURE_LEVEL]);
+fn leader_holds_commands_and_reads_until_it_has_applied_the_floor() {
+    let mut cluster = stopped_at_level_1(&[Submission::Once { command: set("old") }]);
+    for node in &mut cluster.nodes {
+        node.core.set_wall(Time::ZERO, 1_800_000_000_000);
+        node.write_time = STEP;
+    }
+    while !cluster.nodes.iter().any(|node| node.core.is_leader()) {
+        cluster.pass(STEP);
+    }
+    let leader = cluster.leader();
+    assert_eq!(cluster.at(leader).core.level(), 1);
 
-    cluster.at(leader).write_time = Duration::ZERO;
-    let command = PinState { id: 1 }.request().unwrap();
-    let outcome = cluster.submit(leader, &Submission::Once { command }, 1);
-    let Outcome::Done { response, .. } = outcome else { panic!("{outcome:?}") };
-    assert!(PinState::response(&response).is_some(), "{:?}", Response::decode(&response));
+    let deadline = cluster.now + 5 * SECOND;
+    let above = Submission::Above { number: 1_000 };
+    let pin = Submission::Once { command: PinState { id: 1 }.request().unwrap() };
+    cluster.at(leader).core.propose(above.encode(), deadline, 1);
+    cluster.at(leader).core.propose(pin.encode(), deadline, 2);
+    cluster.read(leader, 3);
+    while cluster.at(leader).core.level() < LEVEL_FLOOR {
+        assert!(cluster.at(leader).done.is_empty(), "{:?}", cluster.at(leader).done);
+        cluster.pass(STEP);
+    }
+
+    cluster.pass(SECOND);
+    assert!(matches!(cluster.outcome(leader, 1), Outcome::Done { .. }));
+    let Outcome::Done { response, .. } = cluster.outcome(leader, 2) else { panic!("refused") };
+    assert!(PinState::response(&response).is_some(), "{response:?}");
+    assert!(cluster.answer(leader, 3).unwrap().is_ok());
+}
+
+/// Otherwise such a cluster could neither be read nor be given the commands that free space.
+#[test]
+fn floor_is_reached_on_full_disks() {
+    let large = Submission::Once { command: set(&"x".repeat(16 << 10)) };
+    let mut cluster = stopped_at_level_1(&vec![large; 58]);
+    cluster.nodes.iter().for_each(|node| node.disk.set_capacity(Some(0)));
+    cluster.pass(STEP);
+    assert!(cluster.nodes.iter().all(|node| !node.core.status().has_room));
+
+    cluster.pass(2 * SECOND);
+    assert_eq!(cluster.levels(), [LEVEL_FLOOR; 3]);
+    let leader = cluster.leader();
+    cluster.read(leader, 1);
+    cluster.pass(SECOND);
+    assert!(cluster.answer(leader, 1).unwrap().is_ok());
 }

@@ -138,7 +138,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.is_leader()
             && is_current
             && let Some(command) = self.machine.expire(&horizon)
-            && self.may_propose(&command).is_ok()
+            && self.may_propose_own(&command)
             && !self.space.is_full()
             && let Ok((index, _)) = self.consensus.propose(vec![command])
         {

@@ -167,7 +167,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.has_more = true;
             return false;
         }
-        let awaited_clock = self.awaits_clock();
+        let held_operations = self.holds_operations();
         let mut began = self.stopwatch.read();
         let mut position = 0_usize;
         while self.applier.may_apply() && !self.has_applied_enough() {
@@ -183,7 +183,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 pause();
             }
         }
-        self.finish_applying(awaited_clock);
+        self.finish_applying(held_operations);
         true
     }
 
@@ -199,14 +199,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.damage.has_failed() {
             return fork;
         }
-        let awaited_clock = self.awaits_clock();
+        let held_operations = self.holds_operations();
         let former = std::mem::replace(&mut self.machine, fork);
         self.applier.effects = effects;
         self.applier.is_forked = false;
         let entry = self.applier.pop().expect("the slow command stays in the backlog");
         self.record_applied(&entry, response);
         self.snapshots.worked(took);
-        self.finish_applying(awaited_clock);
+        self.finish_applying(held_operations);
         former
     }
 
@@ -260,11 +260,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.applier.count_in_turn() >= APPLIED_MAX || self.applier.turn_time > self.turn_time_max()
     }
 
-    fn finish_applying(&mut self, awaited_clock: bool) {
+    fn finish_applying(&mut self, held_operations: bool) {
         self.consensus.applied(self.applier.index());
-        // Commands that waited for the start of log time, or for a slow command, are proposed in
-        // the next turn.
-        self.has_more |= (awaited_clock && !self.awaits_clock()) || self.may_propose_slow();
+        // The next turn proposes what has waited for these entries: the floor, the commands that
+        // were held, or a slow command.
+        let is_released = held_operations && !self.holds_operations();
+        self.has_more |= self.awaits_floor() || is_released || self.may_propose_slow();
         self.drain();
         self.follow_up();
     }

@@ -142,7 +142,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.answers.push(operation.ticket.take(), Ok(applied));
         }
         let Some(operation) = self.propose_pause(operation) else { return };
-        if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
+        if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_wall() {
             self.await_preparation(operation)
         } else if self.is_slow(&operation.bytes) && !self.is_retry(&operation) {
             self.proposals.slow.push_back(operation)
@@ -162,10 +162,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             && self.proposals.last_slow <= (self.consensus.term(), self.applier.index())
     }
 
-    pub(super) fn may_propose(&self, command: &Bytes) -> Result<(), ReplicaError> {
+    fn may_propose(&self, command: &Bytes) -> Result<(), ReplicaError> {
         self.leads()?;
         // A full disk is the more useful reason, since it also holds back what is in flight.
         self.check_space(command).and_then(|()| self.may_propose_any(command))
+    }
+
+    /// Whether a command that has no caller, and so is not queued, can be proposed immediately.
+    pub(super) fn may_propose_own(&self, command: &Bytes) -> bool {
+        !self.awaits_floor() && self.may_propose(command).is_ok()
     }
 
     /// Like [`may_propose`](Self::may_propose), regardless of disk space.
@@ -192,7 +197,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if (self.proposals.queued.is_empty() && !self.may_propose_slow())
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
-            || self.awaits_clock()
+            || self.holds_operations()
             || self.proposals.holds_back()
         {
             return;
@@ -294,7 +299,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// repeated.
     pub(super) fn propose_due_timers(&mut self) {
         while let Some(command) = self.timers.poll(self.now) {
-            if self.may_propose(&command).is_ok() {
+            if self.may_propose_own(&command) {
                 // A rejected proposal is retried like a lost one.
                 let _ = self.consensus.propose(vec![command]);
             }

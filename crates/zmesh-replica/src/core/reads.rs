@@ -168,7 +168,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let is_cheaper = self.options.read_leases
             || !self.reads.rounds.is_empty()
             || !self.reads.fresh.is_empty();
-        let must_wait = self.awaits_clock()
+        let must_wait = self.holds_operations()
             || self.stalled_ttl().is_some()
             || self.has_read_enough()
             || self.is_slow_query(&query);
@@ -304,7 +304,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn answer_reads(&mut self) {
-        if self.reads.confirmed.is_empty() || self.awaits_clock() {
+        if self.reads.confirmed.is_empty() || self.holds_operations() {
             return;
         }
         // Start or correct log time, which the reads see.

@@ -12,7 +12,7 @@ use super::clock::{ClusterClock, monotonic};
 use super::transfer::{FrameContent, PeerFrame};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
-use crate::feature::Feature;
+use crate::feature::LEVEL_FLOOR;
 use crate::machine::Machine;
 use crate::stamp::Stamp;
 use crate::time::{Time, earliest};
@@ -39,8 +39,6 @@ pub(super) struct Stamping {
     timed: VecDeque<(u64, Time)>,
     /// When a tick that could not be proposed is tried again.
     tick_retry: Time,
-    /// The index at which this leader has proposed a level that has the clock.
-    starts_at: u64,
     /// The warning that was last logged.
     warning: Option<&'static str>,
 }
@@ -50,15 +48,7 @@ impl Stamping {
     pub(super) fn end_term(&mut self) {
         self.clock.follow();
         self.last_tick = (0, 0);
-        self.starts_at = 0;
         self.timed.clear();
-    }
-
-    /// Records that `level` was proposed at `index`.
-    pub(super) fn proposed_level(&mut self, level: u32, index: u64) {
-        if Feature::LogTime.is_enabled_at(level) {
-            self.starts_at = index;
-        }
     }
 
     /// Records that the current stamp was proposed.
@@ -97,8 +87,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.stamping.clock.median(now).filter(|_| self.has_clock())
     }
 
-    pub(super) fn has_clock(&self) -> bool {
-        self.stamping.clock.wall(self.now).is_some() && Feature::LogTime.is_enabled_at(self.level())
+    /// Whether the state machine takes stamps, and the driver has passed in the wall clock.
+    pub(super) fn has_wall(&self) -> bool {
+        self.stamping.clock.wall(self.now).is_some()
+    }
+
+    fn has_clock(&self) -> bool {
+        self.has_wall() && self.level() >= LEVEL_FLOOR
     }
 
     /// The current log time, as far as this replica knows it.
@@ -107,22 +102,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.stamping.clock.now(now).filter(|_| self.has_clock())
     }
 
-    /// Whether commands and reads must wait until enough voters have reported their clocks, and the
-    /// stamps of earlier terms are applied.
-    ///
-    /// They also wait for an entry that may start the clock. A follower can apply and announce it
-    /// first, and a command that follows it without a stamp would be refused as unknown.
-    pub(super) fn awaits_clock(&self) -> bool {
+    /// Whether this leader's commands and reads must wait: for the [floor](super::levels), for
+    /// enough voters to report their clocks, or for the stamps of earlier terms to be applied.
+    pub(super) fn holds_operations(&self) -> bool {
         let is_current = self.applier.point().term == self.consensus.term();
-        let is_known = is_current && self.stamping.clock.is_agreed().is_some();
-        let may_start = || !is_current || self.applier.index() < self.stamping.starts_at;
-        let has_wall = || self.stamping.clock.wall(self.now).is_some();
-        self.is_leader() && if self.has_clock() { !is_known } else { has_wall() && may_start() }
+        let knows_time = is_current && self.stamping.clock.is_agreed().is_some();
+        self.awaits_floor() || (!knows_time && self.is_leader() && self.has_wall())
     }
 
     /// The stamp for the next proposal.
     pub(super) fn stamp(&mut self) -> Option<Stamp> {
-        if !self.is_leader() || !self.has_clock() || self.awaits_clock() {
+        if !self.is_leader() || !self.has_clock() || self.holds_operations() {
             return None;
         }
         self.stamping.clock.lead(self.now, self.machine.log_time()?);

@@ -84,7 +84,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return;
         }
         if let Some(command) = self.machine.mark()
-            && self.may_propose(&command).is_ok()
+            && self.may_propose_own(&command)
         {
             // A lost mark is not retried; the next one follows on schedule.
             let _ = self.consensus.propose(vec![command]);

@@ -1,6 +1,7 @@
 //! Shell: Passes inputs to the core: client operations, and frames from authorized replicas.
 
 use bytes::Bytes;
+use zmesh_base::SmallSet;
 
 use super::ReplicaDriver;
 use super::handle::DriverInput;
@@ -8,6 +9,7 @@ use super::mesh::{AnnouncedReplica, NodeAccess};
 use crate::consensus::wire;
 use crate::core::MemberChange;
 use crate::error::ReplicaError;
+use crate::feature::LEVEL_FLOOR;
 use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::operation::MemberVerb;
@@ -15,6 +17,13 @@ use crate::operation::MemberVerb;
 /// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by
 /// clients.
 const BUSY_FROM: usize = 4;
+
+/// The replicas whose feature level has been checked against the floor, by Raft id.
+#[derive(Debug, Default)]
+pub(super) struct PeerBuilds {
+    supported: SmallSet<u64>,
+    outdated: SmallSet<u64>,
+}
 
 impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn take_inputs(&mut self) {
@@ -72,9 +81,37 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     fn frame(&mut self, from: &NodeId, frame: &Bytes) {
         // No replica has the id zero, so a non-member's frame is rejected and counted.
         let raft_id = self.sender(from, frame).unwrap_or(0);
+        if raft_id != 0 && self.is_outdated(raft_id, from) {
+            return;
+        }
         if let Err(refusal) = self.core.handle_frame(raft_id, frame) {
             tracing::debug!(%from, %refusal, "refused a frame");
         }
+    }
+
+    /// Whether a replica's build is below the floor. It would misread the log, so it must neither
+    /// lead nor count in a quorum.
+    fn is_outdated(&mut self, raft_id: u64, node: &NodeId) -> bool {
+        if self.builds.supported.contains(&raft_id) {
+            return false;
+        }
+        let Some(AnnouncedReplica { level, .. }) = self.announced(node) else {
+            // The node has left since it sent the frame.
+            return self.builds.outdated.contains(&raft_id);
+        };
+        if level >= LEVEL_FLOOR {
+            self.builds.supported.insert(raft_id);
+            return false;
+        }
+        if self.builds.outdated.insert(raft_id) {
+            tracing::warn!(
+                group = self.name,
+                member = %node,
+                level,
+                "ignoring a member whose feature level is below {LEVEL_FLOOR}: upgrade it"
+            );
+        }
+        true
     }
 
     /// Returns the sender's Raft id from a frame, if that id belongs to `node`. A node may have two
@@ -134,7 +171,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
                 else {
                     return Err(ReplicaError::MemberUnknown { node });
                 };
-                let agreed = self.core.level();
+                let agreed = self.core.level().max(LEVEL_FLOOR);
                 if level < agreed {
                     return Err(ReplicaError::MemberOutdated { node, level, agreed });
                 }

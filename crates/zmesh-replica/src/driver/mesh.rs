@@ -31,8 +31,9 @@ pub trait NodeAccess {
     /// What a connected node announces, if its directory belongs to `cluster`.
     fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<AnnouncedReplica>;
 
-    /// The feature levels that the connected replicas of `cluster` support, by Raft id.
-    fn announced_levels(&self, cluster: &str) -> BTreeMap<u64, u32>;
+    /// The feature levels that the connected replicas support, by Raft id. They include those that
+    /// are still forming their cluster.
+    fn announced_levels(&self) -> BTreeMap<u64, u32>;
 
     /// Whether a connected node announces that its directory belongs, or belonged, to a member.
     fn was_member(&self, node: &NodeId) -> bool;

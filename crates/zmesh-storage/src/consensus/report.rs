@@ -11,6 +11,7 @@ use std::time::Duration;
 use raft::ProgressState;
 use raft::prelude::{Entry, Message};
 
+use super::membership::decode_level;
 use super::{Consensus, Log, Role};
 
 /// A member's promise duration and disk status.
@@ -124,8 +125,10 @@ impl<L: Log> Consensus<L> {
     pub(super) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
         self.room.dropped_bytes = 0;
         let size = |entry: &Entry| entry.get_data().len() + entry.get_context().len();
-        let content: usize = entries.iter().map(size).sum();
-        // Empty entries, such as a new leader's first, need almost no space.
+        let is_level = |entry: &Entry| decode_level(&entry.context).is_some();
+        let content: usize = entries.iter().filter(|entry| !is_level(entry)).map(size).sum();
+        // A new leader's first entry and its feature level need almost no space, and it may serve
+        // nothing without them.
         if content == 0 {
             return true;
         }

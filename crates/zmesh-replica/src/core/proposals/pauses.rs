@@ -14,6 +14,7 @@ use super::Proposals;
 use crate::consensus::Log;
 use crate::core::Core;
 use crate::core::operation::OpenOperation;
+use crate::error::ReplicaError;
 use crate::machine::Machine;
 
 /// The longest pause.
@@ -32,6 +33,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         operation: OpenOperation<T>,
     ) -> Option<OpenOperation<T>> {
         let command = CopyCommand::of(&operation.bytes).filter(|_| self.machine.takes_cuts());
+        let is_pause =
+            matches!(command, Some(CopyCommand::Pause { .. } | CopyCommand::Resume { .. }));
+        if is_pause && self.awaits_floor() {
+            // A pause cannot wait in the queue. Callers repeat a command that fails in this way.
+            self.reject(operation, ReplicaError::NoQuorum);
+            return None;
+        }
         if let Some(CopyCommand::Pause { cut, within }) = command {
             let end = self.now + within.min(PAUSE_MAX);
             self.proposals.pauses.entry(cut).or_insert(end);

@@ -18,7 +18,7 @@ use crate::id::NodeId;
 use crate::member::Role;
 use crate::node::Node;
 use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
-use crate::protocol::system::{LABELS_MAX, Labels};
+use crate::protocol::system::LABELS_MAX;
 use crate::replica::labels::{
     AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, MEMBERS_LABEL, cluster_label, former_label,
     raft_id_label, raft_id_of, role_label, understood, with_name, with_number,
@@ -43,11 +43,6 @@ impl<'a> NodeMesh<'a> {
     pub(super) fn new(node: &'a Node, shared: &'a ReplicaState) -> Self {
         let log_group = shared.name.strip_prefix(LOG_PREFIX).and_then(|it| it.parse().ok());
         Self { node, shared, subject: frames_subject(shared.name), log_group }
-    }
-
-    fn announced_in(&self, labels: &Labels, cluster: &str) -> Option<AnnouncedReplica> {
-        let raft_id = raft_id_of(labels, self.shared.name, cluster)?;
-        Some(AnnouncedReplica { raft_id, level: understood(labels) })
     }
 }
 
@@ -79,13 +74,23 @@ impl NodeAccess for NodeMesh<'_> {
     }
 
     fn announced_by(&self, node: &NodeId, cluster: &str) -> Option<AnnouncedReplica> {
-        self.announced_in(&self.node.peer(node.as_str())?.labels, cluster)
+        let labels = self.node.peer(node.as_str())?.labels;
+        let raft_id = raft_id_of(&labels, self.shared.name, cluster)?;
+        Some(AnnouncedReplica { raft_id, level: understood(&labels) })
     }
 
-    fn announced_levels(&self, cluster: &str) -> BTreeMap<u64, u32> {
-        let peers = self.node.peers().into_iter();
-        let announced = peers.filter_map(|peer| self.announced_in(&peer.labels, cluster));
-        announced.map(|it| (it.raft_id, it.level)).collect()
+    /// A Raft id is never reused, so it identifies a member even before that announces its cluster.
+    fn announced_levels(&self) -> BTreeMap<u64, u32> {
+        let label = raft_id_label(self.shared.name);
+        let mut levels = BTreeMap::new();
+        self.node.for_each_peer(|_, labels| {
+            if let Some(text) = labels.get(&label)
+                && let Ok(raft_id) = u64::from_str_radix(text, 16)
+            {
+                levels.insert(raft_id, understood(labels));
+            }
+        });
+        levels
     }
 
     fn was_member(&self, node: &NodeId) -> bool {
