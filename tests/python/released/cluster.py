@@ -1,7 +1,8 @@
 """Runs the members of a stored folder, and talks to them as users do.
 
 Member N has the same ports in every release: 770(N-1) for the mesh, 778N for HTTP, 638N for Redis and
-422N for NATS. A folder with `admin.token` is a secure cluster. A standby is member 4.
+422N for NATS. A folder with `admin.token` is a secure cluster. A standby is member 4, and one that
+joins later is member 5.
 """
 
 import json
@@ -23,6 +24,7 @@ from sandbox import DEADLINE, Command, Process, Sandbox, eventually, eventually_
 USAGE_ERROR = 2
 TIMED_OUT = 3
 UNAVAILABLE = 503
+JOINING = 5
 
 
 class HttpError(Exception):
@@ -102,6 +104,23 @@ class Cluster:
         for member in members or self.members:
             self.processes.pop(member).stop()
 
+    def add_empty_member(self) -> None:
+        """Starts a further member, and waits until it is ready."""
+        name = f"n{JOINING}"
+        address = f"tcp://127.0.0.1:770{JOINING - 1}"
+        serve = f"serve --id {name} --data-dir {name} --bind {address} --segment-bytes 1MiB"
+        variables = {}
+        if self.admin_token:
+            token = self.row(f"token create --role peer --name {name} --single-use --ttl 1h")
+            variables["ZMESH_JOIN_TOKEN"] = token["token"]
+        else:
+            log_groups = tomllib.loads(self.config(1).read_text())["replica"]["log_groups"]
+            serve += f" --join --peer tcp://127.0.0.1:7700 --log-groups {log_groups}"
+        self.processes[JOINING] = self.sandbox.start(self.command(serve), self.folder, variables)
+        if not self.admin_token:
+            eventually(lambda: self.run(f"member add {name} --promote"))
+        self.processes[JOINING].wait_for("ready ")
+
     def check_directories(self) -> None:
         for member in self.members:
             self.sandbox.run([self.sandbox.binary, "check", self.data_dir(member)])
@@ -115,13 +134,17 @@ class Cluster:
 
         eventually(check)
 
-    def wait_for_highest_level(self) -> None:
+    def wait_for_level(self, level: int) -> None:
         def check() -> None:
             labels = self.row("status")["labels"]
-            highest = {f"{group}:{labels['_level']}" for group in labels["_members"].split()}
-            assert set(labels.get("_agreed", "").split()) == highest, "the feature level does not rise"
+            expected = {f"{group}:{level}" for group in labels["_members"].split()}
+            assert set(labels.get("_agreed", "").split()) == expected, f"the feature level is not {level}"
 
         eventually(check)
+
+    def wait_for_highest_level(self) -> None:
+        status = eventually(lambda: self.row("status"))
+        self.wait_for_level(int(status["labels"]["_level"]))
 
     def variables(self, token: str | None = None) -> dict[str, str]:
         """The variables of a client with this join token. The default is the administrator's."""

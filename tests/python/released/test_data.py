@@ -3,12 +3,18 @@
 import json
 
 import pytest
-from cluster import Cluster, Mirror
+from cluster import JOINING, Cluster, Mirror
 from content import assert_holds, differences, stored_by
 from releases import RELEASES, Release
 from sandbox import BUSY_MACHINE, Command, Sandbox, eventually_equal
 
 FULL = pytest.mark.full
+# A majority reaches this feature level without the other members.
+LEVEL_FLOOR = 7
+
+
+def full(value: object) -> object:
+    return pytest.param(value, marks=FULL)
 
 
 def having(copy: str) -> list[Release]:
@@ -66,6 +72,31 @@ def test_stopped_members_open_whole_twice_and_are_used_further(sandbox: Sandbox,
     assert_whole(release, cluster)
     use(release, cluster)
     close(cluster)
+
+
+@pytest.mark.parametrize("release", [RELEASES[0], *map(full, RELEASES[1:])], ids=str)
+@pytest.mark.parametrize("state", ["killed", full("stopped")])
+def test_majority_opens_whole_and_an_empty_member_reaches_the_same_state(
+    sandbox: Sandbox, release: Release, state: str
+) -> None:
+    """The empty member replays every entry from the oldest record on, by the rules of its level."""
+    release.unpack(sandbox.folder)
+    cluster = Cluster(sandbox, state, members=(1, 3))
+    cluster.start()
+    cluster.wait_for_level(LEVEL_FLOOR)
+    assert_whole(release, cluster)
+    if state == "killed":
+        receipts = (sandbox.folder / "noise").read_text().split()
+        stored_by(release).assert_acknowledged(cluster, receipts)
+    cluster.run("kv set noise/majority 1")
+
+    cluster.start(2)
+    cluster.wait_for_highest_level()
+    cluster.add_empty_member()
+    cluster.wait_until_replicas_agree()
+    rows = cluster.rows("check --online")
+    joined = {row["service"] for row in rows if row["node"] == f"n{JOINING}" and row["verdict"] == "same"}
+    assert joined == {row["service"] for row in rows}, rows
 
 
 def restored(sandbox: Sandbox, release: Release, source: str) -> Cluster:
