@@ -6,17 +6,15 @@ use std::collections::BTreeSet;
 use futures_util::future::{join_all, try_join_all};
 use zmesh::ErrorCode;
 use zmesh::kv::{KeyRange, Kv, Written};
-use zmesh::replica::FEATURE_LEVEL;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const COUNT: usize = 200;
 
 /// Returns a client that has a session.
-async fn start(builder: TestClusterBuilder, level: u32) -> (TestCluster, Kv) {
-    let cluster = builder.memory_disks().feature_level(level).start().await.unwrap();
+async fn start(builder: TestClusterBuilder) -> (TestCluster, Kv) {
+    let cluster = builder.memory_disks().start().await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
-    until("the feature level", async || (kv.client().agreed_level() == level).then_some(())).await;
     for _ in 0..10 {
         kv.set("first", "").await.unwrap();
     }
@@ -38,7 +36,7 @@ fn entries(written: &[Written]) -> usize {
 
 #[tokio::test]
 async fn writes_share_entries_and_keep_their_own_revisions() {
-    let (_cluster, kv) = start(TestCluster::builder(3), FEATURE_LEVEL).await;
+    let (_cluster, kv) = start(TestCluster::builder(3)).await;
     let before = kv.state().await.unwrap().revision;
     let written = set_all(&kv, |it| it).await;
     assert!(entries(&written) < COUNT / 4, "{} entries", entries(&written));
@@ -61,7 +59,7 @@ async fn writes_share_entries_and_keep_their_own_revisions() {
 
 #[tokio::test]
 async fn reads_share_requests_and_keep_their_own_results() {
-    let (cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
+    let (cluster, kv) = start(TestCluster::builder(1)).await;
     let written = set_all(&kv, |it| it).await;
     let sent = || cluster.client().status().counters.sent;
     let before = sent();
@@ -77,7 +75,7 @@ async fn reads_share_requests_and_keep_their_own_results() {
 
 #[tokio::test]
 async fn failed_condition_affects_only_its_own_write() {
-    let (_cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
+    let (_cluster, kv) = start(TestCluster::builder(1)).await;
     let create = |it: usize| kv.set(key(it / 2), it.to_string()).if_absent().into_future();
     let results = join_all((0..COUNT).map(create)).await;
     for (number, pair) in results.chunks(2).enumerate() {
@@ -90,7 +88,7 @@ async fn failed_condition_affects_only_its_own_write() {
 
 #[tokio::test]
 async fn large_values_among_small_ones_arrive_whole() {
-    let (cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
+    let (cluster, kv) = start(TestCluster::builder(1)).await;
     let bytes = |it: usize| [1, 2, 3_000, 4, 5, 6, 200_000][it % 7];
     set_all(&kv, bytes).await;
     // This client does not know yet that answers can be large.
@@ -105,7 +103,7 @@ async fn large_values_among_small_ones_arrive_whole() {
 
 #[tokio::test]
 async fn increments_count_once_when_the_leader_dies() {
-    let (mut cluster, kv) = start(TestCluster::builder(3), FEATURE_LEVEL).await;
+    let (mut cluster, kv) = start(TestCluster::builder(3)).await;
     let leader = cluster.leader().await.unwrap();
     let count = async || {
         let mut sums = Vec::new();
@@ -122,10 +120,4 @@ async fn increments_count_once_when_the_leader_dies() {
     let mut sums = sums.concat();
     sums.sort_unstable();
     assert!(sums.into_iter().eq(1..=2_000));
-}
-
-#[tokio::test]
-async fn nothing_is_merged_below_the_feature_level() {
-    let (_cluster, kv) = start(TestCluster::builder(1), 4).await;
-    assert_eq!(entries(&set_all(&kv, |it| it).await), COUNT);
 }

@@ -12,7 +12,7 @@ use zmesh::host::Host;
 use zmesh::kv::{Backlog, Condition, Error, Failure, Kv, Operation, OutboxTxn};
 use zmesh::log::groups::{Delivery, Group, GroupError, GroupOptions, GroupPolicy, Member};
 use zmesh::log::{self, Compaction, Log, ReadLimits, Record, Refusal, Start, Topic, TopicOptions};
-use zmesh::replica::{FEATURE_LEVEL, ReplicaSettings};
+use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
 use zmesh::wal::MemoryDisk;
@@ -30,7 +30,7 @@ struct Site {
 impl Site {
     async fn start() -> Self {
         let site = Self::with_log_groups(2).await;
-        site.kv.require_level().await.unwrap();
+        site.kv.state().await.unwrap();
         site
     }
 
@@ -356,17 +356,12 @@ async fn record_that_a_topic_would_refuse_fails_before_anything_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_without_a_log_or_the_feature_level_refuses() {
-    for (groups, level, code) in
-        [(1, 3, ErrorCode::Outdated), (0, FEATURE_LEVEL, ErrorCode::NoReplica)]
-    {
-        zmesh_node::replica::understand_only(level);
-        let site = Site::with_log_groups(groups).await;
-        let kv = &site.kv;
-        let topic = site.log.topic("events");
-        let txn = kv.txn().then(Operation::set("k", "v")).then_append(&topic, Record::new("v"));
-        assert_eq!(txn.await.unwrap_err().code(), code);
-        assert_eq!(kv.create_feed("feed", "", &topic).await.unwrap_err().code(), code);
-        assert_eq!(kv.state().await.unwrap().bytes, 0);
-    }
+async fn cluster_without_a_log_refuses() {
+    let site = Site::with_log_groups(0).await;
+    let kv = &site.kv;
+    let topic = site.log.topic("events");
+    let txn = kv.txn().then(Operation::set("k", "v")).then_append(&topic, Record::new("v"));
+    assert_eq!(txn.await.unwrap_err().code(), ErrorCode::NoReplica);
+    assert_eq!(kv.create_feed("feed", "", &topic).await.unwrap_err().code(), ErrorCode::NoReplica);
+    assert_eq!(kv.state().await.unwrap().bytes, 0);
 }

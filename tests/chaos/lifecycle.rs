@@ -176,13 +176,11 @@ async fn rolling_restart_fails_no_operation() {
 #[ignore = "needs a released binary: .ci/steps/released"]
 async fn rolling_upgrade_leaves_no_outcome_unknown() {
     let older = older_build();
-    // With keys, the links change between CURVE and TLS along the way.
     let requirements = Requirements { older: true, keys: true, ..Requirements::default() };
     let mut scenario = Scenario::start("upgrade", requirements).await;
     let mut attempts = Attempts::new("an outcome is unknown");
     let all_but_one = 1..scenario.cluster.count();
     for _ in 0..rounds(1) {
-        // An older build may not transfer leadership, so requests with short timeouts can fail.
         let upgrade_and_roll_back = async || {
             let (forward, _) = roll(&mut scenario, all_but_one.clone(), None).await;
             let (back, _) = roll(&mut scenario, all_but_one.clone(), Some(&older)).await;

@@ -99,9 +99,6 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         FullStore => when_full,
     };
     match data {
-        _ if operation == Upgrade && !data.exists_at(upgrade::last_released_level()) => {
-            NotApplicable("The last release does not have it.")
-        }
         Data::Feed => of_outbox(Kept),
         Data::FollowUp | Data::PendingRecord | Data::PeriodicJob => of_outbox(Refused),
         Data::PlainKey

@@ -26,13 +26,12 @@ use zmesh::log::subjects::{
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{Client, ClientError, Options, ReplicaSettings, StatePart, understand_only};
+use zmesh::replica::{Client, ClientError, Options, ReplicaSettings, StatePart};
 use zmesh::transport::Address;
 use zmesh::transport::memory::Network;
 use zmesh::wal::{self, Disk, MemoryDisk};
 use zmesh::{Headers, Node, NodeId, Wall};
 use zmesh_base::account::StatePlan;
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::state_account;
 use zmesh_node::log::subjects::{GroupDefinition, GroupStart};
 use zmesh_node::log::table::DefineGroup;
@@ -124,7 +123,7 @@ impl Year {
         let client = node("client", &network, &wall).connect(address(0)).start().unwrap();
         let (silent, sizes) = Default::default();
         let year = Self { network, wall, began, client, member, silent, sizes };
-        year.kv().require_level().await.unwrap();
+        year.kv().state().await.unwrap();
         let limits = Limits { history_changes_max: 200, ..Limits::default() };
         year.kv().limits(limits).await.unwrap();
         year.kv().set("catalogue", vec![b'x'; 400_000]).await.unwrap();
@@ -418,33 +417,19 @@ async fn every_part_of_the_state_reaches_a_plateau() {
     assert_eq!(age(zmesh_base::tier::scale(0, 600)).await, BTreeMap::new());
 }
 
-/// At this feature level, the state machines keep their state as the releases do.
-#[tokio::test(start_paused = true)]
-#[ignore = "full tier: simulates a second year"]
-async fn faults_of_the_releases_are_found() {
-    understand_only(Feature::LogTime.level());
-    let faults = age(0).await;
-    assert!(faults.contains_key("sessions"), "the responses of silent clients: {faults:?}");
-    assert!(faults.contains_key("policy"), "the keys of stopped programs: {faults:?}");
-    assert!(faults.contains_key("jobs"), "age retention beside a brief topic: {faults:?}");
-}
-
 /// Runs the year with this many brief jobs a day, and returns what has gone wrong with each part.
 async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
     let days = zmesh_base::tier::scale(WARM_UP_DAYS + 2 * COMPARED_DAYS, 365);
     let mut year = Year::begin().await;
-    let has_queues = Feature::Queues.is_enabled_at(year.kv().client().agreed_level());
     let start = Instant::now();
     for day in 1..=days {
         year.service_lives_and_dies(day).await;
         year.queues_work(day).await;
-        if has_queues {
-            year.queue_is_worked_off(day).await;
-            year.reports_are_built(day).await;
-            year.mails_are_sent(day).await;
-            year.bucket_is_updated(day).await;
-            year.stream_is_worked_off(day).await;
-        }
+        year.queue_is_worked_off(day).await;
+        year.reports_are_built(day).await;
+        year.mails_are_sent(day).await;
+        year.bucket_is_updated(day).await;
+        year.stream_is_worked_off(day).await;
         year.tokens_are_issued(day).await;
         year.programs_start(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
@@ -488,13 +473,11 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         faults.insert("jobs", format!("has records of more than five days: {kept:?}"));
     }
     // A leader removes expired tokens after a real day, which is longer than this year.
-    if Feature::TokenUpkeep.is_enabled_at(year.kv().client().agreed_level()) {
-        sleep(Duration::from_secs(25 * 3_600)).await;
-        year.measure();
-        let sizes = &year.sizes["policy"];
-        if sizes[days as usize] <= sizes[COMPARED_DAYS as usize] {
-            faults.remove("policy");
-        }
+    sleep(Duration::from_secs(25 * 3_600)).await;
+    year.measure();
+    let sizes = &year.sizes["policy"];
+    if sizes[days as usize] <= sizes[COMPARED_DAYS as usize] {
+        faults.remove("policy");
     }
     faults
 }

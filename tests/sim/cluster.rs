@@ -131,11 +131,3 @@ fn planted_mistakes_are_caught() {
         World::run(seed, |plan| mutant.adjust_plan(plan), Trace::default()).unwrap();
     }
 }
-
-/// With this seed, a topic is recreated while a cursor update is in flight to members at feature
-/// level 1.
-#[test]
-#[ignore = "full tier: simulates one more cluster"]
-fn cursor_of_a_former_topic_is_undone() {
-    run(5703);
-}

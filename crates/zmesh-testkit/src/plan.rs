@@ -93,7 +93,7 @@ pub enum Mutant {
     OffsetOfAnyTopic,
     /// A watch resumes in a rebuilt cluster from a revision of the old cluster.
     RevisionOfAnyCluster,
-    /// Members announce feature level 2 without supporting it.
+    /// Members announce the newest feature level without supporting it.
     LevelTooHigh,
     /// A member restored from an older copy starts normally and votes.
     CopyVotes,
@@ -147,8 +147,8 @@ pub struct Plan {
     pub kinds: Vec<Kind>,
     /// The only computer whose files may be damaged, and that may lose unsynced writes.
     pub victim: usize,
-    /// How many members start with a build that supports only feature level 1. A later restart
-    /// upgrades them.
+    /// How many members start with a build that supports only the lowest feature level. A later
+    /// restart upgrades them.
     pub older: usize,
     /// When writes are synced.
     pub sync: SyncMode,
@@ -203,7 +203,7 @@ impl Plan {
         let rebuild = rebuild.filter(|kind| computers == 3 || **kind != Rebuild::Recovered);
         let rebuild = rebuild.map(|kind| (*kind, fault_duration / 10 * rng.u32(3..9)));
         let older = [0, 0, 0, rng.usize(1..=computers)][rng.usize(..4)];
-        // Rebuilding a cluster requires feature level 2.
+        // A forced recovery raises the level to the newest, which an older member could not join.
         let rebuild = rebuild.filter(|_| older == 0);
         Self {
             computers,

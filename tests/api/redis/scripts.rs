@@ -1,7 +1,6 @@
-//! Scripts on a cluster: contention, failover, limits and a rolling upgrade.
+//! Scripts on a cluster: contention, failover and limits.
 
 use futures_util::future::join_all;
-use zmesh::replica::FEATURE_LEVEL;
 
 use super::*;
 
@@ -10,17 +9,12 @@ const COUNT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1 \
 
 impl Mesh {
     /// Scripts run on another thread only if the disks are real.
-    async fn at_level(level: u32) -> Self {
-        let cluster = TestCluster::builder(3).feature_level(level).start().await.unwrap();
+    async fn on_real_disks() -> Self {
+        let cluster = TestCluster::builder(3).start().await.unwrap();
         let address = "tcp://127.0.0.1:0".parse().unwrap();
         let port = |at| Server::redis(cluster.node(at), Some(cluster.host(at)), &address, None);
         let ports = (0..3).map(|at| port(at).unwrap()).collect();
-        let kv = cluster.kv().with_timeout(DEADLINE);
-        until("the level is agreed", async || {
-            kv.get("probe").await.ok()?;
-            (0..3).all(|at| cluster.replica(at).agreed_level() == level).then_some(())
-        })
-        .await;
+        cluster.kv().with_timeout(DEADLINE).state().await.unwrap();
         Self { cluster, ports }
     }
 }
@@ -33,7 +27,7 @@ impl Client {
 
 #[tokio::test]
 async fn script_counts_once_while_scripts_commands_and_native_writes_contend() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let kv = mesh.cluster.kv().with_timeout(DEADLINE);
     // The reply to this script's read of `noise` differs after nearly every native write.
     let script = format!("redis.call('get', 'noise') {COUNT}");
@@ -61,7 +55,7 @@ async fn script_counts_once_while_scripts_commands_and_native_writes_contend() {
 
 #[tokio::test]
 async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() {
-    let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mut mesh = Mesh::on_real_disks().await;
     let leader = mesh.cluster.leader().await.unwrap();
     let name = mesh.client(leader).await.call(&format!("SCRIPT LOAD \"{COUNT}\"")).await;
     let mut client = mesh.client(leader + 1).await;
@@ -79,16 +73,7 @@ async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() 
 
 #[tokio::test]
 async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
-    kill_endless_script(Mesh::at_level(FEATURE_LEVEL).await).await;
-}
-
-/// This level has its own query for `SCRIPT KILL`.
-#[tokio::test]
-async fn endless_script_can_be_killed_at_level_4() {
-    kill_endless_script(Mesh::at_level(4).await).await;
-}
-
-async fn kill_endless_script(mesh: Mesh) {
+    let mesh = Mesh::on_real_disks().await;
     let mut runner = mesh.client(0).await;
     let mut other = mesh.client(1).await;
     assert!(other.call("SCRIPT KILL").await.starts_with("NOTBUSY"));
@@ -106,7 +91,7 @@ async fn kill_endless_script(mesh: Mesh) {
 
 #[tokio::test]
 async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let first = mesh.cluster.leader().await.unwrap();
     let mut runner = mesh.client(first).await;
     let mut other = mesh.client(first).await;
@@ -127,7 +112,7 @@ async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
 
 #[tokio::test]
 async fn killed_script_does_not_run_again_at_the_next_leader() {
-    let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mut mesh = Mesh::on_real_disks().await;
     let leader = mesh.cluster.leader().await.unwrap();
     let mut runner = mesh.client(leader + 1).await;
     let mut other = mesh.client(leader).await;
@@ -141,7 +126,7 @@ async fn killed_script_does_not_run_again_at_the_next_leader() {
 
 #[tokio::test]
 async fn script_is_killed_although_its_failure_is_not_committed() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let mut runner = mesh.client(0).await;
     let mut other = mesh.client(1).await;
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
@@ -164,7 +149,7 @@ async fn script_is_killed_although_its_failure_is_not_committed() {
 #[tokio::test]
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     assert_eq!(mesh.client(0).await.call("CONFIG SET work-limit 10").await, "OK");
     // Each has 2 s, and the port waits for 60 s, which is longer than one read of this client.
     let endless = async |at| {
@@ -190,7 +175,7 @@ async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum(
 
 #[tokio::test]
 async fn info_reports_the_script_cache() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let mut client = mesh.client(0).await;
     client.eval("return 1", "0").await;
     until("INFO has the store's answer", async || {
@@ -199,23 +184,11 @@ async fn info_reports_the_script_cache() {
     .await;
 }
 
-#[tokio::test]
-async fn below_level_4_info_omits_expiries_and_copy_refuses_other_databases() {
-    let mesh = Mesh::at_level(3).await;
-    let mut client = mesh.client(0).await;
-    assert_eq!(client.call("SET a 1 EX 100; COPY a b DB 0").await, "1");
-    assert!(client.call("COPY a b DB 1").await.contains("earlier release"));
-    until("INFO has the store's answer", async || {
-        client.info("keyspace").await.contains(&"db0:keys=2".into()).then_some(())
-    })
-    .await;
-}
-
 /// The port resends a command after a second.
 #[tokio::test]
 #[ignore = "full tier: the script runs for seconds"]
 async fn slow_script_on_a_contended_key_applies_once() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let mut client = mesh.client(0).await;
     let mut other = mesh.client(1).await;
     let slow = format!("redis.call('get', 'noise') while os.clock() < 1.1 do end {COUNT}");
@@ -233,7 +206,7 @@ async fn slow_script_on_a_contended_key_applies_once() {
 
 #[tokio::test]
 async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_commit() {
-    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    let mesh = Mesh::on_real_disks().await;
     let mut client = mesh.client(0).await;
     let mut subscriber = mesh.client(1).await;
     let mut worker = mesh.blocked(2, "BLPOP jobs 0").await;
@@ -250,20 +223,4 @@ async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_
     assert_eq!(client.call("EXEC").await, "OK 1");
     assert_eq!(worker.read().await, "jobs one");
     assert_eq!(subscriber.read().await, "message news pushed");
-}
-
-#[tokio::test]
-async fn lock_scripts_work_below_level_4_and_others_are_refused() {
-    let mesh = Mesh::at_level(3).await;
-    let mut client = mesh.client(0).await;
-    let extend = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
-        return redis.call('pexpire', KEYS[1], redis.call('pttl', KEYS[1]) + 500000)";
-    let name = client.call(&format!("SET lock mine EX 100; SCRIPT LOAD \"{extend}\"")).await;
-    assert_eq!(client.call(&format!("EVALSHA {name} 1 lock theirs")).await, "0");
-    assert_eq!(client.call(&format!("EVALSHA {name} 1 lock mine")).await, "1");
-    assert!((500..=600).contains(&client.call("TTL lock").await.parse::<u64>().unwrap()));
-    assert_eq!(client.eval(COUNT, "1 n").await, "1");
-    let refusal = client.eval("return redis.call('rpush', KEYS[1], 1)", "1 list").await;
-    assert!(refusal.contains("earlier release"), "{refusal}");
-    assert_eq!(client.call("EXISTS list").await, "0");
 }

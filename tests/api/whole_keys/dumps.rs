@@ -217,22 +217,6 @@ async fn dump_of_a_mirror_omits_the_keys_that_are_leased_in_its_source() {
 }
 
 #[tokio::test]
-async fn dump_below_level_4_has_version_1_and_every_key() {
-    let from = Store::at_level(3).await;
-    let to = Store::start().await;
-    from.redis(EVERY_TYPE).await;
-    let dump = dumped(from.export()).await;
-    assert!(dump.starts_with(br#"{"zmesh":{"version":1,"#));
-    assert_eq!(merge(&to, &dump).await.unwrap().keys, 7);
-    assert_eq!(to.redis(READ_EVERY_TYPE).await, from.redis(READ_EVERY_TYPE).await);
-
-    from.kv.set("app:jobs", "shadowed").await.unwrap();
-    let dump = String::from_utf8(dumped(from.export()).await).unwrap();
-    assert!(dump.contains(r#"{"key":"app:jobs","value":"shadowed"}"#), "{dump}");
-    assert_eq!(Reader::new(dump.as_bytes()).unwrap().check(&mut |_| {}).unwrap().keys, 8);
-}
-
-#[tokio::test]
 async fn abandoned_restore_frees_its_unfinished_collection() {
     const MARK_BYTES_MAX: u64 = 1_000;
     let from = Store::start().await;

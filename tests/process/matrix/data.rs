@@ -12,7 +12,6 @@ use zmesh::kv::{Backlog, Entry, KeyRange};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
-use zmesh_base::feature::Feature;
 use zmesh_node::log::consumers::table::ListDeleted;
 use zmesh_node::log::request;
 use zmesh_node::log::table::QueryGroups;
@@ -24,7 +23,7 @@ use super::Data;
 use super::site::Clients;
 
 /// The TTL of leases and locks. It outlasts any test.
-pub(super) const TTL: Duration = Duration::from_secs(3_600);
+const TTL: Duration = Duration::from_secs(3_600);
 /// Gives a key an expiry in the year 2100.
 const EXPIRE: &str = "PEXPIREAT KEY 4102444800123";
 /// The name of the cursor and the consumer group.
@@ -276,28 +275,6 @@ impl Data {
         }
     }
 
-    /// Whether a cluster at this feature level can hold the item.
-    pub(super) fn exists_at(self, level: u32) -> bool {
-        let feature = match self.recipe() {
-            Recipe::Document | Recipe::LeasedKey | Recipe::Lock | Recipe::PlainKey => {
-                Feature::Initial
-            }
-            Recipe::CompactedTopic | Recipe::ConsumerGroup | Recipe::Cursor | Recipe::Topic => {
-                Feature::RecordHeaders
-            }
-            Recipe::DatabaseKey => Feature::ExtendedRedis,
-            Recipe::Feed | Recipe::PendingRecord => Feature::Outbox,
-            Recipe::FollowUp => Feature::JobTransactions,
-            Recipe::JobResult | Recipe::PeriodicJob => Feature::JobControl,
-            Recipe::IndexedTopic => Feature::Subjects,
-            Recipe::Queue => Feature::Queues,
-            Recipe::Redis { .. } => Feature::RedisBatches,
-            Recipe::ScheduledRecord => Feature::ScheduledRecords,
-            Recipe::Script => Feature::Scripts,
-        };
-        feature.is_enabled_at(level)
-    }
-
     fn recipe(self) -> Recipe {
         let redis = |commands, expires| Recipe::Redis { commands, expires };
         match self {
@@ -334,18 +311,13 @@ impl Data {
     }
 }
 
-/// Writes one item of each kind that a feature level has, and returns how they read.
-pub(super) async fn write_all(to: &mut Clients, set: &str, level: u32) -> BTreeMap<Data, Reading> {
-    let kinds = Data::ALL.iter().filter(|data| data.exists_at(level));
-    for data in kinds.clone() {
+/// Writes one item of each kind, and returns how they read.
+pub(super) async fn write_all(to: &mut Clients, set: &str) -> BTreeMap<Data, Reading> {
+    for data in Data::ALL {
         data.write(to, set).await.unwrap_or_else(|error| panic!("writing {data:?}: {error}"));
     }
-    let mut all = BTreeMap::new();
-    // A read of what the level lacks waits seconds for the members to agree on a higher one.
-    for data in Data::ALL.iter().filter(|data| data.exists_at(level) || zmesh_testkit::is_full()) {
-        all.extend(data.read(to, set).await.map(|reading| (*data, reading)));
-    }
-    assert!(all.keys().eq(kinds), "{all:?}");
+    let all = read_all(to, set).await;
+    assert!(all.keys().eq(Data::ALL), "{all:?}");
     all
 }
 

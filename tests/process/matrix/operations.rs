@@ -55,7 +55,7 @@ pub(super) async fn run(operation: Operation) -> Evidence {
 impl Evidence {
     /// Writes every kind of data.
     async fn begin(site: &mut Site) -> Self {
-        Self { before: write_all(&mut site.clients, OLD, FEATURE_LEVEL).await, ..Self::default() }
+        Self { before: write_all(&mut site.clients, OLD).await, ..Self::default() }
     }
 
     /// Reads every kind of data back.

@@ -19,20 +19,16 @@ mod nemesis;
 mod scenario;
 mod world;
 
-use zmesh::replica::FEATURE_LEVEL;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
 use crate::cluster::seeds::Simulation;
-use checker::Anomaly;
 use scenario::{Activity, Fault, Scenario};
 use world::{Report, World};
 
 /// Seeds of the full tier.
 const SEEDS: u64 = 1_000;
-/// The last feature level at which the clocks of the ports decide expiry.
-const PORT_CLOCK_LEVEL: u32 = 3;
 
 const SIMULATION: Simulation<Report> = Simulation {
     module: "cluster::redis",
@@ -90,38 +86,28 @@ fn read_does_not_overtake_a_stalled_write_whose_ttl_runs() {
     SIMULATION.attempt(2_131).unwrap();
 }
 
-/// Asserts that a few seeds reveal `anomaly` in the released behavior, and that the revealing seed
-/// passes at the newest feature level.
-fn assert_found_and_fixed(anomaly: Anomaly, faults: &[Fault], activities: &[Activity]) {
-    let run = |seed, level| {
+/// Runs a few seeds with only these faults and activities.
+fn assert_linearizable(faults: &[Fault], activities: &[Activity]) {
+    for seed in 0..scale(2, 10) {
         let faults = faults.to_vec();
         let activities = activities.to_vec();
-        let change = |drawn| Scenario { level, faults, activities, timeout: ms(2_000), ..drawn };
-        World::run(seed, change, Trace::default())
-    };
-    let found = (0..10).find_map(|seed| Some((seed, run(seed, PORT_CLOCK_LEVEL).err()?)));
-    let (seed, failure) = found.expect("no seed reveals the fault");
-    assert!(failure.starts_with(anomaly.description()), "seed {seed}: {failure}");
-    run(seed, FEATURE_LEVEL).unwrap();
+        let change = |drawn| Scenario { faults, activities, timeout: ms(2_000), ..drawn };
+        World::run(seed, change, Trace::default()).unwrap();
+    }
 }
 
-/// A port that retries a command repeats the time of its first attempt. All clocks are correct.
+/// A port retries a command that has stalled. All clocks are correct.
 #[test]
-fn level_3_starts_the_ttl_of_a_lock_before_a_stall() {
-    let activities = [Activity::Lock, Activity::Delete];
-    assert_found_and_fixed(Anomaly::Expiry, &[Fault::PortCut], &activities);
+fn ttl_of_a_lock_does_not_start_before_a_stall() {
+    assert_linearizable(&[Fault::PortCut], &[Activity::Lock, Activity::Delete]);
 }
 
-/// The port only sweeps: it has no connections.
 #[test]
-fn level_3_lets_an_idle_port_with_a_wrong_clock_expire_keys() {
-    let activities = [Activity::Lock, Activity::Get];
-    assert_found_and_fixed(Anomaly::Expiry, &[Fault::IdlePortClock], &activities);
+fn idle_port_with_a_wrong_clock_expires_no_key() {
+    assert_linearizable(&[Fault::IdlePortClock], &[Activity::Lock, Activity::Get]);
 }
 
-/// No fault is needed.
 #[test]
-fn level_3_commits_after_a_watched_key_was_created_and_deleted() {
-    let activities = [Activity::Transaction, Activity::CreateAndDelete];
-    assert_found_and_fixed(Anomaly::Watch, &[], &activities);
+fn transaction_aborts_after_a_watched_key_was_created_and_deleted() {
+    assert_linearizable(&[], &[Activity::Transaction, Activity::CreateAndDelete]);
 }

@@ -13,6 +13,7 @@ use zmesh::replica::{Admin, Client, FEATURE_LEVEL, StopCause, Stopped, SyncMode}
 use zmesh::transport::memory::{Faults, Network, Station};
 use zmesh::wal::{Keep, MemoryDisk};
 use zmesh::{Node, NodeId, Time};
+use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};
@@ -101,7 +102,7 @@ impl World {
         });
         let mut computers: Vec<Computer> = computers.collect();
         for computer in &mut computers[..plan.older] {
-            computer.level = 1;
+            computer.level = LEVEL_FLOOR;
             computer.upgraded_from = Time::from_start(plan.fault_duration / 10 * rng.u32(1..10));
         }
         let network = Network::by_hand(rng.u64(..));
@@ -132,9 +133,9 @@ impl World {
             let older = &mut self.computers[..self.site.plan.older];
             if overstates_level && !older.is_empty() {
                 let is_revealed = self.now > Time::from_start(ms(2_000));
-                older
-                    .iter_mut()
-                    .for_each(|it| it.level = if is_revealed { 1 } else { FEATURE_LEVEL });
+                for computer in older {
+                    computer.level = if is_revealed { LEVEL_FLOOR } else { FEATURE_LEVEL };
+                }
             }
             let is_due = |(_, at): &mut (_, Duration)| self.now >= Time::from_start(*at);
             if let Some((kind, _)) = self.site.plan.rebuild.take_if(is_due) {

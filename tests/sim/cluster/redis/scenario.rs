@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use zmesh::link::greeting::Heartbeat;
-use zmesh::replica::{FEATURE_LEVEL, SyncMode};
+use zmesh::replica::SyncMode;
 use zmesh_testkit::plan::{Plan, ms};
 
 /// The simulation time step.
@@ -62,8 +62,6 @@ pub(super) enum Activity {
 
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
-    /// The feature level that the members support.
-    pub(super) level: u32,
     pub(super) faults: Vec<Fault>,
     pub(super) activities: Vec<Activity>,
     /// The timeout of the ports' requests.
@@ -105,7 +103,7 @@ impl Scenario {
         ];
         activities.extend(optional.into_iter().filter(|_| rng.u8(..5) < 2));
         let timeout = ms([800, 2_000, 2_000][rng.usize(..3)]);
-        Self { level: FEATURE_LEVEL, faults, activities, timeout, plan: plan(rng) }
+        Self { faults, activities, timeout, plan: plan(rng) }
     }
 
     /// By how much an expiry may be early or late: the clock error between two leaders, each of

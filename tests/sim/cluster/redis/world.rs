@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use zmesh::consensus::Role;
 use zmesh::kv::{self, Kv};
+use zmesh::replica::FEATURE_LEVEL;
 use zmesh::tcp::RedisStore;
 use zmesh::transport::memory::{Network, Station};
 use zmesh::{Node, Time, Wall};
@@ -90,12 +91,8 @@ impl World {
 
     fn new(scenario: Scenario, trace: Trace, mut rng: fastrand::Rng) -> Self {
         let plan = scenario.plan.clone();
-        let mut computers: Vec<_> =
+        let computers: Vec<_> =
             (0..plan.computers).map(|number| Computer::new(number, false, 1.0)).collect();
-        for computer in &mut computers {
-            computer.level = scenario.level;
-            computer.upgraded_from = Time::from_start(Duration::from_secs(3_600));
-        }
         let network = Network::by_hand(rng.u64(..));
         network.set_faults(plan.normal_network);
         let site = Site {
@@ -123,8 +120,7 @@ impl World {
         (0..=IDLE_PORT).for_each(|number| self.start_port(number));
         self.step_until("the ports start", |it| it.now.since_start() >= WARM_UP)?;
         self.step_until("the members agree on their feature level", |it| {
-            it.ports[0].runtime.enter(|| it.ports[0].kv.client().agreed_level())
-                == it.scenario.level
+            it.ports[0].runtime.enter(|| it.ports[0].kv.client().agreed_level()) == FEATURE_LEVEL
         })?;
         let connections = self.start_connections();
         let kv = self.ports[0].kv.clone();
