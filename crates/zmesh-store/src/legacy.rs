@@ -1,5 +1,5 @@
-//! What only the feature levels 1 to 3 need. Stored logs have such entries, and so do clusters with
-//! members of earlier releases. The Redis commands have [their own part](crate::redis).
+//! What only the feature levels 1 to 3 need. Stored logs have such entries. The Redis commands have
+//! [their own part](crate::redis).
 //!
 //! These levels have no replicated clock. Commands change rows instead of logical keys, and an
 //! index of rows orders the keys that expire. The leader runs an [`Alarm`] for each lease, whose
