@@ -26,7 +26,7 @@ use crate::cluster::clients::{START_OF_2020, node};
 use crate::cluster::server::{Computer, End, Site, VirtualRuntime, wire};
 use crate::cluster::world::{finished_result, millis};
 
-/// The number of the last port, which only sweeps. The others have connections.
+/// The number of the last port, which has no connections.
 pub(super) const IDLE_PORT: usize = 2;
 const CONNECTIONS_PER_PORT: usize = 2;
 /// The time limit of each wait after the faults have ended.
@@ -162,8 +162,6 @@ impl World {
             (wall, node, kv)
         });
         let store = Arc::new(RedisStore::with_seed(kv.clone(), self.rng.u64(..)));
-        let sweeper = Arc::clone(&store);
-        runtime.spawn(async move { sweeper.sweep().await });
         self.ports.push(Port { runtime, node, kv, store, station, wall, frozen_until: self.now });
     }
 
@@ -196,8 +194,6 @@ impl World {
             let name = node.id().to_string();
             let kv = kv.with_timeout(timeout);
             let store = Arc::new(RedisStore::with_seed(kv.clone(), rng.u64(..)));
-            let sweeper = Arc::clone(&store);
-            tokio::spawn(async move { sweeper.sweep().await });
             Connection { name, kv, store, history, rng }.run(activities).await;
         });
     }
