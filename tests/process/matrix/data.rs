@@ -23,7 +23,7 @@ use super::Data;
 use super::site::Clients;
 
 /// The TTL of leases and locks. It outlasts any test.
-const TTL: Duration = Duration::from_secs(3_600);
+pub(super) const TTL: Duration = Duration::from_secs(3_600);
 /// Gives a key an expiry in the year 2100.
 const EXPIRE: &str = "PEXPIREAT KEY 4102444800123";
 /// The name of the cursor and the consumer group.
