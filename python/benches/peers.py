@@ -41,7 +41,7 @@ async def main(stack: ExitStack) -> None:
     valkey = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", data]
     valkey += ["--appendonly", "yes", "--appendfsync", "always"]
     stack.enter_context(process(str(program), *valkey, ready="Ready to accept"))
-    store = stack.enter_context(zmesh.Node(connect=ready.split("address=")[1], timeout=30)).store
+    store = stack.enter_context(zmesh.Node(connect=ready.split("address=")[1], timeout=30)).kv
     other = stack.enter_context(redis.Redis("127.0.0.1", port))
     store.set("key", VALUE)
     other.set("key", VALUE)

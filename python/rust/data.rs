@@ -5,7 +5,6 @@ use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
-use zmesh::__private::Wire;
 use zmesh::ErrorCode;
 
 use crate::error::Failure;
@@ -50,15 +49,6 @@ impl<'py> IntoPyObject<'py> for Data {
 #[pyfunction]
 pub(crate) fn encoded(data: Data) -> Data {
     data
-}
-
-/// Reads a part of a message of the protocol.
-pub(crate) fn decoded<T: Wire>(data: Data) -> Result<T, Failure> {
-    T::from_bytes(data.0).map_err(|_| malformed("the data is no valid encoding"))
-}
-
-pub(crate) fn malformed(error: impl ToString) -> Failure {
-    Failure::new(ErrorCode::InvalidPayload, error)
 }
 
 /// A key that Python receives as text.

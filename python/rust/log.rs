@@ -518,10 +518,6 @@ fn unless_unknown<T>(result: Result<T, log::Error>) -> Result<Option<T>, log::Er
 
 /// Adds the classes of the log to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(rows::group_options_data, module)?)?;
-    module.add_function(wrap_pyfunction!(rows::group_options_of, module)?)?;
-    module.add_function(wrap_pyfunction!(rows::topic_options_data, module)?)?;
-    module.add_function(wrap_pyfunction!(rows::topic_options_of, module)?)?;
     module.add_class::<subjects::TopicSubjects>()?;
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;

@@ -294,9 +294,6 @@ fn read_many(kv: &Kv, keys: Vec<Data>, at: Option<At>) -> kv::GetMany {
 
 /// Adds the classes of the store to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    module.add_function(wrap_pyfunction!(transaction::condition_data, module)?)?;
-    module.add_function(wrap_pyfunction!(transaction::operation_data, module)?)?;
-    module.add_function(wrap_pyfunction!(transaction::range_data, module)?)?;
     module.add_class::<Lease>()?;
     module.add_class::<Lock>()?;
     module.add_class::<outbox::Committed>()?;

@@ -69,7 +69,7 @@ class Cluster:
 
     def node(self, **settings: Any) -> zmesh.Node:
         """Returns a node that connects to all members."""
-        return zmesh.Node(connect=self.addresses, mesh=self.name, **settings)
+        return zmesh.Node(connect=self.addresses, cluster=self.name, **settings)
 
 
 def wait_until(condition: Callable[[], Any], timeout: float = 30) -> None:

@@ -14,7 +14,7 @@ import zmesh.aio
 
 def test_results_follow_the_keys(node: zmesh.Node) -> None:
     """Keys may be missing or repeated, and may come from any iterable."""
-    store = node.store
+    store = node.kv
     revision = store.set_many([("many/b", "0"), (b"many/a", b""), ("many/b", "2")])
     assert store.get_many(["many/b", "many/none", b"many/a", "many/b"]) == [b"2", None, b"", b"2"]
     assert store.describe_many(iter(["many/none", "many/b"])) == [None, store.entry("many/b")]
@@ -29,18 +29,18 @@ def test_batches_work_with_asyncio(cluster: Cluster) -> None:
     """The results take several pages."""
 
     async def scenario() -> None:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             items = {f"pages/{number}": bytes([number]) * 400_000 for number in range(5)}
-            await node.store.set_many(items)
-            assert await node.store.get_many(items) == list(items.values())
-            assert await node.store.clear_many(items) == 5
+            await node.kv.set_many(items)
+            assert await node.kv.get_many(items) == list(items.values())
+            assert await node.kv.clear_many(items) == 5
 
     asyncio.run(scenario())
 
 
 def test_invalid_batch_changes_nothing(node: zmesh.Node) -> None:
     """A single key is not mistaken for a sequence of characters."""
-    store = node.store
+    store = node.kv
     for method in store.get_many, store.describe_many, store.clear_many:
         with pytest.raises(TypeError, match="single key"):
             method("invalid/0")
@@ -60,7 +60,7 @@ def test_invalid_batch_changes_nothing(node: zmesh.Node) -> None:
 
 
 def test_ttl_lease_and_lock_apply_to_every_key(node: zmesh.Node) -> None:
-    store, items = node.store, {"options/a": "1", "options/b": "2"}
+    store, items = node.kv, {"options/a": "1", "options/b": "2"}
     store.set_many(items, ttl=3600)
     assert all(entry and entry.ttl and entry.ttl > 3000 for entry in store.describe_many(items))
     with store.lease() as lease:

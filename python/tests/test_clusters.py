@@ -25,9 +25,9 @@ def test_ids_of_the_old_cluster_are_refused(tmp_path: Path) -> None:
     process, address = _serve(tmp_path / "data", "tcp://127.0.0.1:0", "--members", "n1")
     try:
         with zmesh.Node(connect=address, timeout=20) as node:
-            revision = node.store.set("colour", "green")
-            watch = node.store.watch("", timeout=10)
-            lease = node.store.lease(ttl=60).__enter__()
+            revision = node.kv.set("colour", "green")
+            watch = node.kv.watch("", timeout=10)
+            lease = node.kv.lease(ttl=60).__enter__()
             process.terminate()
             process.wait(20)
             recovered = tmp_path / "recovered"
@@ -35,15 +35,15 @@ def test_ids_of_the_old_cluster_are_refused(tmp_path: Path) -> None:
             subprocess.run([BINARY, *words], check=True, capture_output=True)
             process, _ = _serve(recovered, address)
 
-            later = node.store.set("colour", "blue")
+            later = node.kv.set("colour", "blue")
             assert later.cluster != revision.cluster
             with pytest.raises(zmesh.Gone):
-                node.store.set("colour", "red", if_revision=revision)
+                node.kv.set("colour", "red", if_revision=revision)
             with pytest.raises(zmesh.Gone):
                 next(watch)
             with pytest.raises(zmesh.Gone):
-                node.store.set("x", "y", lease=lease)
-            assert node.store.get("colour") == b"blue"
+                node.kv.set("x", "y", lease=lease)
+            assert node.kv.get("colour") == b"blue"
     finally:
         process.terminate()
         process.wait(20)

@@ -66,6 +66,6 @@ def test_variable_of_a_handler_reaches_no_other_request() -> None:
 
 def test_variable_of_a_job_reaches_no_other_job(node: zmesh.Node) -> None:
     seen: queue.SimpleQueue[object] = queue.SimpleQueue()
-    node.log.extend(node.id, ["a", "b"])
+    node.log.append_batch(node.id, ["a", "b"])
     with node.log.worker(node.id, "g", lambda job: seen.put(swap(None, job.record.text))):
         assert [seen.get(timeout=30), seen.get(timeout=30)] == [None, None]

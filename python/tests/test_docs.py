@@ -51,11 +51,11 @@ def names(cluster: Cluster) -> Iterator[dict[str, Any]]:
         addresses = list(cluster.addresses)
         for name, labels in (("adder", {"role": "math"}), ("cache", {"role": "cache"})):
             other = stack.enter_context(
-                zmesh.Node(name, bind="tcp://127.0.0.1:0", mesh=cluster.name, labels=labels)
+                zmesh.Node(name, bind="tcp://127.0.0.1:0", cluster=cluster.name, labels=labels)
             )
             other.on_request("math.sum")(lambda sender, numbers: sum(numbers))
             addresses.append(other.address)
-        node = stack.enter_context(zmesh.Node(connect=addresses, mesh=cluster.name))
+        node = stack.enter_context(zmesh.Node(connect=addresses, cluster=cluster.name))
         yield {
             "addresses": addresses,
             "zmesh": zmesh,
@@ -66,17 +66,17 @@ def names(cluster: Cluster) -> Iterator[dict[str, Any]]:
             "log": node.log,
             "documents": node.documents,
             "plan": node.documents.open("plan"),
-            "lock": node.store.lock("documented"),
-            "lease": node.store.lease().__enter__(),
+            "lock": node.kv.lock("documented"),
+            "lease": node.kv.lease().__enter__(),
             "HandlerError": zmesh.HandlerError,
         }
 
 
 def _prepare(node: zmesh.Node, *, creates: bool) -> None:
-    node.store.set("colour", "green")
+    node.kv.set("colour", "green")
     for topic in node.log.topics():
         node.log.delete(topic.name)
-    node.log.extend("jobs", ["one", "two", "three"])
+    node.log.append_batch("jobs", ["one", "two", "three"])
     if not creates:
         node.log.create("events")
         node.log.configure_subjects("prices")
@@ -94,11 +94,11 @@ def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pyte
     monkeypatch.setattr(signal, "signal", lambda number, handler: None)
     begin = Stream.__init__
     monkeypatch.setattr(Stream, "__init__", lambda self, timeout: begin(self, timeout or 0.3))
-    for text, name in {text: name for name, text in _texts()}.items():  # Synonyms share their example.
+    for text, name in {text: name for name, text in _texts()}.items():  # Aliases share their example.
         if ">>>" not in text:
             continue
         _prepare(names["node"], creates=name.startswith("Log.create"))
-        here = text.replace('"tcp://127.0.0.1:7700"', f"{names['addresses']}, mesh={cluster.name!r}")
+        here = text.replace('"tcp://127.0.0.1:7700"', f"{names['addresses']}, cluster={cluster.name!r}")
         known = dict(names)
         names["plan"].set({"title": "Plan A", "tasks": []})
         if name.startswith("Delivery."):

@@ -60,7 +60,7 @@ def test_concurrent_edits_are_all_applied(cluster: Cluster) -> None:
         value["n"] += 1
 
     async def scenario() -> Any:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             copies = [await node.documents.open("counted") for _ in range(3)]
             await asyncio.gather(*(copy.change(count, default={"n": 0}) for copy in copies * 10))
             return (await copies[0].refresh()).value

@@ -21,7 +21,7 @@ from zmesh import txn
 
 def test_ttl_is_set_read_and_removed(node: zmesh.Node) -> None:
     """It needs no lease, and its end is one event."""
-    store = node.store
+    store = node.kv
     store.set("ttl/k", "v", ttl=3600)
     for entry in store.entry("ttl/k"), store.describe("ttl/k"), next(store.list("ttl/")):
         assert entry and entry.ttl and entry.expires_at
@@ -41,10 +41,10 @@ def test_transaction_with_ttls_has_one_result_per_operation(cluster: Cluster) ->
     """It is the first call of its node, which does not know the feature level yet."""
 
     async def scenario() -> list[Any]:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             operations = [txn.set("ttls/a", "1", ttl=60), txn.add("ttls/a"), txn.persist("ttls/none")]
             otherwise = [*operations, txn.expire("ttls/a", 30)]
-            return (await node.store.transact([], when=[txn.exists("ttls/a")], otherwise=otherwise)).results
+            return (await node.kv.transact([], when=[txn.exists("ttls/a")], otherwise=otherwise)).results
 
     assert asyncio.run(scenario()) == [None, 2, False, True]
 
@@ -53,8 +53,8 @@ def test_write_that_cannot_expire_writes_nothing(node: zmesh.Node) -> None:
     """The TTL is invalid."""
     for ttl in 0, -1, math.inf, math.nan:
         with pytest.raises(ValueError, match="TTL"):
-            node.store.set("never", "v", ttl=ttl)
-    assert node.store.get("never") is None
+            node.kv.set("never", "v", ttl=ttl)
+    assert node.kv.get("never") is None
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def served(tmp_path: Path) -> Iterator[dict[str, str]]:
 def test_collection_is_one_key_and_never_mistaken_for_a_string(served: dict[str, str]) -> None:
     """The string has the same text as the description of the hash."""
     with zmesh.Node(connect=served["address"], timeout=20) as node:
-        store = node.store
+        store = node.kv
         first = store.set("s", "(hash of length 2)", ttl=3600)
         host, _, port = served["redis"].rpartition(":")
         with socket.create_connection((host, int(port)), 20) as redis:

@@ -26,7 +26,7 @@ def test_acknowledged_writes_are_applied_once_across_failover(own_cluster: Clust
         while not stop.is_set():
             number += 1
             try:
-                node.store.add("counter", timeout=20)
+                node.kv.add("counter", timeout=20)
                 added[writer] += 1
                 value = f"{writer}-{number}"
                 appended[writer][node.log.append("records", value, timeout=20)] = value
@@ -51,7 +51,7 @@ def test_acknowledged_writes_are_applied_once_across_failover(own_cluster: Clust
             writer.join()
 
         assert not unknown, "with 20 s for each write no outcome is unknown"
-        assert int(node.store.get("counter") or b"") == sum(added)
+        assert int(node.kv.get("counter") or b"") == sum(added)
         kept = {record.offset: record.text for record in node.log.tail("records", timeout=1)}
         assert kept == {offset: value for one in appended for offset, value in one.items()}
 
@@ -60,13 +60,15 @@ def test_watch_misses_nothing_across_failover(own_cluster: Cluster) -> None:
     """With asyncio, a watch and a tail resume on other members."""
 
     async def scenario() -> None:
-        async with zmesh.aio.Node(connect=own_cluster.addresses, mesh=own_cluster.name, timeout=20) as node:
-            async with node.store.watch("k/") as changes:
+        async with zmesh.aio.Node(
+            connect=own_cluster.addresses, cluster=own_cluster.name, timeout=20
+        ) as node:
+            async with node.kv.watch("k/") as changes:
                 revisions = []
                 for number in range(60):
                     if number == 20:
                         await asyncio.to_thread(own_cluster.kill_leader)
-                    revisions.append(await node.store.set(f"k/{number % 7}", str(number)))
+                    revisions.append(await node.kv.set(f"k/{number % 7}", str(number)))
                     await node.log.append("tailed", str(number))
                 seen = [await changes.__anext__() for _ in revisions]
                 assert [change.revision for change in seen] == revisions
@@ -81,7 +83,7 @@ def test_watch_misses_nothing_across_failover(own_cluster: Cluster) -> None:
 def test_everything_outlasts_the_leader(own_cluster: Cluster, is_killed: bool) -> None:
     """Unless it is killed, its links stay open, so only its silence reveals it."""
     with own_cluster.node(timeout=20) as node, own_cluster.node(timeout=20) as other:
-        store, log = node.store, node.log
+        store, log = node.kv, node.log
         log.append("jobs", "before")
         plan, others_plan = node.documents.open("plan"), other.documents.open("plan")
         edits, tail = plan.changes(timeout=20), log.tail("jobs", timeout=20)
@@ -97,7 +99,7 @@ def test_everything_outlasts_the_leader(own_cluster: Cluster, is_killed: bool) -
                 else:
                     stack.enter_context(own_cluster.suspended(lambda it: it.get("_kv.role") == "leader"))
                 revision = store.set("k", "v", lock=lock)
-                job.done()
+                job.ack()
                 other.log.append("jobs", "after")
                 version = others_plan.set([1])
                 assert next(changes).revision == revision and next(edits).version == version
@@ -109,7 +111,7 @@ def test_everything_outlasts_the_leader(own_cluster: Cluster, is_killed: bool) -
 def test_outage_loses_a_lock_and_ends_no_iteration(own_cluster: Cluster) -> None:
     """An iterator that cannot confirm that nothing is pending raises an error, and can then resume."""
     with own_cluster.node(timeout=1) as node:
-        store = node.store
+        store = node.kv
         store.set("k", "before", timeout=20)
         changes, lock = store.watch("k", timeout=0.1), store.lock("outage", ttl=2, timeout=20)
         lock.acquire()
@@ -133,10 +135,10 @@ def test_transaction_with_records_has_one_timeout(own_cluster: Cluster) -> None:
 
 def test_lease_resumes_after_the_whole_cluster_was_down(own_cluster: Cluster) -> None:
     """A new leader restarts the TTL, so the lease has survived."""
-    with own_cluster.node(timeout=20) as node, node.store.lease(ttl=4) as lease:
-        node.store.set("present", "yes", lease=lease)
+    with own_cluster.node(timeout=20) as node, node.kv.lease(ttl=4) as lease:
+        node.kv.set("present", "yes", lease=lease)
         own_cluster.run("cluster", "stop", "--dir", str(own_cluster.folder))
         wait_until(lambda: not lease.alive)
         own_cluster.start()
         wait_until(lambda: lease.alive)
-        assert node.store.get("present") == b"yes"
+        assert node.kv.get("present") == b"yes"

@@ -38,8 +38,8 @@ def test_job_and_result_keep_their_types(node: zmesh.Node) -> None:
     with node.log.worker("typed", "g", echo):
         for pages in ({}, {1: b"\xff"}):
             scan = Scan(pages, datetime.date(2027, 1, 2))
-            first, again = (node.log.enqueue("typed", scan, idempotency_key=len(pages)) for _ in "12")
-            assert (first.id, node.log.job("typed", again.id).result(into=Scan)) == (again.id, scan)
+            first, again = (node.queue("typed").enqueue(scan, idempotency_key=len(pages)) for _ in "12")
+            assert (first.id, node.queue("typed").job(again.id).result(into=Scan)) == (again.id, scan)
     assert json.loads(node.log.read("typed")[0].text) == {"pages": {}, "day": "2027-01-02"}
 
 
@@ -51,12 +51,13 @@ def test_result_commits_with_the_transaction_of_the_handler(node: zmesh.Node) ->
 
     results: list[object] = []
     with node.log.worker("paying", "g", pay):
-        assert [node.log.enqueue("paying", it).result(30) for it in (True, False)] == ["within", "after"]
+        assert [node.queue("paying").enqueue(it).result(30) for it in (True, False)] == ["within", "after"]
     assert results == [[None, 1], [None, 2]]
 
 
-def test_failed_and_hung_handlers_leave_their_errors_and_free_their_place(node: zmesh.Node) -> None:
-    release, has_stopped, delays = threading.Event(), threading.Event(), [0.1]
+def test_failed_and_interrupted_handlers_leave_their_errors(node: zmesh.Node) -> None:
+    has_stopped = threading.Event()
+    delays = [0.1]
 
     def act(job: zmesh.Delivery, action: str) -> object:
         try:
@@ -67,17 +68,16 @@ def test_failed_and_hung_handlers_leave_their_errors_and_free_their_place(node: 
             raise
         if action == "work" and delays:
             return job.postpone(delays.pop())
-        return release.wait() if action == "block" else {"work": job.tries}[action]
+        return {"work": job.tries}[action]
 
     node.log.create_group("acts", "g", ONCE)
     with node.log.worker("acts", "g", act, time_limit=2):
-        for action, error in [("spin", "time limit"), ("block", "time limit"), ("fail", "KeyError: 'fail'")]:
+        for action, error in [("spin", "time limit"), ("fail", "KeyError: 'fail'")]:
             with pytest.raises(zmesh.Error, match=error):
-                node.log.enqueue("acts", action).result(30)
-        assert node.log.enqueue("acts", "work").result(30) == 1
-    release.set()
+                node.queue("acts").enqueue(action).result(30)
+        assert node.queue("acts").enqueue("work").result(30) == 1
     assert has_stopped.is_set()
-    assert [it.consumer for it in node.log.dead_records("acts", "g")] == [node.id] * 3
+    assert [it.consumer for it in node.log.dead_records("acts", "g")] == [node.id] * 2
 
 
 def test_time_limit_cancels_a_task(cluster: Cluster) -> None:
@@ -90,11 +90,11 @@ def test_time_limit_cancels_a_task(cluster: Cluster) -> None:
             finally:
                 cancelled.set()
 
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=30) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=30) as node:
             await node.log.create_group("tasks", "g", ONCE)
             async with node.log.worker("tasks", "g", hang, time_limit=1):
                 with pytest.raises(zmesh.Error, match="time limit"):
-                    await (await node.log.enqueue("tasks")).result(30)
+                    await (await node.queue("tasks").enqueue()).result(30)
                 await asyncio.wait_for(cancelled.wait(), 30)
 
     asyncio.run(main())
@@ -102,11 +102,11 @@ def test_time_limit_cancels_a_task(cluster: Cluster) -> None:
 
 def test_periodic_job_is_declared_once(node: zmesh.Node) -> None:
     every = datetime.timedelta(seconds=0.2)
-    assert [node.log.periodic("ticks", "tick", [1], every=every) for _ in "12"] == [True, False]
+    assert [node.queue("ticks").periodic("tick", [1], every=every) for _ in "12"] == [True, False]
     record = next(node.log.tail("ticks"))
     assert (record.text, record.headers["zmesh-periodic"]) == ("[1]", "tick")
     with pytest.raises(zmesh.Error, match=r"field 2 \(hour\)"):
-        node.log.periodic("ticks", "tick", cron="0 25 * * *")
+        node.queue("ticks").periodic("tick", cron="0 25 * * *")
     assert [(it.name, it.every) for it in node.log.periodic_jobs("ticks")] == [("tick", 0.2)]
     assert node.log.delete_periodic("ticks", "tick")
 
@@ -115,9 +115,9 @@ def test_one_trace_follows_a_request_through_a_call_and_its_job(node: zmesh.Node
     def trace_id(*_: object) -> str:
         return hex(trace.get_current_span().get_span_context().trace_id)
 
-    node.serve("order")(lambda sender, payload: node.log.enqueue("traced").id)
+    node.serve("order")(lambda sender, payload: node.queue("traced").enqueue().id)
     with node.log.worker("traced", "g", trace_id), tracer.start_as_current_span("web"):
-        assert node.log.job("traced", node.call("order")).result(30) == trace_id()
+        assert node.queue("traced").job(node.call("order")).result(30) == trace_id()
 
 
 def test_example_runs(cluster: Cluster) -> None:

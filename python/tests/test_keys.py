@@ -80,8 +80,8 @@ def test_member_with_keys_is_reached_with_an_allowed_one(tmp_path: Path) -> None
         ready = next(line for line in process.stdout if line.startswith("ready"))
         address = ready.split("address=")[1].strip()
         with zmesh.Node("app", connect=address, keys=client) as node:
-            node.store.set("colour", "green", timeout=20)
-            assert node.store.get("colour") == b"green"
+            node.kv.set("colour", "green", timeout=20)
+            assert node.kv.get("colour") == b"green"
         with pytest.raises(zmesh.Error, match="needs `keys`"):
             zmesh.Node(connect=address)
         wrong = address.split("#")[0] + "#" + client.public.hex()
@@ -132,7 +132,7 @@ def test_join_token_in_the_environment_is_enough(tmp_path: Path, monkeypatch: py
         token = subprocess.check_output(create, cwd=tmp_path, text=True).strip()
         monkeypatch.setenv("ZMESH_JOIN_TOKEN", token)
         with zmesh.Node(timeout=30) as node:
-            node.store.set("colour", b"green")
+            node.kv.set("colour", b"green")
         with pytest.raises(ValueError, match="mistyped") as error:
             zmesh.Node(join_token=token[:-2])
         assert token[4:40] not in str(error.value)

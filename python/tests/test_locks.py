@@ -16,17 +16,17 @@ import zmesh.aio
 
 def test_free_lock_is_acquired_without_waiting(node: zmesh.Node) -> None:
     """A lock whose name extends another's after a slash is a different lock."""
-    with node.store.lock("jobs/eu"), node.store.lock("jobs", timeout=0) as lock:
+    with node.kv.lock("jobs/eu"), node.kv.lock("jobs", timeout=0) as lock:
         assert 0 < lock.time_left <= 10 and not lock.wait_lost(0)
         with pytest.raises(zmesh.DeadlineExceeded) as caught:
-            node.store.lock("jobs", timeout=0).acquire()
+            node.kv.lock("jobs", timeout=0).acquire()
         assert caught.value.effect == "none"
-    assert not lock.held and node.store.count("_lock/jobs/") == 0
+    assert not lock.held and node.kv.count("_lock/jobs/") == 0
 
 
 def test_election_publishes_the_value_of_its_winner(node: zmesh.Node) -> None:
     """The next candidate takes over when the winner resigns."""
-    store = node.store
+    store = node.kv
     assert store.elected("chief") is None
     second = store.elect("chief", "b")
     with ThreadPoolExecutor() as pool, store.elect("chief", "a") as first:
@@ -43,37 +43,37 @@ def test_election_publishes_the_value_of_its_winner(node: zmesh.Node) -> None:
 def test_lock_lasts_until_its_node_is_closed(cluster: Cluster, node: zmesh.Node) -> None:
     """Garbage collection does not release it, and its successor does not wait for the TTL."""
     with cluster.node() as holder:
-        holder.store.lock("unreferenced", ttl=3600).acquire()
-        lock = holder.store.lock("referenced", ttl=3600).__enter__()
-        holder.store.set("leased", "x", lease=holder.store.lease(ttl=3600).__enter__())
+        holder.kv.lock("unreferenced", ttl=3600).acquire()
+        lock = holder.kv.lock("referenced", ttl=3600).__enter__()
+        holder.kv.set("leased", "x", lease=holder.kv.lease(ttl=3600).__enter__())
         gc.collect()
-        assert node.store.elected("unreferenced")
-    with node.store.lock("unreferenced", timeout=20), pytest.raises(zmesh.LockLost):
+        assert node.kv.elected("unreferenced")
+    with node.kv.lock("unreferenced", timeout=20), pytest.raises(zmesh.LockLost):
         lock.release()
-    wait_until(lambda: node.store.get("leased") is None)
+    wait_until(lambda: node.kv.get("leased") is None)
 
 
 def test_drain_takes_the_lock_from_its_holder(cluster: Cluster, node: zmesh.Node) -> None:
     """That counts as an interruption, unlike the end of a lease. A waiter leaves the queue."""
     with ThreadPoolExecutor() as pool, cluster.node() as holder:
-        lock = holder.store.lock("drained", ttl=3600).__enter__()
-        lease = holder.store.lease(ttl=3600).__enter__()
-        waiter = pool.submit(holder.store.lock("drained", timeout=math.inf).acquire)
-        wait_until(lambda: node.store.count("_lock/drained/") == 2)
+        lock = holder.kv.lock("drained", ttl=3600).__enter__()
+        lease = holder.kv.lease(ttl=3600).__enter__()
+        waiter = pool.submit(holder.kv.lock("drained", timeout=math.inf).acquire)
+        wait_until(lambda: node.kv.count("_lock/drained/") == 2)
         assert holder.drain() == 1 and not lock.held and not lease.alive
         with pytest.raises(zmesh.Error, match="SHUTTING_DOWN"):
             waiter.result()
-        assert node.store.count("_lock/drained/") == 0
+        assert node.kv.count("_lock/drained/") == 0
 
 
 def test_cancellation_leaves_no_lock_behind(cluster: Cluster) -> None:
     """An acquisition or a release is cancelled at varying points."""
 
     async def scenario() -> None:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as own:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as own:
 
             async def hold() -> None:
-                async with own.store.lock("cancelled", ttl=3600):
+                async with own.kv.lock("cancelled", ttl=3600):
                     pass
 
             for turn in range(40):
@@ -118,7 +118,7 @@ def test_thread_that_lost_a_shared_lock_does_not_use_that_of_its_successor(node:
 
 def test_subtask_is_fenced_by_the_acquisition_of_its_creator(cluster: Cluster) -> None:
     async def scenario() -> None:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=30) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=30) as node:
             kv, shared = node.kv, node.kv.lock(node.id)
             first = await shared.__aenter__()
             await asyncio.gather(kv.clear(first.key, lock=shared))

@@ -15,7 +15,7 @@ def test_records_keep_their_offsets(node: zmesh.Node) -> None:
     """A batch is appended atomically, and an expected offset makes the append conditional."""
     log = node.log
     assert log.append("r", "one") == 0
-    assert log.extend("r", ["two", ("key", b"\xff")]) == range(1, 3)
+    assert log.append_batch("r", ["two", ("key", b"\xff")]) == range(1, 3)
     records = log.read("r")
     assert [(record.offset, record.key, record.value) for record in records] == [
         (0, None, b"one"),
@@ -28,7 +28,7 @@ def test_records_keep_their_offsets(node: zmesh.Node) -> None:
         log.append("r", "late", expect=1)
     assert caught.value.detail == 3 and log.append("r", "three", expect=3) == 3
     with pytest.raises(zmesh.Error, match="1 to 65536 records"):
-        log.extend("r", [])
+        log.append_batch("r", [])
 
 
 def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:
@@ -40,7 +40,7 @@ def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:
     with pytest.raises(zmesh.Conflict):
         log.create("retained0", zmesh.TopicOptions())
     assert [topic.name for topic in log.topics("retained")] == [f"retained{number}" for number in range(6)]
-    log.extend("retained0", ["a", "b", "c"])
+    log.append_batch("retained0", ["a", "b", "c"])
     topic = log.topic("retained0")
     assert topic and topic.options == options and (topic.first, topic.next) == (1, 3)
     assert [record.text for record in log.read("retained0")] == ["b", "c"], "reads from the oldest record"
@@ -60,7 +60,7 @@ def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:
 def test_cursor_stores_the_position_of_a_reader(node: zmesh.Node) -> None:
     """Conditional updates let two readers detect each other."""
     log = node.log
-    log.extend("c", ["a", "b", "c"])
+    log.append_batch("c", ["a", "b", "c"])
     assert log.cursor("c", "reader") is None
     log.set_cursor("c", "reader", 1, expect=None)
     log.set_cursor("c", "reader", 2, expect=1)
@@ -75,22 +75,22 @@ def test_cursor_stores_the_position_of_a_reader(node: zmesh.Node) -> None:
 def test_tail_follows_and_detects_a_recreated_topic(node: zmesh.Node) -> None:
     """The tail fails instead of skipping the first records of the new topic."""
     log = node.log
-    log.extend("f", ["a", "b"])
+    log.append_batch("f", ["a", "b"])
     tail = log.tail("f", timeout=5)
     assert [next(tail).text, next(tail).text] == ["a", "b"]
     threading.Timer(0.2, log.append, ("f", "c")).start()
     assert next(tail).text == "c"
     assert list(log.tail("f", only_new=True, timeout=0.2)) == []
     log.delete("f")
-    log.extend("f", ["x"] * 9)
+    log.append_batch("f", ["x"] * 9)
     with pytest.raises(zmesh.Gone):
         next(tail)
 
 
 def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) -> None:
     """A failed record is retried, and becomes a dead letter after its last attempt."""
-    node.log.extend("work", [str(number) for number in range(40)])
-    node.log.create_group("work", "g", zmesh.GroupOptions(tries=2, record_time=1))
+    node.log.append_batch("work", [str(number) for number in range(40)])
+    node.log.create_group("work", "g", zmesh.GroupOptions(tries_max=2, ack_timeout=1))
     done, tries = list[str](), list[int]()
 
     def work() -> None:
@@ -115,17 +115,17 @@ def test_each_record_goes_to_one_consumer(cluster: Cluster, node: zmesh.Node) ->
     node.log.retry_dead_letters("work", "g", [7])
     with node.log.join("work", "g", timeout=1) as member:
         job = next(member)
-        job.more_time()
-        job.done()
+        job.extend()
+        job.ack()
         with pytest.raises(zmesh.LockLost):
-            job.done()
+            job.ack()
     node.log.delete_group("work", "g")
 
 
 def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.Node) -> None:
     """This includes the records that it had prefetched."""
-    node.log.extend("orphans", ["a", "b", "c"])
-    node.log.create_group("orphans", "g", zmesh.GroupOptions(silence=1))
+    node.log.append_batch("orphans", ["a", "b", "c"])
+    node.log.create_group("orphans", "g", zmesh.GroupOptions(session_timeout=1))
     dying = cluster.node()
     assert next(dying.log.join("orphans", "g").__enter__()).record.text == "a"
     dying.close()
@@ -141,13 +141,13 @@ def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.
 
 def test_consumer_group_is_changed_in_place(node: zmesh.Node) -> None:
     log = node.log
-    log.extend("changed", ["a", "b"])
+    log.append_batch("changed", ["a", "b"])
     log.create_group("changed", "g")
-    log.create_group("changed", "g", zmesh.GroupOptions(tries=9), update=True)
+    log.create_group("changed", "g", zmesh.GroupOptions(tries_max=9), update=True)
     log.pause_group("changed", "g")
     log.move_group("changed", "g", 1)
     with log.join("changed", "g", timeout=0.3) as member:
-        assert (member.options.tries, list(member)) == (9, [])
+        assert (member.options.tries_max, list(member)) == (9, [])
     log.resume_group("changed", "g")
     with log.join("changed", "g", timeout=30) as member, next(member) as job:
         assert job.record.text == "b"
@@ -170,7 +170,7 @@ def test_queue_keeps_a_job_until_its_transaction_schedules_the_next(node: zmesh.
             zmesh.txn.schedule("queue", "second", after=0.1),
             zmesh.txn.schedule("never", "x", after=1e6),
         ]
-        node.store.transact([*follow_ups, zmesh.txn.ack(next(member))])
+        node.kv.transact([*follow_ups, zmesh.txn.ack(next(member))])
         with next(member) as job:
             assert job.record.text == "second"
     assert node.outbox.scheduled() == {"never": 1}
@@ -181,7 +181,7 @@ def test_headers_reach_every_kind_of_reader(node: zmesh.Node) -> None:
     """A record without headers has an empty mapping."""
     log = node.log
     log.append("headed", "a", headers={"tenant": "x"})
-    log.extend("headed", [(None, "b", {"tenant": "y"}), ("key", "c")])
+    log.append_batch("headed", [(None, "b", {"tenant": "y"}), ("key", "c")])
     expected = [(None, {"tenant": "x"}), (None, {"tenant": "y"}), ("key", {})]
     with log.join("headed", "g", timeout=0) as member:
         delivered = [job.record for job in member]

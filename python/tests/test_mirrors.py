@@ -18,7 +18,7 @@ def test_a_standby_is_listed_and_promoted(own_cluster: Cluster, tmp_path: Path) 
         assert west.stdout
         address = west.stdout.readline().split("address=")[1].strip()
         with own_cluster.node(timeout=20) as source, zmesh.Node(connect=address, timeout=20) as standby:
-            source.store.set("colour", "green")
+            source.kv.set("colour", "green")
             source.log.append("orders", b"tea")
             assert standby.mirrors() == []
             with pytest.raises(zmesh.Error, match="no mirror"):
@@ -42,10 +42,10 @@ def test_a_standby_is_listed_and_promoted(own_cluster: Cluster, tmp_path: Path) 
                 mirror.kill()
                 mirror.wait()
             with pytest.raises(zmesh.Error):
-                standby.store.set("colour", "red")
+                standby.kv.set("colour", "red")
 
             promotion = standby.promote_mirrors()
             assert promotion.consistent and len(promotion.mirrors) == 2
-            assert standby.store.get("colour") == b"green"
-            standby.store.set("colour", "blue")
+            assert standby.kv.get("colour") == b"green"
+            standby.kv.set("colour", "blue")
             assert {it.state for it in standby.mirrors()} == {"promoted"}

@@ -177,14 +177,14 @@ def test_restarted_node_joins_again(asker: zmesh.Node, adder: zmesh.Node) -> Non
 
 def test_error_explains_why_no_peer_joined() -> None:
     """Covers a mesh mismatch, and an address where nothing is listening."""
-    with zmesh.Node("lonely", bind="tcp://127.0.0.1:0", mesh="other") as other:
+    with zmesh.Node("lonely", bind="tcp://127.0.0.1:0", cluster="other") as other:
         free = other.address
         with zmesh.Node(connect=free) as node, pytest.raises(zmesh.Unreachable, match="another mesh"):
             node.request("lonely", "a")
     with zmesh.Node(connect=free) as node:
         for ask in (
             lambda: node.wait_for("lonely", timeout=0.3),
-            lambda: node.store.get("a", timeout=0.3),
+            lambda: node.kv.get("a", timeout=0.3),
             lambda: node.log.append("a", "b", timeout=0.3),
             lambda: next(node.log.tail("a", timeout=0.3)),
         ):

@@ -32,4 +32,4 @@ def test_consumer_group_keeps_unnamed_options(node: zmesh.Node) -> None:
     log.create_group("kept-group", "g", zmesh.GroupOptions(ack_timeout=60), ordered_by_key=True, update=True)
     log.create_group("kept-group", "g", zmesh.GroupOptions(tries_max=9), update=True)
     # This fails if the consumer group differs.
-    log.create_group("kept-group", "g", zmesh.GroupOptions(60, tries=9), ordered_by_key=True)
+    log.create_group("kept-group", "g", zmesh.GroupOptions(60, tries_max=9), ordered_by_key=True)

@@ -37,7 +37,7 @@ def test_scheduled_record_arrives_when_due_unless_cancelled(node: zmesh.Node) ->
 
 def test_worker_keeps_the_order_of_a_key_through_failures(node: zmesh.Node) -> None:
     node.log.create_group("ordered", "g", backoff=QUICK, ordered_by_key=True)
-    node.log.extend("ordered", [(f"k{number % 3}", str(number)) for number in range(30)])
+    node.log.append_batch("ordered", [(f"k{number % 3}", str(number)) for number in range(30)])
     done: queue.Queue[int] = queue.Queue()
 
     def handle(job: zmesh.Delivery) -> None:
@@ -52,8 +52,8 @@ def test_worker_keeps_the_order_of_a_key_through_failures(node: zmesh.Node) -> N
 
 
 def test_worker_extends_slow_jobs_and_drains(node: zmesh.Node) -> None:
-    node.log.create_group("slow", "g", zmesh.GroupOptions(record_time=1))
-    node.log.extend("slow", ["a", "b", "c"])
+    node.log.create_group("slow", "g", zmesh.GroupOptions(ack_timeout=1))
+    node.log.append_batch("slow", ["a", "b", "c"])
     started, tries = threading.Barrier(4), []
 
     def handle(job: zmesh.Delivery) -> None:
@@ -69,7 +69,7 @@ def test_worker_extends_slow_jobs_and_drains(node: zmesh.Node) -> None:
 
 
 def test_dead_letter_can_be_inspected(node: zmesh.Node) -> None:
-    node.log.create_group("failing", "g", zmesh.GroupOptions(tries=2), backoff=QUICK)
+    node.log.create_group("failing", "g", zmesh.GroupOptions(tries_max=2), backoff=QUICK)
     node.log.append("failing", "poison", key="k")
     with node.log.worker("failing", "g", lambda job: 1 / 0):
         wait_until(lambda: node.log.dead_letters("failing", "g"))
@@ -79,7 +79,7 @@ def test_dead_letter_can_be_inspected(node: zmesh.Node) -> None:
 
 def test_generator_is_no_handler(node: zmesh.Node) -> None:
     """Its body would not run, so its jobs must not be acknowledged."""
-    node.log.create_group("lazy", "g", zmesh.GroupOptions(tries=1))
+    node.log.create_group("lazy", "g", zmesh.GroupOptions(tries_max=1))
     node.log.append("lazy", "job")
     with node.log.worker("lazy", "g", lambda job: (yield job)):
         wait_until(lambda: node.log.dead_letters("lazy", "g") == [0])
@@ -102,7 +102,7 @@ def test_no_exception_ends_a_thread_of_a_worker(node: zmesh.Node, kind: type[Bas
 
 def test_handler_that_cancels_its_task_fails_only_its_job(cluster: Cluster) -> None:
     async def scenario() -> list[int]:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             tries: asyncio.Queue[int] = asyncio.Queue()
 
             async def handle(job: zmesh.aio.Delivery) -> None:
@@ -122,7 +122,7 @@ def test_handler_that_cancels_its_task_fails_only_its_job(cluster: Cluster) -> N
 
 
 def test_closed_node_returns_the_running_jobs(cluster: Cluster, node: zmesh.Node) -> None:
-    node.log.create_group("returned", "g", zmesh.GroupOptions(record_time=600, silence=600))
+    node.log.create_group("returned", "g", zmesh.GroupOptions(ack_timeout=600, session_timeout=600))
     node.log.append("returned", "job")
     started, end = threading.Event(), threading.Event()
 
@@ -130,7 +130,7 @@ def test_closed_node_returns_the_running_jobs(cluster: Cluster, node: zmesh.Node
         started.set()
         end.wait()
 
-    other = zmesh.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20)
+    other = zmesh.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20)
     with contextlib.suppress(zmesh.Error), other.log.worker("returned", "g", handle):
         assert started.wait(20)
         other.close()
@@ -150,7 +150,7 @@ def test_interrupt_ends_the_wait_for_a_drain(cluster: Cluster, node: zmesh.Node)
         end.wait(20)
         finished.set()
 
-    other = zmesh.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20)
+    other = zmesh.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20)
     with pytest.raises(KeyboardInterrupt), other, other.log.worker("interrupted", "g", handle):
         assert started.wait(20)
         threading.Thread(target=other.drain, args=(60,)).start()
@@ -161,8 +161,10 @@ def test_interrupt_ends_the_wait_for_a_drain(cluster: Cluster, node: zmesh.Node)
 
 
 def test_dead_letters_that_do_not_fit_are_reported(node: zmesh.Node) -> None:
-    node.log.create_group("crowded", "g", zmesh.GroupOptions(tries=1, pending=1, pending_of_member=1))
-    node.log.extend("crowded", ["a", "b", "c"])
+    node.log.create_group(
+        "crowded", "g", zmesh.GroupOptions(tries_max=1, pending_max=1, member_pending_max=1)
+    )
+    node.log.append_batch("crowded", ["a", "b", "c"])
     with node.log.worker("crowded", "g", lambda job: job.bury()):
         wait_until(lambda: len(node.log.dead_letters("crowded", "g")) == 3)
     with pytest.raises(zmesh.Error, match="2 of 3 dead letters"):
@@ -171,14 +173,14 @@ def test_dead_letters_that_do_not_fit_are_reported(node: zmesh.Node) -> None:
 
 def test_handler_can_drain_its_own_worker(cluster: Cluster) -> None:
     async def scenario() -> list[str]:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             seen: list[str] = []
 
             async def handle(job: zmesh.aio.Delivery) -> None:
                 seen.append(job.record.text)
                 await worker.drain()
 
-            await node.log.extend("last", ["one", "two"])
+            await node.log.append_batch("last", ["one", "two"])
             worker = node.log.worker("last", "g", handle)
             async with worker:
                 await worker.wait()
@@ -191,13 +193,13 @@ def test_job_is_processed_once_with_its_keys_and_records(node: zmesh.Node) -> No
     node.log.append("payments", "5")
     with node.log.join("payments", "g") as member, next(member) as job:
         steps = [txn.append("receipts", "paid", key="ada"), txn.add("paid", 5), txn.ack(job)]
-        refused = node.store.transact(steps, when=[txn.exists("paid")])
+        refused = node.kv.transact(steps, when=[txn.exists("paid")])
         assert not refused and not job.processed and node.outbox.offsets(refused) == {}
-        first, second = node.store.transact(steps), node.store.transact(steps)
+        first, second = node.kv.transact(steps), node.kv.transact(steps)
     assert (first.was_processed, first.results) == (False, [None, 5, None])
     assert (second.was_processed, second.results) == (True, [])
     assert node.outbox.offsets(first) == {"receipts": range(1)}
-    assert node.store.get("paid") == b"5"
+    assert node.kv.get("paid") == b"5"
     wait_until(lambda: node.outbox.backlogs() == [])
     assert [(record.key, record.text) for record in node.log.read("receipts")] == [("ada", "paid")]
     with node.log.join("payments", "g", timeout=0) as member:
@@ -205,13 +207,13 @@ def test_job_is_processed_once_with_its_keys_and_records(node: zmesh.Node) -> No
 
 
 def test_feed_waits_for_its_deleted_topic(node: zmesh.Node) -> None:
-    node.store.set("fed/a", "1")
+    node.kv.set("fed/a", "1")
     node.outbox.create_feed("fed", "fed/", "changes", current_keys=True)
     assert next(node.log.tail("changes")).headers["zmesh-change"] == "initial"
     wait_until(lambda: node.outbox.backlogs() == [])
     assert zmesh.Feed("fed", "fed/", "changes", copying=False) in node.outbox.feeds()
     node.log.delete("changes")
-    revision = node.store.set("fed/b", "2")
+    revision = node.kv.set("fed/b", "2")
     wait_until(lambda: any(backlog.blocked for backlog in node.outbox.backlogs()))
     assert [(it.revision, it.key, it.value) for it in node.outbox.pending("changes")] == [
         (revision, "fed/b", b"2")

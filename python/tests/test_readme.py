@@ -26,7 +26,7 @@ PROGRAMS = blocks(Path(__file__).parents[1] / "README.md")
 
 def run(program: str, cluster: Cluster, **names: Any) -> str:
     """Returns a program's output, with the test cluster in place of the default addresses."""
-    known = f"zmesh.Node(connect={cluster.addresses}, mesh={cluster.name!r})"
+    known = f"zmesh.Node(connect={cluster.addresses}, cluster={cluster.name!r})"
     printed = io.StringIO()
     with contextlib.redirect_stdout(printed):
         exec(program.replace("zmesh.Node()", known), {"zmesh": zmesh, **names})
@@ -46,9 +46,9 @@ def test_service_of_the_front_page_runs(cluster: Cluster) -> None:
 
 def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     """These examples use the `node` that the quick start introduces."""
-    node.store.set("colour", "green")
+    node.kv.set("colour", "green")
     assert run(PROGRAMS[1].replace("timeout=5", "timeout=0.1"), cluster, node=node) == ""
-    assert node.store.get("colour") == b"blue"
+    assert node.kv.get("colour") == b"blue"
     assert run(PROGRAMS[2], cluster, node=node) == ""
 
 

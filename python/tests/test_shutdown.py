@@ -32,16 +32,16 @@ ANY_PORT = "tcp://127.0.0.1:0"
 def test_job_that_a_drain_interrupts_runs_once(cluster: Cluster, prepare: str, stop: str) -> None:
     program = f"""
 import signal, sys, zmesh
-with zmesh.Node(mesh=sys.argv[1], connect=sys.argv[2:], timeout=20) as node:
+with zmesh.Node(cluster=sys.argv[1], connect=sys.argv[2:], timeout=20) as node:
     topic = node.id
-    node.log.extend(topic, ["a", "b"])
+    node.log.append_batch(topic, ["a", "b"])
     {prepare}
     with node.log.join(topic, "g") as member:
         for job in member:
-            with job, node.store.lock(topic) as lock:
+            with job, node.kv.lock(topic) as lock:
                 {stop}
-                node.store.set(topic, "done", lock=lock)
-with zmesh.Node(mesh=sys.argv[1], connect=sys.argv[2:], timeout=20) as node:
+                node.kv.set(topic, "done", lock=lock)
+with zmesh.Node(cluster=sys.argv[1], connect=sys.argv[2:], timeout=20) as node:
     with node.log.join(topic, "g", timeout=20) as member:
         job = next(member)
         print(job.record.text, job.tries)

@@ -24,7 +24,7 @@ from zmesh import txn
 
 def test_values_are_bytes_and_keys_are_text(node: zmesh.Node) -> None:
     """Keys that are not valid UTF-8 work too."""
-    store = node.store
+    store = node.kv
     first = store.set("a/grün", "Wert")
     assert store.get("a/grün") == b"Wert"
     assert store.set(b"a/\xff", b"\x00") > first
@@ -39,7 +39,7 @@ def test_values_are_bytes_and_keys_are_text(node: zmesh.Node) -> None:
 
 def test_conditional_writes_are_refused_on_conflict(node: zmesh.Node) -> None:
     """Nothing is written on a conflict; revision 0 means a missing key."""
-    store = node.store
+    store = node.kv
     revision = store.set("cas", "1", if_revision=0)
     assert store.entry("cas", revision=revision) == store.entry("cas")
     with pytest.raises(zmesh.Conflict):
@@ -53,7 +53,7 @@ def test_conditional_writes_are_refused_on_conflict(node: zmesh.Node) -> None:
 
 def test_transaction_does_all_or_nothing(node: zmesh.Node) -> None:
     """It returns one result per operation."""
-    store = node.store
+    store = node.kv
     store.set("t/a", "1")
     operations = [
         txn.add("t/a", 4),
@@ -77,20 +77,20 @@ def test_long_lists_are_read_at_one_revision(node: zmesh.Node) -> None:
     """This holds across pages and in both directions, while keys change concurrently."""
     keys = [f"l/{number:04}" for number in range(2_200)]
     for start in range(0, len(keys), 100):
-        node.store.transact([txn.set(key, "x") for key in keys[start : start + 100]])
-    entries = node.store.list("l/")
+        node.kv.transact([txn.set(key, "x") for key in keys[start : start + 100]])
+    entries = node.kv.list("l/")
     seen = [next(entries).key]
-    cleared = node.store.transact([txn.clear_all("l/")]).revision
+    cleared = node.kv.transact([txn.clear_all("l/")]).revision
     assert seen + [entry.key for entry in entries] == keys
-    assert node.store.count("l/") == 0
-    node.store.set("l/1", "x")
-    backwards = node.store.list("l/", reverse=True, revision=cleared - 1, limit=1_500, keys_only=True)
+    assert node.kv.count("l/") == 0
+    node.kv.set("l/1", "x")
+    backwards = node.kv.list("l/", reverse=True, revision=cleared - 1, limit=1_500, keys_only=True)
     assert [entry.key for entry in backwards] == keys[::-1][:1_500]
 
 
 def test_watch_starts_at_the_requested_revision(node: zmesh.Node) -> None:
     """It starts now or after a revision; a compacted revision is an error."""
-    store = node.store
+    store = node.kv
     with store.watch("w/", previous=True, timeout=0.2) as changes:
         first = store.set("w/1", "a")
         store.set("other", "x")
@@ -111,26 +111,26 @@ def test_watch_starts_at_the_requested_revision(node: zmesh.Node) -> None:
 
 def test_revision_is_stored_with_its_cluster(node: zmesh.Node) -> None:
     """Another cluster then cannot mistake it for one of its own revisions."""
-    revision = node.store.set("r", "1")
+    revision = node.kv.set("r", "1")
     restored = zmesh.Revision.parse(revision.text)
     assert restored == revision and restored.cluster == revision.cluster
     with pytest.raises(zmesh.Gone):
-        node.store.set("r", "2", if_revision=zmesh.Revision(int(revision), "other"))
+        node.kv.set("r", "2", if_revision=zmesh.Revision(int(revision), "other"))
 
 
 def test_keys_of_a_lease_live_as_long_as_its_holder(cluster: Cluster, node: zmesh.Node) -> None:
     """The lease is renewed beyond its TTL, and ends with the block."""
-    with node.store.lease(ttl=2) as lease:
-        node.store.set("alive", "yes", lease=lease)
+    with node.kv.lease(ttl=2) as lease:
+        node.kv.set("alive", "yes", lease=lease)
         time.sleep(3)
-        assert node.store.get("alive") == b"yes" and lease.alive
-    assert node.store.get("alive") is None
+        assert node.kv.get("alive") == b"yes" and lease.alive
+    assert node.kv.get("alive") is None
     with pytest.raises(zmesh.LockLost):
-        node.store.set("alive", "yes", lease=lease)
+        node.kv.set("alive", "yes", lease=lease)
 
     with cluster.node() as dying:
-        dying.store.set("orphan", "x", lease=dying.store.lease(ttl=0.5).__enter__())
-    wait_until(lambda: node.store.get("orphan") is None)
+        dying.kv.set("orphan", "x", lease=dying.kv.lease(ttl=0.5).__enter__())
+    wait_until(lambda: node.kv.get("orphan") is None)
 
 
 def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster) -> None:
@@ -140,11 +140,11 @@ def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster)
     def work() -> None:
         with cluster.node() as own:
             for _ in range(3):
-                with own.store.lock("one", timeout=30) as lock:
+                with own.kv.lock("one", timeout=30) as lock:
                     inside[0] += 1
                     if inside[0] != 1 or not lock.held:
                         failures.append(lock.token)
-                    own.store.set("protected", "x", lock=lock)
+                    own.kv.set("protected", "x", lock=lock)
                     tokens.append(lock.token)
                     inside[0] -= 1
 
@@ -158,39 +158,39 @@ def test_lock_has_one_holder_and_later_ones_have_higher_tokens(cluster: Cluster)
 
 def test_lost_lock_writes_nothing_and_is_reported(node: zmesh.Node) -> None:
     """Another client breaks the lock."""
-    lock = node.store.lock("taken")
+    lock = node.kv.lock("taken")
     with pytest.raises(zmesh.LockLost, match="lost before it was released"), lock:
-        node.store.clear(lock.key)
+        node.kv.clear(lock.key)
         assert lock.wait_lost(20) and not lock.held
         with pytest.raises(zmesh.LockLost):
-            node.store.set("protected", "late", lock=lock)
+            node.kv.set("protected", "late", lock=lock)
 
 
 def test_lock_is_compatible_with_the_binary(cluster: Cluster, node: zmesh.Node) -> None:
     """`zmesh lock` and the Python client wait for each other."""
     words = [BINARY, "lock", "shared", "--cluster", cluster.name, "--connect", cluster.addresses[0]]
-    with node.store.lock("shared"):
+    with node.kv.lock("shared"):
         waiting = subprocess.Popen([*words, "--", "sleep", "1"])
-        wait_until(lambda: node.store.count("_lock/shared/") == 2)
-    wait_until(lambda: node.store.count("_lock/shared/") == 1)
+        wait_until(lambda: node.kv.count("_lock/shared/") == 2)
+    wait_until(lambda: node.kv.count("_lock/shared/") == 1)
     with pytest.raises(zmesh.DeadlineExceeded, match="another client"):
-        node.store.lock("shared", timeout=0.2).acquire()
-    with node.store.lock("shared", timeout=20):
+        node.kv.lock("shared", timeout=0.2).acquire()
+    with node.kv.lock("shared", timeout=20):
         assert waiting.wait(10) == 0
 
 
 def test_writes_wait_for_as_many_copies_as_asked_for(cluster: Cluster) -> None:
     """With too few members in sync, nothing is written."""
     with cluster.node(copies=3, timeout=20) as node:
-        revision = node.store.set("copies", "3")
+        revision = node.kv.set("copies", "3")
         node.log.create("copies", zmesh.TopicOptions())  # A new cluster may still be electing its leader.
     with cluster.node(copies=4, timeout=1) as node:
         with pytest.raises(zmesh.Error) as caught:
-            node.store.set("copies", "4")
+            node.kv.set("copies", "4")
         assert (caught.value.code, caught.value.effect) == ("INSUFFICIENT_ISR", "none")
         with pytest.raises(zmesh.Error, match="INSUFFICIENT_ISR"):
             node.log.append("copies", "4", expect=0)
-        entry = node.store.entry("copies")
+        entry = node.kv.entry("copies")
         assert entry and entry.revision == revision
 
 
@@ -200,15 +200,15 @@ def test_cancelled_task_harms_no_other(cluster: Cluster) -> None:
 
     async def scenario() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda loop, context: complaints.append(context))
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
-            tasks = [asyncio.create_task(node.store.add("tasks")) for _ in range(50)]
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
+            tasks = [asyncio.create_task(node.kv.add("tasks")) for _ in range(50)]
             await asyncio.sleep(0.001)
             for task in tasks[::2]:
                 task.cancel()
             done = await asyncio.gather(*tasks, return_exceptions=True)
             assert all(isinstance(result, int) for result in done[1::2]), done
-            async with node.store.lock("tasks") as lock, node.store.lease() as lease:
-                await node.store.set("t", "x", lock=lock, lease=lease)
+            async with node.kv.lock("tasks") as lock, node.kv.lease() as lease:
+                await node.kv.set("t", "x", lock=lock, lease=lease)
             gc.collect()
 
     asyncio.run(scenario())
@@ -218,7 +218,7 @@ def test_cancelled_task_harms_no_other(cluster: Cluster) -> None:
 @pytest.mark.parametrize("wrong", [5, 0, True, 1.5, None, {}, [1, 2]])
 def test_value_of_another_type_is_refused(node: zmesh.Node, wrong: Any) -> None:
     """`bytes` would turn most of these into something that nobody meant."""
-    store, log = node.store, node.log
+    store, log = node.kv, node.log
     for call in (
         lambda: store.set("typed", wrong),
         lambda: store.set("typed", wrong, ttl=60),
@@ -230,8 +230,8 @@ def test_value_of_another_type_is_refused(node: zmesh.Node, wrong: Any) -> None:
         lambda: txn.set("typed", wrong),
         lambda: txn.compare("typed", "value", "==", wrong),
         lambda: log.append("untyped", wrong),
-        lambda: log.extend("untyped", [wrong]),
-        lambda: log.extend("untyped", "text"),
+        lambda: log.append_batch("untyped", [wrong]),
+        lambda: log.append_batch("untyped", "text"),
     ):
         with pytest.raises(TypeError):
             call()
@@ -240,10 +240,10 @@ def test_value_of_another_type_is_refused(node: zmesh.Node, wrong: Any) -> None:
 
 def test_buffers_are_bytes_and_numbers_have_a_range(node: zmesh.Node) -> None:
     """A number out of range is refused before anything is sent."""
-    node.store.set(bytearray(b"buffer"), memoryview(b"value"))
-    assert node.store.get("buffer") == b"value"
+    node.kv.set(bytearray(b"buffer"), memoryview(b"value"))
+    assert node.kv.get("buffer") == b"value"
     with pytest.raises(zmesh.Error, match="-1 is out of range"):
-        node.store.set("buffer", "x", if_revision=-1)
+        node.kv.set("buffer", "x", if_revision=-1)
 
 
 def test_cancelled_steps_lose_no_item(cluster: Cluster) -> None:
@@ -259,17 +259,17 @@ def test_cancelled_steps_lose_no_item(cluster: Cluster) -> None:
         return got
 
     async def scenario() -> None:
-        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=20) as node:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name, timeout=20) as node:
             document = await node.documents.open("timeouts")
-            async with node.store.watch("timeouts/") as watch:
+            async with node.kv.watch("timeouts/") as watch:
                 streams: list[Any] = [watch, node.log.tail("timeouts"), document.changes(own=True)]
                 readers = asyncio.gather(*map(with_timeouts, streams))
                 for number in range(30):
-                    await node.store.set(f"timeouts/{number:02}", str(number))
+                    await node.kv.set(f"timeouts/{number:02}", str(number))
                     await node.log.append("timeouts", str(number))
                     await document.set(number)
                 changes, records, edits = await asyncio.wait_for(readers, 30)
-            for items in changes, records, await with_timeouts(node.store.list("timeouts/")):
+            for items in changes, records, await with_timeouts(node.kv.list("timeouts/")):
                 assert [int(item.value) for item in items] == list(range(30))
             assert [edit.patch[0]["value"] for edit in edits] == list(range(30))
 
@@ -280,7 +280,7 @@ def test_readers_end_with_their_node(cluster: Cluster) -> None:
     """They raise an error, because ending the iteration would mean that nothing is pending."""
     with ThreadPoolExecutor() as pool:
         with cluster.node() as node:
-            readers: list[Iterator[Any]] = [node.store.watch("closed/"), node.log.tail("closed")]
+            readers: list[Iterator[Any]] = [node.kv.watch("closed/"), node.log.tail("closed")]
             waits = [pool.submit(next, it) for it in [*readers, node.documents.open("closed").changes()]]
         for wait in waits:
             error = wait.exception(20)
@@ -291,8 +291,8 @@ def test_missing_cluster_is_unreachable(tmp_path: Path) -> None:
     """Every part reports it as a `ConnectionError` without effect."""
     with zmesh.Node(connect=f"ipc://{tmp_path}/nobody", timeout=0.2) as node:
         for call in (
-            lambda: node.store.set("k", "v"),
-            lambda: node.store.lock("k").acquire(),
+            lambda: node.kv.set("k", "v"),
+            lambda: node.kv.lock("k").acquire(),
             lambda: node.log.append("t", "v"),
             lambda: node.documents.open("d"),
         ):

@@ -49,9 +49,9 @@ def test_requests_go_both_ways() -> None:
 
 def test_store_is_written_and_read(cluster: Cluster, node: zmesh.Node) -> None:
     """The payloads are the examples of wire-store.md."""
-    node.store.clear("k", timeout=30)
+    node.kv.clear("k", timeout=30)
     with closing(Client(cluster.addresses[0], "plain", cluster.name)) as client:
         client.request("_kv.command", bytes.fromhex("0001010000006b76"))
         answer = client.request("_kv.query", bytes.fromhex("016b"))[17:]
     assert (answer[0], answer[9:]) == (1, b"v")
-    assert node.store.get("k") == b"v"
+    assert node.kv.get("k") == b"v"

@@ -54,30 +54,32 @@ def test_default_stays_only_without_a_payload(node: zmesh.Node) -> None:
         return month
 
     with node.log.worker("defaults", "g", build):
-        results = [node.log.enqueue("defaults", it).result(30) for it in ("May", None)]
+        results = [node.queue("defaults").enqueue(it).result(30) for it in ("May", None)]
     assert results == ["May", "this month"]
     seen: list[str] = []
     node.log.append("appended", '"May"')
-    with node.log.worker("appended", "g", lambda job, db="database": seen.append(db)):
+    with node.log.worker("appended", "g", lambda job, month="", *, db="db": seen.extend([month, db])):
         wait_until(lambda: seen)
-    assert seen == ["database"]
+    assert seen == ["May", "db"]
 
 
-def test_stuck_handler_stops_its_worker_until_it_ends(node: zmesh.Node, cluster: Cluster) -> None:
+@pytest.mark.parametrize("api", ["node", "log"])
+def test_stuck_handler_stops_its_worker_until_it_ends(node: zmesh.Node, cluster: Cluster, api: str) -> None:
+    name = f"stuck-{api}"
     release = threading.Lock()
     release.acquire()
 
-    @zmesh.handler("stuck", time_limit=0.1)
+    @zmesh.handler(name, time_limit=0.1)
     def block(job: zmesh.Delivery, blocks: bool) -> None:
         if blocks and job.tries == 1:
             release.acquire()
 
     def stops() -> list[str]:
         queues = cluster.command("job", "list")
-        return [stop["reason"] for it in queues if it["queue"] == "stuck" for stop in it["stops"]]
+        return [stop["reason"] for it in queues if it["queue"] == name for stop in it["stops"]]
 
-    queue = node.queue("stuck")
-    with node.worker(block):
+    queue = node.queue(name)
+    with node.worker(block) if api == "node" else node.log.worker(name, "g", block, time_limit=0.1):
         first = queue.enqueue(True)
         wait_until(lambda: stops() == ["stuck"])
         second = queue.enqueue(False)

@@ -15,16 +15,16 @@ class Client:
         self.changes: Iterator[object] = iter(())
 
     def set(self, key: str, value: str) -> None:
-        self.node.store.set(key, value)
+        self.node.kv.set(key, value)
 
     def get(self, key: str) -> str:
-        return (self.node.store.get(key) or b"").decode()
+        return (self.node.kv.get(key) or b"").decode()
 
     def publish(self, subject: str) -> None:
         self.node.publish(subject, 1)
 
     def watch(self, key: str) -> None:
-        self.changes = self.node.store.watch(key)
+        self.changes = self.node.kv.watch(key)
 
     def next(self) -> None:
         next(self.changes)

@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use zmesh::log::groups::{Group, GroupError, Member};
+use zmesh::log::groups::{self, Group, GroupError};
 
 use super::job::{Delivery, Job, Membership};
 use super::rows::{GroupRow, group_row};
@@ -24,9 +24,9 @@ use crate::feed::Feed;
 use crate::operation::Operation;
 use crate::source::Source;
 
-/// Extensions per `record_time`, for a record that waits for its turn.
+/// Extensions per `ack_timeout`, for a record that waits for its turn.
 const EXTENSIONS: u32 = 3;
-/// The least `record_time`, which the consumer group may be changed to at any moment.
+/// The least `ack_timeout`, which the consumer group may be changed to at any moment.
 const RECORD_TIME_MIN: Duration = Duration::from_secs(1);
 /// How long an iteration outlasts its timeout for records that are available. Other consumers may
 /// take them, and limits may withhold them.
@@ -54,18 +54,18 @@ impl Consumer {
         name: String,
         batch: usize,
     ) -> Result<Self, Failure> {
-        let member = Some(group.member(&name).join().await?);
+        let member = Some(group.consumer(&name).join().await?);
         let options = group.status().await?.options;
         let left = watch::Sender::new(false);
-        let record_time = options.ack_timeout;
-        let membership = Membership { node: node.clone(), record_time, left: left.subscribe() };
+        let ack_timeout = options.ack_timeout;
+        let membership = Membership { node: node.clone(), ack_timeout, left: left.subscribe() };
         let ending = membership.ending();
         let waiting = VecDeque::new();
         let seen = Vec::new();
         let jobs =
             Jobs { engine, group, name, batch, member, membership, waiting, seen, error: None };
         let jobs = Arc::new(Mutex::new(jobs));
-        node.spawn(keep(Arc::clone(&jobs), record_time, ending));
+        node.spawn(keep(Arc::clone(&jobs), ack_timeout, ending));
         let joined = Joined { node, jobs, left };
         Ok(Self { joined: Owned::new(engine, joined), options: group_row(&options) })
     }
@@ -100,7 +100,7 @@ struct Jobs {
     name: String,
     batch: usize,
     /// `None` once it has left.
-    member: Option<Member>,
+    member: Option<groups::Consumer>,
     membership: Membership,
     /// The records that are fetched and not yet given to Python.
     waiting: VecDeque<Arc<Job>>,
@@ -193,16 +193,16 @@ impl Feed for Jobs {
 }
 
 /// Extends the time of the waiting records, and returns them once `ending` is complete.
-async fn keep(jobs: Arc<Mutex<Jobs>>, record_time: Duration, ending: impl Future<Output = ()>) {
+async fn keep(jobs: Arc<Mutex<Jobs>>, ack_timeout: Duration, ending: impl Future<Output = ()>) {
     let extend = async {
         let mut last = Instant::now();
         loop {
             tokio::time::sleep(RECORD_TIME_MIN / EXTENSIONS).await;
             let waiting = {
                 let mut jobs = jobs.lock().await;
-                let record_time =
-                    jobs.member.as_ref().map_or(record_time, |it| it.options().ack_timeout);
-                if last.elapsed() < record_time / EXTENSIONS {
+                let ack_timeout =
+                    jobs.member.as_ref().map_or(ack_timeout, |it| it.options().ack_timeout);
+                if last.elapsed() < ack_timeout / EXTENSIONS {
                     continue;
                 }
                 last = Instant::now();

@@ -147,7 +147,7 @@ impl Drop for Job {
 #[derive(Clone)]
 pub(super) struct Membership {
     pub(super) node: zmesh::Node,
-    pub(super) record_time: Duration,
+    pub(super) ack_timeout: Duration,
     /// Closes or becomes true when the consumer leaves.
     pub(super) left: watch::Receiver<bool>,
 }
@@ -177,7 +177,7 @@ impl Drop for Seen {
         let Self(job, membership) = self;
         if !job.is_settled() {
             let job = Arc::clone(job);
-            let time = membership.record_time;
+            let time = membership.ack_timeout;
             let ending = membership.ending();
             membership.node.spawn(async move {
                 if timeout(time, ending).await.is_ok() {

@@ -4,14 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use pyo3::prelude::*;
-use zmesh::__private::Wire;
 use zmesh::Headers;
 use zmesh::log::{self, Compaction, Stored, TopicView, WithHeaders, groups};
 
 use crate::convert::{Pairs, Seconds, header_pairs, headers};
-use crate::data::{Data, Key, Unsigned, decoded, malformed};
+use crate::data::{Data, Key, Unsigned};
 
 /// The fields of `zmesh.Record`.
 pub(super) type Record = (u64, Option<Key>, Data, f64, BTreeMap<String, String>);
@@ -102,12 +100,12 @@ impl<'py> FromPyObject<'_, 'py> for GroupOptions {
         let time = |name| object.getattr(name)?.extract().map(|time| rounded(time, 1_000_000));
         let count = |name| object.getattr(name)?.extract::<Unsigned<u32>>().map(|count| count.0);
         Ok(Self(groups::GroupOptions {
-            ack_timeout: time("record_time")?,
-            session_timeout: time("silence")?,
-            tries_max: count("tries")?,
-            pending_max: count("pending")?,
-            member_pending_max: count("pending_of_member")?,
-            dead_max: count("dead_letters")?,
+            ack_timeout: time("ack_timeout")?,
+            session_timeout: time("session_timeout")?,
+            tries_max: count("tries_max")?,
+            pending_max: count("pending_max")?,
+            member_pending_max: count("member_pending_max")?,
+            dead_max: count("dead_max")?,
         }))
     }
 }
@@ -132,9 +130,9 @@ impl<'py> FromPyObject<'_, 'py> for Backoff {
 pub(super) type GroupRow = (f64, f64, u32, u32, u32, u32);
 
 pub(super) fn group_row(it: &groups::GroupOptions) -> GroupRow {
-    let record_time = it.ack_timeout.as_secs_f64();
-    let silence = it.session_timeout.as_secs_f64();
-    (record_time, silence, it.tries_max, it.pending_max, it.member_pending_max, it.dead_max)
+    let ack_timeout = it.ack_timeout.as_secs_f64();
+    let session_timeout = it.session_timeout.as_secs_f64();
+    (ack_timeout, session_timeout, it.tries_max, it.pending_max, it.member_pending_max, it.dead_max)
 }
 
 /// The fields of `zmesh.GroupStatus`, whose options are a tuple too.
@@ -154,32 +152,6 @@ pub(super) fn status_row(it: groups::GroupStatus, ages: &[groups::GroupAges]) ->
         waiting,
         running,
     )
-}
-
-/// Encodes the options as the protocol does.
-#[pyfunction]
-pub(super) fn group_options_data(options: GroupOptions) -> Data {
-    Data(options.0.to_bytes())
-}
-
-/// The inverse of [`group_options_data`].
-#[pyfunction]
-pub(super) fn group_options_of(data: Data) -> PyResult<GroupRow> {
-    Ok(group_row(&decoded(data)?))
-}
-
-/// Encodes the options as the protocol does.
-#[pyfunction]
-pub(super) fn topic_options_data(options: TopicOptions) -> Data {
-    let mut data = BytesMut::new();
-    options.0.put(&mut data);
-    Data(data.freeze())
-}
-
-/// The inverse of [`topic_options_data`].
-#[pyfunction]
-pub(super) fn topic_options_of(mut data: Data) -> PyResult<OptionsRow> {
-    Ok(options_row(log::TopicOptions::take(&mut data.0).map_err(malformed)?))
 }
 
 /// Rounds down to a multiple of `unit_nanos`, but keeps the duration that means no limit.

@@ -76,8 +76,8 @@ impl Lender {
         let Self { engine, node, .. } = self;
         let number = self.loans.fetch_add(1, Ordering::Relaxed);
         let (has_ended, mut left) = watch::channel(false);
-        let record_time = groups::TIMEOUT_MAX;
-        let membership = Membership { node: node.clone(), record_time, left: left.clone() };
+        let ack_timeout = groups::TIMEOUT_MAX;
+        let membership = Membership { node: node.clone(), ack_timeout, left: left.clone() };
         let lost = job_lost(&job);
         let job = Job::new(job.into_delivery(), None);
         let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
@@ -203,14 +203,6 @@ impl Loan {
     fn end(&self) -> PyResult<()> {
         self.0.with(|it| it.has_ended.send_replace(true))?;
         Ok(())
-    }
-
-    /// Returns whether it has ended within `wait`.
-    fn ended(&self, wait: Seconds) -> PyResult<Operation> {
-        self.0.start(|it| {
-            let mut has_ended = it.has_ended.subscribe();
-            async move { Ok(timeout(wait.0, has_ended.wait_for(|it| *it)).await.is_ok()) }
-        })
     }
 
     fn set_traceback(&self, traceback: String) -> PyResult<()> {

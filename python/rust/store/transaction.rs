@@ -5,7 +5,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use zmesh::__private::Wire;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 use zmesh::{Effect, ErrorCode};
@@ -13,7 +12,7 @@ use zmesh::{Effect, ErrorCode};
 use super::entry::{Entry, cluster_of};
 use super::outbox::Committed;
 use crate::convert::Seconds;
-use crate::data::{Data, Unsigned, decoded, malformed};
+use crate::data::{Data, Unsigned};
 use crate::engine::Engine;
 use crate::error::Failure;
 use crate::log::{Delivery, Job, NewRecord};
@@ -41,7 +40,6 @@ impl<'py> FromPyObject<'_, 'py> for Condition {
         let number = || operand.extract::<Unsigned>().map(|number| number.0);
         let field = match text("kind")?.as_str() {
             "absent" => return Ok(Self(kv::Condition::Absent { key })),
-            "encoded" => return Ok(Self(decoded(operand.extract()?)?)),
             "exists" => return Ok(Self(kv::Condition::Exists { key })),
             "held" => return Ok(Self(kv::Condition::Held { key, token: number()? })),
             "value" => {
@@ -115,7 +113,6 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
             "add" => kv::Operation::Add { key, delta: operand.extract()? },
             "clear" => kv::Operation::Clear { key, wants_previous },
             "clear_all" => kv::Operation::ClearRange { range: KeyRange::prefix(key) },
-            "encoded" => decoded(operand.extract()?)?,
             "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)), output: None }),
             "get" => kv::Operation::Get { key },
             "set" => {
@@ -127,29 +124,6 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
         };
         Ok(Self { main: Some(main), expiry, output: None })
     }
-}
-
-/// Encodes a condition as the protocol does.
-#[pyfunction]
-pub(super) fn condition_data(condition: Condition) -> PyResult<Data> {
-    data_of(&condition.0)
-}
-
-/// Encodes an operation as the protocol does, unless it has a TTL or concerns the log.
-#[pyfunction]
-pub(super) fn operation_data(operation: Operation) -> PyResult<Option<Data>> {
-    operation.main.filter(|_| operation.expiry.is_none()).as_ref().map(data_of).transpose()
-}
-
-/// Encodes the range of the keys with this prefix as the protocol does.
-#[pyfunction]
-pub(super) fn range_data(prefix: Data) -> PyResult<Data> {
-    data_of(&KeyRange::prefix(prefix.0))
-}
-
-fn data_of(value: &impl Wire<Error = kv::InvalidCommand>) -> PyResult<Data> {
-    value.check().map_err(malformed)?;
-    Ok(Data(value.to_bytes()))
 }
 
 /// The result of one operation.

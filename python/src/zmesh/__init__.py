@@ -48,14 +48,10 @@ from .errors import (
     HandlerError,
     LockLost,
     Unreachable,
-    error_of,
 )
 from .keys import Keys
 
 __version__ = _native.VERSION
-
-Member = Consumer
-Store = Kv
 
 __all__ = [
     "Backlog",
@@ -88,7 +84,6 @@ __all__ = [
     "LockLost",
     "Log",
     "Loss",
-    "Member",
     "Mirror",
     "Node",
     "Outbox",
@@ -106,7 +101,6 @@ __all__ = [
     "Replies",
     "Revision",
     "ScheduledRecord",
-    "Store",
     "SubjectOptions",
     "SubjectStatus",
     "Subscription",
@@ -118,7 +112,6 @@ __all__ = [
     "Watch",
     "Worker",
     "encode_job",
-    "error_of",
     "handler",
     "txn",
 ]

@@ -8,7 +8,7 @@ from . import _native
 from ._annotations import Reader
 from ._connection import Owner
 from ._stream import Stream
-from .errors import error_of
+from .errors import _error_of
 
 T = TypeVar("T")
 
@@ -18,7 +18,7 @@ def converted(reply: Any, read: Reader) -> Any:
     try:
         return read(reply)
     except ValueError as error:
-        raise error_of("INVALID_PAYLOAD", f"the reply does not fit: {error}", effect="unknown") from None
+        raise _error_of("INVALID_PAYLOAD", f"the reply does not fit: {error}", effect="unknown") from None
 
 
 class Replies(Stream[T]):

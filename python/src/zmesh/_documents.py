@@ -14,7 +14,7 @@ from ._payload import plain
 from ._stream import Stream
 from ._time import Duration, seconds
 from ._typed_text import TypedText
-from .errors import error_of
+from .errors import _error_of
 
 if TYPE_CHECKING:
     from ._runtime import Runtime
@@ -160,7 +160,7 @@ class Document:
                 if version is not None:
                     return version
                 if time.monotonic() >= deadline:
-                    raise error_of("BUSY", f"other writers kept changing the document for {self._timeout} s")
+                    raise _error_of("BUSY", f"other writers kept changing the document for {self._timeout} s")
         finally:
             turn.end()
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import weakref
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, ClassVar
+from typing import Any
 
-from . import _deprecated, _native
+from . import _native
 from ._failures import described, traceback_of
 from ._log_base import LogBase
 from ._options import NamedOptions
@@ -18,95 +17,26 @@ from ._time import Duration
 from .errors import Error
 
 
-@dataclass(frozen=True, init=False)
+@dataclass(frozen=True)
 class GroupOptions(NamedOptions):
-    """The options of a consumer group. Each has the name that it has in Rust, and that of its field.
+    """The options of a consumer group.
 
     >>> zmesh.GroupOptions(ack_timeout=60, tries_max=3).ack_timeout
     60
     """
 
-    record_time: float = 30.0
-    silence: float = 15.0
-    tries: int = 5
-    pending: int = 4096
-    pending_of_member: int = 256
-    dead_letters: int = 4096
-
-    _aliases: ClassVar[Mapping[str, str]] = {
-        "ack_timeout": "record_time",
-        "session_timeout": "silence",
-        "tries_max": "tries",
-        "pending_max": "pending",
-        "member_pending_max": "pending_of_member",
-        "dead_max": "dead_letters",
-    }
-
-    def __init__(
-        self,
-        record_time: float = record_time,
-        silence: float = silence,
-        tries: int = tries,
-        pending: int = pending,
-        pending_of_member: int = pending_of_member,
-        dead_letters: int = dead_letters,
-        *,
-        ack_timeout: float | None = None,
-        session_timeout: float | None = None,
-        tries_max: int | None = None,
-        pending_max: int | None = None,
-        member_pending_max: int | None = None,
-        dead_max: int | None = None,
-    ) -> None:
-        vars(self).update(
-            record_time=record_time if ack_timeout is None else ack_timeout,
-            silence=silence if session_timeout is None else session_timeout,
-            tries=tries if tries_max is None else tries_max,
-            pending=pending if pending_max is None else pending_max,
-            pending_of_member=pending_of_member if member_pending_max is None else member_pending_max,
-            dead_letters=dead_letters if dead_max is None else dead_max,
-        )
-
-    @property
-    def ack_timeout(self) -> float:
-        """Seconds within which a record must be settled; after that it is redelivered to another consumer."""
-        return self.record_time
-
-    @property
-    def session_timeout(self) -> float:
-        """Seconds of silence after which a consumer is considered lost."""
-        return self.silence
-
-    @property
-    def tries_max(self) -> int:
-        """Number of delivery attempts after which a record becomes a dead letter."""
-        return self.tries
-
-    @property
-    def pending_max(self) -> int:
-        """The most records that are in flight. With 1, all records are processed in order."""
-        return self.pending
-
-    @property
-    def member_pending_max(self) -> int:
-        """The most records that are in flight at one consumer."""
-        return self.pending_of_member
-
-    @property
-    def dead_max(self) -> int:
-        """Number of dead letters that do not count as pending."""
-        return self.dead_letters
-
-    def encode(self) -> bytes:
-        """Deprecated: returns the options as the protocol encodes them."""
-        _deprecated.warn("GroupOptions.encode")
-        return _native.group_options_data(self)
-
-    @classmethod
-    def decode(cls, fields: bytes) -> GroupOptions:
-        """Deprecated: reads what `encode` returns."""
-        _deprecated.warn("GroupOptions.decode")
-        return cls(*_native.group_options_of(_deprecated.taken(fields, 32)))
+    ack_timeout: float = 30.0
+    """Seconds within which a record must be settled; after that it is redelivered to another consumer."""
+    session_timeout: float = 15.0
+    """Seconds of silence after which a consumer is considered lost."""
+    tries_max: int = 5
+    """Number of delivery attempts after which a record becomes a dead letter."""
+    pending_max: int = 4096
+    """The most records that are in flight. With 1, all records are processed in order."""
+    member_pending_max: int = 256
+    """The most records that are in flight at one consumer."""
+    dead_max: int = 4096
+    """Number of dead letters that do not count as pending."""
 
 
 @dataclass(frozen=True)
@@ -265,8 +195,6 @@ class Delivery:
         False
         """
         return self.lost or (await self._runtime.wait(self._native.lost(timeout)) and self.lost)
-
-    done, more_time = ack, extend
 
     async def _settle(self, verdict: _native.Operation[None]) -> None:
         self._has_verdict = True

@@ -27,7 +27,7 @@ from ._runtime import Loop, Runtime, Threads, start_thread, wait
 from ._settings import AllowList
 from ._stream import streaming
 from ._tracing import continued, may_have_trace, trace_headers
-from .errors import Error, HandlerError, error_of, number_of
+from .errors import Error, HandlerError, _error_of, _number_of
 
 _LOG = logging.getLogger("zmesh")
 _BATCH = 256
@@ -182,7 +182,7 @@ class Handlers:
             if unset:
                 mark_unset(payload, unset)
         except Error as error:
-            job.fail(number_of(error.code), error.args[0])
+            job.fail(_number_of(error.code), error.args[0])
             return
         if entry.is_tick and len(self._ticks) > 1 and self._best_for(sender.subject) is not entry:
             job.reply(None)
@@ -210,7 +210,7 @@ class Handlers:
 
     def _sender(self, name: str, subject: str, identity: Any, headers: dict[str, str] | None) -> Peer:
         if self._allow and not self._allow.admits(self._node, name):
-            raise error_of("REFUSED", f"the key of {name} is no longer allowed")
+            raise _error_of("REFUSED", f"the key of {name} is no longer allowed")
         revision, senders = self._senders
         if revision != (now := self._node.peers_revision()) or len(senders) > _SENDERS_MAX:
             self._senders = now, (senders := {})
@@ -226,10 +226,10 @@ class Handlers:
         try:
             return entry.read(payload) if entry.read else payload
         except ValueError as error:
-            raise error_of("INVALID_PAYLOAD", f"the payload does not fit the handler: {error}") from None
+            raise _error_of("INVALID_PAYLOAD", f"the payload does not fit the handler: {error}") from None
         except Exception as error:
             _LOG.exception("cannot read a payload for %s", entry.pattern)
-            raise error_of("HANDLER_ERROR", _described(error)) from None
+            raise _error_of("HANDLER_ERROR", _described(error)) from None
 
     def _best_for(self, subject: str) -> _Entry | None:
         """A tick goes to one handler: that of its exact subject, or else the first that matches."""
@@ -292,7 +292,7 @@ def _fail(job: _native.Job, entry: _Entry, error: BaseException) -> None:
     if isinstance(error, HandlerError):
         job.fail(error.code, str(error))
         return
-    job.fail(number_of("HANDLER_ERROR"), _described(error))
+    job.fail(_number_of("HANDLER_ERROR"), _described(error))
     if isinstance(error, (KeyboardInterrupt, GeneratorExit)):
         raise error
     if not isinstance(error, asyncio.CancelledError):
@@ -350,7 +350,7 @@ class Pool(Handlers):
                 try:
                     start_thread("stream", functools.partial(self._stream, job))
                 except RuntimeError as error:
-                    job.fail(number_of("BUSY"), f"there is no thread for another stream: {error}")
+                    job.fail(_number_of("BUSY"), f"there is no thread for another stream: {error}")
 
     def _stream(self, job: _native.Job) -> None:
         streaming.set(job)

@@ -9,7 +9,7 @@ from . import _native
 from ._annotations import checked_reader, is_bytes
 from ._log_base import LogBase
 from ._time import Duration
-from .errors import Error, error_of
+from .errors import Error, _error_of
 
 JobState = Literal["waiting", "running", "retrying", "done", "dead", "cancelled"]
 
@@ -28,14 +28,14 @@ def job_reader(annotation: Any) -> Callable[[bytes], Any]:
         try:
             return read(value)
         except ValueError as error:
-            raise error_of("INVALID_PAYLOAD", f"the value does not fit its type: {error}") from None
+            raise _error_of("INVALID_PAYLOAD", f"the value does not fit its type: {error}") from None
 
     return convert
 
 
 @dataclass(frozen=True)
 class PeriodicJob:
-    """A periodic job and its progress; see :meth:`Log.periodic`."""
+    """A periodic job and its progress; see :meth:`Queue.periodic`."""
 
     name: str
     every: float | None

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from dataclasses import dataclass, field
-from typing import Any, Callable, TypeVar
+from typing import Callable, TypeVar
 
 from ._annotations import payload_annotation
 from ._hints import bare
@@ -35,7 +34,7 @@ class Lane:
     def __post_init__(self) -> None:
         if self.time_limit is not None and not seconds(self.time_limit) > 0:
             raise ValueError(f"a time limit must be above 0, not {self.time_limit}")
-        self._payload = _Payload.of(self.handler, self.is_queue)
+        self._payload = _Payload.of(self.handler)
 
     def arguments(self, record: Record) -> list[object]:
         """Returns what follows the job in the call of the handler."""
@@ -82,59 +81,31 @@ def lanes_of(function: Callable[..., object]) -> list[Lane]:
 class _Payload:
     """The second parameter of a handler."""
 
-    def __init__(self, function: Callable[..., object], is_optional: bool, is_queue: bool) -> None:
-        self._name = getattr(function, "__qualname__", function)
+    def __init__(self, function: Callable[..., object], is_optional: bool) -> None:
         self._annotation = payload_annotation(function)
         self._read = job_reader(self._annotation)
-        self._is_optional, self._is_queue, self._has_warned = is_optional, is_queue, False
+        self._is_optional = is_optional
 
     @classmethod
-    def of(cls, function: Callable[..., object], is_queue: bool) -> _Payload | None:
+    def of(cls, function: Callable[..., object]) -> _Payload | None:
         """Returns None for a handler that takes only the job."""
         try:
             signature = inspect.signature(function)
         except ValueError:  # A built-in function may have none.
             return None
-        if not (_binds(signature, None) or _binds(signature, None, None)):
+        takes_job_alone = _binds(signature, None)
+        if _binds(signature, None, None):
+            return cls(function, is_optional=takes_job_alone)
+        if not takes_job_alone:
             raise TypeError(f"{function!r} must accept the job, and may accept its payload after that")
-        if not _binds(signature, None):
-            return cls(function, False, is_queue)
-        if not _binds(signature, None, None):
-            return None
-        if is_queue:
-            return cls(function, True, is_queue)
-        # `Log.worker` also takes `wrapper(*args)` and `handle(job, db: Database = db)` for a job alone.
-        if any(it.kind is it.VAR_POSITIONAL for it in [*signature.parameters.values()][:2]):
-            return None
-        try:
-            return cls(function, True, is_queue)
-        except TypeError:
-            return None
+        return None
 
     def arguments(self, record: Record) -> list[object]:
         """A job without a payload leaves a default in place."""
         is_job = not _JOB_HEADERS.isdisjoint(record.headers)
         if self._is_optional and record.value in (b"", b"null"):
             return []
-        if self._is_optional and not (is_job or self._is_queue):
-            return self._of_appended(record)
         return [self._read(record.value) if is_job else self._read_appended(record.value)]
-
-    def _of_appended(self, record: Record) -> list[object]:
-        """The default may be a dependency, as in `lambda job, db=db`. Only an annotation says otherwise."""
-        try:
-            if self._annotation is not Any:
-                return [self._read_appended(record.value)]
-        except Error:
-            pass
-        if not self._has_warned:
-            self._has_warned = True
-            logging.getLogger("zmesh").warning(
-                "%s keeps the default of its second parameter for appended records: annotate it with the "
-                "type of their payload, or make it keyword-only",
-                self._name,
-            )
-        return []
 
     def _read_appended(self, value: bytes) -> object:
         """Text that was appended as it is has no quotes."""

@@ -14,7 +14,7 @@ from . import _native
 from ._connection import Owner
 from ._entries import Revision
 from ._time import Duration
-from .errors import Error, LockLost, error_of
+from .errors import Error, LockLost, _error_of
 
 
 def _unless_failed(error: BaseException | None) -> contextlib.AbstractContextManager[None]:
@@ -59,8 +59,6 @@ class Lease:
         revoked = self._native.revoke(timeout)
         self._node._connection.held.discard(self._native)
         await self._node._runtime.wait(revoked)
-
-    end = revoke
 
 
 @dataclass(eq=False)
@@ -144,7 +142,7 @@ class Lock:
         if held is None:
             text = f"another client holds the lock {self.name}, or the store has not answered in time"
             step = "increase the timeout, or try again later"
-            raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
+            raise _error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
         _refusals.set(refused)
         connection.held.add(held)
         shared, bound = self._shared or self, copy.copy(self)
@@ -182,7 +180,7 @@ class Lock:
         try:
             await self._node._runtime.wait(released)
         except LockLost as error:
-            raise error_of("LOCK_LOST", f"the lock {self.name} was lost before it was released") from error
+            raise _error_of("LOCK_LOST", f"the lock {self.name} was lost before it was released") from error
 
     def _caller(self) -> tuple[int, object]:
         return os.getpid(), self._node._runtime.caller()
@@ -204,5 +202,7 @@ class Lock:
             raise AttributeError(f"the lock {self.name} has not been acquired")
         if not (held.is_first or self._is_known()):
             text = f"this thread or task runs under none of the acquisitions of the lock {self.name}"
-            raise error_of("LOCK_LOST", text, next_step="pass it the object that `with` or `acquire` returns")
+            raise _error_of(
+                "LOCK_LOST", text, next_step="pass it the object that `with` or `acquire` returns"
+            )
         return held.native

@@ -9,7 +9,7 @@ from . import _native
 from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
-from ._jobs import Job, PeriodicJob, encode_job
+from ._jobs import PeriodicJob
 from ._lanes import Lane
 from ._native import encoded
 from ._options import unless_missing
@@ -22,7 +22,6 @@ from ._worker import Worker
 
 _TOPIC_DEFAULTS = TopicOptions()
 _Row = tuple[Optional[Text], Text, Optional[Mapping[str, str]]]
-_JobRow = tuple[Optional[Text], object, Optional[Mapping[str, str]]]
 
 
 class Log(SubjectLog):
@@ -84,8 +83,6 @@ class Log(SubjectLog):
         first = await self._append(topic, rows, expect, idempotency_key, timeout)
         return range(first, first + len(rows))
 
-    extend = append_batch
-
     async def _append(
         self,
         topic: str,
@@ -94,7 +91,7 @@ class Log(SubjectLog):
         key: IdempotencyKey | None,
         timeout: Duration | None,
     ) -> int:
-        hashes = None if key is None else once(key, topic, ["append", [*map(_content, rows)], expect])
+        hashes = None if key is None else once(key, topic, ["append", [*map(content_of, rows)], expect])
         if traced(None):
             rows = [(*row[:2], traced(row[2])) for row in rows]
         return await self._runtime.wait(self._native.append(topic, rows, expect, hashes, timeout))
@@ -136,98 +133,10 @@ class Log(SubjectLog):
         """
         return Tail(self, topic, offset, only_new, timeout)
 
-    # Jobs
-
-    async def enqueue(
-        self,
-        topic: str,
-        payload: object = None,
-        *,
-        key: Text | None = None,
-        headers: Mapping[str, str] | None = None,
-        keep_result: Duration = 3_600,
-        idempotency_key: IdempotencyKey | None = None,
-        timeout: Duration | None = None,
-    ) -> Job:
-        """Appends a job whose `worker` stores a result. The payload is anything that a call takes.
-
-        :param keep_result: how long the store keeps the result, from a second to a year
-
-        >>> job = await log.enqueue("jobs", {"file": "cat.png", "width": 640})
-        """
-        jobs = self._jobs(topic, timeout)
-        return (await self._enqueue(jobs, topic, [(key, payload, headers)], keep_result, idempotency_key))[0]
-
-    async def _enqueue(
-        self,
-        jobs: _native.TopicJobs,
-        topic: str,
-        rows: Iterable[_JobRow],
-        keep: Duration,
-        idempotency_key: IdempotencyKey | None,
-        due: tuple[float | None, float | None] = (None, None),
-    ) -> list[Job]:
-        encoded, hashes = [(key, encode_job(payload), headers) for key, payload, headers in rows], None
-        if idempotency_key is not None:
-            delay = [] if due == (None, None) else [[it and float(it) for it in due]]
-            hashes = once(idempotency_key, topic, ["enqueue", *map(_content, encoded), *delay])
-        records = [(key, value, traced(headers)) for key, value, headers in encoded]
-        ids = await self._runtime.wait(jobs.enqueue(records, keep, hashes, *due))
-        return [Job(self, topic, id) for id in ids]
-
-    def job(self, topic: str, id: str) -> Job:
-        """Returns the job that has this id.
-
-        >>> job = log.job("jobs", (await log.enqueue("jobs", 7)).id)
-        """
-        return Job(self, topic, id)
-
-    async def periodic(
-        self,
-        topic: str,
-        name: str,
-        payload: object = None,
-        *,
-        every: Duration | None = None,
-        cron: str | None = None,
-        zone: str = "UTC",
-        skip_overlap: bool = False,
-        key: Text | None = None,
-        headers: Mapping[str, str] | None = None,
-        timeout: Duration | None = None,
-    ) -> bool:
-        """Declares a job that the cluster appends once for each due time. Returns whether that is a change.
-
-        Every instance of a service can declare it at its start.
-
-        :param cron: five fields, or six with the seconds first, in the IANA time ``zone``
-        :param skip_overlap: skip a run while the last one is unfinished
-
-        >>> await log.periodic("jobs", "nightly", cron="0 3 * * *", zone="Europe/Berlin")
-        True
-        """
-        jobs = self._jobs(topic, timeout)
-        return await self._declare(jobs, name, (key, payload, headers), every, cron, zone, skip_overlap)
-
-    async def _declare(
-        self,
-        jobs: _native.TopicJobs,
-        name: str,
-        job: _JobRow,
-        every: Duration | None,
-        cron: str | None,
-        zone: str,
-        skip_overlap: bool,
-    ) -> bool:
-        if (every is None) == (cron is None):
-            raise TypeError("give either `every` or `cron`")
-        record = job[0], encode_job(job[1]), job[2]
-        return await self._runtime.wait(
-            jobs.declare(name, record, every, cron or "", str(zone), bool(skip_overlap))
-        )
+    # Periodic jobs
 
     async def periodic_jobs(self, topic: str, *, timeout: Duration | None = None) -> list[PeriodicJob]:
-        """Lists the periodic jobs of a topic by name.
+        """Lists the periodic jobs of a queue or topic by name; see :meth:`Queue.periodic`.
 
         >>> [job.name for job in await log.periodic_jobs("jobs")]
         ['nightly']
@@ -269,7 +178,7 @@ class Log(SubjectLog):
             raise TypeError("give either `after` or `at`")
         record, hashes = (key, value, headers), None
         if idempotency_key is not None:
-            hashes = once(idempotency_key, topic, ["schedule", _content(record), float(when), at is None])
+            hashes = once(idempotency_key, topic, ["schedule", content_of(record), float(when), at is None])
         return await self._runtime.wait(
             self._native.schedule(topic, (key, value, traced(headers)), when, at is None, hashes, timeout)
         )
@@ -539,10 +448,10 @@ class Log(SubjectLog):
         limits the concurrency.
 
         A handler with a second parameter gets the payload there, as the annotated type. What it returns is
-        the result of a job from `enqueue`.
+        the result of a job from :meth:`Queue.enqueue`.
 
         :param time_limit: interrupt a handler after this many seconds, which fails its attempt. If it
-            continues, the worker takes no jobs for ten seconds, and then replaces its thread or task
+            continues, the worker takes no jobs until it ends
 
         >>> async def send(job): print(job.record.text)
         >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:
@@ -622,7 +531,8 @@ def _row(record: Item) -> _Row:
     return (*record, None) if len(record) == 2 else record
 
 
-def _content(row: _Row) -> object:
+def content_of(row: _Row) -> object:
+    """Returns what an idempotency key covers of a record."""
     key, value, headers = row
     return encoded(key or b""), encoded(value), dict(headers or {})
 

@@ -31,7 +31,7 @@ from ._subscription import OnLoss, OnSlow, Options, Subscription
 from ._time import Duration, seconds
 from ._tracing import traced
 from ._worker import Worker
-from .errors import Error, Unreachable, error_of
+from .errors import Error, Unreachable, _error_of
 from .keys import Keys
 
 UNCONVERTED: Any = None
@@ -88,8 +88,6 @@ class Node:
     :param ghost_timeout: seconds of silence after which a peer is considered lost, 10 by default
     :param serve_after_fork: whether a forked child runs the handlers too. By default it does, as the worker
         of a preforking server must, unless `multiprocessing` has started it
-    :param mesh: another name for ``cluster``
-    :param silence: another name for ``ghost_timeout``
 
     >>> async with zmesh.aio.Node("adder", bind="tcp://127.0.0.1:0") as adder:
     ...     @adder.serve("math.sum")
@@ -124,8 +122,6 @@ class Node:
         ping_interval: Duration | None = None,
         ghost_timeout: Duration | None = None,
         serve_after_fork: bool | None = None,
-        mesh: str | None = None,
-        silence: Duration | None = None,
     ) -> None:
         if workers < 1:
             raise ValueError(f"workers must be at least 1, not {workers}")
@@ -140,7 +136,7 @@ class Node:
             advertise=advertise,
             uplinks=_addresses(uplinks),
             labels={**(labels or {})},
-            cluster=mesh if cluster is None else cluster,
+            cluster=cluster,
             secret=keys.secret if keys else None,
             join_token=join_token,
             join_token_file=join_token_file,
@@ -151,15 +147,13 @@ class Node:
             copies=copies,
             preset=preset,
             ping_interval=ping_interval,
-            ghost_timeout=silence if ghost_timeout is None else ghost_timeout,
+            ghost_timeout=ghost_timeout,
         )
         self._latest = self._open(settings.with_environment())
         """The connection of this process, or that of its parent until the node is used."""
         self.timeout, self.copies = self._latest.node.timeout if timeout is None else seconds(timeout), copies
         self.kv = Kv(self)
         """The key-value store."""
-        self.store = self.kv
-        """Another name for `kv`."""
         self.log = Log(self)
         """The ordered, durable log."""
         self.outbox = Outbox(self)
@@ -211,7 +205,7 @@ class Node:
         connection = self._connection  # A new join token changes the key in the address.
         address = connection.node.address() if connection.is_open else connection.address
         if address is None:
-            raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `listen=True`")
+            raise _error_of("INVALID_ADDRESS", "this node is not listening: start it with `listen=True`")
         return address
 
     async def __aenter__(self) -> Node:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable
 from typing import Any, ClassVar, TypeVar
 
 from .errors import Error
@@ -16,15 +16,12 @@ class NamedOptions:
     """The base of a frozen dataclass of options."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
-    _aliases: ClassVar[Mapping[str, str]] = {}
-    """The field that each further argument of the constructor sets, unless it is None."""
     _named: frozenset[str]
 
     def __new__(cls: type[Self], *values: object, **named: object) -> Self:
         options = super().__new__(cls)
         names = {field.name for field in dataclasses.fields(cls)[: len(values)]}
-        names.update(name for name in named if name not in cls._aliases)
-        names.update(field for alias, field in cls._aliases.items() if named.get(alias) is not None)
+        names.update(named)
         vars(options)["_named"] = frozenset(names)
         return options
 

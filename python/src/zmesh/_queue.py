@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping
 
 from ._entries import Text
-from ._idempotency import IdempotencyKey
-from ._jobs import Job, JobState, JobStatus, status_of
-from ._log import Log
+from ._idempotency import IdempotencyKey, once
+from ._jobs import Job, JobState, JobStatus, encode_job, status_of
+from ._log import Log, content_of
 from ._time import Duration, Moment, seconds, timestamp
+from ._tracing import traced
 
 
 class Queue:
@@ -78,9 +79,15 @@ class Queue:
         if after is not None and at is not None:
             raise TypeError("give either `after` or `at`")
         due = None if after is None else seconds(after), None if at is None else timestamp(at)
+        rows = [(key, encode_job(payload), headers) for payload in payloads]
+        hashes = None
+        if idempotency_key is not None:
+            delay = [] if due == (None, None) else [[it and float(it) for it in due]]
+            hashes = once(idempotency_key, self.name, ["enqueue", *map(content_of, rows), *delay])
+        records = [(key, value, traced(headers)) for _, value, _ in rows]
         jobs = self._log._jobs(self.name, timeout, is_queue=True)
-        rows = ((key, payload, headers) for payload in payloads)
-        return await self._log._enqueue(jobs, self.name, rows, keep_result, idempotency_key, due)
+        ids = await self._log._runtime.wait(jobs.enqueue(records, keep_result, hashes, *due))
+        return [self.job(id) for id in ids]
 
     def job(self, id: str) -> Job:
         """Returns the job that has this id.
@@ -116,10 +123,19 @@ class Queue:
         skip_overlap: bool = False,
         timeout: Duration | None = None,
     ) -> bool:
-        """Declares a job that the cluster enqueues once for each due time; see :meth:`Log.periodic`.
+        """Declares a job that the cluster enqueues once for each due time. Returns whether that is a change.
+
+        Every instance of a service can declare it at its start.
+
+        :param cron: five fields, or six with the seconds first, in the IANA time ``zone``
+        :param skip_overlap: skip a run while the last one is unfinished
 
         >>> await node.queue("reports").periodic("nightly", cron="0 3 * * *", zone="Europe/Berlin")
         True
         """
+        if (every is None) == (cron is None):
+            raise TypeError("give either `every` or `cron`")
+        record = None, encode_job(payload), None
         jobs = self._log._jobs(self.name, timeout, is_queue=True)
-        return await self._log._declare(jobs, name, (None, payload, None), every, cron, zone, skip_overlap)
+        declared = jobs.declare(name, record, every, cron or "", str(zone), bool(skip_overlap))
+        return await self._log._runtime.wait(declared)

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Union
 
-from . import _deprecated, _native
 from ._entries import Text
 from ._options import NamedOptions
 
@@ -59,17 +58,6 @@ class TopicOptions(NamedOptions):
     """Seconds for which a record is exempt from compaction."""
     keep_tombstones: float = 86_400
     """Seconds to retain tombstones: records whose empty value marks their key as deleted."""
-
-    def encode(self) -> bytes:
-        """Deprecated: returns the options as the protocol encodes them."""
-        _deprecated.warn("TopicOptions.encode")
-        return _native.topic_options_data(self)
-
-    @classmethod
-    def decode(cls, fields: bytes) -> TopicOptions:
-        """Deprecated: reads what `encode` returns."""
-        _deprecated.warn("TopicOptions.decode")
-        return cls(*_native.topic_options_of(_deprecated.taken(fields, 45)))
 
 
 @dataclass(frozen=True)

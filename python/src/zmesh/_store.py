@@ -16,7 +16,7 @@ from ._native import encoded
 from ._stream import Stream
 from ._time import Duration, seconds
 from ._tracing import traced
-from .errors import error_of
+from .errors import _error_of
 
 if TYPE_CHECKING:
     from ._native import Store as NativeStore
@@ -53,7 +53,7 @@ class Kv:
         """Returns the client for a write. A lock is no part of its content: a retry may hold another."""
         connection = self._node._connection
         if any(it.kind == "held" and it.key in connection.inherited_locks for it in when):
-            raise error_of("LOCK_LOST", "the lock belongs to the parent process of a fork")
+            raise _error_of("LOCK_LOST", "the lock belongs to the parent process of a fork")
         if key is None:
             return connection.kv
         conditions = [(it.kind, it.key, it.how, it.operand) for it in when if it.kind != "held"]
@@ -79,7 +79,7 @@ class Kv:
         """
         entry = await self.describe(key, revision=revision, timeout=timeout)
         if entry and entry.kind != "string":
-            raise error_of("WRONG_TYPE", f"{entry.key} holds a {entry.kind}")
+            raise _error_of("WRONG_TYPE", f"{entry.key} holds a {entry.kind}")
         return entry
 
     async def describe(
@@ -282,7 +282,7 @@ class Kv:
             when.append(txn.compare(do.key, "revision", "==", revision))
         outcome = await self.transact([do], when=when, idempotency_key=idempotency_key, timeout=timeout)
         if not outcome:
-            raise error_of("CAS_FAILED", f"{do.key.decode(errors='replace')} is not at revision {revision}")
+            raise _error_of("CAS_FAILED", f"{do.key.decode(errors='replace')} is not at revision {revision}")
         return outcome
 
     async def transact(
@@ -449,7 +449,7 @@ def _bound(clusters: Iterable[str | None]) -> Revision | None:
     """Returns a revision of the one cluster that the arguments of a write belong to, if any."""
     bound = [Revision(0, cluster) for cluster in set(clusters) if cluster]
     if len(bound) > 1:
-        raise error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
+        raise _error_of("OTHER_CLUSTER", "the revisions, leases or locks belong to different clusters")
     return bound[0] if bound else None
 
 

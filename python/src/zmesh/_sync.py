@@ -125,8 +125,6 @@ class Node(_Entered[aio.Node]):
         self._inner.wrapper = self
         self.kv = Kv(self._inner.kv)
         """The key-value store."""
-        self.store = self.kv
-        """Another name for `kv`."""
         self.log = Log(self._inner.log)
         """The ordered, durable log."""
         self.outbox = Outbox(self._inner.outbox)
@@ -256,7 +254,7 @@ class Lease(_Entered[aio.Lease]):
         """Whether the lease is guaranteed to be alive, according to the local clock."""
         return self._inner.alive
 
-    revoke = end = blocking(aio.Lease.revoke)
+    revoke = blocking(aio.Lease.revoke)
 
 
 class Lock(_Entered[aio.Lock]):
@@ -351,9 +349,9 @@ class Delivery(_Entered[aio.Delivery]):
         """Whether another consumer may have received the unsettled record. The work on it should stop."""
         return self._inner.lost
 
-    ack = done = blocking(aio.Delivery.ack)
+    ack = blocking(aio.Delivery.ack)
     bury = blocking(aio.Delivery.bury)
-    extend = more_time = blocking(aio.Delivery.extend)
+    extend = blocking(aio.Delivery.extend)
     nack = blocking(aio.Delivery.nack)
     postpone = blocking(aio.Delivery.postpone)
     retry = blocking(aio.Delivery.retry)
@@ -446,7 +444,7 @@ class Log(_Counterpart[aio.Log]):
     __doc__ = plain(aio.Log.__doc__)
 
     append = blocking(aio.Log.append)
-    append_batch = extend = blocking(aio.Log.append_batch)
+    append_batch = blocking(aio.Log.append_batch)
     cancel = blocking(aio.Log.cancel)
     clear_cursor = blocking(aio.Log.clear_cursor)
     configure = blocking(aio.Log.configure)
@@ -460,9 +458,6 @@ class Log(_Counterpart[aio.Log]):
     delete_group = blocking(aio.Log.delete_group)
     delete_periodic = blocking(aio.Log.delete_periodic)
     drop_dead_letters = blocking(aio.Log.drop_dead_letters)
-    enqueue = wrapping(aio.Log.enqueue, _enqueued)
-    job = wrapping(aio.Log.job, Job)
-    periodic = blocking(aio.Log.periodic)
     periodic_jobs = blocking(aio.Log.periodic_jobs)
     group_status = blocking(aio.Log.group_status)
     groups = blocking(aio.Log.groups)

@@ -19,13 +19,9 @@ from ._jobs import encode_job
 from ._lanes import Lane
 from ._log_base import LogBase
 from ._tracing import continued
-from .errors import Error, error_of
+from .errors import Error
 
 _LOG = logging.getLogger("zmesh")
-_REPLACED_AFTER = 10.0
-"""Seconds after the time limit at which `Log.worker` gives up on a handler that continues."""
-_HUNG_PER_HANDLER = 16
-"""With this many hung threads for each that works, the worker ends, so that its process is restarted."""
 
 
 def process_name() -> str:
@@ -56,11 +52,9 @@ class Worker:
         self._name = ""
         self._supervisor: _native.Supervisor | None = None
         """`zmesh-worker` sets both."""
-        self._servers: dict[int, object] = {}
+        self._servers: list[object] = []
         """The threads or tasks, which an event loop references only weakly."""
-        self._replacing: dict[int, object] = {}
         self._loans: dict[int, tuple[_native.Loan, Interruptible, Lane]] = {}
-        self._error: Error | None = None
         self._handling: set[object] = set()
         """The threads or tasks that run a handler."""
 
@@ -78,10 +72,8 @@ class Worker:
         except BaseException:
             self._log._free_name(self._place)
             raise
-        self._native, self._error = native, None
-        self._servers = {
-            -it: self._runtime.spawn(self._serve(native, -it)) for it in range(self._concurrency)
-        }
+        self._native = native
+        self._servers = [self._runtime.spawn(self._serve(native)) for _ in range(self._concurrency)]
         is_limited = any(it.time_limit for it in self._lanes)
         self._watcher = is_limited and self._runtime.spawn(self._watch(native))
         return self
@@ -100,8 +92,6 @@ class Worker:
     async def wait(self) -> None:
         """Waits until the worker or its node has drained. Raises the error that ended it, if any."""
         await self._runtime.wait(self._started().wait())
-        if self._error:
-            raise self._error
 
     async def drain(self) -> None:
         """Starts no more jobs, and waits for those that run. In a handler, it does not wait."""
@@ -119,7 +109,7 @@ class Worker:
     def _waits_for_caller(self) -> bool:
         return self._runtime.caller() in self._handling
 
-    async def _serve(self, native: _native.Worker, server: int) -> None:
+    async def _serve(self, native: _native.Worker) -> None:
         while lent := await self._runtime.wait(native.next()):
             (delivery, loan, number, lane), block = lent, Interruptible(self._runtime.is_async)
             self._loans[number] = loan, block, self._lanes[lane]
@@ -128,11 +118,8 @@ class Worker:
                 if not delivery.is_lost():
                     await self._runtime.isolate(self._handle(job, lane, block))
             finally:
-                is_replaced = not self._loans.pop(number, False)
+                self._loans.pop(number, None)
                 loan.end()
-            if is_replaced:
-                self._servers.pop(server, None)
-                return
 
     async def _watch(self, native: _native.Worker) -> None:
         """Interrupts each handler at its time limit."""
@@ -143,19 +130,6 @@ class Worker:
             loan.set_traceback(stack_text(block.stack()))
             block.interrupt()
             _LOG.error("a job of %s has exceeded its time limit", lane.topic)
-            if not lane.is_queue:
-                self._replacing[number] = self._runtime.spawn(self._replace(native, loan, number))
-
-    async def _replace(self, native: _native.Worker, loan: _native.Loan, number: int) -> None:
-        """A handler may never notice its interruption, so another takes its place."""
-        if not await self._runtime.wait(loan.ended(_REPLACED_AFTER)) and self._loans.pop(number, False):
-            if len(self._servers) > _HUNG_PER_HANDLER * self._concurrency:
-                self._error = error_of("HANDLER_ERROR", "too many handlers hang: restart the process")
-                _LOG.error("the worker of %s/%s ends: %s", *self._place[:2], self._error)
-                native.drain().cancel()
-            self._servers[number] = self._runtime.spawn(self._serve(native, number))
-            loan.end()
-        self._replacing.pop(number, None)
 
     async def _call(self, job: Delivery, lane: Lane) -> object:
         result = lane.handler(self._present(job), *lane.arguments(job.record))

@@ -19,9 +19,6 @@ from ._store import Kv, Watch
 from ._subscription import Subscription
 from ._worker import Worker
 
-Member = Consumer
-Store = Kv
-
 __all__ = [
     "Consumer",
     "Delivery",
@@ -33,12 +30,10 @@ __all__ = [
     "Lease",
     "Lock",
     "Log",
-    "Member",
     "Node",
     "Outbox",
     "Queue",
     "Replies",
-    "Store",
     "Subscription",
     "Tail",
     "Watch",

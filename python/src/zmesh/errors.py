@@ -4,12 +4,11 @@ Every failure is an :class:`Error`. Check its `effect` before retrying: ``"none"
 effect), ``"unknown"`` (it may have taken effect, or still may), or ``"applied"`` (it took effect, and a later
 step failed).
 
->>> import zmesh
->>> error = zmesh.error_of("NO_HANDLER", "no handler for math.sum")
->>> error.code, error.effect, error.retry
-('NO_HANDLER', 'none', False)
->>> print(error)
-no handler for math.sum (NO_HANDLER, nothing was done): register a handler there, or correct the subject
+>>> try:
+...     node.request("adder", "math.product", [2, 3])
+... except zmesh.Error as error:
+...     print(error.code, error.effect, error.retry)
+NO_HANDLER none False
 """
 
 from __future__ import annotations
@@ -110,7 +109,7 @@ class HandlerError(Exception):
         Traceback (most recent call last):
         zmesh.errors.HandlerError: only billing may refund
         """
-        return _restored(cls, (message,), {"code": number_of("REFUSED")})
+        return _restored(cls, (message,), {"code": _number_of("REFUSED")})
 
     @classmethod
     def declined(cls, message: str) -> HandlerError:
@@ -122,7 +121,7 @@ class HandlerError(Exception):
         Traceback (most recent call last):
         zmesh.errors.HandlerError: another shard has this account
         """
-        return _restored(cls, (message,), {"code": number_of("NO_HANDLER")})
+        return _restored(cls, (message,), {"code": _number_of("NO_HANDLER")})
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _restored, (type(self), self.args, self.__dict__)
@@ -229,12 +228,12 @@ CODES: dict[str, _Code] = {
 _NAMES = {code.number: name for name, code in CODES.items()}
 
 
-def number_of(code: str) -> int:
+def _number_of(code: str) -> int:
     """Returns the number of a protocol error code."""
     return CODES[code].number
 
 
-def error_of(
+def _error_of(
     code: int | str,
     message: str = "",
     *,
@@ -267,6 +266,6 @@ def error_of(
 
 def _raised(code: int, message: str, effect: Effect, retry: bool, next_step: str, detail: int) -> Error:
     """Creates the exception for an error of the extension module."""
-    error = error_of(code, message, effect=effect, next_step=next_step, detail=detail)
+    error = _error_of(code, message, effect=effect, next_step=next_step, detail=detail)
     error.retry = retry
     return error

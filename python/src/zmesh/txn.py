@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, get_args
 
-from . import _deprecated, _native
+from . import _native
 from ._entries import Revision, Text
 from ._native import encoded
 from ._time import Duration, Moment, seconds, timestamp
@@ -55,7 +55,7 @@ Number = Literal["created", "lease", "revision", "version"]
 Comparison = Literal["==", "!=", "<", ">"]
 
 
-@dataclass(frozen=True, init=False)
+@dataclass(frozen=True)
 class Condition:
     """A condition of a transaction."""
 
@@ -66,29 +66,8 @@ class Condition:
     cluster: str | None = None
     """The cluster that its revision or token belongs to, if known."""
 
-    def __init__(
-        self,
-        kind: str | bytes = "",
-        key: Any = b"",
-        how: Comparison = "==",
-        operand: int | bytes = 0,
-        cluster: str | None = None,
-        *,
-        data: bytes | None = None,
-    ) -> None:
-        vars(self).update(kind=kind, key=key, how=how, operand=operand, cluster=cluster)
-        if data is not None or not isinstance(kind, str):
-            _deprecated.warn("Condition(data, cluster)")
-            vars(self).update(kind="encoded", key=b"", operand=data or kind, cluster=cluster or key or None)
 
-    @property
-    def data(self) -> bytes:
-        """Deprecated: the condition as the protocol encodes it."""
-        _deprecated.warn("Condition.data")
-        return _native.condition_data(self)
-
-
-@dataclass(frozen=True, init=False)
+@dataclass(frozen=True)
 class Operation:
     """An operation of a transaction."""
 
@@ -102,34 +81,6 @@ class Operation:
     """The cluster that its lease belongs to."""
     subject: object = None
     """The delivery to acknowledge, or the topic and the record to append."""
-
-    def __init__(
-        self,
-        kind: str | bytes = "",
-        key: Any = b"",
-        operand: int | bytes = 0,
-        previous: bool = False,
-        ttl: float | None = None,
-        lease: int | None = None,
-        cluster: str | None = None,
-        subject: object = None,
-        *,
-        data: bytes | None = None,
-    ) -> None:
-        vars(self).update(kind=kind, key=key, operand=operand, previous=previous)
-        vars(self).update(ttl=ttl, lease=lease, cluster=cluster, subject=subject)
-        if data is not None or not isinstance(kind, str):
-            _deprecated.warn("Operation(data, cluster)")
-            vars(self).update(kind="encoded", key=b"", operand=data or kind, cluster=cluster or key or None)
-
-    @property
-    def data(self) -> bytes:
-        """Deprecated: the operation as the protocol encodes it."""
-        _deprecated.warn("Operation.data")
-        data = _native.operation_data(self)
-        if data is None:
-            raise AttributeError("an operation on a TTL or on the log has no `data`")
-        return data
 
 
 def _checked(ttl: Duration) -> float:
@@ -246,7 +197,7 @@ def schedule(
 
 
 def ack(job: _Delivery, *, result: object = ...) -> Operation:
-    """Acknowledges a delivery, and stores the ``result`` of a job from `Log.enqueue`. Its own result is None.
+    """Acknowledges a delivery, and stores the ``result`` of an enqueued job. Its own result is None.
 
     If any consumer has processed the record before, the whole transaction is skipped; see
     :attr:`zmesh.Outcome.was_processed`. So it is safe to repeat after an unknown outcome.
@@ -256,9 +207,3 @@ def ack(job: _Delivery, *, result: object = ...) -> Operation:
         delivery._has_result, value = True, _native.encode_job(result)
         return Operation("ack", encoded(wanted[0]), value, ttl=wanted[1], subject=delivery._native)
     return Operation("ack", b"", subject=delivery._native)
-
-
-def range_of(prefix: Text) -> bytes:
-    """Deprecated: returns the range of the keys with this prefix, as the protocol encodes it."""
-    _deprecated.warn("txn.range_of")
-    return _native.range_data(prefix)
