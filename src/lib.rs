@@ -58,7 +58,7 @@
 //! | watch keys for changes | [`kv::Watch`] |
 //! | acquire a lock, or elect a leader | [`kv::Kv::lock`], [`kv::Kv::elect`], [`kv::Guard`] |
 //! | append, read and tail records | [`log::Log`], [`log::Topic`], [`log::Tail`] |
-//! | share a topic in a consumer group | [`log::groups::Group`], [`log::groups::Member`] |
+//! | share a topic in a consumer group | [`log::groups::Group`], [`log::groups::Consumer`] |
 //! | edit a shared document | [`document::Document`] |
 //! | run a member as `zmesh serve` does | [`serve::Server`] |
 //! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
@@ -92,7 +92,6 @@ pub mod __private;
 #[cfg(feature = "server")]
 pub mod config;
 pub mod env;
-mod former_names;
 #[cfg(doctest)]
 mod guide;
 /// Serde values in the store and in topics, which are stored as JSON.
@@ -141,9 +140,6 @@ pub use zmesh_transport::transport::{Address, InvalidAddress};
 pub use zmesh_transport::{keys, transport};
 
 // Internal layers. Earlier releases exported them, so they stay public, but users do not need them.
-#[doc(hidden)]
-#[allow(deprecated, reason = "programs written for earlier releases must keep compiling")]
-pub use crate::former_names::{client, discovery, presence, server, trust};
 #[doc(hidden)]
 pub use zmesh_base::{Time, Wall, earliest, text};
 #[doc(hidden)]

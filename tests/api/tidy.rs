@@ -40,7 +40,7 @@ const LAYERS: &[&[&str]] = &[
     &["values"],
     &["testing", "config", "env", "http", "report"],
     &["serve"],
-    &["__private", "former_names"],
+    &["__private"],
     &["cli", "main"],
 ];
 

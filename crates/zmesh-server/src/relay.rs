@@ -19,7 +19,7 @@ use zmesh_base::future::boxed;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
 use crate::codec::Row;
-use crate::kv::command::outbox::{BacklogList, Lane, TopicBacklog};
+use crate::kv::command::outbox::{Backlog, BacklogList, Lane};
 use crate::kv::table::ListBacklogs;
 use crate::log::{group_of, service};
 use crate::node::Node;
@@ -137,7 +137,7 @@ impl LeaderTask for LaneDispatcher {
 }
 
 /// The lanes of a topic that have work.
-fn lanes(backlog: TopicBacklog) -> impl Iterator<Item = Lane> {
+fn lanes(backlog: Backlog) -> impl Iterator<Item = Lane> {
     let has_work = [(false, backlog.records > 0 || backlog.is_copying), (true, backlog.acks > 0)];
     let lane = move |(is_acks, _)| Lane { topic: backlog.topic.clone().into(), is_acks };
     has_work.into_iter().filter(|(_, has_work)| *has_work).map(lane)

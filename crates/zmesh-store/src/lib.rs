@@ -16,7 +16,6 @@
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 
 use std::io::Read;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -140,11 +139,6 @@ pub struct KvMachine {
     interpreter: Arc<redis::lua::Interpreter>,
     switch: Arc<redis::switch::Switch>,
 }
-
-// Released programs may hold a machine across `catch_unwind`. The fields with locks are not part of
-// the replicated state.
-impl UnwindSafe for KvMachine {}
-impl RefUnwindSafe for KvMachine {}
 
 impl KvMachine {
     /// An empty store.

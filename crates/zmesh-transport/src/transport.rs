@@ -61,10 +61,6 @@ mod wakers;
 pub mod zmtp;
 
 pub use address::{Address, InvalidAddress};
-/// The name of this module in earlier releases.
-#[doc(hidden)]
-#[cfg(feature = "libzmq")]
-pub use libzmq as zmq;
 pub use report::Report;
 
 use crate::keys::{AllowList, PublicKey};

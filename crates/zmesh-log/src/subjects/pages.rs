@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -25,10 +24,7 @@ const CACHED_BLOCKS: usize = 64;
 
 /// Where blocks are paged out to. By default, they stay in memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct IndexPager(Option<SharedPageFile>);
-
-// Released programs may hold a machine across `catch_unwind`, and nothing panics under the lock.
-type SharedPageFile = Arc<AssertUnwindSafe<PageFile>>;
+pub(crate) struct IndexPager(Option<Arc<PageFile>>);
 
 #[derive(Debug)]
 struct PageFile {
@@ -52,7 +48,7 @@ struct PageTable {
 /// A block in the file.
 #[derive(Debug)]
 pub(super) struct RowPage {
-    file: SharedPageFile,
+    file: Arc<PageFile>,
     position: u64,
     bytes: u32,
     checksum: u32,
@@ -63,7 +59,7 @@ impl IndexPager {
     /// The file is created in `dir` when the first block is paged out.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         let file = PageFile { disk, dir, file: OnceLock::new(), table: Mutex::default() };
-        Self(Some(Arc::new(AssertUnwindSafe(file))))
+        Self(Some(Arc::new(file)))
     }
 
     /// `None` if the block must stay in memory, where the memory account limits it.

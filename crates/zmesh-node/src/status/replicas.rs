@@ -15,7 +15,7 @@ use super::{
 use crate::codec::{Encoding, Row};
 use crate::id::NodeId;
 use crate::keys;
-use crate::kv::table::{CountLimited, GetUsage};
+use crate::kv::table::{CountLimited, GetUsage, ListBacklogs};
 use crate::kv::{Backlog, SERVICE, Usage};
 use crate::log::table::{DiskReport, GetDiskReport};
 use crate::node::{Node, RegisterError};
@@ -139,12 +139,20 @@ async fn disk_report(group: &replica::Replica) -> Option<DiskReport> {
     <GetDiskReport as Row>::Reply::decode(applied.response).ok()
 }
 
+/// Reads the backlogs of the outbox locally, so that they are also known without a quorum.
+pub async fn backlogs(store: &replica::Replica) -> Option<Vec<Backlog>> {
+    let query = ListBacklogs { after: 0 }.request().ok()?;
+    let applied = store.read_stale(query).await.ok()?;
+    Some(ListBacklogs::response(&applied.response)?.backlogs)
+}
+
 /// Reads the usage locally, so that it is also known without a quorum.
 async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
     let read = store.read_stale(GetUsage {}.request().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     let usage = StoreStatus::from(Usage::decode(&applied.response).ok()?);
-    let backlogs = tokio::time::timeout(USAGE_TIMEOUT, Backlog::local(store)).await.ok()?;
+    let backlogs = tokio::time::timeout(USAGE_TIMEOUT, backlogs(store)).await.ok()?;
+    let backlogs = backlogs.unwrap_or_default();
     Some(StoreStatus {
         outbox_records: backlogs.iter().map(|it| it.records).sum(),
         outbox_blocked_topics: backlogs.iter().filter(|it| it.blocked.is_some()).count() as u64,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::access::{Rights, Verb};
 use crate::host::Host;
-use crate::kv::{Backlog, Usage};
+use crate::kv::Usage;
 use crate::log::groups::GroupStatus;
 use crate::mirror;
 use crate::node::Direction;
@@ -87,7 +87,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
     numbers.consumers(&mut text);
     mirrors::mirrors(&numbers.mirrors, &mut text);
     if let Some(host) = queried {
-        outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
+        let backlogs = zmesh_node::__private::backlogs(host.store()).await.unwrap_or_default();
+        outbox::outbox(&backlogs, mesh.node.wall().unix_ms(), &mut text);
         let help = "Redis commands and scripts that have exceeded a limit of work or memory.";
         if let Some(count) = zmesh_node::__private::redis_limited(host.store()).await {
             text.counter("zmesh_redis_limited_total", help).value(count);

@@ -117,10 +117,6 @@ impl PinnedCuts {
     }
 }
 
-// Released programs may hold sessions across `catch_unwind`, and pins are only a cache.
-impl std::panic::RefUnwindSafe for PinnedCuts {}
-impl std::panic::UnwindSafe for PinnedCuts {}
-
 impl fmt::Debug for PinnedCuts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PinnedCuts").finish_non_exhaustive()

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Ranges;
 
 use crate::KvMachine;
-use crate::kv::command::outbox::{Lane, LaneEntry, TopicBacklog};
+use crate::kv::command::outbox::{Backlog, Lane, LaneEntry};
 use crate::rows::outbox::{DELAYED, entry_of, entry_rows, number};
 use crate::rows::version::Version;
 
@@ -70,7 +70,7 @@ impl KvMachine {
     }
 
     /// The backlogs of the topics that got work after a revision, sorted by name.
-    pub(crate) fn backlogs(&self, after: u64) -> Vec<TopicBacklog> {
+    pub(crate) fn backlogs(&self, after: u64) -> Vec<Backlog> {
         let mut topics = Vec::from_iter(self.topics_after(after));
         topics.sort_unstable();
         topics.dedup();
@@ -98,13 +98,13 @@ impl KvMachine {
         lanes.map(|(lane, _)| &lane.topic[..]).chain(self.index.feeds.copying_after(revision))
     }
 
-    fn backlog(&self, topic: &[u8]) -> TopicBacklog {
+    fn backlog(&self, topic: &[u8]) -> Backlog {
         let lanes =
             [false, true].map(|is_acks| Lane { topic: Bytes::copy_from_slice(topic), is_acks });
         let [records, acks] =
             lanes.each_ref().map(|it| self.index.backlogs.0.get(it).copied().unwrap_or_default());
         let firsts = lanes.iter().filter_map(|lane| self.store.range(&entry_rows(lane, 0)).next());
-        TopicBacklog {
+        Backlog {
             topic: String::from_utf8_lossy(topic).into_owned(),
             records: records.count,
             acks: acks.count,

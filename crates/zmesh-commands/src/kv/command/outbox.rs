@@ -41,16 +41,23 @@ pub struct Feed {
     pub copying: Option<Bytes>,
 }
 
-/// What the outbox holds for one topic. The public `Backlog` of `zmesh-node` describes the fields.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
-pub struct TopicBacklog {
+/// What the outbox holds for one topic.
+#[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize, Wire)]
+pub struct Backlog {
+    /// The topic.
     #[wire(with = Name)]
     pub topic: String,
+    /// The number of records that wait to be appended.
     pub records: u64,
+    /// The number of acknowledgements that wait to reach the topic's consumer groups.
     pub acks: u64,
+    /// The size of both, as counted against the store's limit.
     pub bytes: u64,
+    /// When the oldest of them was committed, in milliseconds since the Unix epoch, or 0.
     pub oldest_ms: u64,
+    /// Whether a feed is still copying its initial keys to the topic.
     pub is_copying: bool,
+    /// Why the log does not accept the oldest record or acknowledgement, if it has refused it.
     #[wire(with = NonDefault<Key>)]
     pub blocked: Option<String>,
 }
@@ -125,7 +132,7 @@ pub enum LaneItem {
 #[wire(tag = [17, 0])]
 pub struct BacklogList {
     pub revision: u64,
-    pub backlogs: Vec<TopicBacklog>,
+    pub backlogs: Vec<Backlog>,
 }
 
 /// The next entries of a lane, each with its sequence number.

@@ -33,7 +33,6 @@ pub use zmesh_replica::{
 };
 #[doc(hidden)]
 pub use zmesh_replica::{
-    AppliedCommands as PastCommands, AppliedLog as Past, AppliedLogError as PastError, Attempt,
-    Checked, Inspection, Inspector, LogReader, NoAppliedLog as NoPast, Preparer, Stage, Writer,
-    count_voters, require_join,
+    Attempt, Checked, Inspection, Inspector, LogReader, Preparer, Stage, Writer, count_voters,
+    require_join,
 };

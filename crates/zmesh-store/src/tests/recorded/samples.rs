@@ -11,8 +11,8 @@ use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, LargeEdit, Step};
 use crate::kv::command::outbox::{
-    BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage,
-    OutboxResponse, Output, TopicBacklog, Transacted,
+    Backlog, BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem,
+    LanePage, OutboxResponse, Output, Transacted,
 };
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::command::replies::{Lookup, Pinned};
@@ -367,7 +367,7 @@ fn failures() -> Vec<Bytes> {
 }
 
 fn outbox_responses() -> Vec<Bytes> {
-    let backlog = TopicBacklog {
+    let backlog = Backlog {
         topic: "t".into(),
         records: 1,
         acks: 2,
