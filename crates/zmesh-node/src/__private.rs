@@ -30,7 +30,7 @@ pub use crate::replica::leader_task::{
 };
 pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
-pub use crate::status::replicas::redis_limited;
+pub use crate::status::replicas::{backlogs, redis_limited};
 
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &crate::replica::Client) -> bool {
@@ -46,7 +46,7 @@ pub fn claimed_leaders(client: &crate::replica::Client) -> Vec<zmesh_base::id::N
 ///
 /// # Errors
 ///
-/// The log is unreachable, or below feature level 7.
+/// The log is unreachable.
 #[erased]
 pub async fn health_of(topic: &crate::log::Topic) -> Result<TopicHealth, crate::log::Error> {
     topic.health().await
@@ -157,15 +157,6 @@ pub async fn cluster_time(access: &Access) -> std::time::SystemTime {
     access.read_clock().await
 }
 
-/// Whether the store keeps a ledger of credentials.
-///
-/// # Errors
-///
-/// It is unreachable, or cannot have a policy.
-pub async fn has_ledger(access: &Access) -> Result<bool, crate::kv::Error> {
-    access.has(zmesh_base::feature::Feature::FinalRevocations).await
-}
-
 /// Changes the ledger and the policy atomically.
 ///
 /// # Errors
@@ -197,7 +188,7 @@ pub async fn row_events(
     kv.row_events(query).await
 }
 
-/// The answer to [`ListProcessed`](crate::kv::table::ListProcessed), unless the leader lacks it.
+/// The answer to [`ListProcessed`](crate::kv::table::ListProcessed).
 ///
 /// # Errors
 ///
@@ -205,7 +196,7 @@ pub async fn row_events(
 pub async fn processed_rows(
     kv: &crate::kv::Kv,
     revision: u64,
-) -> Result<Option<(Vec<(bytes::Bytes, bytes::Bytes)>, bool)>, crate::kv::Error> {
+) -> Result<(Vec<(bytes::Bytes, bytes::Bytes)>, bool), crate::kv::Error> {
     kv.processed_rows(revision).await
 }
 

@@ -218,21 +218,18 @@ impl Access {
         self.amend(Vec::new(), changes).await
     }
 
-    /// Like [`change`](Self::change), with steps that need [`Feature::FinalRevocations`].
+    /// Like [`change`](Self::change), with steps that change the ledger.
     #[erased]
     pub(crate) async fn amend(
         &self,
         steps: Vec<LedgerStep>,
         mut changes: Vec<Change>,
     ) -> Result<u64, Error> {
+        self.fit_to_level(&mut changes).await?;
         let clock = self.node.clock();
         let forced = self.forced.clone();
         let deadline = clock.now() + self.timeout;
-        for change in &mut changes {
-            self.fit_to_level(change).await?;
-        }
-        let is_plain =
-            steps.is_empty() && (forced.is_empty() || !self.has(Feature::FinalRevocations).await?);
+        let is_plain = steps.is_empty() && forced.is_empty();
         let by = self.author().await;
         let kv = self.kv().with_timeout(deadline.saturating_since(clock.now()));
         Ok(if is_plain {
@@ -244,13 +241,22 @@ impl Access {
 
     /// Below [`Feature::RevokedAdmissions`], the store only retires a join token that it is asked to
     /// revoke. So a revocation fails there, and a retirement is sent as one.
-    async fn fit_to_level(&self, change: &mut Change) -> Result<(), kv::Error> {
-        if matches!(change, Change::RevokeJoinToken(_)) {
-            self.kv().require(Feature::RevokedAdmissions).await?;
-        } else if let Change::RetireJoinToken(key) = *change
-            && !self.has(Feature::RevokedAdmissions).await?
-        {
-            *change = Change::RevokeJoinToken(key);
+    async fn fit_to_level(&self, changes: &mut [Change]) -> Result<(), kv::Error> {
+        let revokes = changes.iter().any(|it| matches!(it, Change::RevokeJoinToken(_)));
+        let retires = changes.iter().any(|it| matches!(it, Change::RetireJoinToken(_)));
+        if !revokes && !retires {
+            return Ok(());
+        }
+        // The level that this node has seen may lag, and a revocation cannot be undone. So a
+        // retirement waits for the level too.
+        match self.kv().require(Feature::RevokedAdmissions).await {
+            Err(kv::Error::Failed(kv::Failure::Outdated)) if !revokes => {}
+            agreed => return agreed,
+        }
+        for change in changes {
+            if let Change::RetireJoinToken(key) = *change {
+                *change = Change::RevokeJoinToken(key);
+            }
         }
         Ok(())
     }
@@ -258,13 +264,6 @@ impl Access {
     /// Like [`read`](Self::read), with the ledger.
     pub(crate) async fn read_stored(&self) -> Result<StoredPolicy, kv::Error> {
         self.kv().stored_policy().await
-    }
-
-    /// Whether the store has a later feature than the policy itself, which it must have.
-    pub(crate) async fn has(&self, feature: Feature) -> Result<bool, kv::Error> {
-        let kv = self.kv();
-        kv.require(Feature::AccessPolicy).await?;
-        Ok(feature.is_enabled_at(kv.client().agreed_level()))
     }
 
     /// The oldest key of the cluster, if this node is a member.

@@ -16,9 +16,8 @@ use zmesh_protocol::access::{Change, JoinToken, Rule};
 pub use zmesh_protocol::join::{Admission, Contact};
 pub use zmesh_protocol::join::{InvalidToken, Token};
 
+use crate::access;
 use crate::access::contacts::linked_members;
-use crate::access::{self, Access};
-use crate::codec::Feature;
 use crate::id::NodeId;
 use crate::keys::{InvalidKey, KeyPair, Role, Secret};
 use crate::node::Node;
@@ -65,8 +64,8 @@ impl Terms {
 /// cluster's record of it. The node needs keys, and the role `admin` or `peer`.
 ///
 /// Members that only allow-list files know become identities of the policy, so that newcomers
-/// recognize them. From feature level 5 on, the token also has a [key of the
-/// cluster](Token::cluster_key), so it works for as long as any member listens at one of its addresses.
+/// recognize them. The token also has a [key of the cluster](Token::cluster_key), so it works for as
+/// long as any member listens at one of its addresses.
 ///
 /// # Errors
 ///
@@ -81,15 +80,19 @@ pub async fn issue(
     terms: &Terms,
     timeout: Duration,
 ) -> Result<(Token, JoinToken), access::Error> {
+    // A node without keys need not ask the store to learn that.
+    node.keys().ok_or_else(no_keys)?;
     let access = node.access().with_timeout(timeout);
-    // Without keys, the draft fails with the better reason.
-    let has_ledger = node.keys().is_some() && access.has(Feature::FinalRevocations).await?;
-    let stored = if has_ledger { Some(access.read_stored().await?) } else { None };
+    let stored = access.read_stored().await?;
     let now = access.read_clock().await;
-    let TokenDraft { issued, steps, changes } =
-        TokenDraft::new(&access, terms, stored.as_ref(), now)?;
+    let TokenDraft { issued, steps, changes } = TokenDraft::new(node, terms, &stored, now)?;
     access.amend(steps, changes).await?;
     Ok(issued)
+}
+
+fn no_keys() -> access::Error {
+    let reason = "a join token needs members with keys, such as those of `zmesh init`";
+    access::Rejected::Invalid(reason.to_owned()).into()
 }
 
 /// A new token, and the amendment that adds it.
@@ -100,44 +103,37 @@ struct TokenDraft {
 }
 
 impl TokenDraft {
-    /// The token gets a key of the cluster if `stored` is given.
     fn new(
-        access: &Access,
+        node: &Node,
         terms: &Terms,
-        stored: Option<&StoredPolicy>,
+        stored: &StoredPolicy,
         now: SystemTime,
     ) -> Result<Self, access::Error> {
-        let node = access.node();
-        let members = members(access.node());
-        let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
-            let reason = "a join token needs members with keys, such as those of `zmesh init`";
-            return Err(access::Rejected::Invalid(reason.to_owned()).into());
-        };
+        let members = members(node);
+        let keys = node.keys().filter(|_| !members.is_empty()).ok_or_else(no_keys)?;
         let no_randomness = |error: InvalidKey| access::Error::NoRandomness(error.to_string());
-        let mut record = JoinToken::new(key, terms.role);
+        let mut record = JoinToken::new(keys.public(), terms.role);
         record.name.clone_from(&terms.name);
         record.until = terms.ttl.and_then(|ttl| now.checked_add(ttl));
         record.single_use = terms.single_use;
         record.discoverable = terms.discoverable;
         let secret = Secret::generate().map_err(no_randomness)?;
-        let (mut token, record) = Token::issue(secret, &node.status().cluster, record);
-        let mut steps = Vec::new();
-        if let Some(StoredPolicy { definition, ledger }) = stored {
-            let (mut key, step): (_, fn(_) -> _) = match ledger.current_key() {
-                Some(current) => (ClusterKey::new(current.public), LedgerStep::ExtendClusterKey),
-                None => {
-                    let is_new = |it: &&Contact| !definition.identities.contains_key(&it.node);
-                    let enrolled = members.iter().filter(is_new).filter_map(|it| it.address.key());
-                    let holders = key_holders(definition).into_iter().chain(enrolled);
-                    let new =
-                        KeyPair::generate().and_then(|keys| ClusterKey::sealed_for(&keys, holders));
-                    (new.map_err(no_randomness)?, LedgerStep::AddClusterKey)
-                }
-            };
-            key.tokens.insert((&record.key).into());
-            token = token.with_cluster_key(Some(key.public));
-            steps.push(step(key));
-        }
+        let (token, record) = Token::issue(secret, &node.status().cluster, record);
+        let StoredPolicy { definition, ledger } = stored;
+        let (mut key, step): (_, fn(_) -> _) = match ledger.current_key() {
+            Some(current) => (ClusterKey::new(current.public), LedgerStep::ExtendClusterKey),
+            None => {
+                let is_new = |it: &&Contact| !definition.identities.contains_key(&it.node);
+                let enrolled = members.iter().filter(is_new).filter_map(|it| it.address.key());
+                let holders = key_holders(definition).into_iter().chain(enrolled);
+                let new =
+                    KeyPair::generate().and_then(|keys| ClusterKey::sealed_for(&keys, holders));
+                (new.map_err(no_randomness)?, LedgerStep::AddClusterKey)
+            }
+        };
+        key.tokens.insert((&record.key).into());
+        let token = token.with_cluster_key(Some(key.public));
+        let steps = vec![step(key)];
         let enrolled = members.iter().filter_map(|Contact { node, address }| {
             Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
         });

@@ -101,7 +101,7 @@ pub struct Status {
     pub drops: BTreeMap<String, u64>,
 }
 
-/// Everything that a node reports: its [`Status`], and fields added in later releases.
+/// Everything that a node reports: its [`Status`], and further details.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Overview {
@@ -140,8 +140,7 @@ pub struct Overview {
     /// The free bytes on the disk of the store's replica, as of the previous report.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// The access policy that the node applies. `None` for a node of an earlier release, which
-    /// ignores the policy.
+    /// The access policy that the node applies. `None` if it reports none.
     #[serde(default)]
     pub policy: Option<PolicyStatus>,
     /// The background tasks that keep failing on this node. The JSON omits an empty list.
@@ -202,7 +201,7 @@ pub struct RemoteNode {
     pub labels: Labels,
     /// The number of requests in flight to the node.
     pub in_flight: usize,
-    /// Why there is no direct link. Earlier releases do not say.
+    /// Why there is no direct link.
     #[serde(default)]
     pub reason: Option<crate::node::RelayReason>,
 }
@@ -397,7 +396,7 @@ pub async fn ask(node: &Node, peer: &NodeId, within: Duration) -> Result<Status,
     Ok(overview(node, peer, within).await?.status)
 }
 
-/// Requests a peer's full overview. A node of an earlier release reports fewer fields.
+/// Requests a peer's full overview.
 ///
 /// # Errors
 ///

@@ -305,10 +305,10 @@ fn topic_of(store: &Kv, what: &What) -> Option<Topic> {
 async fn redelivered(topic: Option<Topic>) -> Result<BTreeMap<String, u64>, log::Error> {
     let Some(topic) = topic else { return Ok(BTreeMap::new()) };
     let policies = match topic.policies().await {
-        Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(BTreeMap::new()),
         policies => policies?,
     };
-    let repeats = policies.into_iter().flatten().map(|(group, status)| (group, status.repeats));
+    let repeats = policies.into_iter().map(|(group, status)| (group, status.repeats));
     Ok(repeats.filter(|(_, repeats)| *repeats > 0).collect())
 }
 

@@ -21,7 +21,7 @@ pub(super) struct RemoteClock {
     /// When the last answer arrived, and the time in it.
     answer: Option<(Time, SystemTime)>,
     asked_at: Option<Time>,
-    /// The questions since that answer. Earlier releases answer none.
+    /// The questions since that answer.
     unanswered: u32,
 }
 

@@ -55,7 +55,7 @@ impl PolicyCopy {
         (revision > 0).then(|| Self::new(version, true, definition))
     }
 
-    /// The label that announces this copy. Earlier releases read only the version.
+    /// The label that announces this copy.
     pub(super) fn label(&self) -> String {
         format!("{} {}", self.version, self.dialers_checksum)
     }

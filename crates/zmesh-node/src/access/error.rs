@@ -15,8 +15,8 @@ pub enum Error {
     /// The change does not fit the policy. Nothing was changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// The store was unreachable, has a member of an earlier release, or does not accept this node
-    /// as an administrator.
+    /// The store was unreachable, has a feature level that is too low, or does not accept this
+    /// node as an administrator.
     #[error(transparent)]
     Store(#[from] kv::Error),
 }

@@ -17,7 +17,6 @@ use zmesh_protocol::access::Change;
 
 use super::copy::PolicyCopy;
 use super::follower::{LocalReplicas, PolicyFollower};
-use crate::codec::Feature;
 use crate::error::Effect;
 use crate::kv::Kv;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
@@ -122,28 +121,19 @@ async fn repeat_revocations(node: Node) {
     while revived.changed().await.is_ok() {
         let keys = revived.borrow_and_update().clone();
         loop {
-            let access = node.access();
             let changes = keys.iter().copied().map(Change::RevokeKey).collect();
-            match access.has(Feature::FinalRevocations).await {
-                // At this level, an administrator may undo a revocation.
-                Ok(false) => break,
-                Ok(true) => match access.amend(Vec::new(), changes).await {
-                    Ok(_) => {
-                        break tracing::warn!(
-                            count = keys.len(),
-                            "repeated revocations that the store had lost"
-                        );
-                    }
-                    Err(error)
-                        if error.effect() == Effect::None && !error.code().is_retryable() =>
-                    {
-                        break tracing::warn!(%error, "cannot repeat revocations that the store has lost");
-                    }
-                    Err(_) => {}
-                },
-                Err(_) => {}
+            match node.access().amend(Vec::new(), changes).await {
+                Ok(_) => {
+                    let count = keys.len();
+                    tracing::warn!(count, "repeated revocations that the store had lost");
+                    break;
+                }
+                Err(error) if error.effect() == Effect::None && !error.code().is_retryable() => {
+                    tracing::warn!(%error, "cannot repeat revocations that the store has lost");
+                    break;
+                }
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
-            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -60,7 +60,7 @@ pub async fn members(node: &Node, timeout: Duration) -> Vec<NodeId> {
 ///
 /// # Errors
 ///
-/// The refusal, or why there is no reply. A member of an earlier release has no handler.
+/// The refusal, or why there is no reply.
 pub async fn send(
     node: &Node,
     member: &NodeId,

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::feature::Feature;
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 
 use crate::error::ErrorCode;
@@ -42,7 +41,6 @@ pub fn cut_clients(node: &Node, source: &Arc<dyn CutSource>) -> (Kv, Log) {
     let mut groups = (0..).zip(source.groups()).map(|(group, (cluster, index))| {
         let service = u16::checked_sub(group, 1).map_or(Service::Store, Service::Log);
         let level = Client::new(node, service.name()).agreed_level();
-        let level = level.max(Feature::ClusterCopies.level());
         Arc::new(GroupAtCut { source: Arc::clone(source), group, cluster, index, level }) as _
     });
     (Kv::unmerged(node, groups.next()), Log::with_local_replicas(node, groups.collect()))

@@ -32,7 +32,6 @@ mod status;
 mod working;
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 pub(crate) use enqueue::CheckedQueues;
 pub use enqueue::Enqueue;
@@ -46,11 +45,10 @@ pub(crate) use working::workers_of;
 
 use crate::kv::Kv;
 pub use crate::kv::command::schedules::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing};
-use crate::log::groups::WorkerBuilder;
 pub use crate::log::jobs::{JobState, QueueStop, QueueSummary, StopReason};
 use crate::log::table::OpenQueue;
 pub use crate::log::typed::{decode, encode};
-use crate::log::{self, Log, QueueOptions, QueueStatus, Refusal, Topic, request};
+use crate::log::{self, Log, QueueOptions, QueueStatus, Topic, request};
 use crate::node::Node;
 
 /// The jobs of one queue or topic. Cloning is cheap.
@@ -66,16 +64,11 @@ impl Jobs {
     /// Returns the handle for a queue, which the first job or worker creates. It discards each job
     /// once that is finished, and never before.
     pub fn queue(node: &Node, name: impl Into<String>) -> Self {
-        Self::new(node, name).into_queue()
+        Self::of(&Kv::new(node), &Log::new(node).topic(name)).into_queue()
     }
 
-    /// Returns the handle for a topic. The first job or worker creates it as a plain topic, which
-    /// keeps all records.
-    pub fn new(node: &Node, topic: impl Into<String>) -> Self {
-        Self::of(&Kv::new(node), &Log::new(node).topic(topic))
-    }
-
-    /// Like [`new`](Self::new), with the timeouts and the identity of these handles.
+    /// Returns the handle for the jobs of a topic, with the timeouts and the identity of these
+    /// handles. The first job creates a plain topic, unless this becomes [a queue](Self::into_queue).
     pub fn of(kv: &Kv, topic: &Topic) -> Self {
         Self { kv: kv.clone(), topic: topic.clone(), is_queue: false }
     }
@@ -98,16 +91,9 @@ impl Jobs {
         &self.topic
     }
 
-    /// Prepares a worker that joins a consumer group under the node's id. The worker of a queue
-    /// needs no consumer group: see [`work`](Self::work).
-    pub fn worker(&self, group: impl Into<String>) -> WorkerBuilder {
-        self.topic.group(group).worker(self.topic.log().node.id())
-    }
-
     /// Creates the queue, unless its topic exists.
     #[erased]
     async fn open(&self) -> Result<QueueStatus, log::Error> {
-        self.require_level().await?;
         request::command(
             &*self.topic.client().await?,
             OpenQueue { topic: self.topic.valid_name()? },
@@ -123,9 +109,5 @@ impl Jobs {
                  unfinished ones: see `zmesh log queue enable`"
             );
         }
-    }
-
-    async fn require_level(&self) -> Result<(), log::Error> {
-        Ok(self.topic.gains(Feature::JobQueues).await?.then_some(()).ok_or(Refusal::Outdated)?)
     }
 }

@@ -47,8 +47,8 @@ pub struct Rotated {
 ///
 /// # Errors
 ///
-/// As [`Access::change`]. It needs feature level 5, and is `Rejected` for a peer, for a revoked
-/// identity and for a key that is not new.
+/// As [`Access::change`]. It is `Rejected` for a peer, for a revoked identity and for a key that
+/// is not new.
 ///
 /// # Cancel safety
 ///
@@ -90,7 +90,7 @@ pub async fn rotate(
         let name = Some(name.clone());
         let discoverable = account.discoverable;
         let terms = Terms { name, discoverable, ..Terms::new(account.role, ttl) };
-        let draft = TokenDraft::new(access, &terms, Some(&stored), now)?;
+        let draft = TokenDraft::new(access.node(), &terms, &stored, now)?;
         steps.extend(draft.steps);
         changes.extend(draft.changes);
         join_token = Some(draft.issued);

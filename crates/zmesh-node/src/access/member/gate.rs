@@ -15,7 +15,7 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::lockout::{self, LeaderView};
 
 use crate::access::follower::{PolicyFollower, now};
-use crate::codec::{Encoding, Feature, Row};
+use crate::codec::{Encoding, Row};
 use crate::error::ErrorCode;
 use crate::keys::KeyPair;
 use crate::kv::command::policy::PolicyCommand;
@@ -44,10 +44,7 @@ impl PolicyGate {
     ) -> Result<Option<OwnedMutexGuard<()>>, HandlerError> {
         let failed = |error: ReplicaError| HandlerError::new(error.code(), error.to_string());
         let store = self.replicas[0].upgrade().ok_or(ReplicaError::Stopped).map_err(failed)?;
-        let level = store.agreed_level();
-        // Below this level, a change cannot be forced.
-        let is_guarded = Feature::FinalRevocations.is_enabled_at(level);
-        let Some(amendment) = decode(&command).filter(|it| is_guarded && it.is_edit()) else {
+        let Some(amendment) = decode(&command).filter(Amendment::is_edit) else {
             return Ok(None);
         };
         let turn = Arc::clone(&self.turn).lock_owned().await;
@@ -56,6 +53,7 @@ impl PolicyGate {
         let before: StoredPolicy = <GetStoredPolicy as Row>::Reply::decode(stored)
             .map_err(|it| HandlerError::caused(&it))?;
         let time = now(&self.node);
+        let level = store.agreed_level();
         // The state machine gives the reason for a change that is not possible.
         let Ok(next) = before.amended_keeping(&amendment, time, time, level) else {
             return Ok(Some(turn));

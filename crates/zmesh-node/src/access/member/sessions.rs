@@ -14,7 +14,6 @@ use zmesh_base::watch;
 use zmesh_protocol::access::amendment::LedgerStep;
 
 use crate::access::follower::now;
-use crate::codec::Feature;
 use crate::keys::{KEY_BYTES, PublicKey, Role};
 use crate::kv::command::policy::PolicyTable;
 use crate::log::GROUPS_LABEL;
@@ -91,9 +90,6 @@ impl LeaderTask for CredentialUpkeep {
         // An overlap that begins meanwhile may be shorter.
         let has_other_overlap = self.tables.wait_for(|it| it.ledger.next_retirement() != due);
         let _is_early = tokio::time::timeout(pause, has_other_overlap).await.is_ok();
-        if !Feature::FinalRevocations.is_enabled_at(leader.replica()?.agreed_level()) {
-            return Ok(());
-        }
         let table = Arc::clone(&self.tables.borrow());
         let is_due = table.ledger.next_retirement().is_some_and(|due| due <= now(&self.node));
         let ended = if is_due { BTreeSet::new() } else { self.idle_keys(&table).await? };

@@ -11,7 +11,6 @@ use zmesh_base::watch;
 
 use crate::access::contacts;
 use crate::access::follower::now;
-use crate::codec::Feature;
 use crate::kv::Kv;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::node::Node;
@@ -19,8 +18,6 @@ use crate::replica::leader_task::{Leader, LeaderTask, TaskError};
 use crate::time::Time;
 
 const EXPIRED_KEPT: Duration = Duration::from_secs(24 * 3_600);
-/// How often the feature level is read while there is work that needs a higher one.
-const LEVEL_POLL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct TokenUpkeep {
@@ -47,10 +44,6 @@ impl LeaderTask for TokenUpkeep {
         let has_new = |it: &Arc<PolicyTable>| !it.addresses.unrecorded(&it.definition).is_empty();
         let found = tokio::time::timeout(leader.idle_max(), self.tables.wait_for(has_new));
         let is_new = found.await.ok().transpose()?.is_some();
-        if !Feature::TokenUpkeep.is_enabled_at(leader.replica()?.agreed_level()) {
-            tokio::time::sleep(LEVEL_POLL).await;
-            return Ok(());
-        }
         if is_new {
             let members = contacts::members(&self.node);
             self.kv.change_policy(&PolicyCommand::RecordAddresses(members)).await??;

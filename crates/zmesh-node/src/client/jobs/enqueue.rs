@@ -158,9 +158,6 @@ async fn append(
         let header = format!("{token:032x} {keep}");
         record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
     }
-    if due.is_some() {
-        jobs.require_level().await?;
-    }
     // An older handle may still be bound to a topic that has been recreated.
     let topic = jobs.topic.log().topic(jobs.topic.name());
     let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };

@@ -21,7 +21,7 @@ use crate::protocol::headers::Headers;
 pub(super) struct JobId {
     pub(super) token: Option<u128>,
     pub(super) place: Option<JobPlace>,
-    /// The place with its cluster. An earlier release understands only this form.
+    /// The place with its cluster, for a job of a plain topic.
     pub(super) bookmark: Option<Bookmark>,
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::id::JobId;
 use super::results::{key_of, tries_key};
@@ -44,7 +43,7 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// [`Error`]; it needs the right to consume the queue, and feature level 7.
+    /// [`Error`]; it needs the right to consume the queue.
     ///
     /// # Cancel safety
     ///
@@ -81,7 +80,6 @@ impl Jobs {
         from: Option<&str>,
         limit: u16,
     ) -> Result<JobPage, Error> {
-        self.require_level().await?;
         let from = from.map(str::parse::<JobId>).transpose()?;
         if state == JobState::Done {
             return self.result_page(from.and_then(|it| it.token), limit).await;
@@ -165,7 +163,7 @@ impl Log {
     ///
     /// # Errors
     ///
-    /// [`Error`](log::Error), also below feature level 7; the call has no side effects.
+    /// [`Error`](log::Error); the call has no side effects.
     ///
     /// # Cancel safety
     ///
@@ -175,9 +173,6 @@ impl Log {
         let mut all = Vec::<QueueSummary>::new();
         for group in 0..self.group_count().await? {
             let client = self.client(group).pinned().await?;
-            if !Feature::JobQueues.is_enabled_at(client.agreed_level()) {
-                return Err(log::Refusal::Outdated.into());
-            }
             let mut next = Some(NamePrefix::EMPTY);
             while let Some(after) = next {
                 let page = request::query(&client, ListQueues { after }).await?;

@@ -1,7 +1,6 @@
 //! Shell: Moves a consumer group in the log, and then fences its earlier jobs in the store.
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::Jobs;
 use crate::kv::table::FenceGroup;
@@ -17,7 +16,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    /// [`GroupError`].
     ///
     /// # Cancel safety
     ///
@@ -26,9 +25,6 @@ impl Group {
     pub async fn move_to(&self, start: Start) -> Result<(), GroupError> {
         self.move_in_log(start).await?;
         let Jobs { kv, topic, .. } = Jobs::beside(self.topic());
-        if !Feature::JobControl.is_enabled_at(kv.client().agreed_level()) {
-            return Ok(());
-        }
         let group = GroupId { topic: topic.name_bytes(), name: self.name().to_owned(), id: 0 };
         let Err(error) = kv.command(&FenceGroup { group }).await else { return Ok(()) };
         let message =

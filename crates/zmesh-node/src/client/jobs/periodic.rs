@@ -5,7 +5,6 @@ use std::pin::Pin;
 use bytes::Bytes;
 use serde::Serialize;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::{Error, Jobs, Timing, encode};
 use crate::kv::command::schedules::{
@@ -89,7 +88,6 @@ impl Jobs {
     /// If the future is dropped, it may have been deleted.
     pub async fn delete_periodic(&self, name: &str) -> Result<bool, Error> {
         let id = self.schedule_id(name)?;
-        self.kv.require(Feature::JobControl).await?;
         Ok(self.kv.command(&DeleteSchedule { id }).await?.found.removed > 0)
     }
 
@@ -153,9 +151,8 @@ impl Periodic {
         let Jobs { kv, topic, is_queue } = &jobs;
         let id = jobs.schedule_id(&name)?;
         let record = record?;
-        kv.require(Feature::JobControl).await?;
         let mistake = kv.query(&CheckTiming { timing: timing.clone() }).await?;
-        if let Some(mistake) = mistake.filter(|it| !it.is_empty()) {
+        if !mistake.is_empty() {
             return Err(Error::Invalid(mistake));
         }
         doubts(&timing).for_each(|doubt| tracing::warn!(topic = id.topic, name, "{doubt}"));
@@ -213,7 +210,7 @@ async fn list(kv: &Kv, prefix: Bytes, with_records: bool) -> Result<Vec<Periodic
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
         let query = ListSchedules { prefix: prefix.clone(), from, changed_after: 0, with_records };
-        let page = kv.query(&query).await?.unwrap_or_default();
+        let page = kv.query(&query).await?;
         next = page.next;
         all.extend(page.schedules.into_iter().map(status));
     }

@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::id::JobId;
 use super::{Error, JobState, Jobs, decode};
@@ -26,7 +25,7 @@ use crate::protocol::headers::Headers;
 
 /// The longest time for which a replica holds the question whether a job is over.
 const AWAIT_MAX: Duration = Duration::from_secs(30);
-/// The pause between two checks for a dead letter. Below feature level 7 nothing else separates them.
+/// The pause between two checks for a dead letter.
 const CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(100, 1_000);
 /// How long a result may lag behind an acknowledgement that the handler has sent itself.
 const RESULT_LAG: Duration = Duration::from_secs(2);
@@ -41,7 +40,7 @@ pub struct JobHandle {
 /// What a check has found.
 enum JobOutlook {
     Result(Bytes),
-    /// With the query that waits until the job is over, if the log has that.
+    /// With the query that waits until the job is over, if its place is known.
     Unfinished(Option<AwaitJob>),
 }
 
@@ -225,8 +224,8 @@ impl JobHandle {
     /// The state, and the query that waits for its end.
     async fn state(&self) -> Result<(RecordState, Option<AwaitJob>), Error> {
         let topic = &self.jobs.topic;
-        if self.id.place.is_none() || !topic.has(Feature::JobQueues).await? {
-            return Ok((self.state_below_level_7().await?, None));
+        if self.id.place.is_none() {
+            return Ok((RecordState::Unfinished, None));
         }
         let Some(report) = self.report(false).await? else {
             let is_moved = self.is_of_other_cluster().await?;
@@ -251,22 +250,11 @@ impl JobHandle {
         Ok((state, Some(AwaitJob { topic, id, place, key_hash })))
     }
 
-    /// Whether the job was enqueued before a restore. The dump of an earlier release has renumbered
-    /// the records, so the job may wait at another offset.
+    /// Whether the job was enqueued before a restore. A restore may have renumbered the
+    /// records, so the job may wait at another offset.
     pub(super) async fn is_of_other_cluster(&self) -> Result<bool, log::Error> {
         let Some(bookmark) = self.id.bookmark else { return Ok(false) };
         Ok(self.jobs.topic.client().await?.pinned().await?.cluster() != Some(bookmark.cluster()))
-    }
-
-    async fn state_below_level_7(&self) -> Result<RecordState, Error> {
-        let topic = &self.jobs.topic;
-        let is_job = |it: &Headers| wanted_result(it).map(|(token, _)| token) == self.id.token;
-        match self.id.bookmark {
-            Some(place) if topic.has_job_control().await? => {
-                Ok(topic.job_state(place, is_job).await?)
-            }
-            _ => Ok(RecordState::Unfinished),
-        }
     }
 }
 

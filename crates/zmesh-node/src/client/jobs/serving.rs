@@ -12,30 +12,7 @@ use super::{Error, Jobs, ResultKey, encode};
 use crate::error::Effect;
 use crate::kv::{Condition, Operation, OutboxTxn};
 use crate::log::JobHandler;
-use crate::log::groups::{Delivery, GroupError, Job, JobError, Worker, WorkerBuilder};
-
-impl WorkerBuilder {
-    /// Like [`start`](Self::start), for a handler that takes the payload as a type. What it returns
-    /// is the result of a job from [`Jobs::enqueue`].
-    ///
-    /// # Errors
-    ///
-    /// As [`start`](Self::start).
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`start`](Self::start).
-    pub async fn serve<H, F, T, R>(self, handler: H) -> Result<Worker, GroupError>
-    where
-        H: Fn(Job, T) -> F + Send + Sync + 'static,
-        F: Future<Output = Result<R, JobError>> + Send + 'static,
-        T: DeserializeOwned + Send,
-        R: Serialize,
-    {
-        let handler = typed(Jobs::beside(self.group.topic()), handler);
-        self.start_with(handler).await
-    }
-}
+use crate::log::groups::{Delivery, Job, JobError};
 
 /// Has a handler take the payload as a type, and stores what it returns.
 pub(super) fn typed<H, F, T, R>(jobs: Jobs, handler: H) -> JobHandler

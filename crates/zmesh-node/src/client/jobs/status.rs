@@ -47,7 +47,7 @@ impl JobHandle {
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if it is no longer known; [`Refusal::Outdated`] below feature level 7.
+    /// [`Error::Unknown`] if it is no longer known.
     ///
     /// # Cancel safety
     ///
@@ -125,7 +125,6 @@ impl JobHandle {
     /// What the log knows, unless it does not have the job.
     #[erased]
     pub(super) async fn report(&self, with_record: bool) -> Result<Option<JobReport>, log::Error> {
-        self.jobs.require_level().await?;
         let JobId { token, place: Some(place), .. } = self.id else { return Ok(None) };
         let topic = &self.jobs.topic;
         let query = GetJob { topic: topic.valid_name()?, place, token, with_record };

@@ -57,8 +57,8 @@ pub use write_many::{ClearMany, SetMany};
 /// The service name shared by all replicas of the store.
 pub const SERVICE: &str = "kv";
 
-/// How long a write waits for the members of a new cluster to agree on their feature level, and how
-/// often it checks.
+/// How long an operation waits for the members to agree on a feature above the floor, and how often
+/// it checks.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const AGREEMENT_POLL: Duration = Duration::from_millis(20);
 
@@ -163,8 +163,7 @@ impl Kv {
         Self { client: self.client.with_timeout(timeout), timeout, ..self }
     }
 
-    /// Former name of [`with_timeout`](Self::with_timeout).
-    #[doc(hidden)]
+    /// An alias for [`with_timeout`](Self::with_timeout).
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with_timeout(timeout)
     }
@@ -198,12 +197,6 @@ impl Kv {
     /// with a condition or lease, always waits for a quorum.
     pub fn with_acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
-    }
-
-    /// Former name of [`with_acks`](Self::with_acks).
-    #[doc(hidden)]
-    pub fn acks(self, acks: Acks) -> Self {
-        self.with_acks(acks)
     }
 
     /// Returns a handle that reads and writes the rows in which keys are stored, including those
@@ -500,17 +493,6 @@ impl Kv {
     /// Dropping the future has no effect.
     pub async fn inquire(&self, command: CommandId) -> Result<Inquiry, Error> {
         Ok(self.client.inquire(command).await?)
-    }
-
-    /// Waits until the members have agreed on the feature level that has expiry and typed keys. A
-    /// new cluster needs a moment for that.
-    ///
-    /// # Errors
-    ///
-    /// [`Failure::Outdated`] if a member holds the level back.
-    #[doc(hidden)]
-    pub async fn require_level(&self) -> Result<(), Error> {
-        self.require(Feature::LogicalKeys).await
     }
 
     /// Waits briefly for the members to agree on a feature.

@@ -29,7 +29,6 @@ mod discarding;
 mod discards;
 mod known_topic;
 mod lag;
-mod legacy;
 mod lookup;
 mod queue;
 mod read;
@@ -133,12 +132,6 @@ impl Log {
         self
     }
 
-    /// Former name of [`with_groups`](Self::with_groups).
-    #[doc(hidden)]
-    pub fn groups(self, groups: u16) -> Self {
-        self.with_groups(groups)
-    }
-
     /// Sets the operation timeout, including retries [default: 5 s]. For an append, the timeout
     /// starts when its batch is sent. Before that, the append may wait up to one timeout for queue
     /// capacity and another for the preceding batch.
@@ -147,12 +140,6 @@ impl Log {
         self.timeout = timeout;
         self.clients = Arc::default();
         self
-    }
-
-    /// Former name of [`with_timeout`](Self::with_timeout).
-    #[doc(hidden)]
-    pub fn timeout(self, timeout: Duration) -> Self {
-        self.with_timeout(timeout)
     }
 
     /// Returns a handle with another timeout that shares this handle's sessions.

@@ -121,9 +121,6 @@ struct ClusterInfo {
     cluster: Uuid,
     /// The agreed feature level.
     level: u32,
-    /// The feature level these replicas support. It becomes the agreed level once all members
-    /// support it.
-    supported: u32,
     /// An applied log index.
     applied: u64,
 }
@@ -188,12 +185,6 @@ impl Client {
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
-    }
-
-    /// The former name of [`with_timeout`](Self::with_timeout).
-    #[doc(hidden)]
-    pub fn timeout(self, timeout: Duration) -> Self {
-        self.with_timeout(timeout)
     }
 
     /// Makes [`command`](Self::command) wait for `acks`, which must be at least a quorum.
@@ -329,18 +320,13 @@ impl Client {
 
     fn known(&self) -> Option<ClusterInfo> {
         if let Some(replica) = &self.local {
+            let cluster = replica.cluster()?;
             let level = replica.agreed_level();
-            let applied = replica.announced_applied();
-            return Some(ClusterInfo {
-                cluster: replica.cluster()?,
-                level,
-                supported: level,
-                applied,
-            });
+            return Some(ClusterInfo { cluster, level, applied: replica.announced_applied() });
         }
         let route = self.current_route().ok()?;
-        let ClusterRoute { level, supported, applied, .. } = *route;
-        Some(ClusterInfo { cluster: route.cluster?, level, supported, applied })
+        let ClusterRoute { level, applied, .. } = *route;
+        Some(ClusterInfo { cluster: route.cluster?, level, applied })
     }
 
     /// Whether the client is pinned to one cluster.
@@ -498,7 +484,7 @@ impl Client {
 
     /// The agreed feature level as last seen by this node; see
     /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). The level never decreases, so all replicas support
-    /// every feature up to it. Callers must fall back to older commands for features above it.
+    /// every feature up to it. A command of a higher level is refused as unknown.
     pub fn agreed_level(&self) -> u32 {
         if let Some(replica) = &self.local {
             return replica.agreed_level();
@@ -515,19 +501,13 @@ impl Client {
         self.known().is_some_and(|cluster| cluster.level >= level)
     }
 
-    /// Whether a replica is connected whose build does not support this feature level. Only that
-    /// shows that the level is not agreed: [`agreed_level`](Self::agreed_level) may lag.
-    pub(crate) fn has_replica_below(&self, level: u32) -> bool {
-        self.current_route().is_ok_and(|route| route.supported < level)
-    }
-
     /// Makes the replicas assign only numbers above `number` from now on: revisions, leases,
     /// fencing tokens and session ids. Use it when a service takes over the data of another whose
     /// clients may still hold such numbers; see [`Submission::Above`].
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: the operation may have taken effect or may still, which is harmless. The code is `INVALID_PAYLOAD` if the [agreed](Self::agreed_level) feature level is below 2; in that case nothing was changed.
+    /// [`ClientError`]: the operation may have taken effect or may still, which is harmless.
     ///
     /// # Cancel safety
     ///

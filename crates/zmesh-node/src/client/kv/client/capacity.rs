@@ -8,11 +8,10 @@ use crate::codec::Row;
 use crate::id::NodeId;
 use crate::kv::command::{Eviction, Usage};
 use crate::kv::error::Error;
-use crate::kv::table::{GetState, GetUsage, SetEviction};
+use crate::kv::table::{GetUsage, SetEviction};
 
 impl Kv {
-    /// Returns the store's [state](Self::state), whether it is full, and its eviction policy. A
-    /// leader of an earlier release reports only the state.
+    /// Returns the store's [state](Self::state), whether it is full, and its eviction policy.
     ///
     /// # Errors
     ///
@@ -53,9 +52,7 @@ impl Kv {
     }
 
     async fn usage_from(&self, respondent: Respondent<'_>) -> Result<Usage, Error> {
-        let usage = GetUsage {}.request()?;
-        let state = GetState {}.request()?;
-        let (node, applied) = self.send_either(respondent, usage, state).await?;
+        let (node, applied) = self.send(respondent, GetUsage {}.request()?).await?;
         Ok(decode::<GetUsage>(node, applied)?.found)
     }
 }

@@ -1,7 +1,7 @@
 //! Shell: Reads of several keys at one revision.
 //!
 //! A response holds one page, and the remaining keys are then read at the revision and the time of
-//! the first page. A member of an earlier release refuses the query, and is asked key by key.
+//! the first page.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -12,7 +12,7 @@ use super::{Kv, Revision, Task};
 use crate::codec::Row;
 use crate::id::NodeId;
 use crate::kv::command::replies::Lookup;
-use crate::kv::command::{Attributes, Entry, InvalidCommand, Kind, Page};
+use crate::kv::command::{Attributes, Entry, Kind, Page};
 use crate::kv::error::Error;
 use crate::kv::table::{GetEntries, GetEntry, KEYS_MAX};
 
@@ -51,8 +51,7 @@ impl Kv {
     /// one result per key in the same order, which is `None` if the key does not exist. A key may
     /// be given more than once.
     ///
-    /// It takes one request per MiB of results, and each request has its own timeout. A member of
-    /// an earlier release takes one request per key.
+    /// It takes one request per MiB of results, and each request has its own timeout.
     ///
     /// # Examples
     ///
@@ -141,18 +140,11 @@ impl GetMany {
         let mut found = Vec::with_capacity(count);
         while found.len() < count {
             let keys = &self.keys[found.len()..];
+            // The query for several keys cannot read rows.
             let part = if self.kv.sees_rows {
-                self.read_one(keys[0].clone()).await
+                self.read_one(keys[0].clone()).await?
             } else {
-                self.read_page(keys).await
-            };
-            let part = match part {
-                // An earlier release has only the plain queries, which are those of rows.
-                Err(Error::Invalid(InvalidCommand::Unknown)) if !self.kv.sees_rows => {
-                    self.kv = self.kv.rows();
-                    continue;
-                }
-                part => part?,
+                self.read_page(keys).await?
             };
             found.extend(part.found);
             if part.revision == 0 {

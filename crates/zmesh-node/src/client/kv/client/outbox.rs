@@ -1,6 +1,5 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
-mod backlog;
 mod json;
 mod transaction;
 
@@ -8,12 +7,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::{Kv, Task};
 use crate::client::paged::{ListPart, PagedList};
 use crate::id::NodeId;
 use crate::kv::command::InvalidCommand;
+pub use crate::kv::command::outbox::Backlog;
 use crate::kv::command::outbox::{Feed, GroupId, Lane, OutboxResponse};
 use crate::kv::error::Error;
 use crate::kv::table::{
@@ -23,7 +22,6 @@ use crate::kv::table::{
 use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
-pub use backlog::Backlog;
 
 pub use transaction::{Committed, DeliveryTime, OutboxTxn};
 
@@ -116,7 +114,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn feeds(&self) -> Result<Vec<Feed>, Error> {
-        Ok(self.query(&ListFeeds {}).await?.unwrap_or_default())
+        self.query(&ListFeeds {}).await
     }
 
     /// Lists the topics for which records or acknowledgements wait in the outbox, sorted by name.
@@ -129,7 +127,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn outbox(&self) -> Result<Vec<Backlog>, Error> {
-        Ok(self.query(&ListBacklogs { after: 0 }).await?.map(Backlog::all).unwrap_or_default())
+        Ok(self.query(&ListBacklogs { after: 0 }).await?.backlogs)
     }
 
     /// Lists the records that wait for a topic, oldest first.
@@ -173,7 +171,7 @@ impl Kv {
     ///
     /// Dropping the future has no effect.
     pub async fn scheduled_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
-        Ok(self.query(&CountDelayed {}).await?.into_iter().flatten().collect())
+        Ok(self.query(&CountDelayed {}).await?.into_iter().collect())
     }
 
     /// Discards all records that transactions have scheduled for a topic and that are not due yet.
@@ -188,7 +186,6 @@ impl Kv {
     /// If the future is dropped, some of the records may have been discarded.
     #[erased]
     pub async fn discard_scheduled(&self, topic: &str) -> Result<u64, Error> {
-        self.require(Feature::JobTransactions).await?;
         // Records that are scheduled from now on must not keep the loop going.
         let present = self.scheduled_counts().await?.remove(topic).unwrap_or(0);
         let command = DiscardDelayed { topic: topic.to_owned().into() };
@@ -217,7 +214,7 @@ impl Kv {
     pub(crate) async fn processed_rows(
         &self,
         revision: u64,
-    ) -> Result<Option<(Vec<(Bytes, Bytes)>, bool)>, Error> {
+    ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {
         self.query(&ListProcessed { revision }).await
     }
 
@@ -294,7 +291,7 @@ impl LaneReader {
             return Err(InvalidCommand::Name.into());
         }
         let query = ReadLane { lane: self.lane.clone(), after: self.after };
-        let entries = self.kv.query(&query).await?.map(|page| page.entries).unwrap_or_default();
+        let entries = self.kv.query(&query).await?.entries;
         let Some(&(after, _)) = entries.last() else { return Ok((Vec::new(), None)) };
         let mut records = Vec::new();
         for (sequence, entry) in &entries {

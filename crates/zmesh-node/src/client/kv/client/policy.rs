@@ -12,20 +12,15 @@ use crate::kv::table::{AmendPolicy, ChangePolicy, GetPolicy, GetStoredPolicy};
 use crate::replica::Acks;
 
 impl Kv {
-    /// Reads the policy from the leader. A leader of an earlier release has none.
+    /// Reads the policy from the leader.
     #[erased]
     pub(crate) async fn policy(&self) -> Result<Definition, Error> {
-        Ok(self.query(&GetPolicy {}).await?.unwrap_or_default())
+        self.query(&GetPolicy {}).await
     }
 
     /// Like [`policy`](Self::policy), with the ledger.
     pub(crate) async fn stored_policy(&self) -> Result<StoredPolicy, Error> {
-        match self.query(&GetStoredPolicy {}).await? {
-            Some(stored) => Ok(stored),
-            None => {
-                Ok(StoredPolicy { definition: self.policy().await?, ..StoredPolicy::default() })
-            }
-        }
+        self.query(&GetStoredPolicy {}).await
     }
 
     /// Changes the policy and its ledger, and returns the revision.

@@ -1,11 +1,9 @@
 //! Shell: Sends the rows of the [table](crate::kv::table), and decodes their responses.
-//!
-//! A query is sent in the newest form that the responding replica understands.
 
 use bytes::Bytes;
 
 use super::{Kv, Written};
-use crate::codec::{Encoding, Feature, Row};
+use crate::codec::{Encoding, Row};
 use crate::id::NodeId;
 use crate::kv::command::replies::KvDone;
 use crate::kv::command::{Annotations, InvalidCommand, Response};
@@ -32,15 +30,12 @@ pub(crate) struct StoreAnswer<T> {
 }
 
 impl Kv {
-    /// Submits a command once the members have its feature, and waits until it is applied.
+    /// Submits a command, and waits until it is applied.
     pub(crate) async fn command<R>(&self, row: &R) -> Result<StoreAnswer<R::Response>, Error>
     where
         R: Row<Table = StoreCommand, Error = InvalidCommand>,
     {
         let command = row.request()?;
-        if R::FEATURE != Feature::Initial {
-            Box::pin(self.require(R::FEATURE)).await?;
-        }
         let acks = if let Acks::All { .. } = self.acks { self.acks } else { Acks::Quorum };
         match self.client.command_with(command, acks).await? {
             (node, Acknowledged::Applied(applied)) => decode::<R>(node, applied),
@@ -66,17 +61,17 @@ impl Kv {
         }
     }
 
-    /// Sends a query to the leader. Returns `None` if that runs a release without it.
-    pub(crate) async fn query<R>(&self, row: &R) -> Result<Option<R::Response>, Error>
+    /// Sends a query to the leader.
+    pub(crate) async fn query<R>(&self, row: &R) -> Result<R::Response, Error>
     where
         R: Row<Table = StoreQuery, Error = InvalidCommand>,
     {
         let (node, applied) = self.client.query(row.request()?).await?;
-        (!is_unknown(&applied)).then(|| Ok(decode::<R>(node, applied)?.found)).transpose()
+        Ok(decode::<R>(node, applied)?.found)
     }
 
-    /// Sends a query of the first release about keys, or about rows if the handle sees those. For
-    /// the last parameters, see [`Logical`] and [`AtLeast`]. Rows are listed [`WithWriters`].
+    /// Sends a query about keys, or about rows if the handle sees those. For the last parameters,
+    /// see [`Logical`] and [`AtLeast`]. Rows are listed [`WithWriters`].
     pub(super) async fn ask<R>(
         &self,
         respondent: Respondent<'_>,
@@ -92,33 +87,13 @@ impl Kv {
             query = AtLeast { revision, query }.request()?;
         }
         let has_writers = || WithWriters::FEATURE.is_enabled_at(self.client.agreed_level());
-        let wrapped = if !self.sees_rows {
-            Some(Logical { as_of, query: query.clone() }.request()?)
+        if !self.sees_rows {
+            query = Logical { as_of, query }.request()?;
         } else if R::OPCODE == ListKeys::OPCODE && has_writers() {
-            Some(WithWriters { query: query.clone() }.request()?)
-        } else {
-            None
-        };
-        let (node, applied) = match wrapped {
-            Some(wrapped) => self.send_either(respondent, wrapped, query).await?,
-            None => self.send(respondent, query).await?,
-        };
-        decode::<R>(node, applied)
-    }
-
-    /// Sends `query`, and then `fallback` if a member of an earlier release refuses it.
-    pub(super) async fn send_either(
-        &self,
-        respondent: Respondent<'_>,
-        query: Bytes,
-        fallback: Bytes,
-    ) -> Result<(NodeId, Applied), Error> {
-        let (node, applied) = self.send(respondent, query).await?;
-        if is_unknown(&applied) {
-            self.send(respondent, fallback).await
-        } else {
-            Ok((node, applied))
+            query = WithWriters { query }.request()?;
         }
+        let (node, applied) = self.send(respondent, query).await?;
+        decode::<R>(node, applied)
     }
 
     pub(super) async fn send(
@@ -159,9 +134,4 @@ pub(super) fn unexpected_answer(node: NodeId) -> Error {
 fn refusal(node: NodeId, applied: &Applied) -> Error {
     let refusal = Response::decode(&applied.response).ok().and_then(|it| it.accepted().err());
     refusal.unwrap_or_else(|| unexpected_answer(node))
-}
-
-fn is_unknown(applied: &Applied) -> bool {
-    applied.response.len() == 2
-        && Response::decode(&applied.response) == Ok(Response::Refused(InvalidCommand::Unknown))
 }

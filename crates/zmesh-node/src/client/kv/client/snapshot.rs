@@ -28,13 +28,13 @@ pub struct StoreSnapshot {
     renewed: Time,
     /// The revision of the state. Earlier revisions that the history had then stay readable too.
     pub revision: Revision,
-    /// The time of the state. If the store has no clock, it is this node's wall clock.
+    /// The time of the state. Before the store's first command, it is this node's wall clock.
     pub time: LogTime,
 }
 
 impl Kv {
-    /// Pins the current state. A store that accepts no writes, or has members of an earlier release,
-    /// cannot pin it and relies on its history.
+    /// Pins the current state. A store that accepts no writes cannot pin it, and relies on its
+    /// history.
     #[doc(hidden)]
     #[erased]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
@@ -42,7 +42,7 @@ impl Kv {
         let node = self.client.node();
         let usage = kv.usage().await?;
         let id = node.unique_id();
-        let pinned = if usage.time.now > 0 { kv.pin(id).await } else { None };
+        let pinned = kv.pin(id).await;
         let unpinned = || {
             let now = if usage.time.now > 0 { usage.time.now } else { node.wall().unix_ms() };
             Pinned { revision: usage.state.revision, time: LogTime { now, ..usage.time } }

@@ -86,8 +86,7 @@ impl Kv {
     }
 
     /// Like [`next_changes`](Self::next_changes), for the rows that store the keys in the query's
-    /// range. The page may also have rows of other keys: those of Redis consumer groups, and any if
-    /// the replica is of an earlier release.
+    /// range. The page may also have rows of other keys: those of Redis consumer groups.
     #[doc(hidden)]
     pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
         Ok(long_poll(|| self.ask_rows(Respondent::Waiting(None), query.clone())).await?.found)
@@ -109,10 +108,7 @@ impl Kv {
         respondent: Respondent<'_>,
         query: EventQuery,
     ) -> Result<StoreAnswer<Events>, Error> {
-        let all = GetEvents { query: EventQuery { range: KeyRange::all(), ..query.clone() } }
-            .request()?;
-        let (node, applied) =
-            self.send_either(respondent, GetRowEvents { query }.request()?, all).await?;
+        let (node, applied) = self.send(respondent, GetRowEvents { query }.request()?).await?;
         decode::<GetRowEvents>(node, applied)
     }
 }

@@ -161,9 +161,6 @@ impl Set {
     /// The TTL starts when the leader proposes the write, and runs on the cluster's replicated
     /// clock, also while the cluster is down. It needs no lease. A later write without a TTL makes
     /// the key permanent, except for [`Kv::add`], which keeps the expiry.
-    ///
-    /// The write fails with [`Failure::Outdated`](super::super::Failure::Outdated) while a member
-    /// runs a release without expiry.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -349,9 +346,7 @@ pub(super) async fn transact(
         Some(number) => &kv.of_number(number),
         None => kv,
     };
-    let StoreAnswer { node, applied, found: settled, .. } = if kv.is_restoring
-        && crate::feature::Feature::RestoreWrites.is_enabled_at(kv.client.agreed_level())
-    {
+    let StoreAnswer { node, applied, found: settled, .. } = if kv.is_restoring {
         kv.command(&RestoreEdit { edit }).await?
     } else {
         match edit.into_transaction() {

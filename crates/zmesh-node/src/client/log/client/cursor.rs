@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
@@ -158,16 +157,9 @@ impl Cursor {
     #[erased]
     async fn set(&self, expected: Expected, offset: u64) -> Result<(), Error> {
         let origin = self.origin().await?;
-        let client = self.topic.client_of(Some(origin), self.topic.clock().now()).await?;
-        let replicas_check = Feature::TopicIds.is_enabled_at(client.agreed_level());
         let topic = self.topic.valid_name()?;
         let cursor = self.name.clone().try_into()?;
-        self.topic.command(Some(origin), SetCursor { topic, cursor, expected, offset }).await?;
-        if replicas_check {
-            Ok(())
-        } else {
-            self.topic.undo_if_recreated(origin, &self.name, offset).await
-        }
+        self.topic.command(Some(origin), SetCursor { topic, cursor, expected, offset }).await
     }
 
     /// The topic incarnation that the cursor is bound to. A cursor that is not yet bound adopts the

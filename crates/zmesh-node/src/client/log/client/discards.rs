@@ -1,10 +1,9 @@
 //! Shell: Asks the log which unprocessed jobs a command would discard.
 //!
-//! Every client and port sends such commands through [`Topic`], which asks first. Released programs
-//! must keep working, so the result is a warning and not a refusal.
+//! Every client and port sends such commands through [`Topic`], which asks first. The result is a
+//! warning and not a refusal.
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::Topic;
 use super::consumers::group::encode;
@@ -17,7 +16,7 @@ use crate::log::normalized::Normalized;
 use crate::log::table::{
     ChangeGroups, ConfigureQueue, ConfigureTopic, CountDiscards, DeleteTopic, TrimTopic,
 };
-use crate::log::{Error, TopicOptions, request};
+use crate::log::{Error, request};
 
 /// Returns a handle that does not warn, for a caller that reports discarded jobs itself.
 pub fn discarding(mut topic: Topic) -> Topic {
@@ -35,12 +34,7 @@ pub async fn discarded_by(
     topic: &Topic,
     command: Discarding,
 ) -> Result<Vec<DiscardedJobs>, GroupError> {
-    let counted = if topic.has(Feature::JobQueues).await? {
-        topic.count_discards(command).await.map_err(GroupError::from)
-    } else {
-        topic.estimate_discards(command).await
-    };
-    counted.or_else(|error| if error.is_retryable() { Err(error) } else { Ok(Vec::new()) })
+    Ok(topic.discarded_by(command).await?)
 }
 
 impl Topic {
@@ -50,15 +44,20 @@ impl Topic {
     #[erased]
     pub(crate) async fn warn_of(&self, command: Discarding) -> Result<Self, Error> {
         let began = self.clock().now();
-        if !self.may_discard && self.has(Feature::JobQueues).await? {
-            let counted = self.with_time_left(began).await?.count_discards(command).await;
-            for jobs in
-                counted.or_else(|it| if it.is_retryable() { Err(it) } else { Ok(Vec::new()) })?
-            {
+        if !self.may_discard {
+            for jobs in self.with_time_left(began).await?.discarded_by(command).await? {
                 tracing::warn!(topic = self.name(), "discarding {jobs}");
             }
         }
         self.with_time_left(began).await
+    }
+
+    async fn discarded_by(&self, command: Discarding) -> Result<Vec<DiscardedJobs>, Error> {
+        match self.count_discards(command).await {
+            // The command fails for the same reason, and reports it better.
+            Err(error) if !error.is_retryable() => Ok(Vec::new()),
+            counted => counted,
+        }
     }
 
     async fn count_discards(&self, command: Discarding) -> Result<Vec<DiscardedJobs>, Error> {
@@ -81,28 +80,5 @@ impl Topic {
         };
         let query = CountDiscards { topic: self.valid_name()?, command: command? };
         request::query(&*self.client().await?, query).await
-    }
-
-    /// Below feature level 7, all unprocessed jobs of the affected consumer groups are an upper bound.
-    async fn estimate_discards(
-        &self,
-        command: Discarding,
-    ) -> Result<Vec<DiscardedJobs>, GroupError> {
-        let mut groups = self.groups().await?;
-        groups.retain(|it| match &command {
-            Discarding::Configure(options) => *options != TopicOptions::default(),
-            Discarding::ConfigureQueue(options) => !options.rejects_when_full,
-            Discarding::Delete => true,
-            Discarding::DeleteGroup(name) | Discarding::MoveGroup(name, _) => *name == it.name,
-            Discarding::Trim(before) => it.floor < *before || it.dead > 0,
-        });
-        let bounds = groups.into_iter().filter(|it| it.lag + it.dead > 0).map(|it| DiscardedJobs {
-            group: it.name,
-            jobs: it.lag,
-            dead: it.dead,
-            scheduled: 0,
-            is_bound: true,
-        });
-        Ok(bounds.collect())
     }
 }

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
-use super::legacy;
 use super::read::ReadLimits;
 use super::topic::{Records, Stored, Topic};
 use crate::codec::Row;
@@ -40,7 +38,7 @@ impl Topic {
         let clock = Clock::start();
         let client = self.client.get_or_try_init(|| self.log.client_of(self.name())).await?;
         let waited = clock.now().since_start();
-        Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
+        Ok(Cow::Owned(client.clone().with_timeout(self.log.timeout.saturating_sub(waited))))
     }
 
     /// Returns a client pinned to the cluster of the incarnation `of`, or to the current cluster if
@@ -79,7 +77,7 @@ impl Topic {
     /// Returns a handle pinned to the cluster of the incarnation `of`, or to the current cluster if
     /// `of` is `None`.
     pub(super) async fn pinned_to(&self, of: Option<TopicOrigin>) -> Result<Self, Error> {
-        let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
+        let client = self.client_of(of, self.clock().now()).await?.with_timeout(self.log.timeout);
         let mut pinned = self.clone();
         pinned.client = Arc::new(OnceCell::from(client));
         Ok(pinned)
@@ -107,10 +105,10 @@ impl Topic {
         error: Error,
     ) -> Result<TopicOrigin, Error> {
         let is_gone = [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&error.code());
-        let topic = self.log.topic(self.name());
-        if !is_gone || !topic.has(Feature::JobQueues).await.unwrap_or(false) {
+        if !is_gone {
             return Err(error);
         }
+        let topic = self.log.topic(self.name());
         let Ok((origin, view)) = topic.lookup(self.clock().now()).await else { return Err(error) };
         let query = ListAncestors { topic: self.valid_name()?, id: origin.id };
         let ancestors =
@@ -158,14 +156,15 @@ impl Topic {
         limits: ReadLimits,
     ) -> Result<(TopicOrigin, Page), Error> {
         let client = self.client_of(None, self.clock().now()).await?;
-        let send = |read| async {
-            let answer = client.query_unless_suspect(replica, read).await?;
-            (answer.1.index >= index).then(|| page(answer)).transpose()
-        };
-        match read_with(&client, &self.read_query(None, from, limits), send).await {
-            Ok(Some(page)) => Ok((origin(&client, page.id), page)),
-            Ok(None) | Err(_) => self.page_of(None, from, limits).await,
+        let answer =
+            client.query_unless_suspect(replica, self.read_query(None, from, limits)).await;
+        if let Ok((node, applied)) = answer
+            && applied.index >= index
+            && let Ok(page) = page((node, applied))
+        {
+            return Ok((origin(&client, page.id), page));
         }
+        self.page_of(None, from, limits).await
     }
 
     #[erased]
@@ -178,8 +177,7 @@ impl Topic {
         let began = self.clock().now();
         let client = self.client_of(of, began).await?;
         let query = self.read_query(of, from, limits);
-        let send = |read| current_page(&client, read, from);
-        let page = match (read_with(&client, &query, send).await, of) {
+        let page = match (current_page(&client, query, from).await, of) {
             (Err(Error::Refused(Refusal::TopicUnknown)), Some(origin)) => {
                 self.check(origin, began).await?;
                 return Err(Refusal::TopicUnknown.into());
@@ -219,42 +217,23 @@ impl Topic {
         command: Bytes,
     ) -> Result<(NodeId, Applied), Error> {
         let Some(origin) = of else { return Ok(self.client().await?.command(command).await?) };
-        let began = self.clock().now();
-        let client = self.client_of(of, began).await?;
-        if Feature::TopicIds.is_enabled_at(client.agreed_level()) {
-            return Ok(client.command(with_topic_id(command, origin.id)).await?);
-        }
-        self.propose_without_id(origin, command, began).await
+        let client = self.client_of(of, self.clock().now()).await?;
+        Ok(client.command(with_topic_id(command, origin.id)).await?)
     }
 
+    /// Encodes a read that also returns the headers of the records.
     pub(super) fn read_query(
         &self,
         of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Read {
+    ) -> Bytes {
         let ReadLimits { bytes: bytes_max, records: records_max } = limits;
         let id = of.map_or(0, |origin| origin.id);
-        Read { topic: self.name_bytes(), id, from, bytes_max, records_max }
+        let read = Read { topic: self.name_bytes(), id, from, bytes_max, records_max };
+        // An invalid name yields an empty query, which every replica rejects.
+        ReadRecords { read, headers: Some(()) }.request().unwrap_or_default()
     }
-}
-
-/// Encodes a read for `send`, so that it returns the headers of every record that has any.
-pub(super) async fn read_with<T, F>(
-    client: &Client,
-    read: &Read,
-    send: impl Fn(Bytes) -> F,
-) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    // An invalid name yields an empty query, which every replica rejects.
-    let encode =
-        |headers| ReadRecords { read: read.clone(), headers }.request().unwrap_or_default();
-    if Feature::RecordHeaders.is_enabled_at(client.agreed_level()) {
-        return send(encode(Some(()))).await;
-    }
-    legacy::read(client, encode(None), encode(Some(())), send).await
 }
 
 /// Reads the page at offset `from`, from another replica if the chosen one lacks it.

@@ -1,7 +1,6 @@
 //! Shell: Makes a topic a job queue, and reads its state as one.
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::{Discarding, Topic};
 use crate::log::table::{ConfigureQueue, GetQueue};
@@ -16,18 +15,14 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::Outdated`] if a member runs an earlier release, and
-    /// [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records immediately. With
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
+    /// [`Error`]; [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records
+    /// immediately. With [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     #[erased]
     pub async fn configure_queue(&self, options: QueueOptions) -> Result<QueueStatus, Error> {
-        if !self.gains(Feature::Queues).await? {
-            return Err(Refusal::Outdated.into());
-        }
         if !options.rejects_when_full && self.exceeds_limit().await? {
             return Err(Refusal::TopicFull.into());
         }
@@ -81,12 +76,6 @@ impl Topic {
     /// Dropping the future has no effect.
     #[erased]
     pub async fn queue_status(&self) -> Result<QueueStatus, Error> {
-        match request::query(&*self.client().await?, GetQueue { topic: self.valid_name()? }).await {
-            // A leader of an earlier release does not know the query, and has no queues.
-            Err(Error::Refused(Refusal::Invalid)) => {
-                self.view().await.map(|_| QueueStatus::default())
-            }
-            status => status,
-        }
+        request::query(&*self.client().await?, GetQueue { topic: self.valid_name()? }).await
     }
 }

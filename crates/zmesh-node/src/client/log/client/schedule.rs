@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::Log;
 use super::topic::Topic;
@@ -13,7 +12,6 @@ use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::log::batch::Batch;
 use crate::log::command::answer::NamedPage;
 use crate::log::command::query::PAGE_ROWS_MAX;
-use crate::log::command::refusal::Refusal;
 use crate::log::command::valid_name::NamePrefix;
 use crate::log::error::Error;
 use crate::log::record::{self, InvalidRecord, WithHeaders};
@@ -22,8 +20,8 @@ use crate::log::schedule::{Due, FirstScheduled, Listing};
 use crate::log::table::{
     CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
 };
+use crate::replica::Acks;
 use crate::replica::session::IdempotencyKey;
-use crate::replica::{Acks, Client};
 
 /// Records that are about to be scheduled; await it to get their ids.
 ///
@@ -39,8 +37,8 @@ use crate::replica::{Acks, Client};
 /// # Errors
 ///
 /// As [`Topic::append_batch`], whose checks apply now and not when the records are due. Nothing is
-/// scheduled after [`Refusal::ScheduleTooFar`], [`Refusal::ScheduleFull`], [`Refusal::HeadersFull`]
-/// or [`Error::NoSchedule`].
+/// scheduled after [`Refusal::ScheduleTooFar`](crate::log::Refusal), [`Refusal::ScheduleFull`](crate::log::Refusal) or
+/// [`Refusal::HeadersFull`](crate::log::Refusal).
 ///
 /// # Cancel safety
 ///
@@ -122,12 +120,12 @@ impl Scheduling {
 
     async fn run(self) -> Result<Scheduled, Error> {
         let Self { topic, mut records, due, key, acks } = self;
-        topic.add_trace(&mut records).await?;
+        topic.add_trace(&mut records);
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
         let records = record::encode(&records)?;
         let must_exist = topic.must_exist;
         let add = ScheduleRecords { topic: topic.valid_name()?, must_exist, due, count, records };
-        let mut client = topic.schedule_client().await?;
+        let mut client = topic.client().await?.into_owned();
         if let Some(key) = key {
             client = client.once(key);
         }
@@ -194,7 +192,7 @@ impl Topic {
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn cancel_scheduled(&self, id: u64) -> Result<bool, Error> {
         let cancel = CancelScheduled { topic: self.valid_name()?, mirror: 0, ids: vec![id] };
-        Ok(request::command(&self.schedule_client().await?, cancel).await? > 0)
+        Ok(request::command(&*self.client().await?, cancel).await? > 0)
     }
 
     /// Lists the ids and due times of the pending [scheduled records](Scheduling) with ids above
@@ -239,18 +237,14 @@ impl Topic {
         with_records: bool,
     ) -> Result<Listing, Error> {
         let query = ListScheduled { topic: self.valid_name()?, after, limit, with_records };
-        match request::query(&*self.client().await?, query).await {
-            // A release without scheduled records does not know the query.
-            Err(Error::Refused(Refusal::Invalid)) => Ok(Listing::default()),
-            listing => listing,
-        }
+        request::query(&*self.client().await?, query).await
     }
 
     /// Submits a command that is answered with a number.
     #[doc(hidden)]
     #[erased]
     pub async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
-        let client = self.schedule_client().await?;
+        let client = self.client().await?;
         match command.clone() {
             ScheduleCommand::Cancel(cancel) => request::command(&client, cancel).await,
             ScheduleCommand::Copy(copy) => request::command(&client, copy).await,
@@ -265,14 +259,6 @@ impl Topic {
     ) -> PagedList<ScheduledRecord, Error> {
         let reader = ScheduleReader { topic: self.clone(), after, end: u64::MAX, with_records };
         PagedList::new(reader, ScheduleReader::read).limit(limit.map(usize::from))
-    }
-
-    async fn schedule_client(&self) -> Result<Client, Error> {
-        if self.gains(Feature::ScheduledRecords).await? {
-            Ok(self.client().await?.into_owned())
-        } else {
-            Err(Error::NoSchedule)
-        }
     }
 }
 
@@ -292,12 +278,8 @@ impl Log {
         for group in 0..self.group_count().await? {
             let mut next = Some(NamePrefix::EMPTY);
             while let Some(after) = next.take() {
-                let page = request::query(&self.client(group), CountScheduled { after }).await;
-                let NamedPage { more, rows: counts } = match page {
-                    // A release without scheduled records does not know the query.
-                    Err(Error::Refused(Refusal::Invalid)) => break,
-                    page => page?,
-                };
+                let page = request::query(&self.client(group), CountScheduled { after }).await?;
+                let NamedPage { more, rows: counts } = page;
                 next =
                     counts.last().filter(|_| more).map(|it| it.0.clone().try_into()).transpose()?;
                 for (name, count) in counts {

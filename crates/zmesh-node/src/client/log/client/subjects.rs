@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::consumers::error::GroupError;
 use super::consumers::group::Group;
@@ -64,11 +63,7 @@ impl Topic {
     #[erased]
     pub async fn subject_status(&self) -> Result<SubjectStatus, Error> {
         let query = GetSubjects { topic: self.valid_name()? };
-        match request::query(&*self.client().await?, query).await {
-            // A leader of an earlier release does not know the query.
-            Err(Error::Refused(Refusal::Invalid)) => Err(Refusal::NoSubjects.into()),
-            status => status,
-        }
+        request::query(&*self.client().await?, query).await
     }
 
     /// Appends each record whose terms hold and whose id is new, in order and in one round trip.
@@ -81,7 +76,7 @@ impl Topic {
         records: Vec<(WithHeaders, AppendTerms)>,
     ) -> Result<Vec<AppendOutcome>, Error> {
         let (mut records, terms): (Vec<_>, _) = records.into_iter().unzip();
-        self.add_trace(&mut records).await?;
+        self.add_trace(&mut records);
         let append = Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?;
         self.command(None, AppendEach { id: 0, terms, append }).await
     }
@@ -236,9 +231,6 @@ pub async fn define_subjects_as(
     first: u64,
     is_restore: bool,
 ) -> Result<SubjectStatus, Error> {
-    if !topic.gains(Feature::Subjects).await? {
-        return Err(Refusal::Outdated.into());
-    }
     let name = topic.valid_name()?;
     let mut patterns = options.captures.clone();
     let captured = BTreeSet::from_iter(replaces.iter().flat_map(|it| it.captures.clone()));

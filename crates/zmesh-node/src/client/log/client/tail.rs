@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 use super::lag::{OnLag, ReaderPosition};
-use super::lookup::{origin, page, read_elsewhere, read_with, stored};
+use super::lookup::{origin, page, read_elsewhere, stored};
 use super::read::ReadLimits;
 use super::topic::{Stored, Topic};
 use crate::error::{Effect, ErrorCode};
@@ -157,12 +157,6 @@ impl Tail {
     pub fn with_limits(mut self, limits: ReadLimits) -> Self {
         self.limits = limits;
         self
-    }
-
-    /// Former name of [`with_limits`](Self::with_limits).
-    #[doc(hidden)]
-    pub fn limits(self, limits: ReadLimits) -> Self {
-        self.with_limits(limits)
     }
 
     /// The next offset to be returned, or `None` until the start is resolved.
@@ -416,7 +410,7 @@ impl PageSource {
     ) -> Result<(TopicOrigin, FoundRecords), Error> {
         let client = self.topic.client_of(self.origin, self.clock.now()).await?;
         let query = self.topic.read_query(self.origin, from, limits);
-        read_with(&client, &query, |query| self.wait(&client, query, from)).await
+        self.wait(&client, query, from).await
     }
 
     /// Sends a waiting read. If the replica lacks the records or has a damaged copy, asks the others.

@@ -1,12 +1,10 @@
 //! Shell: The handle to one topic.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::Log;
 use super::appended::{Accepted, Appended};
@@ -33,12 +31,6 @@ use crate::protocol::json;
 use crate::replica::session::IdempotencyKey;
 use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError, delegate};
 use crate::time::Clock;
-
-/// How long an operation waits for the replicas to agree on a feature level that supports it. New
-/// members agree shortly after joining.
-const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between checks of the feature level.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A handle to one topic. Clones are cheap and share one append order.
 ///
@@ -137,8 +129,8 @@ impl Topic {
     ) -> Result<Appended, Error> {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
-        self.add_trace(&mut records).await?;
-        let bytes = self.check_records(&records).await?;
+        self.add_trace(&mut records);
+        let bytes = check(&records)?;
         let permit = self.batcher.reserve(bytes, self.log.timeout).await.ok_or_else(full)?;
         let put = |departure| self.batcher.put(node, self, records, departure, permit, pending);
         let appended = delegate(put).await;
@@ -162,7 +154,7 @@ impl Topic {
     where
         R: Clone + Into<WithHeaders>,
     {
-        let append = self.encode(records).await?;
+        let append = self.encode(records)?;
         let append = Append { expected: Some(expected), must_exist: self.must_exist, ..append };
         let count = u64::from(append.count);
         let command = append.request()?;
@@ -191,7 +183,7 @@ impl Topic {
     where
         R: Clone + Into<WithHeaders>,
     {
-        let append = self.encode(records).await?;
+        let append = self.encode(records)?;
         let count = u64::from(append.count);
         let command = Append { expected, must_exist: self.must_exist, ..append }.request()?;
         let (node, applied) = self.client().await?.once(key).command(command).await?;
@@ -218,7 +210,7 @@ impl Topic {
     where
         R: Clone + Into<WithHeaders>,
     {
-        let append = self.encode(records).await?;
+        let append = self.encode(records)?;
         let count = u64::from(append.count);
         let command = Append { must_exist: self.must_exist, ..append }.request()?;
         let (node, acknowledged) = self.client().await?.command_with(command, acks).await?;
@@ -234,60 +226,25 @@ impl Topic {
         }
     }
 
-    async fn encode<R>(&self, records: &[R]) -> Result<Append, Error>
+    fn encode<R>(&self, records: &[R]) -> Result<Append, Error>
     where
         R: Clone + Into<WithHeaders>,
     {
         let mut records: Vec<WithHeaders> = records.iter().cloned().map(Into::into).collect();
-        self.add_trace(&mut records).await?;
-        self.check_records(&records).await?;
+        self.add_trace(&mut records);
+        check(&records)?;
         Ok(Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?)
     }
 
     /// Has the jobs of these records continue the caller's trace, if it has one.
-    pub(crate) async fn add_trace(&self, records: &mut [WithHeaders]) -> Result<(), Error> {
+    pub(crate) fn add_trace(&self, records: &mut [WithHeaders]) {
         let mut trace = Headers::default();
         Span::continue_in(&mut trace);
         Context::current().propagate(&mut trace);
-        if !trace.is_empty() && Box::pin(self.takes_headers()).await? {
+        if !trace.is_empty() {
             let context = Context::of(self.clock(), None, trace);
             records.iter_mut().for_each(|record| context.propagate(&mut record.headers));
         }
-        Ok(())
-    }
-
-    /// Checks that the records form a valid batch that the replicas support, and returns its size.
-    async fn check_records(&self, records: &[WithHeaders]) -> Result<usize, Error> {
-        let bytes = check(records)?;
-        let has_headers = records.iter().any(|record| !record.headers.is_empty());
-        if has_headers && !self.gains(Feature::RecordHeaders).await? {
-            return Err(Error::NoHeaders);
-        }
-        Ok(bytes)
-    }
-
-    /// Whether the members agree on this feature.
-    pub(crate) async fn has(&self, feature: Feature) -> Result<bool, Error> {
-        Ok(feature.is_enabled_at(self.client_of(None, self.clock().now()).await?.agreed_level()))
-    }
-
-    /// Like [`has`](Self::has), but the members of a new cluster get a moment to agree.
-    #[erased]
-    pub(crate) async fn gains(&self, feature: Feature) -> Result<bool, Error> {
-        let began = self.clock().now();
-        while !feature.is_enabled_at(self.client_of(None, began).await?.agreed_level()) {
-            if self.clock().now().saturating_since(began) >= FEATURE_LEVEL_TIMEOUT {
-                return Ok(false);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(true)
-    }
-
-    /// Whether all members support record headers.
-    #[doc(hidden)]
-    pub async fn takes_headers(&self) -> Result<bool, Error> {
-        self.has(Feature::RecordHeaders).await
     }
 
     /// Decodes the result of an applied append of `count` records.

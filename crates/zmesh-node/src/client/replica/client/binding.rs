@@ -21,7 +21,8 @@ use std::time::Duration;
 use uuid::Uuid;
 use zmesh_base::SmallSet;
 
-use crate::feature::LEVEL_MIN;
+use crate::error::ErrorCode;
+use crate::feature::{LEVEL_FLOOR, LEVEL_MIN};
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
@@ -98,9 +99,6 @@ pub(super) struct ClusterRoute {
     pub(super) locator: Arc<Locator>,
     /// The highest agreed feature level that any of the replicas has announced.
     pub(super) level: u32,
-    /// The newest feature level that all of these replicas support. Disconnected members may not
-    /// support it.
-    pub(super) supported: u32,
     /// The highest applied index that any of the replicas announces.
     pub(super) applied: u64,
     pub(super) replicas: Vec<NodeId>,
@@ -109,7 +107,7 @@ pub(super) struct ClusterRoute {
     followers: Vec<(NodeId, u64)>,
 }
 
-/// The target cluster cannot be determined.
+/// The target cluster cannot be determined, or is below the lowest feature level that clients use.
 #[derive(Debug)]
 pub(super) struct Undecided {
     pub(super) error: ClientError,
@@ -145,6 +143,29 @@ impl LabelNames {
             supported: labels::understood(labels),
             applied: labels::applied(labels, self.service),
         })
+    }
+}
+
+impl ReplicaInfo {
+    /// Why the replica must not be asked while its cluster is below the floor. It would treat an
+    /// operation by the rules of that level, and give a wrong result.
+    fn refusal_below_floor(&self) -> Option<ClientError> {
+        let node = &self.node;
+        if self.supported < LEVEL_FLOOR {
+            let message = format!(
+                "member {node} runs a release before 0.4.0, so nothing was done: upgrade the members"
+            );
+            return Some(ClientError::Refused { code: ErrorCode::Outdated, message });
+        }
+        // Later releases hold operations back by themselves, as does a replica without a cluster.
+        if self.supported > LEVEL_FLOOR || self.cluster.is_none() {
+            return None;
+        }
+        let message = format!(
+            "member {node} has not reached feature level {LEVEL_FLOOR}, so nothing was done: start \
+             or upgrade the other members"
+        );
+        Some(ClientError::Refused { code: ErrorCode::NotFormed, message })
     }
 }
 
@@ -184,8 +205,6 @@ impl ClusterBinding {
         let is_of = |it: &&ReplicaInfo| it.cluster == cluster;
         let replicas: Vec<_> = seen.iter().filter(is_of).map(|it| it.node.clone()).collect();
         let mut level = seen.iter().filter(is_of).map(|it| it.level).max().unwrap_or(LEVEL_MIN);
-        let supported = seen.iter().filter(is_of).map(|it| it.supported).min();
-        let supported = supported.unwrap_or(LEVEL_MIN);
         let applied = seen.iter().filter(is_of).map(|it| it.applied).max().unwrap_or(0);
         let leaders = seen.iter().filter(is_of).filter(|it| it.leads);
         let leaders = leaders.map(|it| it.node.clone()).collect();
@@ -199,17 +218,14 @@ impl ClusterBinding {
         if replicas.is_empty() {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
         }
+        if level < LEVEL_FLOOR
+            && let Some(oldest) = seen.iter().filter(is_of).min_by_key(|it| it.supported)
+            && let Some(error) = oldest.refusal_below_floor()
+        {
+            return Err(Undecided { error, until: now });
+        }
         let locator = locators.get(names.service, cluster);
-        let route = ClusterRoute {
-            cluster,
-            locator,
-            level,
-            supported,
-            applied,
-            replicas,
-            leaders,
-            followers,
-        };
+        let route = ClusterRoute { cluster, locator, level, applied, replicas, leaders, followers };
         let route = Arc::new(route);
         self.route = Some((revision, Arc::clone(&route)));
         Ok(route)

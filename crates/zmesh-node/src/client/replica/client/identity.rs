@@ -25,16 +25,9 @@ pub(super) struct CommandName {
     pub(super) cluster: Uuid,
     /// The start index: a log index that was applied before the command was first submitted.
     pub(super) began: u64,
-    /// Whether the members had yet to agree on the feature level that has named commands.
-    pub(super) is_early: bool,
 }
 
 impl CommandIdentity {
-    /// See [`CommandName::is_early`].
-    pub(super) fn is_early(&self) -> bool {
-        matches!(self, Self::Name(name) if name.is_early)
-    }
-
     /// See [`SequenceNumber::evict_lost`].
     pub(super) fn evict_lost(&self) -> bool {
         matches!(self, Self::Serial(number) if number.evict_lost())

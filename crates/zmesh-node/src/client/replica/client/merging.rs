@@ -19,7 +19,6 @@ use uuid::Uuid;
 use super::Client;
 use super::request::ReplicaAnswer;
 use crate::error::{Effect, ErrorCode};
-use crate::feature::Feature;
 use crate::replica::ack::Applied;
 use crate::replica::caller::may_caller_leave;
 use crate::replica::error::{ClientError, ClientErrorExt};
@@ -144,7 +143,6 @@ impl MergeableAttempt<'_> {
             || part.len() > PART_BYTES_MAX
             || answer_bytes > if is_command { OUTCOME_BYTES_MAX } else { PART_BYTES_MAX }
             || may_caller_leave()
-            || !Feature::MergedOperations.is_enabled_at(client.agreed_level())
         {
             return None;
         }

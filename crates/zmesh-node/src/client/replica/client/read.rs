@@ -78,11 +78,8 @@ impl Client {
         let answer = answer.map_err(ClientError::from).and_then(|it| answered(leader.clone(), it));
         let (node, applied) = match answer {
             Ok((node, applied)) if !applied.level.reaches(Acks::Quorum) => (node, applied),
-            // The leader runs an earlier release, or the query is too large to add the follower
-            // ids.
-            Err(error)
-                if matches!(error.code(), ErrorCode::NoHandler | ErrorCode::PayloadTooLarge) =>
-            {
+            // The query is too large to add the follower ids.
+            Err(error) if error.code() == ErrorCode::PayloadTooLarge => {
                 note(false);
                 return Ok(None);
             }

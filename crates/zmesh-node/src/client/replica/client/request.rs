@@ -214,7 +214,9 @@ impl Client {
             Some(local) => local.cluster(),
             None => match self.route(deadline).await {
                 Ok(route) => route.cluster,
-                Err(error) if self.cluster.is_some() => return Err(self.or_stopped(error)),
+                Err(error) if self.cluster.is_some() || error.code() == ErrorCode::Outdated => {
+                    return Err(self.or_stopped(error));
+                }
                 Err(_) => None,
             },
         };

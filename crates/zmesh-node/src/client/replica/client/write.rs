@@ -11,8 +11,7 @@ use super::identity::{CommandIdentity, CommandName};
 use super::request::ReplicaAnswer;
 use super::sequence::{RefusedCommand, Sequencer};
 use super::{Client, ClusterInfo};
-use crate::error::{Effect, ErrorCode};
-use crate::feature::Feature;
+use crate::error::Effect;
 use crate::id::NodeId;
 use crate::replica::ack::{self, Acks, Applied};
 use crate::replica::caller::{CallerPresence, caller_presence};
@@ -27,8 +26,6 @@ const SESSION_IDLE: Duration = Duration::from_secs(3600);
 /// log entries to open and close, but its writes do not evict other clients' named commands from
 /// the replicas' cache.
 pub(super) const NAMES_MAX: usize = 8;
-/// How long a newly formed cluster may take to agree on a feature level.
-const AGREEMENT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Sends a command to a replica, preferably the leader, without waiting for a response.
@@ -111,50 +108,23 @@ impl Client {
         if self.key.is_none() && !has_names() {
             return Ok(None);
         }
-        let agreement_deadline = deadline.min(self.clock.now() + AGREEMENT);
-        let mut attempts = RetryState::read_only();
-        loop {
-            let ClusterInfo { cluster, level, supported, applied } =
-                self.await_cluster(deadline).await?;
-            let ours = self.cluster.unwrap_or(cluster);
-            match self.key {
-                Some(key) if Feature::NamedCommands.is_enabled_at(level) => {
-                    let id = submission::id_of_key(key);
-                    let began = submission::began_of_key(key);
-                    let alias = submission::alias_of_key(key)
-                        .filter(|_| Feature::KeyAliases.is_enabled_at(level));
-                    let name = CommandName { id, alias, cluster: ours, began, is_early: false };
-                    return Ok(Some(name));
-                }
-                Some(_) if self.node.is_stopped() => {
-                    return Err(ClientError::Stopped { effect: Effect::None });
-                }
-                Some(_) if self.clock.now() < agreement_deadline => {
-                    self.pause(&mut attempts, agreement_deadline).await;
-                }
-                Some(_) => {
-                    let message =
-                        "a member runs an older zmesh, which does not support idempotency keys";
-                    let code = ErrorCode::Refused;
-                    let message = message.to_owned();
-                    return Err(ClientError::Refused { code, message });
-                }
-                // The members may not have agreed on the level yet. They then either agree before
-                // the command is applied, or reject the command.
-                None if Feature::NamedCommands.is_enabled_at(supported.max(level))
-                    && ours == cluster =>
-                {
-                    let id = self.generate_name();
-                    let is_early = !Feature::NamedCommands.is_enabled_at(level);
-                    let name = CommandName { id, alias: None, cluster, began: applied, is_early };
-                    let mut names = self.shared.names.lock();
-                    let has_capacity = names.len() < self.names_max;
-                    names.extend(has_capacity.then_some(name));
-                    return Ok(has_capacity.then_some(name));
-                }
-                None => return Ok(None),
-            }
+        let ClusterInfo { cluster, applied, .. } = self.await_cluster(deadline).await?;
+        let ours = self.cluster.unwrap_or(cluster);
+        if let Some(key) = self.key {
+            let id = submission::id_of_key(key);
+            let alias = submission::alias_of_key(key);
+            let began = submission::began_of_key(key);
+            return Ok(Some(CommandName { id, alias, cluster: ours, began }));
         }
+        let id = self.generate_name();
+        let mut names = self.shared.names.lock();
+        // Concurrent writes may have taken the last names meanwhile.
+        if ours != cluster || names.len() >= self.names_max {
+            return Ok(None);
+        }
+        let name = CommandName { id, alias: None, cluster, began: applied };
+        names.push(name);
+        Ok(Some(name))
     }
 
     /// Generates a unique name. The node's random generator has only a 64-bit seed, so the wall
@@ -206,14 +176,6 @@ impl Client {
                         identity.settle();
                         return None;
                     }
-                    // A lost attempt may still arrive after the agreement, so the command must keep
-                    // its name.
-                    Some(Outcome::Refused(SessionError::Expired))
-                        if identity.is_early() && self.has_time(deadline) =>
-                    {
-                        self.pause(&mut attempts, deadline).await;
-                        continue;
-                    }
                     Some(Outcome::Refused(SessionError::Full))
                         if self.await_room(&identity, lowest, &mut attempts, deadline).await =>
                     {
@@ -261,7 +223,6 @@ impl Client {
             CommandIdentity::Serial(number) if lowest < number.id().serial => {
                 self.wait_behind(number.refused(lowest), attempts, deadline).await;
             }
-            // Below feature level 4, a full session refuses its oldest command too.
             CommandIdentity::Serial(_) | CommandIdentity::Name(_) => {
                 self.pause(attempts, deadline).await;
             }
@@ -375,23 +336,22 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
+    use crate::error::ErrorCode;
+    use crate::feature::LEVEL_MAX;
     use crate::keys::Role;
     use crate::node::route::Filter;
     use crate::node::{HandlerError, Node};
     use crate::replica::ack::AckLevel;
     use crate::replica::{labels, operation};
 
-    /// The first attempt is lost in an election, and the second precedes the agreement on a level.
+    /// The first attempt is lost in an election, and may still be applied.
     #[tokio::test]
-    async fn first_write_to_a_forming_cluster_outlasts_an_election() {
+    async fn first_write_keeps_its_name_through_an_election() {
         const LONG: Duration = Duration::from_secs(60);
         let replica = Node::builder("replica").bind("tcp://127.0.0.1:0").start().unwrap();
         replica.set_system_label(&labels::raft_id_label("s"), Some("1".to_owned()));
         replica.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
-        replica.set_system_label(
-            labels::LEVEL_LABEL,
-            Some(Feature::NamedCommands.level().to_string()),
-        );
+        replica.set_system_label(labels::LEVEL_LABEL, Some(LEVEL_MAX.to_string()));
         let attempts = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&attempts);
         let handler = move |call: crate::node::Call| {
@@ -399,7 +359,6 @@ mod tests {
             seen.push(call.payload);
             let outcome = match seen.len() {
                 1 => Err(HandlerError::new(ErrorCode::QuorumFailed, "lost")),
-                2 => Ok(Outcome::Refused(SessionError::Expired)),
                 _ => Ok(Outcome::Done { index: 9, response: "done".into() }),
             };
             std::future::ready(outcome.map(|outcome| {
@@ -415,6 +374,6 @@ mod tests {
         let client = Client::new(&node, "s").with_timeout(LONG);
         assert_eq!(client.command("write".into()).await.unwrap().1.response, "done");
         let attempts = attempts.lock();
-        assert_eq!(attempts[1..], [attempts[0].clone(), attempts[0].clone()], "one name");
+        assert_eq!(attempts[1..], [attempts[0].clone()], "one name");
     }
 }

@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use crate::kv::client::write::issued_number;
 use crate::kv::client::{Fence, Kv, Task, Txn};
@@ -122,7 +121,7 @@ impl Txn {
     }
 
     /// Like [`then_append`](Self::then_append), after a [`Duration`] or at a [`SystemTime`]. The
-    /// record waits in the store, and counts against its limit. It needs feature level 5.
+    /// record waits in the store, and counts against its limit.
     pub fn then_schedule(
         self,
         topic: &Topic,
@@ -250,11 +249,7 @@ impl OutboxTxn {
     async fn run(self) -> Result<Committed, Error> {
         let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
         let mut kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
-        kv.require(Feature::Outbox).await?;
         let delayed = [then.delayed().await?, otherwise.delayed().await?];
-        if delayed.iter().any(|it| !it.is_empty()) {
-            kv.require(Feature::JobTransactions).await?;
-        }
         let source = kv.client.node().unique_id();
         let outputs = Default::default();
         let base = TransactOutbox { source, checked: 0, edit, outputs };
@@ -338,11 +333,9 @@ async fn prepare(
     Ok(processed)
 }
 
-/// Uses the command of feature level 4 if that is enough, or if the store has no other yet.
+/// Uses the shorter command if that is enough.
 async fn submit(kv: &Kv, command: &TransactJobs) -> Result<Transacted, Error> {
-    let is_plain = command.delayed.iter().all(Vec::is_empty)
-        && (command.revocations.is_empty()
-            || !Feature::JobTransactions.is_enabled_at(kv.client.agreed_level()));
+    let is_plain = command.delayed.iter().all(Vec::is_empty) && command.revocations.is_empty();
     Ok(if is_plain {
         kv.command(&command.base).await?.found
     } else {
@@ -414,7 +407,7 @@ async fn checked_parcel(topic: &Topic, records: &[WithHeaders]) -> Result<Parcel
         return Err(InvalidCommand::Name.into());
     }
     let mut records = records.to_vec();
-    topic.add_trace(&mut records).await?;
+    topic.add_trace(&mut records);
     let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), &records);
     let parcel = parcel.map_err(log::Error::from)?;
     topic.check_parcel(&parcel).await?;

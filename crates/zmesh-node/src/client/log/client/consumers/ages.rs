@@ -3,16 +3,13 @@
 use std::time::Duration;
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
-use crate::error::ErrorCode;
-use crate::log::consumers::failure::{OldestJobs, RecordState};
-use crate::log::consumers::table::{GetJobState, ListOldest};
+use crate::log::consumers::failure::OldestJobs;
+use crate::log::consumers::table::ListOldest;
 use crate::log::health::TopicHealth;
 use crate::log::table::GetHealth;
-use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic, request};
-use crate::protocol::headers::Headers;
+use crate::log::{Error, ReadLimits, Refusal, Topic, request};
 
 /// The ages of a consumer group's oldest jobs, from [`Topic::group_ages`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -33,7 +30,7 @@ impl Topic {
         request::query(&client, query).await
     }
 
-    /// Returns the ages of the oldest jobs of each consumer group; none below feature level 6.
+    /// Returns the ages of the oldest jobs of each consumer group.
     ///
     /// # Errors
     ///
@@ -45,9 +42,6 @@ impl Topic {
     #[erased]
     pub async fn group_ages(&self) -> Result<Vec<GroupAges>, GroupError> {
         let mut ages = Vec::new();
-        if !self.has_job_control().await? {
-            return Ok(ages);
-        }
         let age = |time: u64| Duration::from_millis(self.unix_ms().saturating_sub(time));
         for OldestJobs { group, waiting, running_since } in self.query_groups(ListOldest {}).await?
         {
@@ -63,31 +57,5 @@ impl Topic {
             Err(Error::Refused(Refusal::OffsetTooOld { .. })) => Ok(None),
             read => Ok(read?.1.records.first().map(|it| it.timestamp)),
         }
-    }
-
-    /// A job that is gone counts as finished. After a restore, or in a recreated topic, its offset may
-    /// be that of another record, which `is_job` tells.
-    pub(crate) async fn job_state(
-        &self,
-        job: Bookmark,
-        is_job: impl Fn(&Headers) -> bool,
-    ) -> Result<RecordState, GroupError> {
-        let state = match self.query_groups(GetJobState { offset: job.offset }).await {
-            Err(error) if error.code() == ErrorCode::TopicUnknown => RecordState::Finished,
-            state => state?,
-        };
-        if !matches!(state, RecordState::Dead(_))
-            || self.lookup(self.clock().now()).await?.0 == job.origin
-        {
-            return Ok(state);
-        }
-        let topic = self.log().topic(self.name());
-        let one = ReadLimits { records: 1, ..ReadLimits::default() };
-        let (_, headers) = topic.read_with_headers(job.offset, one).await?;
-        Ok(if headers.first().is_some_and(is_job) { state } else { RecordState::Finished })
-    }
-
-    pub(crate) async fn has_job_control(&self) -> Result<bool, Error> {
-        self.has(Feature::JobControl).await
     }
 }

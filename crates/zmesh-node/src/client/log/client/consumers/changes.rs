@@ -1,14 +1,11 @@
 //! Shell: Configures, pauses and moves a consumer group while its consumers run.
 
-use zmesh_base::feature::Feature;
-
 use super::error::GroupError;
 use super::group::Group;
-use crate::codec::{Malformed, Row};
-use crate::log::consumers::table::{ConfigureGroup, ConsumerCommand, MoveGroup, PauseGroup};
+use crate::log::Discarding;
+use crate::log::consumers::table::{ConfigureGroup, MoveGroup, PauseGroup};
 use crate::log::consumers::{GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::normalized::Normalized;
-use crate::log::{Discarding, Error};
 
 impl Group {
     /// Replaces the options and the backoff. The position, the dead letters and what was processed
@@ -16,8 +13,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`Refusal::Differs`] if the ordering is not the same, and
-    /// [`GroupError::NoChanges`] if a member runs an earlier release.
+    /// [`GroupError`]; [`Refusal::Differs`] if the ordering is not the same.
     ///
     /// # Cancel safety
     ///
@@ -30,7 +26,7 @@ impl Group {
         let options = options.normalized();
         // The encoding would hide fractions of a millisecond.
         policy.check()?;
-        self.change(ConfigureGroup { group: self.name().to_owned(), options, policy }).await
+        self.command(ConfigureGroup { group: self.name().to_owned(), options, policy }).await
     }
 
     /// Like [`create_with`](Self::create_with), but [configures](Self::configure) a consumer group
@@ -60,52 +56,32 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    /// [`GroupError`].
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn pause(&self) -> Result<(), GroupError> {
-        self.change(PauseGroup { group: self.name().to_owned(), is_paused: true }).await
+        self.command(PauseGroup { group: self.name().to_owned(), is_paused: true }).await
     }
 
     /// Ends a [pause](Self::pause).
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    /// [`GroupError`].
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn resume(&self) -> Result<(), GroupError> {
-        self.change(PauseGroup { group: self.name().to_owned(), is_paused: false }).await
+        self.command(PauseGroup { group: self.name().to_owned(), is_paused: false }).await
     }
 
     /// The part of [`move_to`](Self::move_to) that concerns the log.
     pub(crate) async fn move_in_log(&self, start: Start) -> Result<(), GroupError> {
         let timed =
             self.topic().warn_of(Discarding::MoveGroup(self.name().to_owned(), start)).await?;
-        timed.group(self.name()).change(MoveGroup { group: self.name().to_owned(), start }).await
-    }
-
-    /// Whether all members support these changes.
-    pub(super) async fn has_changes(&self) -> Result<bool, Error> {
-        Ok(Feature::GroupChanges.is_enabled_at(self.topic().client().await?.agreed_level()))
-    }
-
-    /// Whether all members count the records that were finished behind a consumer's back.
-    pub(super) async fn checks_jobs(&self) -> Result<bool, Error> {
-        Ok(Feature::JobTransactions.is_enabled_at(self.topic().client().await?.agreed_level()))
-    }
-
-    async fn change<R>(&self, row: R) -> Result<R::Response, GroupError>
-    where
-        R: Row<Table = ConsumerCommand, Error = Malformed>,
-    {
-        if !self.topic().gains(Feature::GroupChanges).await? {
-            return Err(GroupError::NoChanges);
-        }
-        self.command(row).await
+        timed.group(self.name()).command(MoveGroup { group: self.name().to_owned(), start }).await
     }
 }

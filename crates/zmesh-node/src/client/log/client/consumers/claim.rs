@@ -68,9 +68,6 @@ impl Claim {
             }
             Claimed::Delivered { offset, .. } | Claimed::Receipt(Bookmark { offset, .. }) => offset,
         };
-        if !self.group.checks_jobs().await? {
-            return Ok(JobCheck::default());
-        }
         self.group
             .topic()
             .query_groups(CheckJob { group: self.group.name().to_owned(), offset })

@@ -38,7 +38,7 @@ pub struct DeadRecord {
     pub stored: Option<Stored>,
     /// The headers of the record.
     pub headers: Headers,
-    /// Its last attempt, unless that was below feature level 6.
+    /// Its last attempt, if the log has recorded that.
     pub failure: Option<JobFailure>,
 }
 
@@ -186,7 +186,7 @@ impl Group {
     }
 
     /// Returns the last failures of the dead letters from offset `from` on: all of them, or the
-    /// first `limit`. A record that became a dead letter below feature level 6 has none.
+    /// first `limit`. Dead letters whose failure was not recorded are left out.
     ///
     /// # Errors
     ///
@@ -254,9 +254,6 @@ impl DeadReader {
         wanted: usize,
     ) -> Result<ListPart<(u64, JobFailure), Self>, GroupError> {
         let topic = self.group.topic();
-        if !topic.has_job_control().await? {
-            return Ok((Vec::new(), None));
-        }
         let max = wanted.min(BATCH_MAX);
         let group = self.group.name().to_owned();
         let query = ListFailures { group, from: self.from, max: page_size(max, u32::MAX) };

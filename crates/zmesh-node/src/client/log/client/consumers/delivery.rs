@@ -7,7 +7,6 @@
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
 use std::fmt::Display;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -50,11 +49,6 @@ pub struct Delivery {
     pub(super) group: Arc<Group>,
     pub(super) origin: TopicOrigin,
 }
-
-// Released programs may hold a delivery across `catch_unwind`. No user code runs under the locks
-// of `group`.
-impl UnwindSafe for Delivery {}
-impl RefUnwindSafe for Delivery {}
 
 /// The right to settle a delivery.
 #[derive(Debug)]
@@ -171,7 +165,7 @@ impl Delivery {
 
     /// Reports a failure and requests redelivery after the consumer group's
     /// [backoff](crate::log::groups::Backoff). If the record has used up its attempts, it becomes a
-    /// dead letter. While a member runs an earlier release, there is no delay.
+    /// dead letter.
     ///
     /// # Errors
     ///
@@ -234,7 +228,7 @@ impl Delivery {
     }
 
     /// Has the record redelivered after a delay of up to [`TIMEOUT_MAX`], without using up an
-    /// attempt. Below feature level 6 it uses one, like [`nack`](Self::nack).
+    /// attempt.
     ///
     /// # Errors
     ///

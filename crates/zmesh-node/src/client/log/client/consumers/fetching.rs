@@ -13,19 +13,16 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
-use super::consumer::{JoinedConsumer, join};
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, decode};
+use super::joined::{JoinedConsumer, join};
 use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{
-    FetchJobs, FetchRecords, KeepMember, LeaveGroup, NoteStop, RenewMember,
-};
+use crate::log::consumers::table::{FetchJobs, FetchRecords, LeaveGroup, NoteStop, RenewMember};
 use crate::log::consumers::{Delivered, Refusal, Settlement};
 use crate::log::jobs::StopReason;
 use crate::log::{self, Error, ReadLimits, Stored};
@@ -91,9 +88,6 @@ async fn heartbeat(
     member: u64,
 ) -> Result<(), GroupError> {
     let name = group.name().to_owned();
-    if !group.has_changes().await? {
-        return group.command(KeepMember { group: name, member }).await;
-    }
     let options = group.command(RenewMember { group: name, member }).await?;
     *consumer.options.lock() = options;
     Ok(())
@@ -105,7 +99,7 @@ async fn note_stop(
     noted: &mut Option<(u64, StopReason)>,
     stop: Option<(u64, StopReason)>,
 ) -> Result<(), GroupError> {
-    if stop == *noted || !group.topic().has(Feature::JobQueues).await? {
+    if stop == *noted {
         return Ok(());
     }
     let note = |(member, reason), is_stopped| {
@@ -275,15 +269,10 @@ impl FetchTask {
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.consumer.options().ack_timeout;
         let fetch = FetchRecords { group, member, max };
-        let (node, (fetched, revocations)) = if self.group.checks_jobs().await? {
-            let answer = self.group.propose(FetchJobs { fetch }).await?;
-            *index = answer.1.index;
-            (answer.0.clone(), decode::<FetchJobs>(answer)?)
-        } else {
-            let answer = self.group.propose(fetch).await?;
-            *index = answer.1.index;
-            (answer.0.clone(), (decode::<FetchRecords>(answer)?, None))
-        };
+        let answer = self.group.propose(FetchJobs { fetch }).await?;
+        *index = answer.1.index;
+        let node = answer.0.clone();
+        let (fetched, revocations) = decode::<FetchJobs>(answer)?;
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
             DeliveryTicket::new(

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use super::failure_text::FailureText;
@@ -206,52 +205,34 @@ impl Group {
         errors: Vec<FailureText>,
     ) -> Result<Vec<Outcome>, GroupError> {
         let group = self.name.clone();
-        let verdict = match report {
-            DeliveryReport::Failed { buries } if self.topic.has_job_control().await? => {
+        match report {
+            DeliveryReport::Failed { buries } => {
                 let (errors, tracebacks): (Vec<_>, Vec<_>) =
                     errors.into_iter().map(|it| (it.error, it.traceback)).unzip();
                 let failed = |(settlement, error)| FailedDelivery { settlement, error };
                 let deliveries = deliveries.into_iter().zip(errors).map(failed).collect();
                 let fail = FailRecords { group, member, buries, deliveries };
-                if self.topic.has(Feature::JobQueues).await? {
-                    return self.command(FailJobs { fail, tracebacks }).await;
-                }
-                return self.command(fail).await;
+                self.command(FailJobs { fail, tracebacks }).await
             }
-            DeliveryReport::Postponed(after) if self.topic.has_job_control().await? => {
-                return self.command(PostponeRecords { group, member, after, deliveries }).await;
+            DeliveryReport::Postponed(after) => {
+                self.command(PostponeRecords { group, member, after, deliveries }).await
             }
-            DeliveryReport::Postponed(after) => Verdict::Again { after },
-            DeliveryReport::Failed { buries: true } => Verdict::Bury,
-            DeliveryReport::Failed { .. } | DeliveryReport::Retry
-                if self.has_policies().await? =>
-            {
-                return self.command(RetryRecords { group, member, deliveries }).await;
+            DeliveryReport::Retry => self.command(RetryRecords { group, member, deliveries }).await,
+            DeliveryReport::Verdict(verdict) => {
+                self.command(SettleRecords { group, member, verdict, deliveries }).await
             }
-            DeliveryReport::Failed { .. } | DeliveryReport::Retry => {
-                Verdict::Again { after: Duration::ZERO }
-            }
-            DeliveryReport::Verdict(verdict) => verdict,
-        };
-        self.command(SettleRecords { group, member, verdict, deliveries }).await
+        }
     }
 
-    /// Reports deliveries whose records were compacted away, and a range without any record. Does
-    /// nothing until every member understands that.
+    /// Reports deliveries whose records were compacted away, and a range without any record.
     pub(super) async fn skip(
         &self,
         member: u64,
         deliveries: Vec<Settlement>,
         gap: Range<u64>,
     ) -> Result<(), GroupError> {
-        if self.has_policies().await? {
-            self.command(SkipRecords { group: self.name.clone(), member, deliveries, gap }).await?;
-        }
+        self.command(SkipRecords { group: self.name.clone(), member, deliveries, gap }).await?;
         Ok(())
-    }
-
-    async fn has_policies(&self) -> Result<bool, Error> {
-        Ok(Feature::ConsumerPolicies.is_enabled_at(self.topic.client().await?.agreed_level()))
     }
 
     /// Waits until a record is available for the consumer, or until shortly before the timeout.

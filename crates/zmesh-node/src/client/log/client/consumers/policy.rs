@@ -1,7 +1,7 @@
 //! Shell: Creates consumer groups with a policy, and reads their policies.
 
+use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use super::group::Group;
@@ -20,8 +20,7 @@ impl Group {
     /// # Errors
     ///
     /// [`GroupError`]; [`Refusal::Differs`] if the consumer group exists with different options or
-    /// a different policy; [`GroupError::NoPolicy`] if the policy is not the default and a member
-    /// runs an earlier release.
+    /// a different policy.
     ///
     /// # Cancel safety
     ///
@@ -40,9 +39,6 @@ impl Group {
         }
         // The encoding would hide fractions of a millisecond.
         policy.check()?;
-        if !self.topic().gains(Feature::ConsumerPolicies).await? {
-            return Err(GroupError::NoPolicy);
-        }
         self.command(CreateWithPolicy { group, start, options, policy }).await
     }
 
@@ -57,25 +53,21 @@ impl Group {
     /// Dropping the future has no effect.
     #[erased]
     pub async fn policy_status(&self) -> Result<PolicyStatus, GroupError> {
-        let Some(mut policies) = self.topic().policies().await? else {
-            return self.status().await.map(|_| PolicyStatus::default());
-        };
+        let mut policies = self.topic().policies().await?;
         let mut status = policies.remove(self.name()).ok_or(Refusal::NoGroup)?;
-        if self.has_changes().await? {
-            let paused = self.topic().query_groups(ListPaused {}).await?;
-            status.is_paused = paused.iter().any(|name| name == self.name());
-        }
+        let paused = self.topic().query_groups(ListPaused {}).await?;
+        status.is_paused = paused.iter().any(|name| name == self.name());
         Ok(status)
     }
 }
 
 impl Topic {
-    /// The policies of all consumer groups, or `None` if the leader runs a release without them.
+    /// The policies of all consumer groups.
     #[doc(hidden)]
-    pub async fn policies(&self) -> Result<Option<Policies>, Error> {
+    pub async fn policies(&self) -> Result<Policies, Error> {
         let query = self.wrap_query(&ListPolicies {})?;
         let answer = self.client().await?.query(query).await?;
-        let response = request::decode(answer, QueryGroups::response)?;
-        Ok(ListPolicies::response(&response).map(Policies::from_iter))
+        let decode = |bytes: &Bytes| ListPolicies::response(&QueryGroups::response(bytes)?);
+        Ok(Policies::from_iter(request::decode(answer, decode)?))
     }
 }

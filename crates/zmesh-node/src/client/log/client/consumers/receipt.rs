@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use zmesh_base::erased;
 
 use super::claim::{Claim, Claimed};
-use super::consumer::join;
 use super::delivery::Delivery;
 use super::error::GroupError;
 use super::failure_text::FailureText;
@@ -145,9 +144,6 @@ impl Group {
     /// A consumer group that a poll recreated would deliver the whole topic again.
     #[erased]
     async fn join_unless_deleted(&self, name: &str) -> Result<u64, GroupError> {
-        if !self.has_changes().await? {
-            return Ok(join(self, name).await?.0);
-        }
         let group = self.name().to_owned();
         let name = name.to_owned();
         Ok(self.command(JoinUnlessDeleted { group, name }).await?.0)

@@ -121,11 +121,11 @@ impl WorkerBuilder {
     ///
     /// # Errors
     ///
-    /// As [`MemberBuilder::join`](super::member::MemberBuilder::join). No handler has run.
+    /// As [`ConsumerBuilder::join`](super::consumer::ConsumerBuilder::join). No handler has run.
     ///
     /// # Cancel safety
     ///
-    /// As [`MemberBuilder::join`](super::member::MemberBuilder::join).
+    /// As [`ConsumerBuilder::join`](super::consumer::ConsumerBuilder::join).
     pub async fn start<H, F>(self, handler: H) -> Result<Worker, GroupError>
     where
         H: Fn(Job) -> F + Send + Sync + 'static,
@@ -208,7 +208,7 @@ impl Worker {
     ///
     /// # Errors
     ///
-    /// The error of [`Member::next`](super::member::Member::next) that ended it, such as a deleted
+    /// The error of [`Consumer::next`](super::consumer::Consumer::next) that ended it, such as a deleted
     /// consumer group or a node that stopped without a drain. Retryable errors are only logged.
     ///
     /// # Cancel safety

@@ -1,7 +1,7 @@
 //! Tests of cluster binding, with simulated peers and time.
 
 use super::*;
-use crate::error::ErrorCode;
+use crate::feature::LEVEL_MAX;
 
 const OLD: Uuid = Uuid::from_u128(1);
 const NEW: Uuid = Uuid::from_u128(2);
@@ -18,7 +18,8 @@ impl Harness {
         Self { binding: ClusterBinding::default(), names: LabelNames::new("kv"), revision: 0 }
     }
 
-    /// The target cluster of an operation that starts at `ms`, given the peers' labels.
+    /// The target cluster of an operation that starts at `ms`, given the peers' labels. A peer runs
+    /// this build unless it has the label `_level`.
     fn at(
         &mut self,
         ms: u64,
@@ -28,7 +29,9 @@ impl Harness {
         self.revision += 1;
         let replicas = peers.iter().filter_map(|(node, labels)| {
             let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
-            self.names.read(&node.parse().unwrap(), &labels.collect())
+            let mut labels: Labels = labels.collect();
+            labels.entry("_level".to_owned()).or_insert_with(|| LEVEL_MAX.to_string());
+            self.names.read(&node.parse().unwrap(), &labels)
         });
         let seen: Vec<_> = replicas.collect();
         let decided =
@@ -147,17 +150,43 @@ fn leader_is_taken_from_the_labels_only_without_a_rival() {
     assert_eq!(client.binding.route(2).unwrap().leader().unwrap().as_str(), "c");
 }
 
-/// A lower level would make the client fall back to older commands, which do less.
+/// A lower level would make the client refuse operations that the cluster has.
 #[test]
 fn agreed_level_outlasts_an_outage_but_not_the_cluster() {
     let [raft, cluster] = of(OLD);
-    let agreed = [raft, cluster, ("_agreed", "kv:3".to_owned())];
+    let agreed = [raft, cluster, ("_agreed", "kv:8".to_owned())];
     let mut client = Harness::new();
     client.at(0, &[("a", &agreed)]).unwrap();
     client.at(100, &[]).unwrap_err();
-    assert_eq!(client.binding.level(), 3);
+    assert_eq!(client.binding.level(), 8);
     client.at(200, &[("a", &of(OLD))]).unwrap();
-    assert_eq!(client.binding.route(client.revision).unwrap().level, 3);
+    assert_eq!(client.binding.route(client.revision).unwrap().level, 8);
     client.at(300, &[("a", &of(NEW))]).unwrap();
     assert_eq!(client.binding.level(), LEVEL_MIN);
+}
+
+/// The labels of a replica whose build supports one level, and whose cluster has agreed on another.
+fn at_levels(supported: u32, agreed: u32) -> [(&'static str, String); 4] {
+    let [raft, cluster] = of(OLD);
+    [raft, cluster, ("_level", supported.to_string()), ("_agreed", format!("kv:{agreed}"))]
+}
+
+/// It would ignore what it does not know, such as the expiry of a key.
+#[test]
+fn cluster_of_a_release_below_the_floor_is_refused_until_it_is_upgraded() {
+    let old = at_levels(LEVEL_FLOOR - 1, LEVEL_FLOOR - 1);
+    let restarted = at_levels(LEVEL_MAX, LEVEL_FLOOR - 1);
+    let upgraded = at_levels(LEVEL_MAX, LEVEL_FLOOR);
+    let mut client = Harness::new();
+    assert_eq!(client.at(0, &[("a", &old)]), Err(ErrorCode::Outdated));
+    assert_eq!(client.at(1, &[("a", &restarted), ("b", &old)]), Err(ErrorCode::Outdated));
+    assert_eq!(client.at(2, &[("a", &upgraded), ("b", &old)]), Ok(Some(OLD)));
+}
+
+/// A new cluster of 0.4.0 serves at the first level until its members have agreed.
+#[test]
+fn cluster_that_would_serve_below_the_floor_is_awaited() {
+    let mut client = Harness::new();
+    assert_eq!(client.at(0, &[("a", &at_levels(LEVEL_FLOOR, 1))]), Err(ErrorCode::NotFormed));
+    assert_eq!(client.at(1, &[("a", &at_levels(LEVEL_FLOOR, LEVEL_FLOOR))]), Ok(Some(OLD)));
 }

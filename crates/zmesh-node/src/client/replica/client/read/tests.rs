@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::feature::LEVEL_MAX;
 use crate::keys::Role;
 use crate::node::Node;
 use crate::node::route::Filter;
@@ -13,6 +14,7 @@ const LONG: Duration = Duration::from_secs(60);
 
 fn replica(name: &str, raft_id: u64) -> Node {
     let node = Node::builder(name).bind("tcp://127.0.0.1:0").start().unwrap();
+    node.set_system_label(labels::LEVEL_LABEL, Some(LEVEL_MAX.to_string()));
     node.set_system_label(&labels::raft_id_label("s"), Some(format!("{raft_id:016x}")));
     node.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
     node
@@ -29,7 +31,7 @@ fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
 
 /// Returns the result of a read when the leader answers a parallel read at `level` and the follower
 /// reports the given Raft id and term.
-async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (Bytes, AckLevel) {
+async fn read(level: AckLevel, follower_reply: Option<(u64, u64)>) -> (Bytes, AckLevel) {
     let leader = replica("leader", 1);
     let follower = replica("follower", 2);
     leader.set_system_label(&labels::role_label("s"), Some("leader".to_owned()));
@@ -37,9 +39,7 @@ async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (B
         Some(operation::encode(&Applied { index: 9, term: TERM, level, response: response.into() }))
     };
     answer(&leader, "_s.query", applied(AckLevel::Quorum, "usual"));
-    if let Some(level) = level {
-        answer(&leader, "_s.query.parallel", applied(level, "parallel"));
-    }
+    answer(&leader, "_s.query.parallel", applied(level, "parallel"));
     let term = follower_reply.map(|(id, term)| operation::encode_term(id, term).to_vec().into());
     answer(&follower, "_s.term", term);
     let node = Node::builder("client").connect(leader.address().unwrap());
@@ -57,8 +57,8 @@ async fn read(level: Option<AckLevel>, follower_reply: Option<(u64, u64)>) -> (B
 #[tokio::test]
 async fn answer_counts_if_the_follower_is_in_its_term() {
     let same = Some((2, TERM));
-    assert_eq!(read(Some(AckLevel::Leader), same).await, ("parallel".into(), AckLevel::Quorum));
-    let unsynced = read(Some(AckLevel::LeaderUnsynced), same).await;
+    assert_eq!(read(AckLevel::Leader, same).await, ("parallel".into(), AckLevel::Quorum));
+    let unsynced = read(AckLevel::LeaderUnsynced, same).await;
     assert_eq!(unsynced, ("parallel".into(), AckLevel::QuorumUnsynced));
 }
 
@@ -67,18 +67,13 @@ async fn answer_counts_if_the_follower_is_in_its_term() {
 #[tokio::test]
 async fn answer_is_discarded_if_the_follower_has_another_term_or_id_or_is_silent() {
     for reply in [Some((2, TERM + 1)), Some((2, 0)), Some((3, TERM)), None] {
-        assert_eq!(read(Some(AckLevel::Leader), reply).await.0, "usual", "{reply:?}");
+        assert_eq!(read(AckLevel::Leader, reply).await.0, "usual", "{reply:?}");
     }
 }
 
 #[tokio::test]
 async fn leader_that_has_asked_a_quorum_needs_no_follower() {
-    assert_eq!(read(Some(AckLevel::Quorum), None).await.0, "parallel");
-}
-
-#[tokio::test]
-async fn leader_of_an_earlier_release_is_asked_as_usual() {
-    assert_eq!(read(None, Some((2, TERM))).await.0, "usual");
+    assert_eq!(read(AckLevel::Quorum, None).await.0, "parallel");
 }
 
 /// If real replicas never confirmed a parallel read, reads would silently take two round trips.

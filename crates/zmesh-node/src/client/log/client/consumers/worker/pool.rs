@@ -22,11 +22,11 @@ use tokio::time::{Interval, MissedTickBehavior};
 use zmesh_base::watch;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};
+use crate::log::client::consumers::consumer::Consumer;
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
 use crate::log::client::consumers::failure_text::FailureText;
 use crate::log::client::consumers::group::{DeliveryReport, Group};
-use crate::log::client::consumers::member::Member;
 use crate::log::consumers::{BATCH_MAX, Outcome, Verdict};
 use crate::log::jobs::StopReason;
 use crate::node::Node;
@@ -95,7 +95,7 @@ impl WorkerPool {
     /// Works until no job may be started and none is unfinished. `members` are those of the lanes.
     pub(super) async fn run(
         mut self,
-        members: &mut [Member],
+        members: &mut [Consumer],
         mut mode: watch::Receiver<PoolMode>,
     ) -> Result<(), GroupError> {
         let mut extend = every(self.follow_options(members));
@@ -148,14 +148,14 @@ impl WorkerPool {
     }
 
     /// Takes over the options of the consumer groups. Returns the time between two extensions.
-    fn follow_options(&self, members: &[Member]) -> Duration {
+    fn follow_options(&self, members: &[Consumer]) -> Duration {
         let lanes = &mut self.queue.lock().lanes;
         lanes.iter_mut().zip(members).for_each(|(lane, member)| lane.options = member.options());
         lanes.iter().map(LaneQueue::lease).min().unwrap_or(STUCK_AFTER) / EXTENSIONS
     }
 
     /// Asks for records, down to the first consumer group that may have some.
-    fn ask(&self, members: &mut [Member]) {
+    fn ask(&self, members: &mut [Consumer]) {
         let mut is_reached = true;
         for (lane, member) in members.iter_mut().enumerate() {
             let demand = if is_reached { self.queue.lock().demand(lane) } else { 0 };
@@ -199,7 +199,7 @@ impl WorkerPool {
     }
 
     /// Frees the slots of this task and of all others that have ended.
-    fn reap(&mut self, first: Result<(), JoinError>, members: &[Member]) {
+    fn reap(&mut self, first: Result<(), JoinError>, members: &[Consumer]) {
         let others = std::iter::from_fn(|| self.tasks.try_join_next());
         for error in std::iter::once(first).chain(others).filter_map(Result::err) {
             self.queue.lock().finish(error.id(), self.clock.now());
@@ -233,7 +233,7 @@ impl WorkerPool {
     }
 
     /// Takes no jobs while a handler is stuck, and has the consumer groups say so.
-    fn note_stuck(&self, members: &[Member]) {
+    fn note_stuck(&self, members: &[Consumer]) {
         let mut queue = self.queue.lock();
         let stuck = queue.running.values().find(|it| self.is_over_limit(it, STUCK_AFTER));
         let stuck =
@@ -311,7 +311,7 @@ fn batches(jobs: &[RunningJob]) -> Vec<&[RunningJob]> {
 }
 
 /// Waits for records of any lane. Cancel safe.
-async fn receive(members: &mut [Member]) -> (usize, Result<Vec<Delivery>, GroupError>) {
+async fn receive(members: &mut [Consumer]) -> (usize, Result<Vec<Delivery>, GroupError>) {
     poll_fn(|cx| {
         let mut polls = members.iter_mut().map(|it| it.poll_fetch(cx, BATCH_MAX)).enumerate();
         polls
