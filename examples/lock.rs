@@ -26,7 +26,7 @@ const TTL: Duration = Duration::from_secs(4);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = TestCluster::start(3).await?;
-    let alpha = cluster.kv_through(0).await?.timeout(TIMEOUT);
+    let alpha = cluster.kv_through(0).await?.with_timeout(TIMEOUT);
     let beta = cluster.kv().with_timeout(TIMEOUT);
 
     // The lock is renewed in the background until the guard is dropped.

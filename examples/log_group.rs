@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Processes records until the consumer group has no lag. The job `burn` always fails.
 async fn work(group: Group, name: &str) -> Result<BTreeMap<u64, String>, GroupError> {
-    let mut member = group.member(name).join().await?;
+    let mut member = group.consumer(name).join().await?;
     let mut done = BTreeMap::new();
     while group.status().await?.lag > 0 {
         let next = tokio::time::timeout(Duration::from_millis(100), member.next()).await;
@@ -75,7 +75,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let leader = cluster.log_leader(0).await?;
     cluster.kill(leader);
-    let mut eve = group.member("eve").join().await?;
+    let mut eve = group.consumer("eve").join().await?;
     let again = eve.next().await?;
     println!("retried after the leader was lost: {}", seen[&again.offset]);
     again.ack().await?;

@@ -35,9 +35,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     deposits.append(Record::new("5 for ada")).await?;
 
     // A worker stalls, and its replacement gets the same record.
-    let mut first = deposits.group("tellers").member("teller").join().await?;
+    let mut first = deposits.group("tellers").consumer("teller").join().await?;
     let stalled = first.next().await?;
-    let mut second = deposits.group("tellers").member("teller").join().await?;
+    let mut second = deposits.group("tellers").consumer("teller").join().await?;
     let committed = deposit(&kv, &receipts, &second.next().await?).await?;
     let leader = cluster.leader().await?;
     cluster.kill(leader);

@@ -69,8 +69,6 @@ impl Cluster {
         }
         let observer = client(&processes, transport).await;
         let leader = processes.leader(&observer, None).await;
-        // The members of an older release may never reach the level.
-        drop(Kv::new(&observer).require_level().await);
         Self { processes, transport, leader, _secret: secret }
     }
 

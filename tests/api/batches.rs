@@ -1,23 +1,19 @@
-//! `get_many`, `set_many` and `clear_many`: results, limits, atomicity, failover and earlier
-//! releases.
+//! `get_many`, `set_many` and `clear_many`: results, limits, atomicity and failover.
 #![cfg(feature = "testing")]
 
 use std::fmt::Debug;
-use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use zmesh::kv::{
-    Condition, Entry, Error, Failure, InvalidCommand, KeyRange, Kv, KvMachine, Limits,
-    PAGE_BYTES_MAX, Query, Response, SERVICE, VALUE_BYTES_MAX,
+    Condition, Entry, Error, Failure, InvalidCommand, KeyRange, Kv, Limits, PAGE_BYTES_MAX,
+    VALUE_BYTES_MAX,
 };
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{
-    AckLevel, Acks, AppliedLog, Effects, Image, InvalidSnapshot, Machine, Replica, ReplicaSettings,
-};
+use zmesh::replica::{AckLevel, Acks};
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode, Node};
+use zmesh::{Effect, ErrorCode};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const LONG: Duration = Duration::from_secs(600);
@@ -27,7 +23,7 @@ const LARGE: usize = PAGE_BYTES_MAX as usize / 2;
 async fn start(members: usize) -> (TestCluster, Kv) {
     let cluster = TestCluster::builder(members).memory_disks().start().await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
-    until("feature level 4", async || kv.require_level().await.ok()).await;
+    kv.state().await.unwrap();
     (cluster, kv)
 }
 
@@ -220,42 +216,4 @@ async fn batch_is_applied_once_across_a_failover() {
     assert_eq!(once.set_many(pairs(3)).await.unwrap().revision, revision);
     let found = kv.get_many(keys(3)).await.unwrap();
     assert_eq!(Vec::from_iter(found.iter().flatten().map(|it| it.version)), [21; 3]);
-}
-
-/// The store of an earlier release, which has no clock and only the plain queries.
-struct EarlierRelease(KvMachine);
-
-impl Machine for EarlierRelease {
-    fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
-        self.0.apply(index, command, effects)
-    }
-
-    fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        match Query::decode(query) {
-            Ok(_) => self.0.query(query, past),
-            Err(reason) => Response::Refused(reason).encode(),
-        }
-    }
-
-    fn snapshot(&self) -> Image {
-        self.0.snapshot()
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
-        self.0.restore(snapshot)
-    }
-}
-
-#[tokio::test]
-async fn member_of_an_earlier_release_is_read_key_by_key_at_one_revision() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder("a").start().unwrap();
-    let settings = ReplicaSettings::new(dir.path(), vec![node.id().clone()]);
-    let replica = Replica::start(&node, SERVICE, settings, EarlierRelease(KvMachine::new()));
-    let kv = Kv::local(&node, &replica).with_timeout(DEADLINE);
-    assert_eq!(initials(kv.get_many(keys(2)).await), "--");
-    let revision = kv.set_many(pairs(3)).await.unwrap().revision;
-    read_during_writes(&kv, 1).await;
-    assert_eq!(initials(kv.get_many(keys(4)).at(revision).await), "vvv-");
-    assert_eq!(initials(kv.get_many(keys(4)).at_least(revision).await), "jjj-");
 }

@@ -160,7 +160,7 @@ async fn consumer_group_skips_compacted_records() {
     .await;
     let left = read_all(&topic).await;
     assert!(left.len() < 1_000, "{} are left", left.len());
-    let mut member = group.member("one").join().await.unwrap();
+    let mut member = group.consumer("one").join().await.unwrap();
     let mut seen = Vec::new();
     while seen.last() != Some(&4_999) {
         let delivery = within_deadline(member.next()).await.unwrap();

@@ -68,7 +68,7 @@ impl Ledger {
 
 /// Runs a well-behaved consumer until `go` signals it to leave.
 async fn work(group: Group, name: String, ledger: Arc<Ledger>, mut go: watch::Receiver<bool>) {
-    let mut member = group.member(name).prefetch(4).join().await.unwrap();
+    let mut member = group.consumer(name).prefetch(4).join().await.unwrap();
     loop {
         let next = tokio::select! {
             _ = go.wait_for(|go| *go) => break,
@@ -102,7 +102,7 @@ fn doomed(address: Address, ledger: Arc<Ledger>) -> tokio::sync::oneshot::Receiv
             let node = Node::builder("doomed").connect(address).start().unwrap();
             node.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
             let group = log(&node).topic("jobs").group("workers");
-            let mut member = group.member("doomed").join().await.unwrap();
+            let mut member = group.consumer("doomed").join().await.unwrap();
             let mut pending = Vec::new();
             while pending.is_empty() {
                 pending = member.fetch(5).await.unwrap_or_default();
@@ -184,7 +184,7 @@ async fn record_that_always_fails_becomes_a_dead_letter() {
     let cluster = cluster().await;
     let options = GroupOptions { tries_max: 2, ..GroupOptions::default() };
     let group = group(&cluster, 2, options).await;
-    let mut member = group.member("w1").join().await.unwrap();
+    let mut member = group.consumer("w1").join().await.unwrap();
     for tries in [1, 2] {
         let delivery = member.next().await.unwrap();
         assert_eq!((delivery.offset, delivery.tries), (0, tries));
@@ -213,7 +213,7 @@ async fn record_that_always_fails_becomes_a_dead_letter() {
 async fn leaving_consumer_finishes_its_work_and_releases_prefetched_records() {
     let cluster = cluster().await;
     let group = group(&cluster, 6, GroupOptions::default()).await;
-    let mut member = group.member("w1").prefetch(5).join().await.unwrap();
+    let mut member = group.consumer("w1").prefetch(5).join().await.unwrap();
     let pending = member.next().await.unwrap();
     wait_for(&group, |status| status.in_flight == 6).await;
     let leaving = tokio::spawn(member.leave());
@@ -224,7 +224,7 @@ async fn leaving_consumer_finishes_its_work_and_releases_prefetched_records() {
     let status = group.status().await.unwrap();
     assert_eq!((status.members, status.counts.acked, status.available), (0, 1, 5));
 
-    let mut other = group.member("w2").join().await.unwrap();
+    let mut other = group.consumer("w2").join().await.unwrap();
     let rest = other.fetch(9).await.unwrap().into_iter();
     let rest: Vec<_> = rest.map(|delivery| (delivery.offset, delivery.tries)).collect();
     assert_eq!(rest, [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)], "unseen records counted as tries");
@@ -238,8 +238,8 @@ async fn record_of_a_slow_consumer_is_redelivered() {
     let cluster = cluster().await;
     let options = GroupOptions { ack_timeout: secs(3), ..GroupOptions::default() };
     let group = group(&cluster, 1, options).await;
-    let mut slow = group.member("slow").join().await.unwrap();
-    let mut quick = group.member("quick").join().await.unwrap();
+    let mut slow = group.consumer("slow").join().await.unwrap();
+    let mut quick = group.consumer("quick").join().await.unwrap();
     let held = slow.next().await.unwrap();
     // The consumer extends its ack timeout once and then hangs.
     held.extend().await.unwrap();
@@ -258,10 +258,10 @@ async fn replaced_consumer_gets_an_error() {
     let cluster = cluster().await;
     let options = GroupOptions { session_timeout: secs(8), ..GroupOptions::default() };
     let group = group(&cluster, 0, options).await;
-    let mut first = group.member("w1").join().await.unwrap();
+    let mut first = group.consumer("w1").join().await.unwrap();
     let waiting = tokio::spawn(async move { first.next().await });
     wait_for(&group, |status| status.members == 1).await;
-    let mut second = group.member("w1").join().await.unwrap();
+    let mut second = group.consumer("w1").join().await.unwrap();
     let record = Record::new("0");
     group.topic().append(record).await.unwrap();
     assert_eq!(second.next().await.unwrap().offset, 0);
@@ -279,10 +279,10 @@ async fn expired_prefetched_record_is_not_delivered() {
     let cluster = cluster().await;
     let options = GroupOptions { ack_timeout: secs(1), ..GroupOptions::default() };
     let group = group(&cluster, 3, options).await;
-    let mut slow = group.member("slow").prefetch(4).join().await.unwrap();
+    let mut slow = group.consumer("slow").prefetch(4).join().await.unwrap();
     let first = slow.next().await.unwrap();
     wait_for(&group, |status| status.in_flight == 3).await;
-    let mut quick = group.member("quick").join().await.unwrap();
+    let mut quick = group.consumer("quick").join().await.unwrap();
     for _ in 0..3 {
         quick.next().await.unwrap().ack().await.unwrap();
     }
@@ -299,14 +299,14 @@ async fn expired_prefetched_record_is_not_delivered() {
 async fn delivery_of_a_deleted_topic_settles_nothing_in_the_recreated_one() {
     let cluster = cluster().await;
     let group = group(&cluster, 1, GroupOptions::default()).await;
-    let mut member = group.member("w").join().await.unwrap();
+    let mut member = group.consumer("w").join().await.unwrap();
     let former = member.next().await.unwrap();
     let topic = log(cluster.client()).topic("jobs");
     topic.delete().await.unwrap();
     topic.append(Record::new("new")).await.unwrap();
     let gone = member.next().await.unwrap_err();
     assert_eq!(gone, GroupError::TopicRemade { topic: "jobs".to_owned() });
-    let mut member = group.member("w").join().await.unwrap();
+    let mut member = group.consumer("w").join().await.unwrap();
     let present = member.next().await.unwrap();
     assert_eq!((present.offset, present.record.value.as_ref()), (0, &b"new"[..]));
     assert_eq!(former.ack().await.unwrap_err().code(), ErrorCode::StaleDelivery);
@@ -320,7 +320,7 @@ async fn batch_is_not_read_again_for_each_of_its_records() {
     let group = group(&cluster, 0, GroupOptions::default()).await;
     let records = Vec::from_iter((10..50).map(|number: u64| Record::new(number.to_string())));
     group.topic().append_batch(records.clone()).await.unwrap();
-    let mut member = group.member("w").join().await.unwrap();
+    let mut member = group.consumer("w").join().await.unwrap();
     let mut received = Vec::new();
     for _ in &records {
         received.push(member.next().await.unwrap());

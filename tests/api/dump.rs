@@ -354,7 +354,7 @@ async fn waiting_consumer_continues_at_the_position_of_the_dump() {
     jobs(&source).append_batch(vec![Record::new("done"), Record::new("open")]).await.unwrap();
     let options = GroupOptions { tries_max: 9, ..GroupOptions::default() };
     jobs(&source).group("g").create(Start::First, options).await.unwrap();
-    let mut first = jobs(&source).group("g").member("m").join().await.unwrap();
+    let mut first = jobs(&source).group("g").consumer("m").join().await.unwrap();
     first.next().await.unwrap().ack().await.unwrap();
     let mut text = Vec::new();
     Export::new(source.client(), "zmesh").write(&mut text, &mut |_, _, _| {}).await.unwrap();
@@ -370,7 +370,7 @@ async fn waiting_consumer_continues_at_the_position_of_the_dump() {
     // A consumer learns of its replacement from a heartbeat.
     let early = GroupOptions { session_timeout: Duration::from_secs(3), ..GroupOptions::default() };
     group.create(Start::First, early).await.unwrap();
-    let mut early = group.member("m").join().await.unwrap();
+    let mut early = group.consumer("m").join().await.unwrap();
     let (delivery, kept) = tokio::join!(
         tokio::time::timeout(DEADLINE, early.next()),
         restore(Import::new(target.client()))

@@ -23,7 +23,7 @@ async fn queue(records: usize, policy: GroupPolicy) -> (TestCluster, Group) {
 #[tokio::test]
 async fn lower_limits_keep_the_position_and_the_dead_letters() {
     let (_cluster, group) = queue(5, GroupPolicy::default()).await;
-    let mut consumer = group.member("w").join().await.unwrap();
+    let mut consumer = group.consumer("w").join().await.unwrap();
     consumer.next().await.unwrap().bury().await.unwrap();
     consumer.next().await.unwrap().ack().await.unwrap();
     let failed = consumer.next().await.unwrap();
@@ -49,7 +49,7 @@ async fn lower_limits_keep_the_position_and_the_dead_letters() {
 #[tokio::test]
 async fn paused_group_delivers_nothing_until_it_is_resumed() {
     let (_cluster, group) = queue(2, GroupPolicy::default()).await;
-    let mut consumer = group.member("w").join().await.unwrap();
+    let mut consumer = group.consumer("w").join().await.unwrap();
     let first = consumer.next().await.unwrap();
     group.pause().await.unwrap();
     first.ack().await.unwrap();
@@ -63,7 +63,7 @@ async fn paused_group_delivers_nothing_until_it_is_resumed() {
 #[tokio::test]
 async fn jobs_run_again_after_a_move_back() {
     let (cluster, group) = queue(3, GroupPolicy::default().ordered_by_key(true)).await;
-    let mut consumer = group.member("w").join().await.unwrap();
+    let mut consumer = group.consumer("w").join().await.unwrap();
     let mut work = async |offset| {
         let job = timeout(DEADLINE, consumer.next()).await.unwrap().unwrap();
         let committed = cluster.kv().txn().then(Operation::add("n", 1)).then_ack(&job).await;
@@ -94,7 +94,7 @@ async fn record_that_is_twice_in_a_transaction_counts_once() {
     let (cluster, group) = queue(1, GroupPolicy::default()).await;
     let options = GroupOptions { ack_timeout: Duration::from_secs(1), ..GroupOptions::default() };
     group.configure(options, GroupPolicy::default()).await.unwrap();
-    let mut consumer = group.member("w").join().await.unwrap();
+    let mut consumer = group.consumer("w").join().await.unwrap();
     let first = consumer.next().await.unwrap();
     let again = consumer.next().await.unwrap();
     let deposit = || cluster.kv().txn().then(Operation::add("balance", 5));

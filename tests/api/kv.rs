@@ -140,7 +140,7 @@ async fn watch_resumes_after_leader_crashes_without_gaps_or_duplicates() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_that_was_paused_is_fenced() {
     let cluster = cluster().await;
-    let paused = cluster.kv_through(0).await.unwrap().timeout(DEADLINE);
+    let paused = cluster.kv_through(0).await.unwrap().with_timeout(DEADLINE);
     let store = kv(&cluster);
     let first = within("the lock", paused.lock("l", SHORT)).await.unwrap();
     store.set("protected", "first").fenced_by(first.fence()).await.unwrap();
@@ -345,7 +345,7 @@ async fn follower_answers_once_it_has_reached_a_revision() {
         assert!(stale.index >= written.index, "the follower has applied the write");
     }
     let revision = store.state().await.unwrap().revision;
-    let hasty = store.clone().timeout(Duration::from_millis(300));
+    let hasty = store.clone().with_timeout(Duration::from_millis(300));
     let behind = hasty.get("k").at_least(revision + 1).await.unwrap_err();
     assert_eq!(behind, Error::Failed(Failure::Behind { revision }));
 }

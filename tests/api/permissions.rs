@@ -35,7 +35,7 @@ impl Site {
         let cluster = builder.memory_disks().log_groups(1).start().await.unwrap();
         let kv = cluster.kv().with_timeout(DEADLINE);
         let log = cluster.log().with_timeout(DEADLINE);
-        until("feature level 4", async || kv.require_level().await.ok()).await;
+        kv.state().await.unwrap();
         let site = Self { cluster, kv, log };
         let grants = rules.split(';').map(|rule| Change::Grant(rule.trim().parse().unwrap()));
         site.change(grants.chain([Change::Enforce(true)])).await;

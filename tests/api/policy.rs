@@ -210,17 +210,12 @@ async fn a_token_follows_the_clock_of_the_cluster_on_every_node_and_in_both_dire
 }
 
 #[tokio::test]
-async fn the_policy_changes_in_a_full_store_but_not_below_level_4() {
+async fn the_policy_changes_in_a_full_store() {
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.kv().with_timeout(DEADLINE);
     kv.limits(Limits { bytes_max: 1, ..Limits::default() }).await.unwrap();
     assert_eq!(kv.set("k", "v").await.unwrap_err().code(), ErrorCode::QuotaExceeded);
     assert_eq!(change(cluster.client(), [grant("a read k")]).await, 1);
-
-    let old = TestCluster::builder(1).feature_level(3).start().await.unwrap();
-    old.kv().with_timeout(DEADLINE).state().await.unwrap();
-    let access = old.client().access().with_timeout(Duration::from_secs(1));
-    assert_eq!(access.change([grant("a read k")]).await.unwrap_err().code(), ErrorCode::Outdated);
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ fn assert_on_time(began: Instant, delay: Duration) {
 async fn retry_comes_when_asked() {
     let (_cluster, topic) = jobs(3).await;
     topic.append(Record::new("hello")).await.unwrap();
-    let mut member = topic.group("senders").member("ada").join().await.unwrap();
+    let mut member = topic.group("senders").consumer("ada").join().await.unwrap();
     let mut delivery = member.next().await.unwrap();
     for delay in [200, 1, 15, 200].map(ms) {
         let began = Instant::now();
@@ -65,7 +65,7 @@ async fn dropped_and_timed_out_deliveries_follow_the_backoff() {
     let backoff = Backoff::new(ms(100)).factor(3.0).maximum(ms(500)).jitter(0.0);
     let options = GroupOptions { ack_timeout: ms(1_000), ..GroupOptions::default() };
     let group = create(&topic, options, GroupPolicy::default().backoff(backoff)).await;
-    let mut member = group.member("ada").join().await.unwrap();
+    let mut member = group.consumer("ada").join().await.unwrap();
 
     let delivery = member.next().await.unwrap();
     let began = Instant::now();
@@ -108,7 +108,7 @@ async fn keys_stay_in_order_through_retries_and_a_failover() {
     let (done, mut count) = tokio::sync::watch::channel(0);
     let last = Arc::new(Mutex::new(BTreeMap::new()));
     for number in 0..4 {
-        let member = group.member(format!("w{number}")).prefetch(number);
+        let member = group.consumer(format!("w{number}")).prefetch(number);
         let mut member = member.join().await.unwrap();
         let last = last.clone();
         let done = done.clone();
@@ -146,7 +146,7 @@ async fn consumer_groups_skip_what_was_compacted_away() {
         topic.append_batch(vec![Record::with_key("hot", vec![0; 100]); 2_000]).await.unwrap();
     }
     topic.append(Record::with_key("cold", "v")).await.unwrap();
-    let mut member = blocked.member("ada").join().await.unwrap();
+    let mut member = blocked.consumer("ada").join().await.unwrap();
     member.next().await.unwrap().bury().await.unwrap();
     member.leave().await.unwrap();
 
@@ -156,7 +156,7 @@ async fn consumer_groups_skip_what_was_compacted_away() {
     let is_unblocked = async || (blocked.status().await.ok()?.dead == 0).then_some(());
     until("the end of the dead letter", is_unblocked).await;
     for group in [plain, behind, blocked] {
-        let mut member = group.member("ada").join().await.unwrap();
+        let mut member = group.consumer("ada").join().await.unwrap();
         let mut offsets = Vec::new();
         for _ in 0..2 {
             let delivery = timeout(DEADLINE, member.next()).await.unwrap().unwrap();
@@ -168,34 +168,6 @@ async fn consumer_groups_skip_what_was_compacted_away() {
         let status = group.status().await.unwrap();
         assert_eq!((status.lag, status.counts.acked, status.counts.skipped), (0, 2, 19_999));
     }
-}
-
-#[tokio::test]
-async fn policy_is_refused_until_an_upgrade_which_keeps_pending_retries() {
-    let builder = TestCluster::builder(1).log_groups(1).memory_disks().feature_level(3);
-    let mut cluster = builder.start().await.unwrap();
-    let topic = Log::new(cluster.client()).with_timeout(DEADLINE).topic("jobs");
-    let options = GroupOptions { ack_timeout: ms(1_000), ..GroupOptions::default() };
-    let refused = topic.group("ordered").create_with(Start::First, options, ordered()).await;
-    assert_eq!(refused, Err(GroupError::NoPolicy));
-
-    topic.append_batch(vec![Record::new("v"); 2]).await.unwrap();
-    let group = create(&topic, options, GroupPolicy::default()).await;
-    let mut member = group.member("ada").join().await.unwrap();
-    let _held = member.next().await.unwrap();
-    let delayed = member.next().await.unwrap();
-    delayed.nack(ms(1_000)).await.unwrap();
-    cluster.upgrade();
-    cluster.stop(0).await;
-    cluster.restart(0).await.unwrap();
-
-    let mut other = group.member("bob").join().await.unwrap();
-    for _ in 0..2 {
-        let delivery = timeout(DEADLINE, other.next()).await.unwrap().unwrap();
-        assert!(delivery.tries > 1);
-        delivery.ack().await.unwrap();
-    }
-    topic.group("ordered").create_with(Start::First, options, ordered()).await.unwrap();
 }
 
 /// Prints how long a job takes before and after.

@@ -8,6 +8,7 @@ use zmesh::kv::Limits;
 use zmesh::tcp::{RedisOptions, Security, Server};
 use zmesh::testing::TestCluster;
 use zmesh::wal::Disk;
+use zmesh_base::feature::Feature;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod failover;
@@ -30,7 +31,8 @@ impl Mesh {
 
     async fn with_options(options: &RedisOptions) -> Self {
         let cluster = TestCluster::builder(3).memory_disks().start().await.unwrap();
-        cluster.kv().with_timeout(DEADLINE).require_level().await.unwrap();
+        let kv = cluster.kv().with_timeout(DEADLINE);
+        zmesh_node::__private::require(&kv, Feature::SparingFlush).await.unwrap();
         let address = "tcp://127.0.0.1:0".parse().unwrap();
         let port = |at| {
             let node = cluster.node(at);

@@ -6,9 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use zmesh::Effect;
 use zmesh::dump::{Export, Import, Reader};
-use zmesh::log::{Error, Record, Refusal, Start, Topic};
+use zmesh::log::{Record, Refusal, Start, Topic};
 use zmesh::mirror::{self, Mirror, What};
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
@@ -85,13 +84,6 @@ async fn records_are_scheduled_once_listed_and_cancelled() {
     assert_eq!(cluster.log().scheduled_counts().await.unwrap()["jobs"], 2);
     let refused = topic.append(Record::new("x")).deliver_after(Duration::MAX).await;
     assert_eq!(refused, Err(Refusal::ScheduleTooFar.into()));
-}
-
-#[tokio::test]
-async fn scheduling_is_refused_during_a_rolling_upgrade() {
-    let cluster = builder(1).network(Network::new(1)).feature_level(3).start().await.unwrap();
-    let error = jobs(&cluster).append(Record::new("x")).deliver_after(HOUR).await.unwrap_err();
-    assert_eq!((error.effect(), error), (Effect::None, Error::NoSchedule));
 }
 
 #[tokio::test]

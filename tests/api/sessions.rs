@@ -227,21 +227,21 @@ async fn counter_is_exact_after_many_leaders_were_killed() {
 async fn unknown_outcome_can_be_queried() {
     let mut cluster = cluster().await;
     let client = Client::new(cluster.client(), NAME);
-    client.clone().timeout(DEADLINE).command(increment()).await.unwrap();
+    client.clone().with_timeout(DEADLINE).command(increment()).await.unwrap();
     let leader = leader(&cluster).await;
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     for node in &others {
         cluster.kill(*node);
     }
     // The leader accepts the command but cannot commit it.
-    let error = client.clone().timeout(Duration::from_secs(1)).command(increment()).await;
+    let error = client.clone().with_timeout(Duration::from_secs(1)).command(increment()).await;
     let error = error.unwrap_err();
     let ClientError::Unknown { command: Some(id), .. } = error else { panic!("{error}") };
     assert_eq!(error.effect(), Effect::Unknown);
     for node in &others {
         cluster.restart(*node).await.unwrap();
     }
-    let patient = client.clone().timeout(DEADLINE);
+    let patient = client.clone().with_timeout(DEADLINE);
     // The earlier command is either applied before this one or never.
     let (_, later) = patient.command(increment()).await.unwrap();
     match patient.inquire(id).await.unwrap() {

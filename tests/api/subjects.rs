@@ -85,7 +85,7 @@ async fn offsets(topic: &Topic) -> Vec<u64> {
 
 /// Acknowledges the next records, and returns their offsets.
 async fn consume(group: &Group, count: usize) -> Vec<u64> {
-    let mut consumer = group.member("ada").prefetch(1).join().await.unwrap();
+    let mut consumer = group.consumer("ada").prefetch(1).join().await.unwrap();
     let mut all = Vec::new();
     for _ in 0..count {
         let delivery = timeout(DEADLINE, consumer.next()).await.unwrap().unwrap();
@@ -290,7 +290,8 @@ async fn consumer_outlives_the_removal_of_its_records() {
     let cluster = start().await;
     let topic = indexed(&cluster, "t", |_| {}).await;
     append(&topic, "keeps.the.start").await;
-    let mut consumer = filtered(&topic, "g", "*", false).await.member("ada").join().await.unwrap();
+    let mut consumer =
+        filtered(&topic, "g", "*", false).await.consumer("ada").join().await.unwrap();
     let producing = async {
         for _ in 0..100 {
             append(&topic, "gone").await;

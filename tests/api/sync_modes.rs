@@ -30,7 +30,7 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 }
 
 async fn write(cluster: &TestCluster, acks: Acks, key: String) -> AckLevel {
-    let kv = cluster.kv().acks(acks).timeout(DEADLINE);
+    let kv = cluster.kv().with_acks(acks).with_timeout(DEADLINE);
     kv.set(key, "v").await.unwrap().level
 }
 

@@ -37,7 +37,8 @@ struct Store {
 impl Store {
     async fn start() -> Self {
         let store = Self::at_level(FEATURE_LEVEL).await;
-        store.kv.require_level().await.unwrap();
+        let newest = zmesh_base::feature::Feature::SparingFlush;
+        zmesh_node::__private::require(&store.kv, newest).await.unwrap();
         store
     }
 

@@ -150,7 +150,7 @@ async fn handler_learns_that_another_consumer_has_its_job() {
     });
     let worker = worker.await.unwrap();
     assert_eq!(next(&mut reports).await, "started");
-    let mut successor = group.member("w").join().await.unwrap();
+    let mut successor = group.consumer("w").join().await.unwrap();
     assert_eq!(successor.next().await.unwrap().tries, 2);
     assert_eq!(next(&mut reports).await, "lost");
     let ended = timeout(DEADLINE, worker.wait()).await.unwrap();
@@ -196,7 +196,7 @@ async fn drain_finishes_running_jobs_and_costs_the_others_no_attempt() {
         assert_eq!((status.members, status.in_flight, status.delayed), (0, 0, 0));
         assert!(status.counts.acked > 5, "{status:?}");
         observer.topic().append(Record::new("50")).await.unwrap();
-        let rest = observer.member("next").join().await.unwrap().fetch(50).await.unwrap();
+        let rest = observer.consumer("next").join().await.unwrap().fetch(50).await.unwrap();
         assert!(rest.iter().all(|delivery| delivery.tries == 1));
     }
 }

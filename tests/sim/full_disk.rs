@@ -48,7 +48,7 @@ async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
     disk.set_capacity(Some(disk_bytes));
     let (_host, client) = start(&disk, segment_bytes, 0);
     let kv = Kv::new(&client).with_timeout(Duration::from_secs(20));
-    kv.require_level().await.unwrap();
+    kv.state().await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let apply = async |batch: u32, operation: fn(String) -> Operation| {

@@ -213,7 +213,7 @@ impl Workload {
     /// outcome counts as unknown even if it succeeds.
     async fn send_register(&self, kv: &Kv, name: Bytes, span: Span) {
         let number = self.value();
-        let kv = kv.clone().acks(Acks::Leader);
+        let kv = kv.clone().with_acks(Acks::Leader);
         let written = self.within_timeout(kv.set(name, number.to_string())).await;
         let outcome = match self.note("send", &written) {
             Outcome::Done => Outcome::Unknown,
@@ -533,7 +533,7 @@ impl Workload {
             ..GroupOptions::default()
         };
         group.create(Start::First, options).await?;
-        let mut member = group.member(format!("w{}", self.client)).prefetch(4).join().await?;
+        let mut member = group.consumer(format!("w{}", self.client)).prefetch(4).join().await?;
         if self.oracle.is_replaced() {
             // The consumer may have joined the old or the new cluster, so leave. Its records are
             // redelivered to other consumers.

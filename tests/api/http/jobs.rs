@@ -49,8 +49,8 @@ async fn job_is_postponed_fails_and_gets_its_result_after_a_requeue() {
     assert_eq!(ask("GET", result).await.1, json!({ "state": "failed", "failure": failure }));
 
     ask("POST", "groups/g/dead/0").await;
-    let worker = Jobs::new(&served.nodes[0], "t").worker("g");
-    let _worker = worker.serve(async |_, number: u32| Ok(2 * number)).await.unwrap();
+    let worker = Jobs::queue(&served.nodes[0], "t").work(async |_, number: u32| Ok(2 * number));
+    let _worker = worker.group("g").start().await.unwrap();
     assert_eq!(ask("GET", &format!("{result}?wait=30s")).await.1["value"], "42");
 }
 

@@ -39,10 +39,6 @@ async fn readers_of_one_value_share_it_in_every_form() {
 #[tokio::test]
 async fn concurrent_large_bodies_get_an_answer_or_a_clear_refusal() {
     let served = serve_small(None).await;
-    // The baggage is copied to each record only once the members have agreed on record headers.
-    let topic = zmesh::log::Log::new(&served.nodes[0]).topic("t");
-    let takes_headers = async || topic.takes_headers().await.ok()?.then_some(());
-    zmesh_testkit::waiting::until("record headers", takes_headers).await;
     let list = |item: &str, count| format!("[{}]", vec![item; count].join(","));
     let baggage = "b".repeat(8_000);
     for (path, body, status) in [

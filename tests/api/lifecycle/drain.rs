@@ -17,12 +17,12 @@ async fn drain_waits_for_a_delivery_and_returns_prefetched_records() {
     let node = joined(client_of("worker", cluster.node(0))).await;
     let topic = log(&node).topic("jobs");
     topic.append_batch(vec![Record::new("a"), Record::new("b"), Record::new("c")]).await.unwrap();
-    let mut member = topic.group("workers").member("ada").prefetch(3).join().await.unwrap();
+    let mut member = topic.group("workers").consumer("ada").prefetch(3).join().await.unwrap();
     let delivery = bounded(member.next()).await.unwrap();
     let drained = draining(&node);
 
     let group = log(cluster.client()).topic("jobs").group("workers");
-    let mut other = group.member("bob").join().await.unwrap();
+    let mut other = group.consumer("bob").join().await.unwrap();
     for _ in 0..2 {
         let returned = bounded(other.next()).await.unwrap();
         assert_eq!(returned.tries, 1, "a prefetched record was not tried");
@@ -44,7 +44,7 @@ async fn drain_that_times_out_counts_the_delivery_and_the_lock() {
     let node = joined(client_of("worker", cluster.node(0))).await;
     let topic = log(&node).topic("jobs");
     topic.append(Record::new("a")).await.unwrap();
-    let mut member = topic.group("workers").member("ada").join().await.unwrap();
+    let mut member = topic.group("workers").consumer("ada").join().await.unwrap();
     let delivery = bounded(member.next()).await.unwrap();
     let _guard = kv(&node).lock("job", LONG).await.unwrap();
     assert_eq!(node.drain(Duration::from_millis(500)).await, 2);
@@ -143,7 +143,7 @@ async fn consumers_locks_and_writes_work_after_finish() {
     let node = joined(client_of("worker", cluster.node(0))).await;
     let topic = log(&node).topic("jobs");
     topic.append_batch(vec![Record::new("a"), Record::new("b")]).await.unwrap();
-    let mut member = topic.group("workers").member("ada").join().await.unwrap();
+    let mut member = topic.group("workers").consumer("ada").join().await.unwrap();
     let delivery = bounded(member.next()).await.unwrap();
     let guard = kv(&node).lock("job", LONG).await.unwrap();
     assert_eq!(bounded(node.finish(LONG)).await, 0);

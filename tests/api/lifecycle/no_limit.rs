@@ -106,7 +106,7 @@ async fn store_and_log_accept_no_limit() {
         topic.append_batch(vec![Record::new("a"), Record::new("b")]);
         tail.next();
         group.create(Start::First, timeouts);
-        async { group.member("ada").join().await?.next().await?.nack(MAX).await };
+        async { group.consumer("ada").join().await?.next().await?.nack(MAX).await };
         group.fetch_as("bob", 1, MAX);
     }
     assert!(store.get("b").await.unwrap().is_some());

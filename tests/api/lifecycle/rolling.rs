@@ -57,7 +57,7 @@ async fn worker(name: &str, member: &Node, front: &Node) -> (Node, [JoinHandle<(
         }
     });
     let group = log(&node).topic("jobs").group("pool");
-    let mut consumer = group.member(name).prefetch(2).join().await.unwrap();
+    let mut consumer = group.consumer(name).prefetch(2).join().await.unwrap();
     let consumer = tokio::spawn(async move {
         while let Ok(delivery) = consumer.next().await {
             records.process(String::from_utf8(delivery.record.value.to_vec()).unwrap()).await;

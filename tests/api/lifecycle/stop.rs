@@ -35,7 +35,7 @@ async fn handles_outlive_the_runtime_of_their_caller() {
         let guard = kv(&node).lock("job", LONG).await.unwrap();
         let mut tail = shared.tail(Start::First);
         tail.next().await.unwrap();
-        let member = shared.group("readers").member("ada").join().await.unwrap();
+        let member = shared.group("readers").consumer("ada").join().await.unwrap();
         tokio::select! {
             biased;
             _ = shared.append(Record::new("abandoned")) => {}
@@ -63,7 +63,7 @@ async fn handles_fail_finally_when_their_node_or_its_runtime_ends() {
         let topic = log(&node).topic(name);
         topic.append(Record::new("a")).await.unwrap();
         let mut tail = topic.tail(Start::End);
-        let mut member = topic.group("readers").member("ada").join().await.unwrap();
+        let mut member = topic.group("readers").consumer("ada").join().await.unwrap();
         let delivery = bounded(member.next()).await.unwrap();
         let document = Documents::new(&node).open(name).await.unwrap();
         let store = kv(&node);
@@ -121,7 +121,7 @@ async fn fetch_does_not_drop_a_terminal_error() {
     let topic = log(cluster.client()).topic("jobs");
     topic.append_batch(vec![Record::new("a"), Record::new("b")]).await.unwrap();
     let group = topic.group("workers");
-    let mut member = group.member("ada").prefetch(8).join().await.unwrap();
+    let mut member = group.consumer("ada").prefetch(8).join().await.unwrap();
     drop(bounded(member.next()).await.unwrap());
     group.delete().await.unwrap();
     // Let the consumer find out before the application fetches again.

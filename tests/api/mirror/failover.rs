@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::kv::{Kv, Operation};
-use zmesh::log::groups::{GroupOptions, GroupPolicy, Member};
+use zmesh::log::groups::{Consumer, GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, Mirror, MirrorError, State, What};
 use zmesh::testing::TestCluster;
@@ -115,7 +115,7 @@ async fn failover_and_failback_lose_no_record_and_no_position() {
     assert_eq!(west.orders().append(Record::new("west")).await.unwrap().first, 8);
     assert_eq!(west.orders().cursor("reader").load().await.unwrap(), Some(3));
     assert_eq!(west.orders().group("clerks").status().await.unwrap().options, options);
-    let mut clerk = west.orders().group("clerks").member("ada").join().await.unwrap();
+    let mut clerk = west.orders().group("clerks").consumer("ada").join().await.unwrap();
     for offset in [4, 8] {
         let delivery = clerk.next().await.unwrap();
         assert_eq!(delivery.offset, offset);
@@ -145,7 +145,7 @@ async fn scheduled_job_that_the_keys_contain_does_not_run_again() {
     let (east, west, restored) = tokio::join!(Site::start(), Site::start(), Site::start());
     east.orders().group("clerks").create(Start::First, GroupOptions::default()).await.unwrap();
     let work = async |site: &Site, last: &str| {
-        let mut clerk = site.orders().group("clerks").member("ada").join().await.unwrap();
+        let mut clerk = site.orders().group("clerks").consumer("ada").join().await.unwrap();
         loop {
             let job = clerk.next().await.unwrap();
             site.kv.txn().then(Operation::add("users/paid", 1)).then_ack(&job).await.unwrap();
@@ -177,7 +177,7 @@ async fn scheduled_job_that_the_keys_contain_does_not_run_again() {
         .write(&mut dump, &mut |_, _, _| {})
         .await
         .unwrap();
-    restored.kv.require_level().await.unwrap();
+    restored.kv.state().await.unwrap();
     let reader = Reader::new(&dump[..]).unwrap();
     Import::new(restored.cluster.client()).run(reader, counts, &mut |_, _, _| {}).await.unwrap();
     west.promote(&users()).await;
@@ -195,7 +195,7 @@ async fn scheduled_job_that_the_keys_contain_does_not_run_again() {
 async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     let jobs: usize = zmesh_base::tier::scale(1_200, 5_000);
     let (east, west) = tokio::join!(Site::start(), Site::start());
-    east.kv.require_level().await.unwrap();
+    east.kv.state().await.unwrap();
     let clerks = east.orders().group("clerks");
     let policy = GroupPolicy::default();
     let options = GroupOptions { ack_timeout: DEADLINE, ..GroupOptions::default() };
@@ -203,7 +203,7 @@ async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     let job_keys = (0..jobs).flat_map(|number| ["blocked".to_owned(), number.to_string()]);
     let records = job_keys.map(|key| Record::with_key(key, ""));
     east.orders().append_batch(records.collect()).await.unwrap();
-    let mut clerk = clerks.member("ada").join().await.unwrap();
+    let mut clerk = clerks.consumer("ada").join().await.unwrap();
     clerk.next().await.unwrap().bury().await.unwrap();
     let [topic, keys] = [orders(), users()].map(|what| run(west.mirror_of(&east, &what)));
     until("the position", async || {
@@ -213,7 +213,7 @@ async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     .await;
     // The copied consumer group learns nothing of the jobs, so only the keys can tell.
     stop(topic).await;
-    let work = async |site: &Site, clerk: &mut Member, count: usize| {
+    let work = async |site: &Site, clerk: &mut Consumer, count: usize| {
         for _ in 0..count / 50 {
             // A delivery that is dropped before its transaction is retried.
             let mut held = Vec::new();
@@ -235,7 +235,7 @@ async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     stop(keys).await;
     assert!(!west.promote(&users()).await.may_repeat_jobs);
     assert!(!west.promote(&orders()).await.may_repeat_jobs);
-    let mut clerk = west.orders().group("clerks").member("ada").join().await.unwrap();
+    let mut clerk = west.orders().group("clerks").consumer("ada").join().await.unwrap();
     assert_eq!(work(&west, &mut clerk, jobs).await, jobs.to_string());
     west.orders().group("clerks").requeue(&[0]).await.unwrap();
     for offset in [0, 2, 4] {
@@ -375,7 +375,7 @@ async fn key_whose_tombstone_was_dropped_ends_in_the_copy_too() {
 async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
     let (east, west) = tokio::join!(Site::start(), Site::start());
     append(&east.orders(), 0..2).await;
-    west.kv.require_level().await.unwrap();
+    west.kv.state().await.unwrap();
     let node = |name: &str, days: u64| {
         let wall = zmesh::Wall::set_by_hand(Duration::from_secs(days * 24 * 3600));
         let address = west.cluster.node(0).address().unwrap();
@@ -485,7 +485,7 @@ async fn blocked_key_makes_a_promoted_mirror_repeat_no_record() {
     let group = east.orders().group("g");
     let policy = GroupPolicy::default().ordered_by_key(true);
     group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
-    let mut clerk = group.member("ada").join().await.unwrap();
+    let mut clerk = group.consumer("ada").join().await.unwrap();
     clerk.next().await.unwrap().bury().await.unwrap();
     for _ in 0..2 {
         clerk.next().await.unwrap().ack().await.unwrap();
@@ -499,7 +499,7 @@ async fn blocked_key_makes_a_promoted_mirror_repeat_no_record() {
     stop(running).await;
     assert_eq!(west.promote(&orders()).await.redelivered, [].into());
     let copy = west.orders().group("g");
-    let mut clerk = copy.member("bob").join().await.unwrap();
+    let mut clerk = copy.consumer("bob").join().await.unwrap();
     assert_eq!(clerk.next().await.unwrap().offset, 4);
     copy.drop_dead(&[0]).await.unwrap();
     assert_eq!(clerk.next().await.unwrap().offset, 1);

@@ -77,7 +77,7 @@ async fn a_tail_and_a_consumer_end_with_the_right() {
     site.log.topic("jobs").append(Record::new("a")).await.unwrap();
     let topic = site.log("consume").topic("jobs");
     topic.group("workers").create(Start::First, GroupOptions::default()).await.unwrap();
-    let mut member = topic.group("workers").member("one").join().await.unwrap();
+    let mut member = topic.group("workers").consumer("one").join().await.unwrap();
     member.next().await.unwrap().ack().await.unwrap();
     let mut tail = topic.tail(Start::First);
     tail.next().await.unwrap();
@@ -100,7 +100,7 @@ async fn the_outbox_and_feeds_need_the_rights_to_their_topics_and_keys() {
     denied(append(&secret).await);
     secret.append(Record::new("")).await.unwrap();
     secret.group("g").create(Start::First, GroupOptions::default()).await.unwrap();
-    let mut member = secret.group("g").member("one").join().await.unwrap();
+    let mut member = secret.group("g").consumer("one").join().await.unwrap();
     denied(kv.txn().then_ack(&member.next().await.unwrap()).await);
 
     kv.create_feed("own", "app/", &out).await.unwrap();

@@ -102,7 +102,7 @@ async fn stopping_port_answers_every_request_that_it_has_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn store_and_log_are_served_by_a_node_without_a_replica() {
     let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
-    cluster.kv().require_level().await.unwrap();
+    cluster.kv().state().await.unwrap();
     let port = Port::with(Node::builder("port").connect(cluster.node(0).address().unwrap()));
     let client = port.socket(zmq::REQ);
     let reader = port.socket(zmq::REQ);

@@ -228,7 +228,7 @@ fn consumer_groups_are_shown_and_their_dead_letters_settled() {
     let member = runtime.block_on(async {
         let node = Node::builder("worker").connect(address.as_str()).start().unwrap();
         let log = Log::new(&node).with_timeout(Duration::from_secs(30));
-        let mut member = log.topic("jobs").group("workers").member("w1").join().await.unwrap();
+        let mut member = log.topic("jobs").group("workers").consumer("w1").join().await.unwrap();
         for _ in 0..3 {
             let delivery = member.next().await.unwrap();
             match delivery.offset {

@@ -242,7 +242,7 @@ impl World {
     async fn start() -> Self {
         let members = Processes::start_with(3, &[&PORTS[..], &["--log-groups=1"]].concat()).await;
         let node = members.client("test", 0).await;
-        Kv::new(&node).with_timeout(DEADLINE).require_level().await.unwrap();
+        Kv::new(&node).with_timeout(DEADLINE).state().await.unwrap();
         let leader = members.leader(&node, None).await;
         let follower = (leader + 1) % 3;
         let member = members.address(follower).to_string();

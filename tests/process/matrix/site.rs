@@ -36,7 +36,7 @@ impl Site {
     /// Starts a cluster of one member.
     pub(super) async fn start() -> Self {
         let site = Self::of(TestCluster::builder(1).memory_disks()).await;
-        site.clients.kv.require_level().await.unwrap();
+        site.clients.kv.state().await.unwrap();
         site
     }
 

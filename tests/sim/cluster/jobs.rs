@@ -40,6 +40,10 @@ impl World {
         Self { jobs: Jobs::of(&Kv::new(&node).with_timeout(MINUTE), &topic), rng, site, node }
     }
 
+    fn jobs_of(&self, topic: &str) -> Jobs {
+        Jobs::of(&Kv::new(&self.node), &Log::new(&self.node).topic(topic))
+    }
+
     async fn group(&self, tries_max: u32) -> Group {
         let group = self.jobs.topic().group("workers");
         group
@@ -110,7 +114,7 @@ async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dum
     source.jobs.periodic("tick", Timing::every(SECOND), &()).await.unwrap();
     let mut consumer = source.group(1).await.consumer("ada").join().await.unwrap();
     consumer.next().await.unwrap().fail("no paper").await.unwrap();
-    let slow = Jobs::new(&source.node, "slow");
+    let slow = source.jobs_of("slow");
     let id = slow.enqueue(&()).await.unwrap().id();
     let mut consumer = slow.topic().group("workers").consumer("ada").join().await.unwrap();
     consumer.next().await.unwrap().bury_with("no ink").await.unwrap();
@@ -137,7 +141,7 @@ async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dum
     for copy in [standby, restored] {
         assert!(copy.assert_each_second_counts().await.missed > 3);
         assert_eq!(copy.group(1).await.failures(0, 9).await.unwrap()[&0].error, "no paper");
-        let slow = Jobs::new(&copy.node, "slow");
+        let slow = copy.jobs_of("slow");
         assert_eq!(slow.topic().end().await, Ok(2), "the unfinished run is the only one");
         let error = slow.job(&id).unwrap().result_bytes(MINUTE).await.unwrap_err();
         assert!(error.to_string().ends_with("no ink"), "{error}");
@@ -164,7 +168,7 @@ async fn run_is_skipped_while_the_last_one_is_unfinished() {
         sleep(ms(2_500)).await;
         Ok(())
     };
-    let _worker = world.jobs.worker("workers").concurrency(9).serve(slow).await.unwrap();
+    let _worker = world.jobs.work(slow).concurrency(9).start().await.unwrap();
     world.jobs.periodic("tick", Timing::every(SECOND), &()).skip_overlap(true).await.unwrap();
     sleep(ms(9_500)).await;
     let PeriodicStatus { runs, skipped, missed, .. } = world.status().await;
@@ -191,7 +195,7 @@ async fn producer_gets_the_result_or_the_last_error() {
     let world = World::start(0).await;
     let group = world.group(2).await;
     let jobs = &world.jobs;
-    let _worker = group.worker("ada").time_limit(SECOND * 2).serve(act).await.unwrap();
+    let _worker = jobs.work(act).name("ada").time_limit(SECOND * 2).start().await.unwrap();
     let outcome = async |action: &str| {
         let id = jobs.enqueue(action).await.unwrap().id();
         jobs.job(&id).unwrap().result::<u32>(MINUTE).await.map_err(|error| {
@@ -217,15 +221,14 @@ async fn producer_gets_the_result_or_the_last_error() {
 async fn first_value_of_several_consumer_groups_is_the_result() {
     type Plan = [(u64, Result<Option<u8>, String>); 2];
     let world = World::start(0).await;
+    world.group(1).await;
     let mut workers = Vec::new();
-    for (number, group) in
-        [world.group(1).await, world.jobs.topic().group("other")].iter().enumerate()
-    {
+    for (number, group) in ["workers", "other"].into_iter().enumerate() {
         let follow = move |_, plan: Plan| async move {
             sleep(ms(plan[number].0)).await;
             Ok(plan[number].1.clone()?)
         };
-        workers.push(group.worker("ada").serve(follow).await.unwrap());
+        workers.push(world.jobs.work(follow).group(group).start().await.unwrap());
     }
     for delay in [0, 4_000] {
         for (one, other) in [Ok(None), Ok(Some(1)), Err(String::new())]
@@ -246,9 +249,9 @@ async fn first_value_of_several_consumer_groups_is_the_result() {
 #[tokio::test(start_paused = true)]
 async fn job_runs_once_although_its_result_is_refused() {
     let world = World::start(0).await;
-    let group = world.group(5).await;
+    world.group(5).await;
     let large = async |job: Job, (): ()| Ok("x".repeat(if job.tries == 1 { 9 << 20 } else { 1 }));
-    let _worker = group.worker("ada").serve(large).await.unwrap();
+    let _worker = world.jobs.work(large).start().await.unwrap();
     let job = world.jobs.enqueue(&()).await.unwrap();
     let error = job.result_bytes(MINUTE).await.unwrap_err();
     assert!(error.to_string().contains("the job has run, but"), "{error}");
@@ -260,7 +263,7 @@ async fn job_runs_once_although_its_result_is_refused() {
 async fn job_takes_what_json_cannot_hold() {
     type Payload = (BTreeMap<(u8, u8), f64>, Option<u64>);
     let world = World::start(0).await;
-    let _worker = world.jobs.worker("workers").serve(async |_, it: Payload| Ok(it)).await.unwrap();
+    let _worker = world.jobs.work(async |_, it: Payload| Ok(it)).start().await.unwrap();
     let payload: Payload = ([((1, 2), f64::INFINITY)].into(), Some(u64::MAX));
     assert_eq!(world.jobs.enqueue(&payload).await.unwrap().result(MINUTE).await, Ok(payload));
 }
@@ -317,7 +320,7 @@ async fn trace_follows_a_call_through_its_job_to_the_next_call() {
         let caller = caller.clone();
         async move { Ok(caller.call::<_, String>("trace", &()).await?) }
     };
-    let _worker = jobs.worker("workers").serve(work).await.unwrap();
+    let _worker = jobs.work(work).start().await.unwrap();
     let order = move |_: Peer, (): ()| {
         let job = jobs.enqueue(&());
         async move { Ok::<String, HandlerError>(job.await?.result(MINUTE).await?) }

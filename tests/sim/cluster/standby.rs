@@ -202,7 +202,7 @@ impl Story {
         let node = self.sites[0].client(&mut self.rng);
         let kv = Kv::new(&node).with_timeout(TIMEOUT);
         let log = Log::new(&node).with_timeout(TIMEOUT);
-        kv.require_level().await?;
+        kv.state().await?;
         // A failback refuses a source without keys.
         let mut mirror = if turn > 0 { Some(self.mirror(true)) } else { None };
         if let Some(mirror) = &mut mirror {

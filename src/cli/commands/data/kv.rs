@@ -200,7 +200,7 @@ impl StoreSession {
         let written = written(write, interrupted(), self.client.timeout()).await;
         let is_unknown = |failure: &Failure| failure.exit() == Exit::Unknown;
         if !written.as_ref().is_err_and(is_unknown) {
-            let end = kv.client().clone().timeout(self.time_left().min(SESSION_CLOSE_TIMEOUT));
+            let end = kv.client().clone().with_timeout(self.time_left().min(SESSION_CLOSE_TIMEOUT));
             // If this fails, the session expires later.
             let _ended = end.end().await;
         }

@@ -9,7 +9,6 @@ use zmesh::jobs::Timing;
 use zmesh::log::groups::{GroupOptions, Start};
 use zmesh::log::subjects::SubjectOptions;
 use zmesh::log::{Compaction, Record, TopicOptions};
-use zmesh_testkit::waiting::until;
 
 use super::Row;
 use super::library::{Clients, Outcome};
@@ -19,9 +18,6 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 #[expect(clippy::too_many_lines, reason = "a table with one arm for each row")]
 pub(super) async fn fill(clients: &Clients, row: Row) -> Outcome<()> {
     let Clients { kv, log, topic, jobs, .. } = clients;
-    // The members of a new cluster need a moment to agree on their feature level.
-    until("the store's level", async || kv.require_level().await.ok()).await;
-    until("the log's level", async || topic.takes_headers().await.ok()?.then_some(())).await;
     let items = row.items();
     let value = Bytes::from("x".repeat(row.page().1));
     let record = || Record::new(value.clone());

@@ -264,7 +264,7 @@ impl Story {
     async fn restore(&mut self, (text, counts): (Vec<u8>, Counts)) -> Result<Office, Failure> {
         self.note(format_args!("restore\n{}", String::from_utf8_lossy(&text)));
         let office = Office::open(&self.wall, &mut self.rng);
-        Kv::new(&office.member.0).require_level().await?;
+        Kv::new(&office.member.0).state().await?;
         Import::new(&office.member.0)
             .run(Reader::new(&text[..])?, counts, &mut |_, _, _| {})
             .await?;

@@ -152,7 +152,7 @@ impl Employee {
 
     /// Processes transfers concurrently, until the worker crashes.
     async fn consume(&mut self, desk: &Desk, group: &Group) -> Result<(), Failure> {
-        let mut member = group.member(self.node.id().to_string()).prefetch(2).join().await?;
+        let mut member = group.consumer(self.node.id().to_string()).prefetch(2).join().await?;
         loop {
             let delivery = member.next().await?;
             self.note(format_args!("received {}, attempt {}", delivery.offset, delivery.tries));

@@ -136,7 +136,7 @@ fn key_lines(dump: &str) -> Vec<&str> {
 
 async fn restore(mut story: Story) -> Result<usize, Failure> {
     let [source, target] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
-    Kv::new(&source).with_timeout(TIMEOUT).require_level().await?;
+    Kv::new(&source).with_timeout(TIMEOUT).state().await?;
     let traffic = story.traffic(&source, &OMITTED);
     sleep(ms(story.rng.u64(2_000..8_000))).await;
     traffic.abort();

@@ -123,7 +123,7 @@ pub(super) async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure
     let key = args.coding.key(&args.key)?;
     let value = value(&args.value)?;
     let store = StoreSession::connect(&args.connect).await?;
-    let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
+    let kv = store.fenced_kv(&args.conditions.fenced).with_acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut set = conditions.into_iter().fold(kv.set(key.clone(), value), |set, it| set.when(it));
     if let Some(ttl) = args.ttl {
@@ -154,7 +154,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
         store.close().await;
         return cleared;
     }
-    let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
+    let kv = store.fenced_kv(&args.conditions.fenced).with_acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut clear = conditions.into_iter().fold(kv.clear(key.clone()), |clear, it| clear.when(it));
     if args.previous {
