@@ -109,10 +109,10 @@ class Bench:
         return time.monotonic() - began
 
     async def measure(self) -> dict[str, float]:
-        alone = await self.load((await self.consumer("alone"))[0])
+        alone = await self.load((await self.member("alone"))[0])
         (source, source_pid), (standby, standby_pid) = (
-            await self.consumer("source"),
-            await self.consumer("standby"),
+            await self.member("source"),
+            await self.member("standby"),
         )
         await self.start(
             "mirror",
