@@ -59,7 +59,7 @@ pub mod groups {
         WheelKind,
     };
     pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
-    pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder, Member, MemberBuilder};
+    pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder};
     pub use zmesh_node::log::groups::{DeadRecord, Job, JobError, Worker, WorkerBuilder};
     pub use zmesh_node::log::groups::{GroupAges, JobFailure};
     #[cfg(feature = "replica")]

@@ -42,16 +42,16 @@ fn set(key: &str) -> Bytes {
 }
 
 fn client(cluster: &TestCluster) -> Client {
-    cluster.kv().client().clone().timeout(DEADLINE)
+    cluster.kv().client().clone().with_timeout(DEADLINE)
 }
 
 /// Performs a write that must succeed and returns its acknowledgement level.
 async fn write(kv: &Kv, acks: Acks, key: &str) -> AckLevel {
-    kv.clone().acks(acks).timeout(DEADLINE).set(key.to_owned(), "v").await.unwrap().level
+    kv.clone().with_acks(acks).with_timeout(DEADLINE).set(key.to_owned(), "v").await.unwrap().level
 }
 
 async fn has(kv: &Kv, key: &str) -> bool {
-    kv.clone().timeout(DEADLINE).get(key.to_owned()).await.unwrap().is_some()
+    kv.clone().with_timeout(DEADLINE).get(key.to_owned()).await.unwrap().is_some()
 }
 
 /// Waits until `condition` returns true.
@@ -167,7 +167,7 @@ async fn with_one_follower_down_only_all_of_three_is_refused() {
     for acks in [Acks::Leader, Acks::Quorum, ALL, ALL_OF_TWO] {
         assert!(write(&kv, acks, &acks.to_string()).await.reaches(acks), "{acks}");
     }
-    let refused = kv.clone().acks(ALL_OF_THREE).timeout(Duration::from_secs(1));
+    let refused = kv.clone().with_acks(ALL_OF_THREE).with_timeout(Duration::from_secs(1));
     let error = refused.set("refused", "v").await.unwrap_err();
     assert_eq!((error.code(), error.effect()), (ErrorCode::InsufficientIsr, Effect::None));
     assert!(!has(&kv, "refused").await);
@@ -185,7 +185,7 @@ async fn write_for_all_survives_a_follower_restart() {
     let (down, _) = followers(cluster.leader().await.unwrap());
     cluster.kill(down);
     let writing = {
-        let kv = kv.clone().acks(ALL_OF_THREE).timeout(DEADLINE);
+        let kv = kv.clone().with_acks(ALL_OF_THREE).with_timeout(DEADLINE);
         tokio::spawn(async move { kv.set("k", "v").await })
     };
     until("the write is committed", async || has(&kv, "k").await).await;
@@ -209,7 +209,7 @@ async fn without_a_quorum_accepted_writes_are_on_the_leaders_disk() {
     let (one, other) = followers(leader);
     cluster.kill(one);
     cluster.kill(other);
-    let short = client.clone().timeout(Duration::from_secs(2));
+    let short = client.clone().with_timeout(Duration::from_secs(2));
     // The leader keeps its role until it notices that the followers are gone.
     let accepted = short.command_with(set("accepted"), Acks::Leader).await;
     for acks in [Acks::Quorum, ALL, ALL_OF_TWO] {

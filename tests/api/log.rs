@@ -91,7 +91,7 @@ async fn headers_stay_with_their_record() {
     assert_eq!(found.iter().map(tenant).collect::<Vec<_>>(), expected);
     assert_eq!(page.records.iter().map(number).collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5]);
     let mut tail = topic.tail(Start::First);
-    let mut member = topic.group("workers").member("one").join().await.unwrap();
+    let mut member = topic.group("workers").consumer("one").join().await.unwrap();
     for expected in expected {
         tail.next().await.unwrap();
         assert_eq!(tenant(tail.headers()), expected);
@@ -103,7 +103,7 @@ async fn headers_stay_with_their_record() {
     let bytes_max = 9_999;
     let records_max = 99;
     let read = Query::Read(Read { topic, id: 0, from: 0, bytes_max, records_max });
-    let client = replica::Client::new(cluster.client(), "log0").timeout(DEADLINE);
+    let client = replica::Client::new(cluster.client(), "log0").with_timeout(DEADLINE);
     let (_, answer) = client.query(read.encode().unwrap()).await.unwrap();
     let Ok(Answer::Records(page)) = Answer::decode(&answer.response) else { panic!("{answer:?}") };
     let plain = Append::new("orders", 0, &[record(1)]).unwrap();
@@ -614,7 +614,7 @@ async fn tails_and_consumers_are_streams() {
 
     let group = topic.group("workers");
     group.create(Start::First, GroupOptions::default()).await.unwrap();
-    let mut member = group.member("w").join().await.unwrap();
+    let mut member = group.consumer("w").join().await.unwrap();
     for offset in 0..5 {
         // Alternate between the stream and the inherent method.
         let delivery = match offset % 2 {

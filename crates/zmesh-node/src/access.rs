@@ -242,8 +242,8 @@ impl Access {
     /// Below [`Feature::RevokedAdmissions`], the store only retires a join token that it is asked to
     /// revoke. So a revocation fails there, and a retirement is sent as one.
     async fn fit_to_level(&self, changes: &mut [Change]) -> Result<(), kv::Error> {
-        let revokes = changes.iter().any(|it| matches!(it, Change::RevokeJoinToken(_)));
-        let retires = changes.iter().any(|it| matches!(it, Change::RetireJoinToken(_)));
+        let revokes = changes.iter().any(|change| matches!(change, Change::RevokeJoinToken(_)));
+        let retires = changes.iter().any(|change| matches!(change, Change::RetireJoinToken(_)));
         if !revokes && !retires {
             return Ok(());
         }

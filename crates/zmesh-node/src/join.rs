@@ -95,6 +95,17 @@ fn no_keys() -> access::Error {
     access::Rejected::Invalid(reason.to_owned()).into()
 }
 
+/// Generates a key of the cluster, sealed for the members.
+fn new_cluster_key(stored: &StoredPolicy, members: &[Contact]) -> Result<ClusterKey, InvalidKey> {
+    let definition = &stored.definition;
+    // The amendment that adds the key also enrolls the members that the policy lacks.
+    let enrolled =
+        members.iter().filter(|member| !definition.identities.contains_key(&member.node));
+    let enrolled_keys = enrolled.filter_map(|member| member.address.key());
+    let holders = key_holders(definition).into_iter().chain(enrolled_keys);
+    ClusterKey::sealed_for(&KeyPair::generate()?, holders)
+}
+
 /// A new token, and the amendment that adds it.
 struct TokenDraft {
     issued: (Token, JoinToken),
@@ -119,21 +130,17 @@ impl TokenDraft {
         record.discoverable = terms.discoverable;
         let secret = Secret::generate().map_err(no_randomness)?;
         let (token, record) = Token::issue(secret, &node.status().cluster, record);
-        let StoredPolicy { definition, ledger } = stored;
-        let (mut key, step): (_, fn(_) -> _) = match ledger.current_key() {
-            Some(current) => (ClusterKey::new(current.public), LedgerStep::ExtendClusterKey),
-            None => {
-                let is_new = |it: &&Contact| !definition.identities.contains_key(&it.node);
-                let enrolled = members.iter().filter(is_new).filter_map(|it| it.address.key());
-                let holders = key_holders(definition).into_iter().chain(enrolled);
-                let new =
-                    KeyPair::generate().and_then(|keys| ClusterKey::sealed_for(&keys, holders));
-                (new.map_err(no_randomness)?, LedgerStep::AddClusterKey)
-            }
+        let current = stored.ledger.current_key();
+        let mut key = match current {
+            Some(current) => ClusterKey::new(current.public),
+            None => new_cluster_key(stored, &members).map_err(no_randomness)?,
         };
         key.tokens.insert((&record.key).into());
         let token = token.with_cluster_key(Some(key.public));
-        let steps = vec![step(key)];
+        let steps = match current {
+            Some(_) => vec![LedgerStep::ExtendClusterKey(key)],
+            None => vec![LedgerStep::AddClusterKey(key)],
+        };
         let enrolled = members.iter().filter_map(|Contact { node, address }| {
             Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
         });

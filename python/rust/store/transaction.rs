@@ -202,8 +202,7 @@ pub(super) async fn within(
     })
 }
 
-/// Commits through the outbox only if an operation needs it, so that earlier releases can serve the
-/// others.
+/// Commits through the outbox only if an operation needs it, because a plain transaction is cheaper.
 async fn commit(
     txn: kv::Txn,
     log: &Log,

@@ -201,9 +201,9 @@ mod tests {
     use crate::node::route::Filter;
     use crate::status::overview;
 
-    /// A node of an earlier release sends neither field, and ignores both.
+    /// Fields are added between releases, whose nodes ask each other during an upgrade.
     #[tokio::test]
-    async fn overviews_of_all_releases_are_understood() {
+    async fn missing_and_unknown_fields_of_an_overview_are_tolerated() {
         let node = Node::builder("plain").start().unwrap();
         let build = Build::of(&node.status(), Kind::default());
         let mut overview =

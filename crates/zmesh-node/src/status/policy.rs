@@ -4,8 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{Node, POLICY_WORD, PUBLISH_LABEL};
-use crate::protocol::system::Labels;
+use crate::node::Node;
 
 /// The access policy that a node applies.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -23,12 +22,6 @@ pub struct PolicyStatus {
 }
 
 impl PolicyStatus {
-    /// Whether a node with these labels follows the policy. One of an earlier release does not.
-    #[doc(hidden)]
-    pub fn is_followed_by(labels: &Labels) -> bool {
-        labels.get(PUBLISH_LABEL).is_some_and(|it| it.split(' ').any(|word| word == POLICY_WORD))
-    }
-
     /// The status of a node in this process.
     pub fn of(node: &Node) -> Self {
         let policy = node.guard().policy();

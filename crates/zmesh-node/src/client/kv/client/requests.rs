@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{Kv, Written};
 use crate::codec::{Encoding, Row};
+use crate::feature::LEVEL_FLOOR;
 use crate::id::NodeId;
 use crate::kv::command::replies::KvDone;
 use crate::kv::command::{Annotations, InvalidCommand, Response};
@@ -30,12 +31,15 @@ pub(crate) struct StoreAnswer<T> {
 }
 
 impl Kv {
-    /// Submits a command, and waits until it is applied.
+    /// Submits a command once the members have its feature, and waits until it is applied.
     pub(crate) async fn command<R>(&self, row: &R) -> Result<StoreAnswer<R::Response>, Error>
     where
         R: Row<Table = StoreCommand, Error = InvalidCommand>,
     {
         let command = row.request()?;
+        if R::FEATURE.level() > LEVEL_FLOOR {
+            Box::pin(self.require(R::FEATURE)).await?;
+        }
         let acks = if let Acks::All { .. } = self.acks { self.acks } else { Acks::Quorum };
         match self.client.command_with(command, acks).await? {
             (node, Acknowledged::Applied(applied)) => decode::<R>(node, applied),

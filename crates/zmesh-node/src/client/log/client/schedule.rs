@@ -37,8 +37,8 @@ use crate::replica::session::IdempotencyKey;
 /// # Errors
 ///
 /// As [`Topic::append_batch`], whose checks apply now and not when the records are due. Nothing is
-/// scheduled after [`Refusal::ScheduleTooFar`](crate::log::Refusal), [`Refusal::ScheduleFull`](crate::log::Refusal) or
-/// [`Refusal::HeadersFull`](crate::log::Refusal).
+/// scheduled after the [refusals](crate::log::Refusal) `ScheduleTooFar`, `ScheduleFull` and
+/// `HeadersFull`.
 ///
 /// # Cancel safety
 ///
@@ -106,7 +106,8 @@ impl Scheduling {
     }
 
     /// Makes the call idempotent: repeating it with the same key, from any process, schedules the
-    /// records only once and returns the same ids. See [`Client::once`].
+    /// records only once and returns the same ids. See
+    /// [`Client::once`](crate::replica::Client::once).
     pub fn once(self, key: IdempotencyKey) -> Self {
         Self { key: Some(key), ..self }
     }

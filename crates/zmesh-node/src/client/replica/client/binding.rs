@@ -219,7 +219,7 @@ impl ClusterBinding {
             return Err(Undecided { error: ClientError::NoReplica, until: now });
         }
         if level < LEVEL_FLOOR
-            && let Some(oldest) = seen.iter().filter(is_of).min_by_key(|it| it.supported)
+            && let Some(oldest) = seen.iter().filter(is_of).min_by_key(|replica| replica.supported)
             && let Some(error) = oldest.refusal_below_floor()
         {
             return Err(Undecided { error, until: now });

@@ -22,7 +22,9 @@ use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{FetchJobs, FetchRecords, LeaveGroup, NoteStop, RenewMember};
+use crate::log::consumers::table::{
+    FetchJobs, FetchRecords, KeepMember, LeaveGroup, NoteStop, RenewMember,
+};
 use crate::log::consumers::{Delivered, Refusal, Settlement};
 use crate::log::jobs::StopReason;
 use crate::log::{self, Error, ReadLimits, Stored};
