@@ -103,7 +103,7 @@ async fn headers_stay_with_their_record() {
     let bytes_max = 9_999;
     let records_max = 99;
     let read = Query::Read(Read { topic, id: 0, from: 0, bytes_max, records_max });
-    let client = replica::Client::new(cluster.client(), "log0").with_timeout(DEADLINE);
+    let client = replica::Client::new(cluster.client(), "log0").timeout(DEADLINE);
     let (_, answer) = client.query(read.encode().unwrap()).await.unwrap();
     let Ok(Answer::Records(page)) = Answer::decode(&answer.response) else { panic!("{answer:?}") };
     let plain = Append::new("orders", 0, &[record(1)]).unwrap();

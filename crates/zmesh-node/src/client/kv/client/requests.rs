@@ -7,7 +7,7 @@ use crate::codec::{Encoding, Row};
 use crate::feature::LEVEL_FLOOR;
 use crate::id::NodeId;
 use crate::kv::command::replies::KvDone;
-use crate::kv::command::{Annotations, InvalidCommand, Response};
+use crate::kv::command::{Annotations, InvalidCommand};
 use crate::kv::error::Error;
 use crate::kv::table::{AtLeast, ListKeys, Logical, StoreCommand, StoreQuery, WithWriters};
 use crate::replica::{Acknowledged, Acks, Applied, ClientError};
@@ -136,6 +136,6 @@ pub(super) fn unexpected_answer(node: NodeId) -> Error {
 }
 
 fn refusal(node: NodeId, applied: &Applied) -> Error {
-    let refusal = Response::decode(&applied.response).ok().and_then(|it| it.accepted().err());
+    let refusal = crate::kv::error_in(&applied.response);
     refusal.unwrap_or_else(|| unexpected_answer(node))
 }
