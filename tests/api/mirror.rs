@@ -14,6 +14,7 @@ use zmesh::{Address, Headers, Node, log};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod failover;
+mod stored;
 
 /// Two clusters, and a node connected to the source through proxies that can be cut.
 struct World {
@@ -152,7 +153,7 @@ async fn topic_keeps_its_offsets_across_failures() {
     assert!(status[0].what == what && status[0].position.is_some(), "{status:?}");
 
     // Once the mirror is ended, others may write, and it does not resume.
-    assert!(mirror::end(world.target.client(), &what).await.unwrap());
+    assert!(mirror::promote(world.target.client(), &what).await.unwrap().unwrap().is_new);
     target.append(Record::new("x")).await.unwrap();
     append(&source, 300..301).await;
     let error = running.await.unwrap();
@@ -264,7 +265,7 @@ async fn keys_match_the_source_across_failures() {
 
     let status = mirror::status(world.target.client()).await.unwrap();
     assert!(status[0].position.is_some(), "{status:?}");
-    assert!(mirror::end(world.target.client(), &what).await.unwrap());
+    assert!(mirror::promote(world.target.client(), &what).await.unwrap().unwrap().is_new);
     assert_eq!(target.count(KeyRange::prefix("_mirror")).await.unwrap(), 0);
     target.set("users/1", "mine").await.unwrap();
     set(1, "theirs").await;

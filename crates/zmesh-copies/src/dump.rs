@@ -40,23 +40,22 @@ pub use reader::Reader;
 pub use selection::DumpSelection;
 pub use writer::Writer;
 
-/// The format version of a dump that consists of [`Item`]s. Every release reads it.
+/// The format version of a dump that consists of [`Item`]s.
 pub const VERSION: u32 = 1;
 /// The version that adds lines for collections, expiry times, consumer groups, scheduled records and
-/// the access policy. It needs feature level 4.
+/// the access policy.
 const TYPED_VERSION: u32 = 2;
 /// The version that adds queues, paused consumer groups and the records that transactions have
-/// scheduled. It needs feature level 5.
+/// scheduled.
 const QUEUES_VERSION: u32 = 3;
-/// The version that adds cursors, periodic jobs and subject indexes. It needs feature level 6.
+/// The version that adds cursors, periodic jobs and subject indexes.
 const INDEXED_VERSION: u32 = 4;
-/// The version that adds the offsets and the ancestors of topics, and the states of jobs. It needs
-/// feature level 7.
+/// The version that adds the offsets and the ancestors of topics, and the states of jobs.
 const PLACES_VERSION: u32 = 5;
 /// The version that says which kind of client wrote each string. It needs feature level 8.
 const WRITERS_VERSION: u32 = 6;
-/// The newest format version that can be read. [`Export`] writes the oldest version that has what it
-/// needs.
+/// The newest format version that can be read. [`Export`] writes the newest version that the
+/// cluster's feature level has.
 pub const VERSION_MAX: u32 = WRITERS_VERSION;
 
 /// The first line of a dump.

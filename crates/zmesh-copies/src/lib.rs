@@ -7,6 +7,7 @@ mod cuts;
 pub mod dump;
 mod feed_repair;
 mod kv;
+mod levels;
 mod log;
 pub mod mirror;
 pub mod mutant;

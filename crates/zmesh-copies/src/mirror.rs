@@ -13,7 +13,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use zmesh_base::erased;
@@ -34,7 +34,6 @@ mod duplicates;
 mod held;
 mod json;
 mod keys;
-mod legacy;
 mod notes;
 mod outbox;
 mod promotion;
@@ -56,7 +55,7 @@ use checks::Clusters;
 pub use cluster::ClusterMirror;
 pub use cluster_promotion::{ClusterPromotion, force_promote_all, promote_all};
 pub(crate) use held::WaitingEntry;
-pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
+pub use promotion::{Promotion, Undone, force_undo, promote, undo};
 pub use revisions::get;
 pub use service::serve_requests;
 pub(crate) use standby::Standby;
@@ -70,9 +69,6 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a mirror reports its lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The time that each topic adds to the polling interval when a whole cluster is mirrored in parts.
-/// It bounds the total rate of queries.
-const TOPIC_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -134,10 +130,6 @@ pub struct Mirror {
     replaces: Arc<AtomicBool>,
     /// The target cluster's time at which the monotonic clock of its node read zero.
     started_at: Arc<AtomicU64>,
-    /// If this mirror copies one part of a whole cluster, the number of topics in that cluster.
-    cluster: Option<Arc<AtomicUsize>>,
-    /// A revision of the source that the mirrored keys had reached before the topic existed.
-    absent_at: u64,
 }
 
 /// The error that stopped a mirror. The data already copied remains.
@@ -147,10 +139,6 @@ pub enum MirrorError {
     /// The standby has only a fragment of its source, so it was not promoted. Nothing was changed.
     #[error("the copy is not complete, so the standby has only a fragment of its source")]
     Incomplete,
-    /// A member of the target runs a release that cannot keep the data that would be replaced.
-    /// Nothing was changed.
-    #[error("cannot replace {0}: a member of the target runs a release that cannot set it aside")]
-    CannotSetAside(What),
     /// The mirror was [promoted](promote), and the target may have been written to since.
     #[error("{0} was promoted, and is no longer a mirror")]
     Ended(What),
@@ -181,6 +169,10 @@ pub enum MirrorError {
         /// The space that the target has.
         free: u64,
     },
+    /// The mirror of a whole cluster lacks the rights of an administrator in the `"source"` or the
+    /// `"target"`. Nothing was changed.
+    #[error("cannot mirror the whole cluster without the rights of an administrator of the {0}")]
+    NotAdministrator(&'static str),
     /// No replaced data is kept under this name. Nothing was changed.
     #[error("there is nothing to bring back: no replaced data of {0} is kept")]
     NothingSetAside(What),
@@ -193,9 +185,6 @@ pub enum MirrorError {
         /// How the source differs.
         reason: String,
     },
-    /// A member of the target runs an older build that cannot store what the mirror copies.
-    #[error("a member of the target runs a release that cannot store this mirror: upgrade it")]
-    Outdated,
     /// Another process has advanced the same mirror.
     #[error("another process is running the same mirror")]
     Overtaken,
@@ -244,8 +233,8 @@ impl MirrorError {
     /// Returns whether the mirror retries after this error.
     fn is_transient(&self) -> bool {
         match self {
-            Self::CannotSetAside(_)
-            | Self::Ended(_)
+            Self::Ended(_)
+            | Self::NotAdministrator(_)
             | Self::NothingSetAside(_)
             | Self::InUse(_)
             | Self::Incomplete
@@ -274,8 +263,7 @@ impl MirrorError {
                     || error.code() == ErrorCode::NoReplica
                     || is_source_replaced(error.code())
             }
-            // Members take a moment to agree on their feature level.
-            Self::Outdated | Self::Overtaken => true,
+            Self::Overtaken => true,
         }
     }
 }
@@ -286,15 +274,7 @@ impl Mirror {
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
         let source = source.clone();
         let target = target.clone();
-        Self {
-            source,
-            target,
-            what,
-            replaces: Arc::default(),
-            started_at: Arc::default(),
-            cluster: None,
-            absent_at: 0,
-        }
+        Self { source, target, what, replaces: Arc::default(), started_at: Arc::default() }
     }
 
     /// Replaces the target's data under this name if it was not copied from the current source.
@@ -399,14 +379,9 @@ impl Mirror {
     /// have come to form a loop.
     async fn observe(&self, store: &Kv) -> Result<Infallible, MirrorError> {
         loop {
-            tokio::time::sleep(self.stretch(REPORT_INTERVAL)).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             let observed = async {
                 self.set_clock(store).await?;
-                // When a whole cluster is mirrored, the mirror of the keys detects a loop for all
-                // parts.
-                if self.cluster.is_some() && matches!(self.what, What::Topic(_)) {
-                    return Ok(());
-                }
                 let clusters = Clusters::of_mirror(self).await?;
                 clusters.check_distinct(self)?;
                 upstream::trace(self, clusters.source, clusters.target).await
@@ -422,13 +397,6 @@ impl Mirror {
         let now = status::time_of(store).await?;
         self.started_at.store(now.saturating_sub(self.uptime_ms()), Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Stretches an interval if many topics are mirrored together.
-    fn stretch(&self, interval: Duration) -> Duration {
-        let topics = self.cluster.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
-        let topics = if matches!(self.what, What::Topic(_)) { topics } else { 0 };
-        interval.max(TOPIC_INTERVAL.saturating_mul(u32::try_from(topics).unwrap_or(u32::MAX)))
     }
 
     fn uptime_ms(&self) -> u64 {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use zmesh_node::__private::{amend_policy, has_ledger, stored_policy};
+use zmesh_node::__private::{amend_policy, stored_policy};
 use zmesh_node::access::{self, Access, Change, Definition, Rejected};
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, CredentialLedger, StoredPolicy, key_holders};
@@ -170,7 +170,7 @@ pub(crate) async fn rewrite(
     ledger: &CredentialLedger,
     mut next: impl FnMut(&Definition) -> Result<Option<(Definition, Vec<LedgerStep>)>, access::Error>,
 ) -> Result<bool, access::Error> {
-    let inherits = !ledger.is_empty() && has_ledger(access).await?;
+    let inherits = !ledger.is_empty();
     let mut conflicts = 0;
     loop {
         let own = stored_policy(access).await?.definition;

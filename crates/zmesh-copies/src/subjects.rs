@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use zmesh_base::feature::Feature;
 
 use crate::log::subjects::details::{DetailKey, IndexDetail};
 use crate::log::subjects::{FilteredGroup, GroupTerms, SubjectStatus};
@@ -13,10 +12,6 @@ use crate::log::{Error, PAGE_ROWS_MAX, Refusal, Topic, request};
 
 /// Returns the state of the index, if the topic exists and has one.
 pub(crate) async fn index_of(topic: &Topic) -> Result<Option<SubjectStatus>, Error> {
-    // The policy of an earlier release denies a query that it does not know.
-    if !Feature::Subjects.is_enabled_at(topic.client().await?.agreed_level()) {
-        return Ok(None);
-    }
     match topic.subject_status().await {
         Err(Error::Refused(Refusal::NoSubjects | Refusal::TopicUnknown)) => Ok(None),
         status => status.map(Some),

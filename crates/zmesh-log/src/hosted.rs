@@ -20,8 +20,8 @@ pub trait HostedLog {
     /// An empty machine that pages its subject indexes out to a file in `dir`.
     fn paging_to(disk: Arc<dyn Disk>, dir: PathBuf) -> Self;
     fn copied_names(&self) -> impl Iterator<Item = &Bytes>;
-    fn plan(&self, name: &Bytes, position: Option<&TopicPosition>, level: u32) -> TopicPlan;
-    fn plans_since<'a>(&'a self, cut: &'a Self, level: u32) -> impl Iterator<Item = TopicPlan>;
+    fn plan(&self, name: &Bytes, position: Option<&TopicPosition>) -> TopicPlan;
+    fn plans_since<'a>(&'a self, cut: &'a Self) -> impl Iterator<Item = TopicPlan>;
     fn digest<'a>(&'a self, name: &'a Bytes, digests: &mut PartDigests)
     -> Option<RecordDigest<'a>>;
 }
@@ -35,12 +35,12 @@ impl HostedLog for LogMachine {
         self.copied_names()
     }
 
-    fn plan(&self, name: &Bytes, position: Option<&TopicPosition>, level: u32) -> TopicPlan {
-        self.plan(name, position, level)
+    fn plan(&self, name: &Bytes, position: Option<&TopicPosition>) -> TopicPlan {
+        self.plan(name, position)
     }
 
-    fn plans_since<'a>(&'a self, cut: &'a Self, level: u32) -> impl Iterator<Item = TopicPlan> {
-        self.plans_since(cut, level)
+    fn plans_since<'a>(&'a self, cut: &'a Self) -> impl Iterator<Item = TopicPlan> {
+        self.plans_since(cut)
     }
 
     fn digest<'a>(

@@ -64,8 +64,8 @@ impl GroupPosition {
     }
 
     /// The position in a copy of the topic. `number` gives the copy's offset of its first record at
-    /// or after an offset, and is asked only about [`offsets`](Self::offsets).
-    pub fn renumbered(&self, number: impl Fn(u64) -> u64) -> Self {
+    /// or after an offset.
+    fn renumbered(&self, number: impl Fn(u64) -> u64) -> Self {
         let record = |offset: u64| {
             Some(number(offset)).filter(|it| offset < self.next && *it < number(offset + 1))
         };
@@ -99,13 +99,6 @@ impl GroupPosition {
     /// Whether it ends early, because it has no room for further unfinished records.
     pub fn is_cut_short(&self) -> bool {
         !self.policy.ordered_by_key && self.open.len() + self.dead.len() >= 2 * PENDING_MAX as usize
-    }
-
-    /// The offsets that renumbering depends on.
-    pub fn offsets(&self) -> impl Iterator<Item = u64> {
-        let records = self.open.iter().copied().chain(self.dead.iter().map(|it| it.offset));
-        let ends = self.keys.iter().flat_map(|it| [it.offsets.start, it.offsets.end]);
-        records.flat_map(|it| [it, it.saturating_add(1)]).chain(ends).chain([self.next])
     }
 
     /// Whether a consumer group can be in this position.

@@ -135,7 +135,7 @@ async fn leased_keys_expire_once_the_mirror_has_ended() {
     }
     source.kv.set("app:released", "v").await.unwrap();
     catch_up(&source, &target).await;
-    mirror::end(target.cluster.client(), &what()).await.unwrap();
+    mirror::promote(target.cluster.client(), &what()).await.unwrap();
     for (key, expires) in [(&*longest, true), ("app:leased", true), ("app:released", false)] {
         let found = target.kv.get(key.to_owned()).with_attributes().await.unwrap().unwrap();
         assert_eq!(found.1.ttl.is_some_and(|left| left <= ttl), expires, "{key}");

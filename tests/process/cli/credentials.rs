@@ -223,6 +223,20 @@ async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source(
 }
 
 #[tokio::test]
+async fn mirror_of_a_cluster_fails_without_the_token_of_an_administrator() {
+    let source = one_member().await;
+    let mut standby = Machines::new();
+    standby.init();
+    standby.write("source.token", &source.ok("token create --name orders"));
+    let run =
+        standby.run("mirror --all --from-token-file source.token --join-token-file a/admin.token");
+    let names_the_step =
+        run.stderr.contains("administrator of the source") && run.stderr.contains("admin.token");
+    assert!(run.exit == 1 && names_the_step, "{run:?}");
+    assert_eq!(standby.ok("mirror status").trim(), "no mirrors");
+}
+
+#[tokio::test]
 async fn standby_drops_the_key_with_which_a_later_mirror_reads_the_source() {
     let source = one_member().await;
     let mut standby = Machines::new();

@@ -109,7 +109,7 @@ impl<'a> ChangeStream<'a> {
             // The standby's topics that the source lacks get a plan too, which deletes them.
             let gone = topics.keys().filter(is_here).filter(|name| log.topic(name).is_none());
             for name in Vec::from_iter(gone.chain(log.copied_names())) {
-                self.send_topic(cut, group, log.plan(name, topics.get(name), self.level)).await?;
+                self.send_topic(cut, group, log.plan(name, topics.get(name))).await?;
             }
         }
         self.send_keys(cut, None).await;
@@ -127,7 +127,7 @@ impl<'a> ChangeStream<'a> {
         self.send_store(cut, StoreBase::Cut(base.store())).await;
         for (group, log) in cut.logs() {
             let Some(before) = base.states[group].machine() else { continue };
-            for plan in log.plans_since(before, self.level) {
+            for plan in log.plans_since(before) {
                 self.send_topic(cut, group, plan).await?;
             }
         }

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::{PinnedState, pinned_cuts, submit_copy};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyQuery, StandbyState};
 
@@ -192,13 +191,6 @@ impl Cutter {
         cut: u64,
         within: Duration,
     ) -> Result<Option<ClusterCut>, HandlerError> {
-        if !self
-            .groups
-            .iter()
-            .all(|(it, _)| Feature::ClusterCopies.is_enabled_at(it.agreed_level()))
-        {
-            return Err(HandlerError::new(ErrorCode::Outdated, "a member runs an earlier release"));
-        }
         let began = self.node.clock().now();
         let taken = self.now();
         let pins = Vec::from_iter(self.groups.iter().map(|(it, _)| pinned_cuts(it).expect(cut)));

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
+use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_base::future::boxed;
 use zmesh_base::limit;
 use zmesh_node::__private::copy_request;
@@ -20,7 +21,7 @@ use super::changes::ChangeStream;
 use super::cut::{ClusterCut, Cutter, failed};
 use super::digests;
 use super::pages::PageWriter;
-use super::wire::{CopyRequest, FOLLOW_LEVEL, SessionInfo, SessionPage};
+use super::wire::{CopyRequest, SessionInfo, SessionPage};
 use crate::codec::Wire;
 use crate::error::ErrorCode;
 use crate::log::changes::TopicPosition;
@@ -99,10 +100,11 @@ impl CopyService {
         let cutter = Arc::clone(&self.cutter);
         match request {
             CopyRequest::Describe {} => Ok(cutter.take(Duration::ZERO).await?.info.to_bytes()),
-            CopyRequest::Follow { revision, above, topics } => {
-                self.follow(FOLLOW_LEVEL, revision, above, topics).await
-            }
-            CopyRequest::FollowAt { level, revision, above, topics } => {
+            CopyRequest::Follow { level: ..LEVEL_FLOOR, .. } => Err(HandlerError::new(
+                ErrorCode::Refused,
+                "a member of the standby runs a release before 0.4.0: upgrade it",
+            )),
+            CopyRequest::Follow { level, revision, above, topics } => {
                 self.follow(level, revision, above, topics).await
             }
             CopyRequest::Hold { cut, wants_digests } => {

@@ -9,19 +9,12 @@ use zmesh_protocol::replica::copy::CopiedKey;
 use crate::codec::{List, Plain, Rest, Value, Wire};
 use crate::log::changes::TopicPosition;
 
-/// The feature level of a standby that asks with [`CopyRequest::Follow`].
-pub(crate) const FOLLOW_LEVEL: u32 = 6;
-
+/// The tag 2 is reserved.
 #[derive(Clone, Debug, Wire)]
 pub(crate) enum CopyRequest {
     /// Answered with the [`CutInfo`] of a new cut.
     #[wire(tag = 1)]
     Describe {},
-    /// Opens a session that streams changes to a standby whose store is at `revision` and whose log
-    /// has `topics`. The source's revisions are raised above `above`. Answered with a
-    /// [`SessionInfo`].
-    #[wire(tag = 2)]
-    Follow { revision: Option<u64>, above: u64, topics: Vec<TopicPosition> },
     /// Opens a session that holds the cut with this id, or a new cut if there is no id. Answered
     /// with a [`SessionInfo`], or with `NotFound` if the member no longer has the cut.
     #[wire(tag = 3)]
@@ -53,9 +46,11 @@ pub(crate) enum CopyRequest {
     /// Keeps a session from being idle.
     #[wire(tag = 10)]
     Renew { session: u64 },
-    /// Like `Follow`, for a standby whose feature level is above 6.
+    /// Opens a session that streams changes to a standby whose store is at `revision`, whose log has
+    /// `topics`, and whose members have agreed on the feature level `level`. The source's revisions
+    /// are raised above `above`. Answered with a [`SessionInfo`].
     #[wire(tag = 11)]
-    FollowAt { level: u32, revision: Option<u64>, above: u64, topics: Vec<TopicPosition> },
+    Follow { level: u32, revision: Option<u64>, above: u64, topics: Vec<TopicPosition> },
 }
 
 #[derive(Clone, Debug, Wire)]

@@ -2,10 +2,10 @@
 //!
 //! Everything is read from a cut that the members hold, however long the export takes.
 //!
-//! Below feature level 6, the members can pin only the keys. Each topic is then written from its
-//! oldest record to the end offset that it has when its export starts, as far as the [`cut`]
-//! allows. If retention removes records before they are read, they are counted, and the export
-//! continues once to the topic's new end, again as far as the cut allows.
+//! If the members refuse this caller a cut, only the keys are pinned. Each topic is then written
+//! from its oldest record to the end offset that it has when its export starts, as far as the
+//! [`cut`] allows. If retention removes records before they are read, they are counted, and the
+//! export continues once to the topic's new end, again as far as the cut allows.
 
 mod cut;
 mod groups;
@@ -25,20 +25,17 @@ use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
-use super::elements::{CollectionBuilder, line_of};
+use super::elements::line_of;
 use super::group::DumpedGroup;
 use super::leased::Leased;
 use super::line::{Line, TopicPlace};
-use super::piece::Piece;
-use super::{
-    Counts, Header, INDEXED_VERSION, PLACES_VERSION, QUEUES_VERSION, TYPED_VERSION, VERSION,
-    WRITERS_VERSION, Writer, jobs,
-};
+use super::{Counts, Header, PLACES_VERSION, WRITERS_VERSION, Writer, jobs};
 use crate::cuts::held::HeldCut;
 use crate::error::ErrorCode;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
+use crate::levels::await_agreement;
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
 use crate::log::{self, Log, ReadLimits, Refusal, Stored, Topic, TopicView};
@@ -48,7 +45,6 @@ use crate::replica::ClientError;
 use crate::service::Service;
 use crate::undecodable;
 use cut::Cut;
-use groups::Numbering;
 use outbox::OutboxExport;
 
 /// The timeout for one operation.
@@ -90,17 +86,13 @@ pub struct Export {
 pub struct Report {
     /// The items in the dump, and the omitted leased keys, which include locks.
     pub counts: Counts,
-    /// The omitted cursors of the dumped topics: all of them below feature level 6.
+    /// The omitted cursors of the dumped topics: all of them if the members held no cut.
     pub cursors: u64,
-    /// The omitted consumer groups of the dumped topics: all of them below feature level 4, and
-    /// otherwise those that were created during the export.
+    /// The omitted consumer groups of the dumped topics, which were created during the export.
     pub consumer_groups: u64,
-    /// The topics whose records get other offsets when they are restored, because retention or
-    /// compaction has removed some. From feature level 7 on, there are none.
-    pub renumbered_topics: u64,
     /// The records that retention, a trim or the deletion of their topic removed during the export,
-    /// before it had read them. In a compacted topic, this is an upper bound. From feature level 6
-    /// on, there are none.
+    /// before it had read them. In a compacted topic, this is an upper bound. There are none if the
+    /// members held a cut.
     pub removed_records: u64,
 }
 
@@ -127,8 +119,8 @@ pub enum ExportError {
     /// much, or new consumer groups processed jobs, while the topics were listed.
     #[error("the cluster changed too fast to begin a consistent dump: try again")]
     Overtaken,
-    /// A queue needed the space of jobs that the dump had yet to read. From feature level 6 on, that
-    /// cannot happen.
+    /// A queue needed the space of jobs that the dump had yet to read. That cannot happen while the
+    /// members hold a cut.
     #[error("the queue {topic} dropped {records} records before the dump had read them")]
     JobsRemoved {
         /// Its name.
@@ -170,7 +162,7 @@ impl Export {
     }
 
     /// Writes the dump and returns its counts. Logs a warning if it omits records, cursors or
-    /// consumer groups, or does not preserve offsets.
+    /// consumer groups.
     ///
     /// # Errors
     ///
@@ -184,18 +176,13 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Counts, ExportError> {
-        let Report { counts, cursors, consumer_groups, renumbered_topics, removed_records } =
+        let Report { counts, cursors, consumer_groups, removed_records } =
             self.write_with_report(out, progress).await?;
         if removed_records > 0 {
             tracing::warn!(removed_records, "records were removed before the dump had read them");
         }
-        if cursors + consumer_groups + renumbered_topics > 0 {
-            tracing::warn!(
-                cursors,
-                consumer_groups,
-                renumbered_topics,
-                "the dump omits cursors, consumer groups or offsets"
-            );
+        if cursors + consumer_groups > 0 {
+            tracing::warn!(cursors, consumer_groups, "the dump omits cursors or consumer groups");
         }
         Ok(counts)
     }
@@ -205,9 +192,8 @@ impl Export {
     /// # Errors
     ///
     /// Returns an [`ExportError`], with [`Failure::Compacted`](kv::Failure::Compacted) if the
-    /// revision given to [`at`](Self::at) was compacted. That can also happen during the export,
-    /// in a cluster with members of an earlier release.
-    /// The partial output has no last line, so it is not a valid dump.
+    /// revision given to [`at`](Self::at) was compacted. The partial output has no last line, so
+    /// it is not a valid dump.
     ///
     /// # Cancel safety
     ///
@@ -217,6 +203,9 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
+        // This query waits for a member to connect, and its error explains why none does.
+        self.kv.state().await?;
+        await_agreement(self.kv.client()).await.map_err(kv::Error::from)?;
         let Some(held) = self.hold().await? else { return self.write_running(out, progress).await };
         let (kv, log) = held.clients();
         let kv = kv.with_timeout(OPERATION_MAX);
@@ -233,19 +222,14 @@ impl Export {
     }
 
     /// Asks the members to hold a cut. Returns `None` if only keys are exported, or if the members
-    /// cannot hold a cut or refuse this caller.
+    /// run no log or refuse this caller.
     async fn hold(&self) -> Result<Option<HeldCut>, ExportError> {
         if self.log.is_none() {
             return Ok(None);
         }
-        // This query waits for a member to connect, and its error explains why none does.
-        self.kv.state().await?;
         match HeldCut::take(self.kv.client().node()).await {
             Ok(held) => Ok(Some(held)),
-            Err(HandlerError {
-                code: ErrorCode::NoHandler | ErrorCode::Outdated | ErrorCode::Refused,
-                ..
-            }) => Ok(None),
+            Err(HandlerError { code: ErrorCode::NoHandler | ErrorCode::Refused, .. }) => Ok(None),
             Err(HandlerError { code, message }) => {
                 Err(kv::Error::from(ClientError::Refused { code, message }).into())
             }
@@ -293,33 +277,11 @@ impl Export {
             Some(cut) => OutboxExport::read(&view, cut).await?,
             None => None,
         };
-        let has_groups = cut.is_some_and(|cut| !cut.groups.is_empty());
-        let has_queues = cut.is_some_and(|cut| !cut.queues.is_empty() || cut.groups.has_paused());
-        let has_cursors = match self.log.as_ref().zip(cut) {
-            Some((log, cut)) => has_cursors(log, cut).await?,
-            None => false,
-        };
-        let has_jobs = outbox.as_ref().is_some_and(|it| it.has_schedules)
-            || cut.is_some_and(|cut| cut.groups.has_failures());
-        let has_indexes = cut.is_some_and(|cut| !cut.indexes.is_empty());
-        let version = if Feature::SparingFlush.is_enabled_at(self.kv.client().agreed_level()) {
-            WRITERS_VERSION
-        } else if self.has_places(cut).await? {
-            PLACES_VERSION
-        } else if has_cursors || has_jobs || has_indexes {
-            INDEXED_VERSION
-        } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
-            QUEUES_VERSION
-        } else if outbox.is_some() || has_scheduled || has_groups {
-            TYPED_VERSION
-        } else {
-            VERSION
-        };
         let mirrored_policy = match cut {
             Some(cut) => cut.standby.policy(&view).await?,
             None => None,
         };
-        let mut writer = self.keys(view, version, mirrored_policy, out, progress).await?;
+        let mut writer = self.keys(view, mirrored_policy, out, progress).await?;
         // Only the outbox is read after the topics.
         if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
             pin.release().await;
@@ -349,22 +311,10 @@ impl Export {
         Ok(Report { counts: writer.end()?.1, ..report })
     }
 
-    /// Whether a topic keeps its offsets.
-    async fn has_places(&self, cut: Option<&Cut>) -> Result<bool, log::Error> {
-        let Some((log, cut)) = self.log.as_ref().zip(cut) else { return Ok(false) };
-        for name in cut.topics.keys() {
-            if jobs::has_places(&log.topic(name)).await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Writes the first line and the keys.
     async fn keys<W: Write>(
         &self,
         mut view: PinnedView,
-        version_min: u32,
         mirrored_policy: Option<StoredPolicy>,
         out: W,
         progress: Progress<'_>,
@@ -373,35 +323,27 @@ impl Export {
             view.revision.number = self.revision;
         }
         let total = self.kv.state().await?.keys;
-        // The dumped cluster's own release must be able to restore the dump, and below this feature
-        // level it knows only rows.
-        let as_rows = !Feature::LogicalKeys.is_enabled_at(self.kv.client().agreed_level());
-        let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
         let policy = match (&self.access, mirrored_policy) {
             (Some(_), Some(policy)) => Some(policy),
             (Some(access), None) => Some(stored_policy(access).await?.portable())
                 .filter(|it| it.definition.revision > 0),
             (None, _) => None,
         };
-        let (policy, version) = match policy {
-            Some(policy) if !policy.ledger.is_empty() => {
-                (Some(Line::Access(Box::new(policy))), QUEUES_VERSION)
-            }
-            Some(policy) => (Some(Line::Policy(Box::new(policy.definition))), TYPED_VERSION),
-            None => (None, if is_typed { TYPED_VERSION } else { VERSION }),
-        };
-        let version = version.max(version_min);
+        // Until its upgrade is complete, a cluster must be able to restore its dumps with 0.4.0.
+        let has_writers = Feature::SparingFlush.is_enabled_at(self.kv.client().agreed_level());
+        let version = if has_writers { WRITERS_VERSION } else { PLACES_VERSION };
         let cluster = self.cluster.clone();
         let revision = view.revision.number;
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
-        if let Some(policy) = policy {
-            writer.line(&policy)?;
+        match policy {
+            Some(policy) if policy.ledger.is_empty() => {
+                writer.line(&Line::Policy(Box::new(policy.definition)))?;
+            }
+            Some(policy) => writer.line(&Line::Access(Box::new(policy)))?,
+            None => {}
         }
         let mut keys = view.keys(&self.range);
-        if as_rows {
-            keys = keys.with_shadowed();
-        }
         while let Some(key) = keys.next().await? {
             if is_note(&key.name) {
                 // Restored data is not a mirror.
@@ -410,8 +352,6 @@ impl Export {
             if leased.has(&key) {
                 // Leases are not restored, so the key would never expire.
                 writer.leave_out();
-            } else if as_rows {
-                write_rows(&view, &key, &mut writer).await?;
             } else {
                 write_key(&view, &key, &mut writer).await?;
             }
@@ -454,48 +394,10 @@ async fn write_key<W: Write>(
     Ok(())
 }
 
-/// Writes a key as the rows that store it, which is the form of version 1.
-async fn write_rows<W: Write>(
-    view: &PinnedView,
-    key: &Key,
-    writer: &mut Writer<W>,
-) -> Result<(), ExportError> {
-    let name = key.name.clone();
-    let expires_at = key.expires_at;
-    let id = writer.rows_id();
-    let header = match &key.value {
-        KeyContent::String(value) => {
-            let string =
-                Piece::String { key: name, value: value.clone(), writer: key.writer, expires_at };
-            return Ok(writer.write_rows([string], id)?);
-        }
-        KeyContent::Collection { header, .. } => header,
-    };
-    let mut builder = CollectionBuilder::new(name, header.kind, expires_at);
-    let mut elements = view.elements(key);
-    while let Some(element) = elements.next().await? {
-        let line = line_of(header, &element).map_err(|_| undecodable(&key.name))?;
-        let Some(line) = line else { continue };
-        writer.write_rows(builder.add(line).map_err(|_| undecodable(&key.name))?, id)?;
-    }
-    Ok(writer.write_rows(builder.finish(), id)?)
-}
-
-/// Whether the dump has a cursor. Cursors are dumped only from a held cut, because only there are
-/// they exact.
-async fn has_cursors(log: &Log, cut: &Cut) -> Result<bool, log::Error> {
-    for (name, (view, _)) in cut.topics.iter().filter(|_| cut.is_held) {
-        if !groups::cursors(&log.topic(name.clone()), view).await?.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Writes the topics, and then their consumer groups, cursors and queue options.
 ///
-/// Without `has_scheduled`, the dump's version may lack scheduled records, and
-/// any that exist were scheduled after the export began.
+/// Without `has_scheduled`, any scheduled records were scheduled after the export began, so the
+/// topics are not asked for them.
 async fn topics<W: Write>(
     log: &Log,
     cut: &Cut,
@@ -516,36 +418,30 @@ async fn topics<W: Write>(
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
         let index = cut.indexes.get(name, &view);
-        let has_place = writer.version() >= PLACES_VERSION && jobs::has_places(&topic).await?;
-        let mut place = None;
-        if has_place {
-            let ancestry = jobs::ancestry(&topic, &view).await?;
-            place = Some(TopicPlace { first: view.first, ancestry });
-            cancelled.extend(jobs::notes(&topic, "").await?.0.into_iter().map(Line::Jobs));
-        }
-        writer.start_topic(name, &options, index.as_ref(), place)?;
+        let ancestry = jobs::ancestry(&topic, &view).await?;
+        let place = TopicPlace { first: view.first, ancestry };
+        cancelled.extend(jobs::notes(&topic, "").await?.0.into_iter().map(Line::Jobs));
+        writer.start_topic(name, &options, index.as_ref(), Some(place))?;
         if index.is_some() {
             subjects::write_details(&topic, view.next, writer).await?;
         }
-        let own = if cut.is_held { groups::cursors(&topic, &view).await? } else { Vec::new() };
-        let mut numbering = cut.groups.numbering(name, view.id, own);
-        let (mut removed, mut end) =
-            records(&topic, &view, cut, writer, &mut numbering, progress).await?;
+        // Only the cursors of a held cut are exact.
+        if cut.is_held {
+            cursors.extend(groups::cursors(&topic, &view).await?.into_iter().map(Line::Cursor));
+        }
+        let (mut removed, mut end) = records(&topic, &view, cut, writer, progress).await?;
         let pending = if has_scheduled { scheduled::page(&topic, view.id, 0).await? } else { None };
         // Catching up leaves fewer due records to hold in memory, if the cut allows it.
         if let Some(pending) = &pending
             && cut.latest(&topic).await?.is_some()
         {
-            removed +=
-                records_in(&topic, end..pending.end, writer, &mut numbering, progress).await?;
+            removed += records_in(&topic, end..pending.end, writer, progress).await?;
             end = pending.end;
         }
         let written = writer.counts().records - before;
         removed = removed.max(cut.indexes.records_below(name, end).saturating_sub(written));
-        let keeps_offsets = has_place || index.is_some() || removed == 0 && written == end;
         let mut held_ids = BTreeSet::new();
         for (offset, held) in outbox.iter().flat_map(|outbox| outbox.placed(name)) {
-            numbering.add(*offset);
             held_ids.extend(id_in(&held.headers));
             writer.write_held(*offset, held)?;
         }
@@ -556,10 +452,7 @@ async fn topics<W: Write>(
             return Err(ExportError::JobsRemoved { topic: name.clone(), records: removed });
         }
         report.removed_records += removed;
-        report.renumbered_topics += u64::from(!keeps_offsets);
-        let (mut own_groups, own_cursors) = numbering.finish(has_place || index.is_some());
-        // The cluster may have reached feature level 7 during the export.
-        own_groups.iter_mut().filter(|_| !has_place).for_each(|group| group.jobs.clear());
+        let own_groups = cut.groups.of_topic(name, view.id);
         if !cut.is_held {
             match count_positions(&topic, &view, own_groups.len(), report).await {
                 Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
@@ -567,7 +460,6 @@ async fn topics<W: Write>(
             }
         }
         groups.extend(own_groups);
-        cursors.extend(own_cursors.into_iter().map(Line::Cursor));
     }
     let groups = groups.into_iter().flat_map(DumpedGroup::into_lines);
     let mut lines = groups.chain(cancelled).chain(cursors).chain(queues);
@@ -601,17 +493,16 @@ async fn records<W: Write>(
     seen: &TopicView,
     cut: &Cut,
     writer: &mut Writer<W>,
-    numbering: &mut Numbering<'_>,
     progress: Progress<'_>,
 ) -> Result<(u64, u64), ExportError> {
-    let mut removed = records_in(topic, seen.first..seen.next, writer, numbering, progress).await?;
+    let mut removed = records_in(topic, seen.first..seen.next, writer, progress).await?;
     // Retention has removed old records in favour of newer ones, which are now the content of the
     // topic. Only one more pass reads them, so the dump ends however fast producers append.
     if let Some(end) = current_end(topic, seen).await?
         && removed > 0
         && cut.latest(topic).await?.is_some()
     {
-        removed += records_in(topic, seen.next..end, writer, numbering, progress).await?;
+        removed += records_in(topic, seen.next..end, writer, progress).await?;
         current_end(topic, seen).await?;
         return Ok((removed, end));
     }
@@ -634,13 +525,9 @@ async fn records_in<W: Write>(
     topic: &Topic,
     offsets: Range<u64>,
     writer: &mut Writer<W>,
-    numbering: &mut Numbering<'_>,
     progress: Progress<'_>,
 ) -> Result<u64, ExportError> {
-    let write = |stored: Stored, headers: &Headers| {
-        numbering.add(stored.offset);
-        writer.write_stored(&stored, headers)
-    };
+    let write = |stored: Stored, headers: &Headers| writer.write_stored(&stored, headers);
     read_range(topic, offsets, progress, write).await
 }
 

@@ -16,10 +16,10 @@ use super::piece::Piece;
 use super::rows::WholeKeys;
 use super::selection::is_bucket;
 use super::subjects::DumpedIndex;
-use super::{Counts, DumpError, DumpSelection, Progress, Reader, TYPED_VERSION, VERSION};
-use crate::error::ErrorCode;
+use super::{Counts, DumpError, DumpSelection, Progress, Reader, VERSION};
 use crate::kv::command::LogTime;
 use crate::kv::{self, Kv};
+use crate::levels::await_agreement;
 use crate::log::position::{HOLD, RESTORED};
 use crate::log::{self, Log};
 use crate::node::Node;
@@ -57,10 +57,6 @@ const OPERATION_MAX: Duration = Duration::from_secs(30);
 /// An upper bound on how far the source cluster's revisions and ids may have advanced after the
 /// dump.
 const NUMBERS_AFTER_DUMP: u64 = 1 << 40;
-/// The maximum number of retries while the members of a new cluster agree on their feature level.
-/// Retries are [`ASK_AGAIN`] apart.
-const ASKS_MAX: u32 = 50;
-const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Imports a dump into a cluster.
 ///
@@ -267,6 +263,7 @@ impl Import {
         let selection = self.selection.as_ref();
         let reader = open()?.select(selection);
         let mark = RestoreMark::load(&self.kv, reader.header(), selection).await?;
+        await_agreement(self.kv.client()).await.map_err(kv::Error::from)?;
         let is_repeated = mark.unfinished(None).is_some();
         let preflight = Preflight {
             kv: &self.kv,
@@ -319,6 +316,7 @@ impl Import {
         self.kept_groups.clear();
         self.indexes.clear();
         let usage = self.kv.usage().await?;
+        await_agreement(self.kv.client()).await.map_err(kv::Error::from)?;
         let mark = RestoreMark::load(&self.kv, reader.header(), self.selection.as_ref()).await?;
         let earlier = self.earlier_progress(&mark)?;
         let keys = mark::other_keys(&self.kv, usage.state.keys).await?;
@@ -330,11 +328,6 @@ impl Import {
             ImportMode::Add | ImportMode::Empty | ImportMode::Keep => Replacing::Nothing,
             ImportMode::Merge => Replacing::Everything,
         };
-        if reader.header().version > TYPED_VERSION {
-            zmesh_node::__private::require(&self.kv, Feature::JobTransactions).await?;
-        } else if reader.header().version > VERSION {
-            self.kv.require_level().await?;
-        }
         if self.selection.is_none() && !self.is_resumed {
             // This comes before any data, so that no client sees what the policy would hide. It also
             // precedes the mark, so a resumed import has nothing of it left to do.
@@ -382,22 +375,8 @@ impl Import {
                 |group| Client::new(&self.node, log::service(group)).with_timeout(OPERATION_MAX);
             clients.extend((0..self.log.group_count().await?).map(of_group));
         }
-        let mut asks_left = ASKS_MAX;
         for client in clients {
-            while let Err(error) = client.number_above(number.min(NUMBER_MAX)).await {
-                if error.code() != ErrorCode::InvalidPayload {
-                    return Err(kv::Error::from(error).into());
-                }
-                if asks_left == 0 {
-                    tracing::warn!(
-                        "a member runs an older release, so revisions and fencing tokens start at low \
-                         numbers: restart programs that used the previous cluster"
-                    );
-                    return Ok(());
-                }
-                asks_left -= 1;
-                tokio::time::sleep(ASK_AGAIN).await;
-            }
+            client.number_above(number.min(NUMBER_MAX)).await.map_err(kv::Error::from)?;
         }
         Ok(())
     }

@@ -1,8 +1,7 @@
-//! Shell: What a dump of feature level 7 has about a topic: its ancestors, and the states of its jobs.
+//! Shell: The ancestors of a topic and the states of its jobs, as they are dumped and restored.
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_node::log::ancestry::{ANCESTORS_MAX, TopicAncestor};
 use zmesh_node::log::jobs::{JobPlace, shortened_traceback};
 
@@ -11,11 +10,6 @@ use crate::log::groups::JobFailure;
 use crate::log::schedule::IDS_MAX;
 use crate::log::table::{ListAncestors, ListJobNotes, RestoreJobNotes, SetAncestors};
 use crate::log::{Error, Refusal, Topic, TopicView, is_name, request};
-
-/// Whether the Raft group of a topic has all this.
-pub(super) async fn has_places(topic: &Topic) -> Result<bool, Error> {
-    Ok(Feature::JobQueues.is_enabled_at(topic.client().await?.pinned().await?.agreed_level()))
-}
 
 /// The topic itself, and then those from which it was restored.
 #[erased]

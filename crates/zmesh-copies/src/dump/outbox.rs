@@ -110,13 +110,11 @@ impl OutboxPart {
         }
     }
 
-    /// Estimates the bytes that the part takes in a store. A store `is_compact` from feature level
-    /// 5 on.
-    pub(super) fn cost(&self, is_compact: bool) -> u64 {
+    /// Estimates the bytes that the part takes in a store.
+    pub(super) fn cost(&self) -> u64 {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
-            Self::Group(group) if is_compact => group.processed.len() * 4 + group.topic.len(),
-            Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
+            Self::Group(group) => group.processed.len() * 4 + group.topic.len(),
             Self::Cursor(_) | Self::Jobs(_) | Self::Queue(_) => return 0,
             Self::Periodic(schedule) => schedule.size() + schedule.id.size(),
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),

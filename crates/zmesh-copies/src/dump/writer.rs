@@ -8,12 +8,10 @@ use super::line::{
     Blob, CollectionLine, CompactionLine, End, Line, LineTally, Pair, RecordLine, TopicLine,
     TopicPlace, checksum,
 };
-use super::piece::Piece;
 use super::subjects::DumpedIndex;
 use super::{Counts, Header, Item, WRITERS_VERSION};
 use crate::kv::Kind;
 use crate::kv::command::ValueWriter;
-use crate::kv::layout::mixed;
 use crate::log::{Record, Stored, TopicOptions, WithHeaders};
 use crate::protocol::headers::Headers;
 
@@ -101,10 +99,6 @@ impl<W: Write> Writer<W> {
         self.line(&Line::End(End { counts, crc32c }))?;
         self.out.flush()?;
         Ok((self.out, self.tally.counts))
-    }
-
-    pub(super) fn version(&self) -> u32 {
-        self.version
     }
 
     /// Writes a string. An expiry needs version 2.
@@ -199,21 +193,6 @@ impl<W: Write> Writer<W> {
         self.tally.counts.records += 1;
         let record = RecordLine::of(&record.record, &record.headers);
         self.line(&Line::Scheduled { id, due, record })
-    }
-
-    /// An id for the rows of the next collection. The checksum makes it unlikely that a store or
-    /// another dump uses it.
-    pub(super) fn rows_id(&self) -> u64 {
-        mixed(u64::from(self.checksum) << 32 ^ (self.tally.of_lines().keys + 1))
-    }
-
-    /// Writes parts of a key as the rows of version 1.
-    pub(super) fn write_rows(
-        &mut self,
-        pieces: impl IntoIterator<Item = Piece>,
-        id: u64,
-    ) -> io::Result<()> {
-        pieces.into_iter().flat_map(|piece| piece.into_items(id)).try_for_each(|it| self.write(&it))
     }
 
     pub(super) fn line(&mut self, line: &Line) -> io::Result<()> {

@@ -17,34 +17,31 @@ use crate::log::relayed::Lineage;
 use crate::log::table::{ChangeGroups, HoldRecords, QueryGroups};
 use crate::log::{Error, Refusal, Topic, request};
 
-/// Returns `None` if the leader runs a release that does not report positions.
-pub(crate) async fn positions(
-    topic: &Topic,
-) -> Result<Option<Vec<(Lineage, GroupPosition)>>, Error> {
+/// The position of each consumer group, in the order of their names.
+pub(crate) async fn positions(topic: &Topic) -> Result<Vec<(Lineage, GroupPosition)>, Error> {
     let mut all = Vec::<(Lineage, GroupPosition)>::new();
     loop {
         let after = all.last().map(|(_, position)| position.name.clone()).unwrap_or_default();
         let query = NextPosition { after: after.into() }.request().expect("the row has no check");
         let query = QueryGroups { topic: topic.name_bytes().try_into()?, query }.request()?;
         let answer = topic.client().await?.query(query).await?;
-        let decode = |bytes: &Bytes| match NextPosition::response(&QueryGroups::response(bytes)?) {
-            Some(position) => AsPosition::decode(position).ok().map(Some),
-            None => Some(None),
+        let decode = |bytes: &Bytes| {
+            let position = NextPosition::response(&QueryGroups::response(bytes)?)?;
+            AsPosition::decode(position).ok()
         };
         match request::decode(answer, decode)? {
-            Some(Some(position)) => all.push(position),
-            Some(None) => return Ok(Some(all)),
-            None => return Ok(None),
+            Some(position) => all.push(position),
+            None => return Ok(all),
         }
     }
 }
 
-/// The names of the paused consumer groups. A leader of an earlier release has none.
+/// The names of the paused consumer groups.
 pub(crate) async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
     Ok(list(topic, &ListPaused {}).await?.unwrap_or_default())
 }
 
-/// The names of the deleted consumer groups. A leader of an earlier release has none.
+/// The names of the deleted consumer groups.
 pub(crate) async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
     Ok(list(topic, &ListDeleted {}).await?.unwrap_or_default())
 }
@@ -83,7 +80,7 @@ pub(crate) async fn hold(
     request::command(&*topic.client().await?, hold).await
 }
 
-/// The failures of a consumer group's dead letters. An earlier release has none.
+/// The failures of a consumer group's dead letters.
 pub(crate) async fn failures(
     topic: &Topic,
     group: &str,

@@ -178,13 +178,12 @@ pub(super) async fn fence(
     store: &Kv,
     topic: &Topic,
     view: &TopicView,
-    moves_scheduled: bool,
 ) -> Result<(String, u64), MirrorError> {
     let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
     // Only the action that begins a mirror can rename a topic.
     let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
     let empty = target::change(topic, view.id, action).await?;
-    move_waiting(store, topic, &aside, moves_scheduled).await?;
+    move_waiting(store, topic, &aside, false).await?;
     Ok((aside, empty.id))
 }
 
@@ -193,9 +192,8 @@ pub(super) async fn retire(
     store: &Kv,
     topic: &Topic,
     view: &TopicView,
-    moves_scheduled: bool,
 ) -> Result<String, MirrorError> {
-    let (aside, empty) = fence(store, topic, view, moves_scheduled).await?;
+    let (aside, empty) = fence(store, topic, view).await?;
     let topic = target::topic(store.client().node(), topic.name());
     target::count(&topic, empty, MirrorAction::Promote { next: 0 }).await?;
     topic.delete().await?;

@@ -21,10 +21,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 use super::{REPORT_INTERVAL, What};
-use crate::kv::Revision;
+use crate::error::ErrorCode;
 use crate::kv::outbox::{runs_after, steps_after};
+use crate::kv::{self, Entry, Revision};
 use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
+use crate::replica::ClientError;
 
 /// The prefixes of the checkpoint keys.
 pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
@@ -186,9 +188,16 @@ impl MirrorCheckpoint {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
-    /// Parses a checkpoint. An invalid value yields one without a position.
-    pub(super) fn of(value: &[u8]) -> Self {
-        serde_json::from_slice(value).unwrap_or_default()
+    /// Parses a stored checkpoint. A guess in place of an invalid one could skip or repeat data.
+    pub(super) fn of(entry: &Entry) -> Result<Self, kv::Error> {
+        serde_json::from_slice(&entry.value).map_err(|error| {
+            let message = format!(
+                "the mirror's checkpoint {} cannot be decoded ({error}): restore its value, or give \
+                 up that mirror's position by deleting the key with `zmesh kv clear`",
+                entry.key.escape_ascii()
+            );
+            ClientError::Refused { code: ErrorCode::Corrupt, message }.into()
+        })
     }
 
     pub(super) fn interval(&self) -> Duration {

@@ -1,19 +1,12 @@
-//! Shell: Keeps a standby of a whole cluster, in the way that both clusters support.
-
-use std::time::Duration;
+//! Shell: Keeps a standby of a whole cluster.
 
 use zmesh_base::erased;
 use zmesh_transport::keys::KeyPair;
 
-use super::legacy::PartMirrors;
-use super::whole::start::{NoRun, WholeMirror};
+use super::whole::start::WholeMirror;
 use super::{MirrorError, RETRY_DELAY};
 use crate::node::Node;
 use crate::policy_copy::RestoredCredentials;
-
-/// While the parts are mirrored separately, how often to check whether both clusters have been
-/// upgraded.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps one cluster equal to another: its keys, topics, consumer groups, settings and access policy.
 ///
@@ -35,7 +28,7 @@ pub struct ClusterMirror {
 
 impl ClusterMirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
-    /// `target`.
+    /// `target`. Both nodes need the rights of an administrator.
     pub fn new(source: &Node, target: &Node) -> Self {
         let credentials = RestoredCredentials::default();
         Self { source: source.clone(), target: target.clone(), replaces: false, credentials }
@@ -68,17 +61,7 @@ impl ClusterMirror {
         loop {
             match Box::pin(whole.attempt()).await {
                 // Another process or a promotion has taken over. The next attempt finds out which.
-                Ok(NoRun::Occupied) | Err(MirrorError::Overtaken) => {}
-                Ok(NoRun::Unsupported(reason)) => {
-                    tracing::warn!(
-                        reason,
-                        "mirroring the keys and each topic separately, with fewer guarantees"
-                    );
-                    if let Some(error) = Box::pin(self.mirror_parts(&mut whole)).await {
-                        return error;
-                    }
-                    continue;
-                }
+                Ok(()) | Err(MirrorError::Overtaken) => {}
                 Err(error) if error.is_transient() => {
                     let error = Some(error.to_string());
                     if error != std::mem::replace(&mut last_error, error.clone()) {
@@ -88,24 +71,6 @@ impl ClusterMirror {
                 Err(error) => return error,
             }
             tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Mirrors the keys and each topic separately. Returns a permanent error, or `None` once both
-    /// clusters support a standby.
-    async fn mirror_parts(&self, whole: &mut WholeMirror<'_>) -> Option<MirrorError> {
-        let parts =
-            PartMirrors::new(&self.source, &self.target, std::mem::take(&mut whole.replaces));
-        let upgraded = async {
-            tokio::time::sleep(UPGRADE_INTERVAL).await;
-            while !whole.is_supported().await {
-                tokio::time::sleep(UPGRADE_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            error = parts.run() => Some(error),
-            () = upgraded => None,
         }
     }
 }

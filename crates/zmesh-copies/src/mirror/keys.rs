@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact};
@@ -29,12 +28,12 @@ use super::{
 };
 use crate::kv::command::LogTime;
 use crate::kv::command::edit::Step;
-use crate::kv::mirror::is_of_system;
 use crate::kv::whole::{EditMark, Key, KeyContent, PinnedView, Writer, expire_step};
 use crate::kv::{
     self, EventQuery, Events, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
     Revision,
 };
+use crate::levels::await_agreement;
 use holder::OutboxHolder;
 use steps::{ChangeWindow, KeyTracker};
 
@@ -79,10 +78,14 @@ pub(super) async fn copy(
     let contact = first_contact(mirror, Clusters::of(source.client(), target.client()));
     let clusters = contact.await.map_err(kv::Error::from)?;
     clusters.check_distinct(mirror)?;
+    for client in [source.client(), target.client()] {
+        await_agreement(client).await.map_err(kv::Error::from)?;
+    }
     let source = clusters.source.map_or_else(|| source.clone(), |id| source.of_cluster(id));
     let key = checkpoint::key(&mirror.what);
     let found = target.get(key.clone()).await?;
     let is_new = found.is_none();
+    let checkpoint = found.as_ref().map(MirrorCheckpoint::of).transpose()?.unwrap_or_default();
     let (revision, value) = found.map(|entry| (entry.revision, entry.value)).unwrap_or_default();
     let mut keys = KeyMirror {
         mirror,
@@ -94,7 +97,7 @@ pub(super) async fn copy(
         target,
         prefix,
         range: KeyRange::prefix(prefix.to_owned()),
-        checkpoint: MirrorCheckpoint::of(&value),
+        checkpoint,
         writer: Writer::new(target, Some(EditMark { key, revision, value })),
     };
     let Err(error) = keys.run(&clusters, is_new).await;
@@ -104,8 +107,6 @@ pub(super) async fn copy(
     let what = mirror.what.clone();
     Err(if let kv::Error::Conflict { current } = error {
         if current == 0 { MirrorError::Ended(what) } else { MirrorError::Overtaken }
-    } else if error == kv::Error::Failed(Failure::Outdated) {
-        MirrorError::Outdated
     } else if is_source_replaced(error.code()) {
         MirrorError::OtherSource { what, reason: error.to_string() }
     } else {
@@ -201,7 +202,7 @@ impl KeyMirror<'_> {
     async fn record_source(&self) -> Result<(), kv::Error> {
         let Some(EditMark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
         let Some(entry) = self.target.get(key.clone()).await? else { return Ok(()) };
-        let stored = MirrorCheckpoint::of(&entry.value);
+        let stored = MirrorCheckpoint::of(&entry)?;
         let end = stored.end.max(self.checkpoint.end);
         let is_rewound = stored.is_rewound || self.checkpoint.is_rewound;
         let latest = MirrorCheckpoint { end, is_rewound, ..stored.clone() };
@@ -222,12 +223,8 @@ impl KeyMirror<'_> {
     /// Marks the prefix as a mirror, unless the target has keys there that it may not replace.
     async fn begin(&mut self) -> Result<(), MirrorError> {
         let what = self.mirror.what.clone();
-        if !Feature::Mirrors.is_enabled_at(self.target.client().agreed_level()) {
-            return Err(MirrorError::Outdated);
-        }
         let (source, source_pin) = PinnedView::pinned(&self.source).await?;
         let (target, target_pin) = PinnedView::pinned(self.target).await?;
-        self.check_level(&source).await?;
         if self.has_keys(&target).await? {
             if !self.mirror.may_replace() {
                 return Err(MirrorError::InUse(what));
@@ -250,14 +247,6 @@ impl KeyMirror<'_> {
         Ok(next_mirrored(&mut view.keys(&self.range).without_elements()).await?.is_some())
     }
 
-    /// Fails if the source has collections or expiry times that the target cannot store.
-    async fn check_level(&self, source: &PinnedView) -> Result<(), kv::Error> {
-        if source.has_attributes(&self.range, |key| !is_of_system(key)).await? {
-            self.target.require_level().await?;
-        }
-        Ok(())
-    }
-
     /// Makes the target's keys equal to the source's, and returns the source revision that was
     /// copied.
     #[erased]
@@ -265,7 +254,6 @@ impl KeyMirror<'_> {
         let (source, _source_pin) = PinnedView::pinned(&self.source).await?;
         let (target, _target_pin) = PinnedView::pinned(self.target).await?;
         self.checkpoint.end = source.revision.number;
-        self.check_level(&source).await?;
         self.checkpoint.is_whole = false;
         self.checkpoint.is_catching_up = true;
         self.holder.reset(&mut self.checkpoint.outbox);
@@ -378,7 +366,6 @@ impl KeyMirror<'_> {
             position.number = position.number.max(page.next.revision.saturating_sub(1));
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
-            tracker.has_large_windows = self.writer.has_large_edits();
             let windows = tracker.windows(&std::mem::replace(&mut events, rest));
             // Every edit records that the source is ahead, until the last window is complete.
             let end = if position.number < page.revision {
@@ -476,12 +463,11 @@ impl KeyMirror<'_> {
 
     #[erased]
     async fn write(&mut self, window: &ChangeWindow, view: &PinnedView) -> Result<(), kv::Error> {
-        // A window may need several edits. After a crash between them, replaying the whole window
-        // is harmless, but replaying only its first revisions would patch collections that are
-        // already ahead. So a merged window marks the keys as not whole until its last edit. With
-        // large edits, a split is rare, and every window does so: a promotion in between then
-        // reports the torn transaction.
-        self.checkpoint.is_whole = !window.is_merged && !self.writer.has_large_edits();
+        // A window may need several edits, although that is rare. After a crash between them,
+        // replaying only its first revisions would patch collections that are already ahead. So the
+        // keys count as not whole until its last edit, and a promotion in between reports the torn
+        // transaction.
+        self.checkpoint.is_whole = false;
         self.set_mark();
         let rows = window.changes.iter().map(|(name, change)| (name.clone(), change.rows.clone()));
         let rows: BTreeMap<Bytes, _> = rows.collect();
@@ -496,7 +482,7 @@ impl KeyMirror<'_> {
             };
             match (&key.value, patch) {
                 (KeyContent::Collection { header, .. }, Some(patch)) => {
-                    let patch = patch.step(name.clone(), self.writer.shape_of(header).await?);
+                    let patch = patch.step(name.clone(), header.shape());
                     self.put(view, &key, Some(vec![patch, expire_step(name, key.expires_at)]))
                         .await?;
                 }

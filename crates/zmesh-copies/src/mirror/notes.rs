@@ -1,5 +1,5 @@
-//! The notes that a mirror of a whole cluster stores in the target, beside the checkpoints of its
-//! parts.
+//! The notes in a stored copy of a whole cluster that consists of separate mirrors. No mirror makes
+//! such a copy any more, but one can still be dumped, promoted, or adopted by a standby.
 //!
 //! Pure.
 

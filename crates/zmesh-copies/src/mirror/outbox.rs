@@ -5,7 +5,6 @@
 //! [`standby`](super::standby).
 
 use bytes::BytesMut;
-use zmesh_base::feature::Feature;
 
 use super::REPORT_INTERVAL;
 use super::checkpoint::{NotedJobs, OutboxCheckpoint};
@@ -116,10 +115,5 @@ pub(super) async fn note_jobs(
 }
 
 async fn first_row(store: &Kv, range: KeyRange) -> Result<Option<Entry>, kv::Error> {
-    // Zero means that the level is not known yet.
-    let level = store.client().agreed_level();
-    if level > 0 && !Feature::Outbox.is_enabled_at(level) {
-        return Ok(None);
-    }
     Ok(store.rows().list(range).limit(1).await?.entries.pop())
 }

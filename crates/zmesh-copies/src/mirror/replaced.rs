@@ -19,7 +19,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};
@@ -209,16 +208,13 @@ impl Replacement {
         writer.flush().await
     }
 
-    /// Sets the expiry of the kept keys and their manifest. If the cluster's feature level has no
-    /// expiry, deletes them instead.
+    /// Sets the expiry of the kept keys and their manifest.
     #[erased]
     pub(super) async fn retire(&self, target: &Kv) -> Result<(), Error> {
         if self.expires_at.is_some() {
             return Ok(());
         }
-        if self.keys.is_none()
-            || !Feature::LogicalKeys.is_enabled_at(target.client().agreed_level())
-        {
+        if self.keys.is_none() {
             return self.discard(target).await;
         }
         let mut writer = Writer::new(target, None);

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::standby_groups::state_of;
 use crate::cuts::note::StandbyNote;
@@ -192,14 +191,10 @@ async fn expire(target: Kv, note: Entry, ttl: Duration) -> Result<bool, Error> {
     while let Some((page, attributes)) = pages.next_with_attributes().await? {
         let is_noted = |it: &Entry| it.revision == note.revision && note_name(&it.key) == note.key;
         let Some(at) = page.entries.iter().position(is_noted) else { continue };
-        let Entry { key, value, revision, .. } = page.entries[at].clone();
+        let Entry { key, revision, .. } = page.entries[at].clone();
         let txn = target.txn().when(Condition::revision(key.clone(), revision));
         let txn = txn.then(Operation::clear(note.key.clone()));
-        let txn = if !Feature::LogicalKeys.is_enabled_at(target.client().agreed_level()) {
-            // Keys cannot expire by themselves yet.
-            let lease = Some(target.grant(ttl).await?.id);
-            txn.then(Operation::Set { key, value, lease, wants_previous: false })
-        } else if attributes[at].ttl.is_some_and(|left| left < ttl) {
+        let txn = if attributes[at].ttl.is_some_and(|left| left < ttl) {
             txn
         } else {
             txn.then_expire(key, Some(ttl))

@@ -67,7 +67,7 @@ impl Standby {
                     StandbyMirror { record: Promoted::of(&row.value), is_promoted: true },
                 );
             } else if let Some(what) = checkpoint::what_of(&row.key) {
-                let record = Promoted::at(&what, MirrorCheckpoint::of(&row.value));
+                let record = Promoted::at(&what, MirrorCheckpoint::of(&row)?);
                 mirrors.insert(what, StandbyMirror { record, is_promoted: false });
             }
         }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
+use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_node::__private::submit_copy;
 use zmesh_protocol::replica::copy::{self, CopyCommand, CopyQuery, CopyVerdict, StandbyState};
 
@@ -52,9 +53,9 @@ impl StandbyGroups {
         &self.0[group]
     }
 
-    /// The lowest feature level of the Raft groups.
+    /// The lowest feature level of the Raft groups. None takes a command below the floor.
     pub(super) fn level(&self) -> u32 {
-        self.0.iter().map(Client::agreed_level).min().unwrap_or(0)
+        self.0.iter().map(Client::agreed_level).min().unwrap_or(0).max(LEVEL_FLOOR)
     }
 
     /// The index of the client for a topic's Raft group, if the cluster has a log.

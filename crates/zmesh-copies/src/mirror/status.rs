@@ -208,8 +208,8 @@ pub async fn known_with_log(store: &Replica, log: &[Replica], now: u64) -> Vec<R
     judge(&entries, now)
 }
 
-/// Returns a cluster's time in milliseconds since the Unix epoch. While a member runs a release
-/// without the replicated clock, this node's wall clock stands in.
+/// Returns a cluster's time in milliseconds since the Unix epoch. Until its leader has stamped a
+/// first command, this node's wall clock stands in.
 pub(super) async fn time_of(store: &Kv) -> Result<u64, kv::Error> {
     let replicated = store.usage().await?.unix_ms();
     Ok(replicated.unwrap_or_else(|| store.client().node().wall().unix_ms()))
@@ -234,9 +234,12 @@ pub(super) async fn entries_of(
 /// Derives the reports from `entries`, in which the checkpoints must precede the lock keys.
 fn judge(entries: &[Entry], now: u64) -> Vec<Report> {
     let mut reports = Vec::<Report>::new();
-    for Entry { key, value, .. } in entries {
+    for entry @ Entry { key, value, .. } in entries {
         if let Some(what) = checkpoint::what_of(key) {
-            reports.push(Report::of_mirror(what, MirrorCheckpoint::of(value), now));
+            // An invalid checkpoint stops its mirror with an error. Here it must not hide the other
+            // mirrors, and the default has no contact, which raises the alert.
+            let checkpoint = MirrorCheckpoint::of(entry).unwrap_or_default();
+            reports.push(Report::of_mirror(what, checkpoint, now));
         } else if let Some(what) = checkpoint::what_was_promoted(key)
             // A promotion is complete only when it has deleted the checkpoint.
             && reports.iter().all(|report| report.status.what != what)
@@ -284,7 +287,7 @@ mod tests {
                 "{told}"
             );
         }
-        assert_eq!(judged(MirrorCheckpoint::of(b"written by hand")), (State::NoContact, 1));
+        assert_eq!(judged(MirrorCheckpoint::default()), (State::NoContact, 1));
     }
 
     #[test]
@@ -298,7 +301,7 @@ mod tests {
         ] {
             let stored = format!(r#"{{{fields}, "end": 0, "told": 0}}"#);
             let what = What::Keys(prefix.to_owned());
-            let record = Promoted::at(&what, MirrorCheckpoint::of(stored.as_bytes())).to_bytes();
+            let record = Promoted::at(&what, serde_json::from_str(&stored).unwrap()).to_bytes();
             let report = Report::of_promoted(what, Promoted::of(&record), NOW);
             assert_eq!(report.is_incomplete, is_incomplete, "{stored}");
             assert_eq!(report.status.lag, u64::from(is_incomplete), "{stored}");
@@ -309,6 +312,6 @@ mod tests {
     #[test]
     fn checkpoint_of_the_earlier_release_has_longer_to_report() {
         let stored = format!(r#"{{"position": "4@c", "end": 4, "told": {}}}"#, NOW - 10_000);
-        assert_eq!(judged(MirrorCheckpoint::of(stored.as_bytes())), (State::Following, 0));
+        assert_eq!(judged(serde_json::from_str(&stored).unwrap()), (State::Following, 0));
     }
 }

@@ -1,10 +1,8 @@
 //! Shell: The operations on topics that only a mirror or a restore needs.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
@@ -18,11 +16,6 @@ use crate::log::{Topic, TopicView, request};
 use crate::node::Node;
 use crate::protocol::headers::Headers;
 use crate::replica::Applied;
-
-/// How long the members of a new cluster may take to agree on their feature level, and how often
-/// the level is checked meanwhile.
-const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-const AGREEMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Reads the records that a topic retains in a range of offsets.
 pub(super) struct RecordPages<'a> {
@@ -97,28 +90,6 @@ pub(super) async fn groups(topic: &Topic) -> Result<Vec<GroupStatus>, Error> {
 /// The cursor that marks the topic as a mirror.
 pub(crate) fn mark(topic: &Topic) -> Cursor {
     topic.cursor(String::from_utf8_lossy(MARK))
-}
-
-/// Whether the agreed feature level supports mirrors.
-pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
-    Ok(Feature::Mirrors.is_enabled_at(topic.client().await?.agreed_level()))
-}
-
-/// Whether the agreed feature level has the [control commands](MirrorControl).
-pub(super) async fn has_controls(topic: &Topic) -> Result<bool, Error> {
-    Ok(Feature::MirrorPromotion.is_enabled_at(topic.client().await?.agreed_level()))
-}
-
-/// Like [`has_controls`], but gives the members of a new cluster time to agree.
-pub(super) async fn gains_controls(topic: &Topic) -> Result<bool, Error> {
-    let agreement = async {
-        while !has_controls(topic).await? {
-            tokio::time::sleep(AGREEMENT_POLL).await;
-        }
-        Ok(true)
-    };
-    topic.client().await?;
-    tokio::time::timeout(AGREEMENT_TIMEOUT, agreement).await.unwrap_or(Ok(false))
 }
 
 /// Submits an action that is answered with a topic.

@@ -74,7 +74,7 @@ pub(super) async fn copy(
     let end = started.source.next.into();
     let (schedule, copied_schedule) = Default::default();
     let stored = store.get(checkpoint::key(&mirror.what)).await?;
-    let stored = stored.map(|entry| MirrorCheckpoint::of(&entry.value)).unwrap_or_default();
+    let stored = stored.as_ref().map(MirrorCheckpoint::of).transpose()?.unwrap_or_default();
     let records = TopicMirror {
         mirror,
         store,
@@ -110,6 +110,7 @@ pub(super) async fn copy(
 
 impl TopicMirror<'_> {
     async fn run(&self, stored: MirrorCheckpoint) -> Result<Infallible, MirrorError> {
+        start::guard(&self.target).await?;
         // The first round precedes all copying, because it reads the progress of the mirrored keys,
         // and keeps a queue's records from being dropped.
         let mut reporter = report::TopicReporter::new(self, stored);
@@ -164,7 +165,7 @@ impl TopicMirror<'_> {
     /// Copies a part of the changes to the scheduled records. Returns whether more are ready.
     async fn follow_schedule(&self, follower: &mut ScheduleFollower) -> Result<bool, Error> {
         let version = *self.schedule.borrow();
-        if !follower.is_behind(version) || !target::has_controls(&self.target).await? {
+        if !follower.is_behind(version) {
             return Ok(false);
         }
         let source = (&self.source, self.source_id);
@@ -182,7 +183,7 @@ impl TopicMirror<'_> {
         step: RecordsToCopy,
         tombstones: &mut Tombstones,
     ) -> Result<Option<u64>, MirrorError> {
-        // A copy that is empty, or that cannot skip, does not end where its tail started.
+        // A copy that is empty does not end where its tail started.
         let start = step.first().map_or(0, |(first, _)| first.offset);
         let mut next = if self.next() == 0 { start } else { self.next() };
         let mut ready = RecordsToCopy::new();
@@ -232,11 +233,7 @@ impl TopicMirror<'_> {
                 "the source dropped records before they were copied; resuming at its first offset"
             );
         }
-        if target::has_controls(&self.target).await? {
-            Ok(self.advance(first, first).await?)
-        } else {
-            Ok(self.target.trim(self.next()).await.map(drop)?)
-        }
+        Ok(self.advance(first, first).await?)
     }
 
     /// Moves past offsets at the end of the source that have no records, because it skipped them
@@ -244,7 +241,7 @@ impl TopicMirror<'_> {
     async fn skip_unused(&self) -> Result<Option<u64>, Error> {
         let next = self.next();
         let end = self.end.load(Ordering::Relaxed);
-        if end <= next || !target::has_controls(&self.target).await? {
+        if end <= next {
             return Ok(None);
         }
         match self.source.read_at(&self.origin.at(next), ReadLimits { records: 1, bytes: 1 }).await

@@ -71,7 +71,7 @@ async fn beyond(source: &Kv, what: &What) -> Result<Vec<Upstream>, MirrorError> 
     for entry in status::checkpoints(source).await? {
         let Some(other) = checkpoint::what_of(&entry.key) else { continue };
         let Some(both) = other.shared(what) else { continue };
-        let position = MirrorCheckpoint::of(&entry.value).position;
+        let position = MirrorCheckpoint::of(&entry)?.position;
         let direct = position.as_deref().and_then(checkpoint::cluster_of);
         all.extend(direct.map(|cluster| upstream(cluster, both)));
         let stored = source.get(checkpoint::upstream_key(&other)).await?;

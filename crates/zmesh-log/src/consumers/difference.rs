@@ -14,7 +14,6 @@
 use bytes::{Bytes, BytesMut};
 
 use super::Groups;
-use super::cancellations::Cancellations;
 use super::clock::GroupTimer;
 use super::fields::GroupText;
 use super::group::GroupState;
@@ -55,14 +54,6 @@ impl Groups {
         ChangedKeys { cancellations, delayed_jobs, groups }.write(&mut out);
         out.extend_from_slice(&reduced.encode());
         out.freeze()
-    }
-
-    /// Encodes the consumer groups for a standby below feature level 7, without what that adds.
-    pub(crate) fn encode_without_queues(&self) -> Bytes {
-        let mut earlier =
-            Self { cancellations: Cancellations::default(), ancestors: Vec::new(), ..self.clone() };
-        earlier.groups.change_all(|_, group| group.notes = None);
-        earlier.encode()
     }
 
     /// Decodes a snapshot, or a difference from `base`.

@@ -59,8 +59,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     client.close().await;
     let report = dumped?;
     target.persist()?;
-    let Report { counts, cursors, consumer_groups, renumbered_topics, removed_records, .. } =
-        report;
+    let Report { counts, cursors, consumer_groups, removed_records, .. } = report;
     match (file, context.out.is_json()) {
         // Standard output carries the dump itself.
         (None, _) => {
@@ -76,7 +75,6 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 "leased_keys": counts.leased,
                 "cursors": cursors,
                 "consumer_groups": consumer_groups,
-                "renumbered_topics": renumbered_topics,
                 "removed_records": removed_records,
             },
         })),
@@ -94,7 +92,6 @@ fn omitted(report: &Report) -> Option<String> {
         (report.removed_records, "records that were removed before the dump had read them"),
         (report.cursors, "cursors"),
         (report.consumer_groups, "consumer groups"),
-        (report.renumbered_topics, "topics' offsets, which a restore renumbers from 0"),
     ];
     let some = all.iter().filter(|(count, _)| *count > 0);
     let some: Vec<_> = some.map(|(count, what)| format!("{count} {what}")).collect();
@@ -196,9 +193,7 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
                 format!("use the oldest available revision: --revision {first}")
             }
             (kv::Error::Failed(kv::Failure::Compacted { .. }), None) => {
-                "run the command again; if members run an earlier release, keep more history: \
-                 `zmesh kv limits`"
-                    .to_owned()
+                "run the command again".to_owned()
             }
             (kv::Error::Failed(kv::Failure::Behind { .. }), _) => {
                 "see `zmesh kv state` for the current revision".to_owned()

@@ -76,8 +76,6 @@ enum Command {
     Promote(NamedArgs),
     /// Stop a mirror for good, and bring back what --replace set aside.
     Undo(UndoArgs),
-    /// Like promote, but fail if the mirror was promoted before.
-    End(NamedArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -144,8 +142,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         None if args.dry_run => disk::dry_run(args, context).await,
         None => copy(args).await,
         Some(Command::Compare(args)) => compare(args, context).await,
-        Some(Command::End(args)) => promote(args, false, context).await,
-        Some(Command::Promote(args)) => promote(args, true, context).await,
+        Some(Command::Promote(args)) => promote(args, context).await,
         Some(Command::Undo(args)) => undo(args, context).await,
         Some(Command::Status(args)) => status(args, context).await,
     }
@@ -247,12 +244,12 @@ async fn connect_to_change(connect: &Connect) -> Result<(Client, Vec<Report>), F
     }
 }
 
-async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
-    let Some(what) = args.what.what() else { return promote_all(args, may_repeat, context).await };
+async fn promote(args: &NamedArgs, context: &Context) -> Result<(), Failure> {
+    let Some(what) = args.what.what() else { return promote_all(args, context).await };
     let (client, _) = connect_to_change(&args.connect).await?;
     let promoted = mirror::promote(&client.node, &what).await;
     client.close().await;
-    let Some(promotion) = promoted.map_err(unfinished)?.filter(|it| may_repeat || it.is_new) else {
+    let Some(promotion) = promoted.map_err(unfinished)? else {
         return Err(Failure::new(Exit::Refused, format!("there is no mirror of {what}"))
             .next("see `zmesh mirror status`"));
     };
@@ -262,7 +259,7 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
     context.out.json(&promotion.to_json(&what))
 }
 
-async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
+async fn promote_all(args: &NamedArgs, context: &Context) -> Result<(), Failure> {
     let (client, reports) = connect_to_change(&args.connect).await?;
     let behind = reports.iter().find_map(|it| it.behind);
     let promoted = if args.force {
@@ -272,7 +269,7 @@ async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> R
     };
     client.close().await;
     let promotion = promoted.map_err(unfinished)?;
-    if !promotion.mirrors.values().any(|it| may_repeat || it.is_new) {
+    if promotion.mirrors.is_empty() {
         return Err(Failure::new(Exit::Refused, "this cluster has no mirror")
             .next("check --connect; see `zmesh mirror status`"));
     }
@@ -338,13 +335,7 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
         (What::Keys(_), _) => format!("not copied: the source's revisions {first} to {last}"),
         (What::Topic(_), _) => format!("not copied: offsets {first} to {last}"),
     });
-    lines.extend(next_offset.map(|next| {
-        if next < not_copied.end {
-            format!("next offset: {next}; offsets are reused, as a member cannot skip them")
-        } else {
-            format!("next offset: {next}")
-        }
-    }));
+    lines.extend(next_offset.map(|next| format!("next offset: {next}")));
     lines.extend(promotion.redelivered.iter().map(|(group, count)| {
         format!(
             "consumer group {group} receives up to {count} acknowledged or dropped records again"
@@ -489,9 +480,7 @@ impl From<MirrorError> for Failure {
             );
         }
         let failure = Self::from_error(Exit::Refused, &error);
-        if let MirrorError::CannotSetAside(_) = error {
-            failure.next("upgrade all members, or save the data with `zmesh dump` and delete it")
-        } else if let MirrorError::Ended(_) = error {
+        if let MirrorError::Ended(_) = error {
             failure.next(
                 "leave it stopped; --replace begins again, and sets aside what was written since",
             )
@@ -501,6 +490,8 @@ impl From<MirrorError> for Failure {
             failure.next("if `zmesh mirror status` shows it as promoted, leave this mirror stopped; --replace sets the target's data aside")
         } else if let MirrorError::Indexed(_) = error {
             failure.next("copy the whole cluster with `zmesh mirror --all`")
+        } else if let MirrorError::NotAdministrator(_) = error {
+            failure.next("pass the admin.token of both clusters, with --from-token-file and --join-token-file; an existing copy is adopted")
         } else if let MirrorError::NothingSetAside(_) = error {
             failure.next("to stop a mirror and keep its copy, run `zmesh mirror promote`")
         } else if let MirrorError::OtherSource { .. } = error {

@@ -1,11 +1,11 @@
 //! Shell: Chooses a revision of the store and an end of each topic that agree on every transaction.
 //!
-//! From feature level 6 on, the members hold such a cut, so writers cannot overtake anything here.
+//! Normally the members hold such a cut, so writers cannot overtake anything here.
 //!
-//! Below that level, the store is pinned first. The log then reports where each topic ended before
-//! it received an outbox entry of a later revision, together with the topic's *mark*: the last
-//! entry that it had received until then. Entries above the mark were appended after the pin, so
-//! the pinned outbox has them, and no dumped key depends on their processing. The positions of
+//! If they refuse that, the store is pinned first. The log then reports where each topic ended
+//! before it received an outbox entry of a later revision, together with the topic's *mark*: the
+//! last entry that it had received until then. Entries above the mark were appended after the pin,
+//! so the pinned outbox has them, and no dumped key depends on their processing. The positions of
 //! consumer groups are read before the pin, so none is ahead of the keys. No writer waits for a
 //! dump, so a dump may die at any point.
 //!
@@ -56,7 +56,7 @@ impl Cut {
         let view = PinnedView::of_history(kv, revision, usage.time);
         let names = topics.iter().map(|(name, _)| name.clone()).collect();
         let queues = Arc::new(DumpedQueues::find(log, names).await.map_err(flatten)?);
-        let groups = DumpedGroups::read(kv, log, topics.clone()).await.map_err(flatten)?;
+        let groups = DumpedGroups::read(log, topics.clone()).await.map_err(flatten)?;
         let cut = Self::at(kv, log, &view, topics, groups, &queues).await.map_err(flatten)?;
         Ok((Self { is_held: true, ..cut.ok_or(ExportError::Overtaken)? }, view))
     }
@@ -68,7 +68,7 @@ impl Cut {
             Arc::new(DumpedQueues::find(log, names).await.map_err(flatten)?.hold(kv, log).await);
         for _ in 0..=RETRIES_MAX {
             let earlier = list(log).await?;
-            let groups = DumpedGroups::read(kv, log, earlier.clone()).await.map_err(flatten)?;
+            let groups = DumpedGroups::read(log, earlier.clone()).await.map_err(flatten)?;
             let (view, pin) = PinnedView::pinned(kv).await?;
             match Self::at(kv, log, &view, earlier, groups, &queues).await {
                 Ok(Some(cut)) => return Ok((cut, view, pin)),

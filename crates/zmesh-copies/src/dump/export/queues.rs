@@ -1,7 +1,7 @@
 //! Shell: The queues in a dump.
 //!
 //! A job that finishes after the keys were pinned runs again after a restore, so the dump needs its
-//! record. If the members cannot hold a cut, the dump therefore asks each queue to keep its records
+//! record. If the members hold no cut, the dump therefore asks each queue to keep its records
 //! until they are read. That hold expires if the dump dies.
 
 use std::collections::BTreeMap;
@@ -36,12 +36,7 @@ impl DumpedQueues {
     pub(super) async fn find(log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
         let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
         let lines = concurrently(reads).await?.into_iter().flatten();
-        let mut lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
-        // Queue lines need a version that earlier releases cannot read. Deleted consumer groups
-        // alone do not justify that.
-        if !lines.values().any(|it| it.until_consumed || it.rejects_when_full) {
-            lines.clear();
-        }
+        let lines = BTreeMap::from_iter(lines.map(|line| (line.topic.clone(), line)));
         Ok(Self { lines, ..Self::default() })
     }
 
@@ -64,10 +59,6 @@ impl DumpedQueues {
             }
         }));
         Self { lines, held, name, renewal: renewal.into() }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty()
     }
 
     /// Whether a topic keeps its records until they are consumed.

@@ -30,10 +30,6 @@ impl DumpedIndexes {
         Ok(Self(concurrently(reads).await?.into_iter().flatten().collect()))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn get(&self, topic: &str, view: &TopicView) -> Option<DumpedIndex> {
         let options = self.0.get(topic)?.options.clone();
         Some(DumpedIndex { options, first: view.first, next: view.next })

@@ -36,19 +36,13 @@ use crate::subjects::index_of;
 /// How many of the store's keys are looked up together.
 const NAMES_MAX: usize = 256;
 
-/// The space and the features that the keys of a dump need.
+/// The space that the keys of a dump need.
 #[derive(Debug, Default)]
 struct Needs {
     keys: u64,
     bytes: u64,
     /// The elements since the last key.
     elements: ElementsCost,
-    /// Whether the store packs small collections, and whether the dump has members so long that
-    /// they need the same feature level.
-    is_compact: bool,
-    has_long_members: bool,
-    /// Whether the dump needs feature level 4.
-    level: bool,
     ahead: DumpPreview,
 }
 
@@ -127,7 +121,6 @@ impl Preflight<'_> {
         let mut pieces = WholeKeys::new(reader);
         let mut needs = Needs::default();
         let mut topics = CheckedTopics::default();
-        needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
         while let Some(piece) = pieces.next()? {
             needs.add(&piece, usage.time);
             if matches!(piece, Piece::Scheduled(_)) {
@@ -154,12 +147,6 @@ impl Preflight<'_> {
         for (name, conflicts) in topics.indexes.topics {
             conflicts.finish(needs.ahead.held.get(&name).cloned().unwrap_or_default()).await?;
         }
-        if needs.level {
-            kv.require_level().await?;
-        }
-        if needs.has_long_members {
-            zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
-        }
         let replaced = if keys > 0 && needs.keys > 0 {
             replaced(kv, WholeKeys::new(reopen()?)).await?
         } else {
@@ -171,7 +158,7 @@ impl Preflight<'_> {
                 example: key.escape_ascii().to_string(),
             });
         }
-        check_space(kv, &usage, needs.bytes, &replaced).await?;
+        check_space(&usage, needs.bytes, &replaced)?;
         Ok((
             needs.ahead,
             ImportPlan { keys: needs.keys, existing_keys: replaced.keys, topics: topics.planned },
@@ -238,11 +225,10 @@ impl Preflight<'_> {
         place: Option<TopicPlace>,
     ) -> Result<(), ImportError> {
         let Self { kv, log, mode, .. } = *self;
-        if let Some(place) = &place {
-            zmesh_node::__private::require(kv, Feature::JobQueues).await?;
-            if is_dumped_here(&log.topic(name.clone()), place).await? {
-                topics.own.insert(name.clone());
-            }
+        if let Some(place) = &place
+            && is_dumped_here(&log.topic(name.clone()), place).await?
+        {
+            topics.own.insert(name.clone());
         }
         topics.present =
             Restored::existing(log, name.clone(), options, mode.continues_topics()).await?;
@@ -263,7 +249,6 @@ impl Preflight<'_> {
         }
         topics.planned.push(PlannedTopic { name: name.clone(), exists, ..PlannedTopic::default() });
         if let Some(index) = index {
-            zmesh_node::__private::require(kv, Feature::Subjects).await?;
             let conflicts = IndexConflicts::begin(log, &name, &index).await?;
             topics.indexes.topics.extend(conflicts.map(|it| (name, it)));
         } else if let Some((topic, place)) = topics.present.as_mut().zip(place) {
@@ -311,22 +296,11 @@ impl Preflight<'_> {
 }
 
 /// Fails unless the store has space for `bytes`, less those of the keys that the dump replaces.
-async fn check_space(
-    kv: &Kv,
-    usage: &kv::Usage,
-    bytes: u64,
-    replaced: &Replaced,
-) -> Result<(), ImportError> {
+fn check_space(usage: &kv::Usage, bytes: u64, replaced: &Replaced) -> Result<(), ImportError> {
     let state = usage.state;
-    let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
-    let lowered = (usage.ceiling.zip(usage.configured_limits))
-        .filter(|_| Feature::ClusterCopies.is_enabled_at(kv.client().agreed_level()));
-    let beyond = if may_exceed { kv::restore_allowance(state.limits, lowered) } else { 0 };
+    let lowered = usage.ceiling.zip(usage.configured_limits);
+    let beyond = kv::restore_allowance(state.limits, lowered);
     let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
-    if replaced.largest > 0 {
-        // Below this level, a string does not replace a collection.
-        kv.require_level().await?;
-    }
     // A large collection exists twice while it is staged.
     let twice = Some(replaced.largest).filter(|it| *it > STAGE_BYTES_MAX as u64).unwrap_or(0);
     let bytes = bytes.saturating_sub(replaced.bytes - twice);
@@ -350,15 +324,10 @@ impl Needs {
     fn add(&mut self, piece: &Piece, time: LogTime) {
         let (bytes, expires_at) = match piece {
             Piece::Collection { key, expires_at, shape } => {
-                self.level = true;
-                let elements =
-                    std::mem::take(&mut self.elements).total(shape.kind, self.is_compact);
+                let elements = std::mem::take(&mut self.elements).total(shape.kind);
                 (collection_cost(key.len()) + elements, *expires_at)
             }
-            Piece::Element(element) => {
-                self.has_long_members |= element.0.len() > kv::KEY_BYTES_MAX;
-                return self.elements.add(element);
-            }
+            Piece::Element(element) => return self.elements.add(element),
             Piece::Expiry { key, expires_at } => {
                 self.ahead.expiries.insert(key.clone(), *expires_at);
                 (collection_cost(key.len()), Some(*expires_at))
@@ -372,16 +341,18 @@ impl Needs {
                 if let OutboxPart::Jobs(line) = part {
                     self.ahead.held.entry(line.topic.clone()).or_default();
                 }
-                return self.bytes += part.cost(self.is_compact);
+                return self.bytes += part.cost();
             }
-            Piece::Detail(_) | Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
-            Piece::Scheduled(_) => return self.level = true,
+            Piece::Detail(_)
+            | Piece::Indexed(_)
+            | Piece::Record(_)
+            | Piece::Scheduled(_)
+            | Piece::Topic { .. } => return,
             Piece::String { key, value, expires_at, .. } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)
             }
         };
         self.keys += u64::from(piece.key().is_some());
-        self.level |= expires_at.is_some();
         if expires_at.is_none_or(|at| !time.is_past(time.to_log(at))) {
             self.bytes += bytes;
         }

@@ -1,7 +1,7 @@
 //! Shell: Restores one topic.
 //!
-//! The dump states the offsets of [its records](super::placed), unless it is from below feature
-//! level 7. The topic's existing records are then compared with the dump and the rest are appended,
+//! The dump states the offsets of [its records](super::placed), unless its version is below
+//! 5. The topic's existing records are then compared with the dump and the rest are appended,
 //! each at the offset given by its position in the dump.
 //!
 //! Invariant: until a topic has all of the dump's records, its options accept any record and drop
@@ -11,7 +11,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use zmesh_base::feature::Feature;
 use zmesh_log::payloads::id_in;
 use zmesh_node::log::ancestry::common_end;
 
@@ -416,9 +415,6 @@ impl Restored {
 
 async fn skipped_ids(topic: &Topic) -> Result<Range<u64>, log::Error> {
     let client = topic.client().await?;
-    if !Feature::Subjects.is_enabled_at(client.agreed_level()) {
-        return Ok(0..0);
-    }
     let (start, end) =
         request::query(&client, GetSkippedIds { topic: topic.name_bytes().try_into()? }).await?;
     Ok(start..end)

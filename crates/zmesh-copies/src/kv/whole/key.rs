@@ -146,12 +146,8 @@ impl ElementsCost {
         }
     }
 
-    /// The total size. A store `is_compact` from feature level 5 on, and then packs small
-    /// collections.
-    pub(crate) fn total(&self, kind: Kind, is_compact: bool) -> u64 {
-        if !is_compact {
-            return self.of_rows;
-        }
+    /// The total size. The store packs a small collection into one row.
+    pub(crate) fn total(&self, kind: Kind) -> u64 {
         let first = self.first.iter().map(|(part, value)| (&part[..], &value[..]));
         let pack = (self.first.len() == self.count).then(|| Pack::of_elements(kind, first));
         let of_rows = self.of_rows - self.scores * (ROW_OVERHEAD - SCORE_OVERHEAD) as u64;

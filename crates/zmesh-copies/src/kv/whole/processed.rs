@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::processed_rows;
 
 use super::read::PinnedView;
@@ -11,39 +10,31 @@ use crate::kv::outbox::{PROCESSED, processed_of};
 use crate::kv::{Error, KeyRange};
 use crate::log::relayed::Run;
 
-/// The most rows that a mirror copies from a store below feature level 5, where each row has one
-/// run.
-const SINGLE_ROWS_MAX: usize = 4_096;
-
 type ProcessedRuns = BTreeMap<GroupId, Vec<Run>>;
 
 impl PinnedView {
     /// The runs of each consumer group.
     pub(crate) async fn processed(&self) -> Result<ProcessedRuns, Error> {
-        Ok(self.first_processed(usize::MAX).await?.0)
+        let mut all = ProcessedRuns::new();
+        let mut rows = self.rows([KeyRange::prefix(PROCESSED)]);
+        while let Some(row) = rows.next().await? {
+            add(&mut all, &row.key, &row.value)?;
+        }
+        Ok(all)
     }
 
     /// As many runs as a mirror can write with every edit, and whether there are more.
     pub(crate) async fn newest_processed(&self) -> Result<(ProcessedRuns, bool), Error> {
-        if Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level())
-            && self.revision.number > 0
-            && let Some((rows, has_more)) = processed_rows(&self.rows, self.revision.number).await?
-        {
-            let mut all = ProcessedRuns::new();
-            rows.iter().try_for_each(|(row, value)| add(&mut all, row, value))?;
-            return Ok((all, has_more));
-        }
-        self.first_processed(SINGLE_ROWS_MAX).await
-    }
-
-    async fn first_processed(&self, rows_max: usize) -> Result<(ProcessedRuns, bool), Error> {
         let mut all = ProcessedRuns::new();
-        let mut rows = self.rows([KeyRange::prefix(PROCESSED)]);
-        for _ in 0..rows_max {
-            let Some(row) = rows.next().await? else { break };
-            add(&mut all, &row.key, &row.value)?;
+        // Revision 0 would select the current state, whereas a store at that revision is empty.
+        if self.revision.number == 0 {
+            return Ok((all, false));
         }
-        Ok((all, rows.next().await?.is_some()))
+        let (rows, has_more) = processed_rows(&self.rows, self.revision.number).await?;
+        for (row, value) in &rows {
+            add(&mut all, row, value)?;
+        }
+        Ok((all, has_more))
     }
 }
 

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_base::future::{BoxFuture, boxed};
 
 use super::key::{
@@ -66,7 +65,6 @@ pub(crate) struct Keys {
     headers: Rows,
     ahead: VecDeque<Key>,
     reads_elements: bool,
-    has_shadowed: bool,
 }
 
 /// The elements of a collection, in the order of their parts. A sorted set's index rows are not
@@ -90,7 +88,7 @@ pub(crate) struct Rows {
 }
 
 impl PinnedView {
-    /// Pins the current state. See [`Kv::snapshot`] for stores that cannot do that.
+    /// Pins the current state.
     #[erased]
     pub(crate) async fn pinned(kv: &Kv) -> Result<(Self, Pin), Error> {
         let mut snapshot = kv.snapshot().await?;
@@ -114,7 +112,7 @@ impl PinnedView {
     pub(crate) fn keys(&self, range: &KeyRange) -> Keys {
         let strings = self.rows(string_rows(range));
         let headers = self.headers(range);
-        Keys { strings, headers, ahead: VecDeque::new(), reads_elements: true, has_shadowed: false }
+        Keys { strings, headers, ahead: VecDeque::new(), reads_elements: true }
     }
 
     /// The header rows of the keys in a range.
@@ -132,23 +130,6 @@ impl PinnedView {
             rows.accept(first.clone());
         }
         Elements { header: *header, rows, index: None }
-    }
-
-    /// Whether the range has a collection or a key that expires. `is_wanted` selects the keys.
-    pub(crate) async fn has_attributes(
-        &self,
-        range: &KeyRange,
-        is_wanted: fn(&[u8]) -> bool,
-    ) -> Result<bool, Error> {
-        let mut headers = self.headers(range);
-        while let Some(row) = headers.next().await? {
-            let expiry = Header::decode(&row.value).ok().map(|header| header.expiry);
-            let is_live = expiry.is_some_and(|it| it.is_none_or(|it| !self.time.is_past(it)));
-            if is_live && Row::of(&row.key).key().is_some_and(is_wanted) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Looks up keys by name, and reads only the rows that are not known yet.
@@ -219,8 +200,7 @@ impl PinnedView {
             cost.add(&element);
         }
         let KeyContent::Collection { header, .. } = &key.value else { return Ok(0) };
-        let is_compact = Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level());
-        Ok(collection_cost(key.name.len()) + cost.total(header.kind, is_compact))
+        Ok(collection_cost(key.name.len()) + cost.total(header.kind))
     }
 
     /// Lists the rows in a range. A row's name may be longer than a bound, so the list may also have
@@ -289,12 +269,6 @@ impl Keys {
         Self { reads_elements: false, ..self }
     }
 
-    /// Also returns a string that has the name of a collection, before that collection. Only a store
-    /// below feature level 4 has such strings.
-    pub(crate) fn with_shadowed(self) -> Self {
-        Self { has_shadowed: true, ..self }
-    }
-
     #[erased]
     pub(crate) async fn next(&mut self) -> Result<Option<Key>, Error> {
         if self.ahead.is_empty() {
@@ -320,13 +294,6 @@ impl Keys {
             let take = |next: Option<Bytes>, rows: &mut Rows| {
                 Some(next.filter(|next| *next == name).and_then(|_| rows.page.pop_front()))
             };
-            let is_collection =
-                |row: &Entry| Header::decode(&row.value).is_ok_and(|it| it.is_collection());
-            let is_shadowed = self.has_shadowed
-                && string == header
-                && self.headers.page.front().is_some_and(is_collection);
-            // The header of a shadowed string is left for the next call.
-            let header = header.filter(|_| !is_shadowed);
             let string = take(string, &mut self.strings);
             let header = take(header, &mut self.headers);
             if let Some(Some(row)) = &header {

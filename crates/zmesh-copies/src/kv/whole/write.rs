@@ -2,7 +2,7 @@
 //!
 //! A string is set together with its expiry. A collection is staged where no reader sees it, and
 //! then published, which replaces a key of any type. An edit that has only plain strings is an
-//! ordinary transaction, which clusters of earlier releases accept.
+//! ordinary transaction, except in a restore.
 //!
 //! Invariant: the steps of one [`push`](Writer::push) are applied in one edit.
 
@@ -20,7 +20,6 @@ use crate::kv::command::ValueWriter;
 use crate::kv::command::edit::{
     CollectionShape, Expiry, KvEdit, LARGE_STEPS_MAX, LargeEdit, STEPS_MAX, Step,
 };
-use crate::kv::layout::Header;
 use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
 
 /// The maximum size of an edit with more than one key.
@@ -98,12 +97,8 @@ impl Writer {
     }
 
     /// Whether an edit may have thousands of keys. A mirror needs that to keep transactions whole.
-    pub(crate) fn has_large_edits(&self) -> bool {
-        self.mark.is_some() && !self.is_restore && self.has(Feature::ClusterCopies)
-    }
-
-    fn has(&self, feature: Feature) -> bool {
-        feature.is_enabled_at(self.kv.client().agreed_level())
+    fn has_large_edits(&self) -> bool {
+        self.mark.is_some() && !self.is_restore
     }
 
     /// Adds the steps of one key. Applies the earlier ones first if the edit is full.
@@ -139,7 +134,7 @@ impl Writer {
         let fits = if self.has_large_edits() {
             count <= LARGE_STEPS_MAX && total + count * STEP_BYTES <= LARGE_EDIT_BYTES_MAX
         } else {
-            let is_plain = !(self.is_restore && self.has(Feature::RestoreWrites))
+            let is_plain = !self.is_restore
                 && self.all_steps().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
             count <= if is_plain { OPERATIONS_MAX } else { STEPS_MAX } && total <= EDIT_BYTES_MAX
         };
@@ -194,7 +189,6 @@ impl Writer {
             edit.then.push(Step::Operation(Operation::set(key.clone(), value.clone())));
         }
         edit.then.extend(self.all_steps().cloned());
-        self.require_level(&edit.then).await?;
         let settled = if self.has_large_edits() && edit.then.len() >= OPERATIONS_MAX {
             let edit = LargeEdit { conditions: edit.conditions, steps: edit.then };
             zmesh_node::__private::apply_large_edit(&self.kv, edit).await?
@@ -226,7 +220,7 @@ impl Writer {
             KeyContent::String(value) => {
                 return Ok(string_steps(name, value.clone(), key.writer, expires_at));
             }
-            KeyContent::Collection { header, .. } => self.shape_of(header).await?,
+            KeyContent::Collection { header, .. } => header.shape(),
         };
         let mut elements = view.elements(key);
         let mut staged = self.new_collection();
@@ -234,14 +228,6 @@ impl Writer {
             self.stage(&mut staged, element).await?;
         }
         Ok(staged.publish(name, shape, expires_at))
-    }
-
-    /// The shape of a collection's copy. It fails if the store would misread the elements.
-    pub(crate) async fn shape_of(&self, header: &Header) -> Result<CollectionShape, Error> {
-        if header.gaps > 0 {
-            zmesh_node::__private::require(&self.kv, Feature::ListGaps).await?;
-        }
-        Ok(header.shape())
     }
 
     pub(crate) fn new_collection(&self) -> Staged {
@@ -258,9 +244,7 @@ impl Writer {
         let bytes = element_size(&element.0, Some(&element.1));
         if staged.bytes > 0 && staged.bytes + bytes > STAGE_BYTES_MAX {
             self.staged.insert(staged.id);
-            let step = staged.take();
-            self.require_level(std::slice::from_ref(&step)).await?;
-            self.kv.txn().then_step(step).await?;
+            self.kv.txn().then_step(staged.take()).await?;
         }
         staged.elements.push(element);
         staged.bytes += bytes;
@@ -285,13 +269,6 @@ impl Writer {
                 return;
             }
         }
-    }
-
-    async fn require_level(&self, steps: &[Step]) -> Result<(), Error> {
-        if steps.iter().any(Step::has_long_part) {
-            zmesh_node::__private::require(&self.kv, Feature::LargeRedis).await?;
-        }
-        Ok(())
     }
 
     /// The number of pushes that were dropped because their key existed.

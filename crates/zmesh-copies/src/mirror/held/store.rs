@@ -11,7 +11,7 @@ use crate::kv::whole::PinnedView;
 use crate::kv::{Error, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::relayed::Placements;
 use crate::log::table::ListPlacements;
-use crate::log::{self, Refusal, Topic, request};
+use crate::log::{self, Topic, request};
 use crate::mirror::revisions::clear_range;
 use crate::mirror::status::entries_of;
 
@@ -107,17 +107,14 @@ pub(in crate::mirror) async fn clear(store: &Kv, topic: &str) -> Result<(), Erro
 }
 
 /// Asks a topic at which offsets it has appended the entries of the store `source` that follow the
-/// sequence number `after`. Returns `None` if its leader runs a release without that query.
+/// sequence number `after`.
 pub(in crate::mirror) async fn placements(
     topic: &Topic,
     source: u64,
     after: u128,
-) -> Result<Option<Placements>, log::Error> {
+) -> Result<Placements, log::Error> {
     let query = ListPlacements { topic: topic.name_bytes().try_into()?, source, after };
-    match request::query(&*topic.client().await?, query).await {
-        Err(log::Error::Refused(Refusal::Invalid)) => Ok(None),
-        found => found.map(Some),
-    }
+    request::query(&*topic.client().await?, query).await
 }
 
 /// The write that notes placements.

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::row_events;
 
 use crate::codec::Wire;
@@ -38,7 +37,7 @@ pub(super) struct OutboxHolder<'a> {
     mirror: &'a Mirror,
     source: Kv,
     target: &'a Kv,
-    /// The mirrored topics. A mirror of a whole cluster holds the entries of all.
+    /// The mirrored topics.
     topics: BTreeSet<String>,
     /// The source revision up to which entries are held. `None` while holding is stopped.
     through: Option<u64>,
@@ -105,9 +104,7 @@ impl<'a> OutboxHolder<'a> {
         let state = self.target.state().await?;
         let needed = FREE_BYTES_MIN.min(state.limits.bytes_max / 10) * if was_held { 1 } else { 2 };
         let has_space = state.limits.bytes_max.saturating_sub(state.bytes) >= needed;
-        let has_feature = |kv: &Kv| Feature::Queues.is_enabled_at(kv.client().agreed_level());
-        let is_wanted = self.mirror.cluster.is_some() || !self.topics.is_empty();
-        if !(has_space && is_wanted && has_feature(&self.source) && has_feature(self.target)) {
+        if !has_space || self.topics.is_empty() {
             if was_held && !has_space {
                 tracing::warn!(
                     "the target's store is nearly full: a promotion may lack the latest records"
@@ -116,9 +113,7 @@ impl<'a> OutboxHolder<'a> {
             self.reset(notes);
         } else if self.through.is_none() || has_more_topics {
             self.begin(view, writer).await?;
-            // A mirror of a whole cluster that resumes has held the entries of all topics so far.
-            let earlier = notes.held_after.filter(|_| self.mirror.cluster.is_some());
-            notes.held_after = earlier.or(Some(view.revision.number));
+            notes.held_after = Some(view.revision.number);
         }
         Ok(())
     }
@@ -275,9 +270,8 @@ impl<'a> OutboxHolder<'a> {
             let Some(id) = self.store_id.filter(|_| self.wants(&name)) else { continue };
             let topic = target::topic(&self.mirror.source, &name);
             let after = self.placed.get(&name).copied().unwrap_or(0);
-            if let Some(found) =
-                store::placements(&topic, id, after).await?.filter(|it| it.through > after)
-            {
+            let found = store::placements(&topic, id, after).await?;
+            if found.through > after {
                 writer
                     .amend(vec![Step::Operation(store::note(&name, self.cluster(), &found))])
                     .await?;
@@ -301,23 +295,21 @@ impl<'a> OutboxHolder<'a> {
     /// The topics that are mirrored from this source by a mirror that deletes held entries once it
     /// has copied them. Entries for other topics would pile up.
     async fn mirrored_topics(&self) -> Result<BTreeSet<String>, Error> {
-        if self.mirror.cluster.is_some() {
-            return Ok(BTreeSet::new());
-        }
-        let all = status::entries_of(self.target, checkpoint::PREFIXES[1]).await?;
         let cluster = self.cluster().to_string();
-        let topic = |entry: &crate::kv::Entry| {
-            let notes = MirrorCheckpoint::of(&entry.value).outbox;
-            let is_related =
-                notes.through.as_deref().and_then(checkpoint::cluster_of) == Some(&cluster);
-            checkpoint::what_of(&entry.key).filter(|_| is_related && notes.has_placements)
-        };
-        Ok(all.iter().filter_map(topic).map(|what: What| what.name().to_owned()).collect())
+        let mut topics = BTreeSet::new();
+        for entry in status::entries_of(self.target, checkpoint::PREFIXES[1]).await? {
+            let Some(What::Topic(name)) = checkpoint::what_of(&entry.key) else { continue };
+            let notes = MirrorCheckpoint::of(&entry)?.outbox;
+            let source = notes.through.as_deref().and_then(checkpoint::cluster_of);
+            if source == Some(&cluster) && notes.has_placements {
+                topics.insert(name);
+            }
+        }
+        Ok(topics)
     }
 
     fn wants(&self, topic: &str) -> bool {
         self.topics.contains(topic)
-            || self.mirror.cluster.is_some() && crate::mirror::is_of_cluster(topic)
     }
 
     fn cluster(&self) -> Uuid {

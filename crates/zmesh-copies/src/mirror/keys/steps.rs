@@ -17,17 +17,12 @@ use crate::kv::command::edit::{CollectionShape, Step};
 use crate::kv::layout::{Header, Row};
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::KeyRows;
-use crate::kv::{Entry, Event, KEY_BYTES_MAX, KeyRange, Kind, OPERATIONS_MAX};
+use crate::kv::{Entry, Event, KeyRange, Kind};
 
-/// The maximum number of keys in a window of several revisions. Its edit also holds their
-/// revisions, the checkpoint and a condition.
-const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
-/// The limits for a target that accepts large edits. One round trip then writes a whole page of
-/// changes.
-const LARGE_KEYS_MAX: usize = 4_096;
-const LARGE_BYTES_MAX: usize = 2 << 20;
-/// The maximum size of a window of several revisions.
-const BYTES_MAX: usize = 512 << 10;
+/// The maximum number of keys and of bytes in a window of several revisions. One round trip then
+/// writes a whole page of changes.
+const KEYS_MAX: usize = 4_096;
+const BYTES_MAX: usize = 2 << 20;
 /// The maximum size of a patch. Every node accepts an edit of this size.
 const PATCH_BYTES_MAX: usize = 3 << 20;
 /// The size that a changed row counts for in addition to its bytes.
@@ -41,8 +36,6 @@ pub(super) struct KeyTracker {
     streams: BTreeMap<u64, Entry>,
     /// Whether any key may have a header. If not, no header needs to be looked up.
     has_headers: bool,
-    /// Whether the target accepts large edits.
-    pub(super) has_large_windows: bool,
 }
 
 /// The changes of consecutive revisions.
@@ -50,8 +43,6 @@ pub(super) struct KeyTracker {
 pub(super) struct ChangeWindow {
     /// All changes up to this revision are in this window or an earlier one.
     pub(super) up_to: u64,
-    /// Whether the window has several revisions.
-    pub(super) is_merged: bool,
     pub(super) changes: BTreeMap<Bytes, MirroredChange>,
     bytes: usize,
     has_trims: bool,
@@ -74,7 +65,7 @@ pub(super) struct Patch {
 
 impl KeyTracker {
     pub(super) fn new(range: KeyRange) -> Self {
-        Self { range, streams: BTreeMap::new(), has_headers: false, has_large_windows: false }
+        Self { range, streams: BTreeMap::new(), has_headers: false }
     }
 
     /// Records a header row that the source has.
@@ -96,7 +87,7 @@ impl KeyTracker {
             let next = self.revision(together);
             match windows.last_mut() {
                 _ if next.changes.is_empty() => {}
-                Some(last) if last.has_space_for(&next, self.has_large_windows) => last.merge(next),
+                Some(last) if last.has_space_for(&next) => last.merge(next),
                 Some(_) | None => windows.push(next),
             }
         }
@@ -177,18 +168,15 @@ impl ChangeWindow {
         self.changes.entry(key).or_default()
     }
 
-    fn has_space_for(&self, next: &Self, is_large: bool) -> bool {
-        let (keys_max, bytes_max) =
-            if is_large { (LARGE_KEYS_MAX, LARGE_BYTES_MAX) } else { (KEYS_MAX, BYTES_MAX) };
+    fn has_space_for(&self, next: &Self) -> bool {
         let added = next.changes.keys().filter(|key| !self.changes.contains_key(*key)).count();
         !self.has_trims
-            && self.changes.len() + added <= keys_max
-            && self.bytes + next.bytes <= bytes_max
+            && self.changes.len() + added <= KEYS_MAX
+            && self.bytes + next.bytes <= BYTES_MAX
     }
 
     fn merge(&mut self, next: Self) {
         self.up_to = next.up_to;
-        self.is_merged = true;
         self.has_trims = next.has_trims;
         self.bytes += next.bytes;
         for (key, mut change) in next.changes {
@@ -211,9 +199,8 @@ impl Patch {
         let rows = self.elements.iter().chain(&self.trims);
         let sizes =
             rows.map(|(part, it)| ROW_BYTES + part.len() + it.as_ref().map_or(0, Bytes::len));
-        // An earlier release refuses a trim whose end is one byte longer than the longest part.
-        let is_end = |end: &Bytes| !end.is_empty() && end.len() != KEY_BYTES_MAX + 1;
-        sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_end)
+        sizes.sum::<usize>() <= PATCH_BYTES_MAX
+            && self.trims.values().flatten().all(|end| !end.is_empty())
     }
 
     pub(super) fn step(&self, key: Bytes, shape: CollectionShape) -> Step {
@@ -287,7 +274,6 @@ mod tests {
             let mut target = BTreeMap::new();
             let mut seen = events.iter().peekable();
             for window in KeyTracker::new(KeyRange::all()).windows(&events) {
-                prop_assert!(!window.is_merged || window.changes.len() <= KEYS_MAX);
                 while let Some(event) = seen.next_if(|it| it.revision <= window.up_to) {
                     source.insert(event.key.clone(), Some(event.entry.clone()));
                 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use uuid::Uuid;
-use zmesh_base::feature::Feature;
 
 use crate::kv::{self, Kv, Revision};
 use crate::log::Topic;
@@ -81,7 +80,7 @@ impl<'a> KeysGate<'a> {
     /// positions from before this call may be copied, or 0 if the positions need not wait.
     pub(super) async fn observe(&self) -> Result<u64, MirrorError> {
         let inspected = self.inspect_source().await;
-        if self.read_keys().await?.is_some() || self.mirror.cluster.is_some() {
+        if self.read_keys().await?.is_some() {
             if self.known.lock().placed.is_none() {
                 self.sample().await?;
             }
@@ -100,7 +99,6 @@ impl<'a> KeysGate<'a> {
         match known.keys {
             Some(_) if crate::mutant::topic_runs_ahead_of_keys::is_planted() => false,
             Some(keys) => keys.revision < revision,
-            None if self.mirror.cluster.is_some() => revision > 0,
             None => {
                 known.unguarded_through = known.unguarded_through.max(revision);
                 false
@@ -130,7 +128,7 @@ impl<'a> KeysGate<'a> {
     /// Whether the target may hold entries for the topic.
     fn is_held(&self) -> bool {
         let GateState { keys, placed, .. } = *self.known.lock();
-        keys.is_some() || placed.is_some() || self.mirror.cluster.is_some()
+        keys.is_some() || placed.is_some()
     }
 
     /// Waits until the keys have reached the revision that the source topic's current records
@@ -144,7 +142,7 @@ impl<'a> KeysGate<'a> {
             let revision = if is_chained { self.source.state().await?.revision } else { revision };
             let mut keys = self.known.lock().keys;
             while self.awaits(revision) {
-                if self.mirror.cluster.is_none() && keys.is_some_and(|it| it.is_silent) {
+                if keys.is_some_and(|it| it.is_silent) {
                     let mut known = self.known.lock();
                     known.unguarded_through = known.unguarded_through.max(revision);
                     break;
@@ -176,21 +174,15 @@ impl<'a> KeysGate<'a> {
             let id = outbox::store_id(&self.source).await?;
             self.known.lock().store_id = id;
             if id.is_none() {
-                let has_feature =
-                    Feature::Queues.is_enabled_at(self.topic.client().await?.agreed_level());
-                self.known.lock().placed = (has_feature && is_held).then_some(0);
+                self.known.lock().placed = is_held.then_some(0);
                 return Ok((end, 0));
             }
         }
         let GateState { cluster, store_id, placed, .. } = *self.known.lock();
         let id = store_id.unwrap_or(0);
         let after = placed.unwrap_or(0);
-        let Some(found) =
-            store::placements(self.topic, id, if is_held { after } else { u128::MAX }).await?
-        else {
-            let intake = self.topic.intake(id).await?;
-            return Ok((intake.view.map_or(0, |view| view.next), revision_of(intake.through)));
-        };
+        let found =
+            store::placements(self.topic, id, if is_held { after } else { u128::MAX }).await?;
         let noted = cluster.filter(|_| is_held && found.through > after);
         if let Some(cluster) = noted {
             self.target.txn().then(store::note(self.topic.name(), cluster, &found)).await?;
@@ -215,15 +207,16 @@ impl<'a> KeysGate<'a> {
 
     async fn read_keys(&self) -> Result<Option<KeysProgress>, kv::Error> {
         let entries = status::entries_of(self.target, checkpoint::PREFIXES[0]).await?;
+        let checkpoints =
+            entries.iter().map(MirrorCheckpoint::of).collect::<Result<Vec<_>, _>>()?;
         let mut known = self.known.lock();
-        let progress = |entry: &kv::Entry| {
-            let MirrorCheckpoint { position, told, .. } = MirrorCheckpoint::of(&entry.value);
+        let progress = |MirrorCheckpoint { position, told, .. }| {
             let position =
                 position?.parse::<Revision>().ok().filter(|it| it.cluster == known.cluster)?;
             let is_silent = Duration::from_millis(self.mirror.now().abs_diff(told)) > KEYS_TIMEOUT;
             Some(KeysProgress { revision: position.number, is_silent })
         };
-        let slowest = entries.iter().filter_map(progress).min();
+        let slowest = checkpoints.into_iter().filter_map(progress).min();
         let was_silent = known.keys.is_some_and(|it| it.is_silent);
         if slowest.is_some_and(|it| it.is_silent) && !was_silent {
             tracing::warn!(

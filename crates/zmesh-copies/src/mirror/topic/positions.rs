@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use crate::log::control::MirrorAction;
-use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
+use crate::log::groups::GroupError;
 use crate::log::position::GroupPosition;
 use crate::log::positions::{deleted, note_deleted, paused, positions};
 use crate::log::relayed::Lineage;
@@ -28,9 +27,6 @@ pub(super) struct Positions {
     paused: Vec<String>,
     deleted: Vec<String>,
     pub(super) queue: QueueOptions,
-    /// The last status and dead letters of each consumer group, if the source runs an earlier
-    /// release.
-    statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
 }
 
 /// Sends positions to the target when they change.
@@ -55,8 +51,7 @@ impl Positions {
     pub(super) async fn update(&mut self, source: &Topic) -> Result<(), Error> {
         self.cursors = target::cursors(source).await?;
         (self.groups, self.lineages) = Default::default();
-        let Some(groups) = positions(source).await? else { return self.estimate(source).await };
-        for (lineage, position) in groups {
+        for (lineage, position) in positions(source).await? {
             self.lineages.insert(position.name.clone(), lineage);
             self.groups.insert(position.name.clone(), position);
         }
@@ -81,36 +76,6 @@ impl Positions {
                 target::count(topic, id, MirrorAction::Group(start)).await?;
                 known.insert(name.clone(), lineage.clone());
             }
-        }
-        Ok(())
-    }
-
-    /// Reads the consumer groups of an earlier release, which reports only the lowest unfinished
-    /// offset. Dead letters are read only if they have changed.
-    async fn estimate(&mut self, source: &Topic) -> Result<(), Error> {
-        let mut before = std::mem::take(&mut self.statuses);
-        for status in target::groups(source).await? {
-            let of_dead = |it: &GroupStatus| (it.dead, it.counts.buried, it.counts.dropped);
-            let known = before.remove(&status.name).filter(|it| of_dead(&it.0) == of_dead(&status));
-            let dead = match known {
-                Some((_, dead)) => dead,
-                None if status.dead == 0 => Vec::new(),
-                None => dead_letters(source, &status.name).await?,
-            };
-            let name = status.name.clone();
-            let options = status.options;
-            let alive = status.in_flight + status.available + status.delayed;
-            let limit = options.dead_max as usize + options.pending_max as usize;
-            let position = GroupPosition {
-                name: name.clone(),
-                options,
-                next: status.floor,
-                dead: dead.iter().copied().take(limit).collect(),
-                finished: (status.next - status.floor).saturating_sub(alive),
-                ..GroupPosition::default()
-            };
-            self.groups.insert(name.clone(), position);
-            self.statuses.insert(name, (status, dead));
         }
         Ok(())
     }
@@ -173,9 +138,6 @@ impl PositionSender {
         topic: &Topic,
         has_moved: bool,
     ) -> Result<(), MirrorError> {
-        if !Feature::Queues.is_enabled_at(topic.client().await?.agreed_level()) {
-            return Ok(());
-        }
         let (was_paused, queue) = match self.settings.take() {
             Some(settings) => settings,
             None => (paused(topic).await?, topic.queue_status().await?.options),
@@ -209,13 +171,4 @@ impl PositionSender {
 
 fn has_positions(action: &MirrorAction) -> bool {
     !matches!(action, MirrorAction::Cursors { cursors, .. } if cursors.is_empty())
-}
-
-async fn dead_letters(source: &Topic, name: &str) -> Result<Vec<DeadLetter>, Error> {
-    match source.group(name).dead_letters(0).await {
-        Ok(all) => Ok(all),
-        Err(GroupError::Log(error)) => Err(error),
-        // A consumer group that was just deleted is noticed in the next round.
-        Err(_) => Ok(Vec::new()),
-    }
 }

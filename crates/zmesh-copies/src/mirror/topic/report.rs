@@ -10,11 +10,11 @@ use super::positions::{PositionSender, Positions};
 use super::scheduled::ScheduleVersion;
 use super::{POLL_INTERVAL, TopicMirror, start};
 use crate::kv;
+use crate::log::QueueOptions;
 use crate::log::positions::hold;
-use crate::log::{Error, QueueOptions};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::outbox::RelayedRevision;
-use crate::mirror::{MirrorError, REPORT_INTERVAL, held, target};
+use crate::mirror::{MirrorError, REPORT_INTERVAL, held};
 
 /// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the
 /// operator has time to notice. The hold is renewed after a tenth of that.
@@ -30,7 +30,6 @@ pub(super) struct TopicReporter<'a> {
     relayed: RelayedRevision,
     stored: MirrorCheckpoint,
     initial_end: u64,
-    had_controls: Option<bool>,
     /// The offset from which the source keeps its records for this mirror, and when that hold was
     /// requested.
     held: Option<(u64, u64)>,
@@ -39,14 +38,14 @@ pub(super) struct TopicReporter<'a> {
 impl<'a> TopicReporter<'a> {
     pub(super) fn new(copy: &'a TopicMirror<'a>, stored: MirrorCheckpoint) -> Self {
         let relayed = RelayedRevision::new(kv::Kv::new(&copy.mirror.source), copy.source.name());
-        let (positions, awaited, sender, had_controls, held) = Default::default();
+        let (positions, awaited, sender, held) = Default::default();
         let initial_end = copy.end.load(Ordering::Relaxed);
-        Self { copy, positions, awaited, sender, relayed, stored, initial_end, had_controls, held }
+        Self { copy, positions, awaited, sender, relayed, stored, initial_end, held }
     }
 
     pub(super) async fn repeat(&mut self) -> Result<Infallible, MirrorError> {
         loop {
-            tokio::time::sleep(self.copy.mirror.stretch(POLL_INTERVAL)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.round().await?;
         }
     }
@@ -54,7 +53,6 @@ impl<'a> TopicReporter<'a> {
     #[erased]
     pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
         let copy = self.copy;
-        let has_controls = self.check_controls().await?;
         // Checked in every round, because a topic can get a subject index whenever it is empty.
         start::check_unindexed(copy.mirror, &copy.source).await?;
         self.positions.update(&copy.source).await?;
@@ -74,22 +72,19 @@ impl<'a> TopicReporter<'a> {
         let lacks_scheduled = !copy.copied_schedule.borrow().includes(schedule);
         copy.schedule.send_replace(schedule);
         let next = copy.next();
-        let interval = copy.mirror.stretch(POLL_INTERVAL).max(REPORT_INTERVAL);
         let mut latest = MirrorCheckpoint {
             position: Some(copy.origin.at(next).to_string()),
             end: view.next,
             is_catching_up: next < self.initial_end,
             lacks_scheduled,
-            interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX),
+            interval_ms: REPORT_INTERVAL.as_secs() * 1_000,
             ..self.stored.clone()
         };
-        if has_controls {
-            self.send_positions(revision, next, &mut latest.outbox).await?;
-        }
+        self.send_positions(revision, next, &mut latest.outbox).await?;
         self.relayed.note(&mut latest.outbox, view.next, next);
         copy.gate.note(&mut latest.outbox);
         latest.outbox.copy_id = copy.id;
-        if Duration::from_millis(told.abs_diff(self.stored.told)) >= interval
+        if Duration::from_millis(told.abs_diff(self.stored.told)) >= REPORT_INTERVAL
             || latest != self.stored
         {
             self.stored = MirrorCheckpoint { told, ..latest };
@@ -148,20 +143,6 @@ impl<'a> TopicReporter<'a> {
             hold(source, &name, self.copy.next(), HOLD_DURATION).await?;
         }
         Ok(())
-    }
-
-    async fn check_controls(&mut self) -> Result<bool, Error> {
-        let has_controls = target::has_controls(&self.copy.target).await?;
-        match (self.had_controls.replace(has_controls), has_controls) {
-            (None | Some(false), true) => start::guard(&self.copy.target).await?,
-            (None, false) => tracing::warn!(
-                what = %self.copy.mirror.what,
-                "cursors, consumer groups and scheduled records are not copied until the target is \
-                 upgraded"
-            ),
-            (Some(_), _) => {}
-        }
-        Ok(has_controls)
     }
 
     async fn store(&self) -> Result<(), MirrorError> {

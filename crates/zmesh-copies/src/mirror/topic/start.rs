@@ -1,7 +1,6 @@
 //! Shell: Decides whether a topic mirror resumes, begins or replaces the target's topic.
 
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use crate::kv::{Condition, Kv, Operation, Revision};
 use crate::log::control::{GUARDED, MirrorAction};
@@ -9,7 +8,7 @@ use crate::log::{Bookmark, Error, Log, Refusal, Topic, TopicOptions, TopicView};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::checks::{Clusters, check_start, first_contact};
 use crate::mirror::{
-    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, What, aside, outbox, target,
+    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, aside, outbox, target,
 };
 use crate::subjects::index_of;
 
@@ -49,7 +48,8 @@ pub(super) async fn start(
             record_rewound(mirror, store).await?;
         }
         let stored = store.get(checkpoint::key(&mirror.what)).await?;
-        if stored.is_none_or(|entry| !MirrorCheckpoint::of(&entry.value).is_rewound) {
+        let stored = stored.as_ref().map(MirrorCheckpoint::of).transpose()?;
+        if stored.is_none_or(|checkpoint| !checkpoint.is_rewound) {
             return Ok(StartedCopy { origin, source: view, copy });
         }
         if !mirror.may_replace() {
@@ -101,9 +101,6 @@ pub(super) async fn start(
 
 /// Checks that the target can hold the copy. Returns the state of its topic, if that was used.
 async fn check_target(mirror: &Mirror, topic: &Topic) -> Result<Option<TopicView>, MirrorError> {
-    if !target::may_mirror(topic).await? {
-        return Err(MirrorError::Outdated);
-    }
     let used = target::used(topic).await?;
     if used.is_none() {
         check_unindexed(mirror, topic).await?;
@@ -111,7 +108,7 @@ async fn check_target(mirror: &Mirror, topic: &Topic) -> Result<Option<TopicView
     Ok(used)
 }
 
-/// Stores the first checkpoint. Returns false if the topic, or its whole cluster, was promoted.
+/// Stores the first checkpoint. Returns false if the topic was promoted.
 async fn store_first(
     mirror: &Mirror,
     store: &Kv,
@@ -119,11 +116,7 @@ async fn store_first(
 ) -> Result<bool, MirrorError> {
     let write = Operation::set(checkpoint::key(&mirror.what), first.to_bytes());
     let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
-    let mut txn = store.txn().when(is_wanted).then(write);
-    if mirror.cluster.is_some() {
-        txn = txn.when(Condition::exists(checkpoint::key(&What::Keys(String::new()))));
-    }
-    Ok(txn.await?.unmet.is_none())
+    Ok(store.txn().when(is_wanted).then(write).await?.unmet.is_none())
 }
 
 /// The first outbox notes of a new copy. They relate it to the keys of its source, so that a
@@ -136,27 +129,22 @@ async fn first_notes(
 ) -> Result<OutboxCheckpoint, MirrorError> {
     // A copy without records begins again at every start, so it keeps its earlier notes.
     if let Some(entry) = target.get(checkpoint::key(&mirror.what)).await? {
-        let MirrorCheckpoint { position, outbox, is_rewound, .. } =
-            MirrorCheckpoint::of(&entry.value);
+        let MirrorCheckpoint { position, outbox, is_rewound, .. } = MirrorCheckpoint::of(&entry)?;
         let origin = position.and_then(|it| it.parse::<Bookmark>().ok()).map(|it| it.at(0));
         if origin == source.bookmark(0) && outbox.copy_id == copy.id && !is_rewound {
             return Ok(outbox);
         }
     }
     let store = Kv::new(&mirror.source).with_timeout(REPORT_INTERVAL);
-    let (cluster, is_unused) = match outbox::store_id(&store).await {
-        Ok(id) => (store.client().cluster(), id.is_none() && mirror.cluster.is_none()),
-        // A topic mirrored without keys needs neither the source's store nor the right to read it.
-        Err(_) if mirror.cluster.is_none() => return Ok(OutboxCheckpoint::default()),
-        Err(error) => return Err(error.into()),
+    // A topic mirrored without keys needs neither the source's store nor the right to read it.
+    let Ok(store_id) = outbox::store_id(&store).await else {
+        return Ok(OutboxCheckpoint::default());
     };
-    let level = source.client().await?.agreed_level();
     Ok(OutboxCheckpoint {
-        through: Some(Revision { cluster, number: mirror.absent_at }.to_string()),
+        through: Some(Revision { cluster: store.client().cluster(), number: 0 }.to_string()),
         copy_id: copy.id,
-        has_placements: mirror.cluster.is_some() && Feature::Queues.is_enabled_at(level),
         unguarded_through: Some(0),
-        is_unused,
+        is_unused: store_id.is_none(),
         ..OutboxCheckpoint::default()
     })
 }
@@ -166,7 +154,7 @@ async fn first_notes(
 pub(super) async fn record_rewound(mirror: &Mirror, store: &Kv) -> Result<(), MirrorError> {
     let key = checkpoint::key(&mirror.what);
     let Some(stored) = store.get(key.clone()).await? else { return Ok(()) };
-    let checkpoint = MirrorCheckpoint { is_rewound: true, ..MirrorCheckpoint::of(&stored.value) };
+    let checkpoint = MirrorCheckpoint { is_rewound: true, ..MirrorCheckpoint::of(&stored)? };
     let is_same = Condition::revision(key.clone(), stored.revision);
     match store.txn().when(is_same).then(Operation::set(key, checkpoint.to_bytes())).await?.unmet {
         Some(_) => Err(MirrorError::Overtaken),
@@ -174,21 +162,14 @@ pub(super) async fn record_rewound(mirror: &Mirror, store: &Kv) -> Result<(), Mi
     }
 }
 
-/// Checks that the source has the topic and, if the target's topic is in use, that the target can
-/// set it aside.
+/// Checks that the source has the topic, and that it can be mirrored by itself.
 pub(in crate::mirror) async fn check_can_begin(
     mirror: &Mirror,
     name: &str,
-    is_in_use: bool,
 ) -> Result<(), MirrorError> {
     let source = target::topic(&mirror.source, name);
     target::view(&source).await?.ok_or_else(|| missing(mirror))?;
-    check_unindexed(mirror, &source).await?;
-    if is_in_use && !target::gains_controls(&target::topic(&mirror.target, name)).await? {
-        Err(MirrorError::CannotSetAside(mirror.what.clone()))
-    } else {
-        Ok(())
-    }
+    check_unindexed(mirror, &source).await
 }
 
 /// Refuses a topic with a subject index. The mirror reads as a client does, so it would not see
@@ -226,7 +207,8 @@ async fn copied_from(
     topic: &Topic,
 ) -> Result<Option<Bookmark>, MirrorError> {
     let stored = store.get(checkpoint::key(&mirror.what)).await?;
-    let position = stored.and_then(|entry| MirrorCheckpoint::of(&entry.value).position);
+    let stored = stored.as_ref().map(MirrorCheckpoint::of).transpose()?;
+    let position = stored.and_then(|checkpoint| checkpoint.position);
     let origin = position.and_then(|position| position.parse::<Bookmark>().ok());
     Ok(target::mark(topic).load().await?.and(origin).map(|origin| origin.at(0)))
 }
@@ -237,33 +219,13 @@ async fn begin(
     topic: &Topic,
     options: TopicOptions,
 ) -> Result<TopicView, MirrorError> {
-    let in_use = MirrorError::InUse(mirror.what.clone());
-    if target::has_controls(topic).await? {
-        return match target::change(topic, 0, MirrorAction::Begin { aside: None, options }).await {
-            Err(Error::Refused(Refusal::OffsetMismatch { .. })) => Err(in_use),
-            // The handle must refer to the new topic, also if it has seen an earlier one.
-            begun => Ok(begun.and(topic.view().await)?),
-        };
-    }
-    match topic.create(options).await {
-        // A consumer that joins creates a missing topic with the defaults, which nobody chose.
-        Err(Error::Refused(Refusal::TopicExists))
-            if topic.view().await?.options == TopicOptions::default() =>
-        {
-            topic.configure(options).await?;
+    match target::change(topic, 0, MirrorAction::Begin { aside: None, options }).await {
+        Err(Error::Refused(Refusal::OffsetMismatch { .. })) => {
+            Err(MirrorError::InUse(mirror.what.clone()))
         }
-        Ok(_) | Err(Error::Refused(Refusal::TopicExists)) => {}
-        Err(error) => return Err(error.into()),
+        // The handle must refer to the new topic, also if it has seen an earlier one.
+        begun => Ok(begun.and(topic.view().await)?),
     }
-    topic.view().await?;
-    target::mark(topic).store(0).await?;
-    let view = topic.view().await?;
-    // The mark blocks further appends, but one may have happened just before it.
-    if view.next > 0 {
-        target::mark(topic).clear().await?;
-        return Err(in_use);
-    }
-    Ok(view)
 }
 
 /// Sets the target's topic aside, and logs what it holds. Returns the empty copy, and the new name
@@ -276,13 +238,12 @@ async fn replace(
 ) -> Result<(TopicView, String), MirrorError> {
     // A source that never had a record was probably created by a stray consumer.
     if source.next == 0
-        && mirror.cluster.is_none()
         && target::used(&target::topic(&mirror.source, topic.name())).await?.is_none()
     {
         return Err(MirrorError::SourceEmpty(mirror.what.clone()));
     }
     let name = topic.name();
-    check_can_begin(mirror, name, true).await?;
+    check_can_begin(mirror, name).await?;
     let contents = aside::describe(&mirror.source, topic, old).await?;
     let log = Log::new(&mirror.target).with_timeout(OPERATION_TIMEOUT);
     let siblings = aside::Siblings::of(&log, name).await?;

@@ -4,11 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;
@@ -19,6 +18,7 @@ use crate::cuts::wire::{CopyRequest, CutInfo};
 use crate::error::ErrorCode;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
+use crate::levels::await_agreement;
 use crate::log::changes::TopicPosition;
 use crate::log::control::MirrorAction;
 use crate::log::{self, Refusal, TopicOptions, group_of};
@@ -34,9 +34,6 @@ use crate::policy_copy::RestoredCredentials;
 
 /// How long another process may be silent before this one takes over, in milliseconds.
 const TAKEOVER_MS: u64 = 8_000;
-/// How long the members of a new cluster may take to agree on their feature level.
-const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-const AGREEMENT_POLL: Duration = Duration::from_millis(50);
 
 /// One process that keeps a standby.
 pub(in crate::mirror) struct WholeMirror<'a> {
@@ -44,22 +41,13 @@ pub(in crate::mirror) struct WholeMirror<'a> {
     target: &'a Node,
     credentials: &'a RestoredCredentials,
     /// Whether the target's data may be replaced. It is cleared once the first run has begun.
-    pub(in crate::mirror) replaces: bool,
+    replaces: bool,
     store: Kv,
     process: u64,
     /// Whether this process has found the target to be a standby, or made it one.
     has_seen_standby: bool,
     /// Increases with each attempt, so that the attempts rotate through the members of the source.
     turn: usize,
-}
-
-/// Why an attempt has ended without an error.
-pub(in crate::mirror) enum NoRun {
-    /// Another process keeps the standby.
-    Occupied,
-    /// The clusters do not support a standby, for this reason. Separate mirrors of the keys and of
-    /// each topic may work.
-    Unsupported(&'static str),
 }
 
 impl<'a> WholeMirror<'a> {
@@ -83,15 +71,9 @@ impl<'a> WholeMirror<'a> {
         }
     }
 
-    /// Whether the releases of both clusters, and the mirror's rights, allow a run.
-    pub(in crate::mirror) async fn is_supported(&mut self) -> bool {
-        let Ok(groups) = StandbyGroups::of(self.target).await else { return false };
-        matches!(self.reach(&groups).await, Ok(Ok(_)))
-    }
-
-    /// Begins a run and copies until an error occurs, or returns why no run has begun.
+    /// Begins a run and copies until an error occurs, unless another process keeps the standby.
     #[erased]
-    pub(in crate::mirror) async fn attempt(&mut self) -> Result<NoRun, MirrorError> {
+    pub(in crate::mirror) async fn attempt(&mut self) -> Result<(), MirrorError> {
         let groups = StandbyGroups::of(self.target).await?;
         let state = state_of(&self.store).await?;
         let now = status::time_of(&self.store).await?;
@@ -102,16 +84,12 @@ impl<'a> WholeMirror<'a> {
             && now.abs_diff(state.heard) < TAKEOVER_MS
             && !self.replaces
         {
-            return Ok(NoRun::Occupied);
+            return Ok(());
         }
         if !is_following && !self.replaces {
             self.check_not_promoted(&state).await?;
         }
-        let (member, source) = match self.reach(&groups).await? {
-            Ok(reached) => reached,
-            Err(reason) if !is_following => return Ok(NoRun::Unsupported(reason)),
-            Err(reason) => return Err(MirrorError::Unfit(reason.to_owned())),
-        };
+        let (member, source) = self.reach(&groups).await?;
         let own = groups.client(0).cluster();
         if source.clusters().first().copied() == own {
             return Err(MirrorError::SameCluster(all_keys()));
@@ -142,47 +120,30 @@ impl<'a> WholeMirror<'a> {
         Err(error)
     }
 
-    /// Contacts a member of the source. The inner error is why the clusters do not support a
-    /// standby.
+    /// Checks the mirror's rights in both clusters. Returns a member of the source, and the source's
+    /// present state.
     async fn reach(
         &mut self,
         groups: &StandbyGroups,
-    ) -> Result<Result<(CopyMember, CutInfo), &'static str>, MirrorError> {
-        let deadline = self.target.clock().now() + AGREEMENT_TIMEOUT;
-        let is_late = || self.target.clock().now() > deadline;
-        while !(0..groups.len())
-            .all(|it| Feature::ClusterCopies.is_enabled_at(groups.client(it).agreed_level()))
-        {
-            if is_late() {
-                return Ok(Err("a member of the target runs an earlier release"));
-            }
-            tokio::time::sleep(AGREEMENT_POLL).await;
-        }
+    ) -> Result<(CopyMember, CutInfo), MirrorError> {
+        let agreements = (0..groups.len()).map(|group| await_agreement(groups.client(group)));
+        try_join_all(Vec::from_iter(agreements)).await.map_err(kv::Error::from)?;
         // No run has this number, so the command changes nothing. It only tests the mirror's
         // rights.
         match groups.submit(0, &CopyCommand::Close { run: u64::MAX }).await {
             Err(error) if error.code() == ErrorCode::Refused => {
-                return Ok(Err("the mirror is no administrator of the target"));
+                return Err(MirrorError::NotAdministrator("target"));
             }
             verdict => drop(verdict?),
         }
         self.turn += 1;
         let member = CopyMember::choose(self.source, self.turn).await.map_err(of_member)?;
-        loop {
-            let error = match member.ask(&CopyRequest::Describe {}).await {
-                Ok(cut) => return Ok(Ok((member, cut))),
-                Err(error) => error,
-            };
-            if error.code == ErrorCode::Refused {
-                return Ok(Err("the mirror may not read all of the source"));
+        match member.ask(&CopyRequest::Describe {}).await {
+            Ok(cut) => Ok((member, cut)),
+            Err(error) if error.code == ErrorCode::Refused => {
+                Err(MirrorError::NotAdministrator("source"))
             }
-            if !matches!(error.code, ErrorCode::NoHandler | ErrorCode::Outdated) {
-                return Err(of_member(error));
-            }
-            if is_late() {
-                return Ok(Err("a member of the source runs an earlier release"));
-            }
-            tokio::time::sleep(AGREEMENT_POLL).await;
+            Err(error) => Err(of_member(error)),
         }
     }
 
@@ -208,7 +169,7 @@ impl<'a> WholeMirror<'a> {
             number: source.number,
             ..StandbyNote::default()
         };
-        let mirrors = self.legacy_mirrors().await?;
+        let mirrors = self.separate_mirrors().await?;
         if let Some(other) =
             mirrors.keys().find(|it| matches!(it, What::Keys(prefix) if !prefix.is_empty()))
         {
@@ -265,11 +226,14 @@ impl<'a> WholeMirror<'a> {
     }
 
     /// The checkpoints of the target's mirrors of keys and topics.
-    async fn legacy_mirrors(&self) -> Result<BTreeMap<What, MirrorCheckpoint>, kv::Error> {
-        let entries = status::checkpoints(&self.store).await?;
-        let mirror =
-            |it: &kv::Entry| Some((checkpoint::what_of(&it.key)?, MirrorCheckpoint::of(&it.value)));
-        Ok(entries.iter().filter_map(mirror).collect())
+    async fn separate_mirrors(&self) -> Result<BTreeMap<What, MirrorCheckpoint>, kv::Error> {
+        let mut mirrors = BTreeMap::new();
+        for entry in status::checkpoints(&self.store).await? {
+            if let Some(what) = checkpoint::what_of(&entry.key) {
+                mirrors.insert(what, MirrorCheckpoint::of(&entry)?);
+            }
+        }
+        Ok(mirrors)
     }
 
     /// Keeps the keys that differ from the source's, for an undo. Returns whether there is a
@@ -298,7 +262,7 @@ impl<'a> WholeMirror<'a> {
             let is_kept = kept.contains_key(&name) && target::mark(&topic).load().await?.is_some();
             let Some(view) = target::used(&topic).await?.filter(|_| !is_kept) else { continue };
             let holds = aside::describe(self.source, &topic, &view).await?;
-            let aside = aside::retire(&self.store, &topic, &view, false).await?;
+            let aside = aside::retire(&self.store, &topic, &view).await?;
             tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
         }
         Ok(())
@@ -328,7 +292,7 @@ impl<'a> WholeMirror<'a> {
                 && target::used(&topic).await?.is_none();
             let Some(view) = target::view(&topic).await?.filter(|_| !is_fence) else { continue };
             let holds = aside::describe(self.source, &topic, &view).await?;
-            let (aside, _) = aside::fence(&self.store, &topic, &view, false).await?;
+            let (aside, _) = aside::fence(&self.store, &topic, &view).await?;
             tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
         }
         Ok(())
@@ -381,9 +345,7 @@ impl<'a> WholeMirror<'a> {
         source: &CutInfo,
     ) -> Result<Infallible, MirrorError> {
         follower.check_source(source).await?;
-        if let Some(spare_bytes) = follower.note.full_after
-            && Feature::JobQueues.is_enabled_at(follower.level)
-        {
+        if let Some(spare_bytes) = follower.note.full_after {
             let positions = follower.groups.positions().await?;
             let trims = full_disk::trims(self.source, self.target, &positions, spare_bytes).await?;
             // The trims must come from this source, so it is checked after they were read.
@@ -392,7 +354,7 @@ impl<'a> WholeMirror<'a> {
             follower.trim(trims).await?;
         }
         let mirrors = if follower.note.revision.is_none() {
-            self.legacy_mirrors().await?
+            self.separate_mirrors().await?
         } else {
             BTreeMap::new()
         };
@@ -405,21 +367,9 @@ impl<'a> WholeMirror<'a> {
         // see revisions rise.
         let above = self.store.state().await?.revision + 1;
         let revision = follower.note.revision;
-        let request = CopyRequest::FollowAt {
-            level: follower.level,
-            revision,
-            above,
-            topics: topics.clone(),
-        };
+        let request = CopyRequest::Follow { level: follower.level, revision, above, topics };
         let policy = StandbyPolicy::new(self.source, self.target, self.credentials).await?;
-        let opened = match member.open(&request).await {
-            // The member runs a release with feature level 6.
-            Err(error) if error.code == ErrorCode::InvalidPayload => {
-                member.open(&CopyRequest::Follow { revision, above, topics }).await
-            }
-            opened => opened,
-        };
-        let mut reader = opened.map_err(of_member)?;
+        let mut reader = member.open(&request).await.map_err(of_member)?;
         let ended = follower.run(&policy, &mut reader).await;
         reader.close().await;
         ended

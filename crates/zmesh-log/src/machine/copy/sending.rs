@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use zmesh_base::feature::Feature;
 
 use crate::changes::{Thinning, TopicChange, TopicHead, TopicPosition};
 use crate::codec::{Encoding, Plain, Repeated, Wire};
@@ -50,12 +49,8 @@ impl LogMachine {
         Repeated::<Plain>::encode(&Vec::from_iter(positions))
     }
 
-    /// The plans for the topics that have changed since an earlier cut, for a standby at `level`.
-    pub(crate) fn plans_since<'a>(
-        &'a self,
-        cut: &'a Self,
-        level: u32,
-    ) -> impl Iterator<Item = TopicPlan> {
+    /// The plans for the topics that have changed since an earlier cut.
+    pub(crate) fn plans_since<'a>(&'a self, cut: &'a Self) -> impl Iterator<Item = TopicPlan> {
         // Each topic's head depends on these two values, so all heads are resent if one changes.
         let is_alike =
             (self.time.ahead, self.relayed.epoch()) == (cut.time.ahead, cut.relayed.epoch());
@@ -65,11 +60,9 @@ impl LogMachine {
             // Topics are shared copy-on-write with pins, so the same pointer means no change.
             let is_same = is_alike && before.is_some_and(|it| Arc::ptr_eq(it, topic));
             let position = before.map(|it| it.position(name));
-            (!is_same).then(|| {
-                self.plan_of(name, topic, position.as_ref(), before.map(|it| &**it), level)
-            })
+            (!is_same).then(|| self.plan_of(name, topic, position.as_ref(), before.map(|it| &**it)))
         });
-        deleted.map(move |(name, _)| self.plan(name, None, level)).chain(changed)
+        deleted.map(move |(name, _)| self.plan(name, None)).chain(changed)
     }
 
     /// The names of the topics that are copied to a standby.
@@ -79,14 +72,9 @@ impl LogMachine {
 
     /// The plan for one topic, given the standby's `position` in it. If the topic does not exist
     /// here, the plan deletes the standby's copy.
-    pub(crate) fn plan(
-        &self,
-        name: &Bytes,
-        position: Option<&TopicPosition>,
-        level: u32,
-    ) -> TopicPlan {
+    pub(crate) fn plan(&self, name: &Bytes, position: Option<&TopicPosition>) -> TopicPlan {
         if let Some(topic) = self.topics.get(name) {
-            return self.plan_of(name, topic, position, None, level);
+            return self.plan_of(name, topic, position, None);
         }
         TopicPlan {
             topic: name.clone(),
@@ -110,7 +98,6 @@ impl LogMachine {
         topic: &TopicState,
         position: Option<&TopicPosition>,
         before: Option<&TopicState>,
-        level: u32,
     ) -> TopicPlan {
         // A copy that cannot be continued is treated as missing, so it is replaced.
         let position = position.filter(|it| topic.continues(it, before.map(|_| self.clock)));
@@ -125,9 +112,6 @@ impl LogMachine {
         let mut head = self.head(name, topic);
         head.groups = match before {
             Some(before) if before.groups == topic.groups => None,
-            _ if !Feature::JobQueues.is_enabled_at(level) => {
-                Some(topic.groups.encode_without_queues())
-            }
             Some(before) => Some(topic.groups.encode_since(&before.groups)),
             None => Some(topic.groups.encode()),
         };

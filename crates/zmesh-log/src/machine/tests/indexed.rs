@@ -98,7 +98,7 @@ impl World {
 
     fn follow(&mut self, source: &Self, cut: &LogMachine) {
         let mut staged = Vec::new();
-        for mut plan in source.machine.plans_since(cut, zmesh_base::feature::LEVEL_MAX) {
+        for mut plan in source.machine.plans_since(cut) {
             let mut changes = Vec::from_iter(plan.opening.take());
             while let Some(read) = plan.next_read() {
                 let page = source.get(ReadRecords { read, headers: Some(()) });

@@ -13,9 +13,8 @@ pub(super) const RENAMED: &str =
 /// The suggested next step when the store is full.
 const STORE_FULL: &str = "raise the limit with `zmesh kv limits`; if a restore was killed, first wait \
                           5 minutes, after which the store drops its unfinished collection";
-/// The suggested next step when the cluster is below the dump's feature level.
-const OUTDATED: &str = "upgrade every member; a dump from before an upgrade can \
-                        also be restored with the zmesh of the members' release";
+/// The suggested next step when the cluster lacks a feature that the restore needs.
+const OUTDATED: &str = "upgrade every member";
 /// The suggested next step when the dump is not that of the interrupted restore.
 const SAME_DUMP: &str = "if one was interrupted, name the same parts and the same file, or its backup \
                          with --backup NAME; otherwise restore what was lost with --topic, --bucket or --prefix";
