@@ -14,7 +14,7 @@ use crate::{Clock, Node};
 
 /// The time that the new cluster has for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before the next attempt, while the members agree on their feature level.
+/// The pause before the next attempt to add the first identities.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the first token, which admits members for `ttl`.

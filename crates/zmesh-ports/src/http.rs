@@ -43,7 +43,6 @@ mod response;
 mod routes;
 mod server;
 mod site;
-mod ttl_leases;
 mod upload;
 mod watchers;
 

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use zmesh_node::__private::{amend_policy, cluster_key, has_ledger};
+use zmesh_node::__private::{amend_policy, cluster_key};
 use zmesh_protocol::access::amendment::LedgerStep;
 
 use super::TokenSource;
@@ -174,9 +174,6 @@ impl RecordKeeper {
         let mut present = self.derived.clone();
         present.retain(|key| policy.identify_key(key).is_some_and(|it| it.role() == Role::Peer));
         if !present.is_subset(&self.marked) {
-            if !has_ledger(&access).await? {
-                return Ok(());
-            }
             amend_policy(&access, vec![LedgerStep::MarkDerived(present.clone())], Vec::new())
                 .await?;
             tracing::info!(keys = present.len(), "recorded the keys that derive from the secret");

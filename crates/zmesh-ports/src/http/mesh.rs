@@ -17,7 +17,6 @@ use zmesh_protocol::codec::Row;
 use super::feed::WatchFeed;
 use super::monitor::Monitor;
 use super::output::ReplyBudget;
-use super::ttl_leases::TtlLeases;
 use crate::access::Identity;
 use crate::host::Host;
 use crate::kv::table::GetUsage;
@@ -48,7 +47,6 @@ pub(super) struct Mesh {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<WatchFeed>,
     pub(super) monitor: Arc<Monitor>,
-    pub(super) ttl_leases: Arc<TtlLeases>,
     pub(super) replies: ReplyBudget,
     /// This semaphore and the next two enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
@@ -84,7 +82,6 @@ impl Mesh {
             feed: Arc::new(WatchFeed::new(kv.clone(), replies.clone())),
             replies,
             monitor: Arc::new(Monitor::new(node, host, build.clone())),
-            ttl_leases: Arc::default(),
             own: Arc::new(Own { node: node.clone(), kv: kv.clone() }),
             kv,
             log,

@@ -122,8 +122,7 @@ fn memory(usage: &Usage) -> String {
 
 /// The lines about the script cache.
 async fn scripts(port: &Shared) -> Option<String> {
-    let store = Some(&port.store).filter(|store| store.is_extended())?;
-    let usage = store.ask(vec!["_scripts".into()]).await.ok()?;
+    let usage = port.store.ask(vec!["_scripts".into()]).await.ok()?;
     let (count, bytes) = str::from_utf8(&usage).ok()?.split_once(' ')?;
     Some(lines(&[
         ("used_memory_scripts_eval", &bytes),
@@ -150,10 +149,8 @@ fn counters(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> Vec<(&'s
     if let Some(usage) = usage {
         all.extend([("expired_keys", usage.expired), ("evicted_keys", usage.evicted)]);
     }
-    if port.store.is_extended() {
-        let [hits, misses] = port.store.lookups.each_ref().map(|it| it.load(Ordering::Relaxed));
-        all.extend([("keyspace_hits", hits), ("keyspace_misses", misses)]);
-    }
+    let [hits, misses] = port.store.lookups.each_ref().map(|count| count.load(Ordering::Relaxed));
+    all.extend([("keyspace_hits", hits), ("keyspace_misses", misses)]);
     all
 }
 
@@ -202,13 +199,8 @@ fn errors(port: &Shared) -> String {
 }
 
 async fn keyspace(port: &Shared) -> Option<String> {
-    let store = &port.store;
-    let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
-    if store.is_extended() {
-        return store.ask(vec!["_keyspace".into()]).await.ok().map(text);
-    }
-    // Such members have one database, and do not count the keys that expire.
-    Some(format!("db0:keys={}\n", text(store.ask(vec!["dbsize".into()]).await.ok()?)))
+    let lines = port.store.ask(vec!["_keyspace".into()]).await.ok()?;
+    Some(String::from_utf8_lossy(&lines).into_owned())
 }
 
 fn replication(port: &Shared) -> String {

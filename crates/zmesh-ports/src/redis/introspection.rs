@@ -76,16 +76,15 @@ async fn settings(
     } else {
         Usage::default()
     };
-    let notified = if is_named(NOTIFY) && port.store.is_extended() {
+    let notified = if is_named(NOTIFY) {
         port.store.ask(vec!["_notify.get".into()]).await?
     } else {
         Bytes::new()
     };
-    let has_work_limit = is_named(WORK_LIMIT) && port.store.has(Feature::LargeRedis);
-    let work_limit = if has_work_limit {
-        Some(shown(&port.store.ask(vec!["_work.get".into()]).await?).into_owned())
+    let work_limit = if is_named(WORK_LIMIT) {
+        port.store.ask(vec!["_work.get".into()]).await?
     } else {
-        None
+        Bytes::new()
     };
     let all = [
         ("appendonly", "yes".to_owned()),
@@ -100,9 +99,9 @@ async fn settings(
         (slow_log::THRESHOLD, port.slow_log.threshold.load(Ordering::Relaxed).to_string()),
         (slow_log::LENGTH, port.slow_log.length.load(Ordering::Relaxed).to_string()),
         ("timeout", "0".to_owned()),
+        (WORK_LIMIT, shown(&work_limit).into_owned()),
     ];
-    let all = all.into_iter().chain(work_limit.map(|limit| (WORK_LIMIT, limit)));
-    Ok(all.filter(|(name, _)| is_named(name)).collect())
+    Ok(all.into_iter().filter(|(name, _)| is_named(name)).collect())
 }
 
 /// Runs `CONFIG SET`. It checks all settings before it changes one.
@@ -125,7 +124,7 @@ async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
                 require(Flags::parse(value).is_some(), INVALID_FLAGS)?;
                 of_store.push(vec!["_notify.set".into(), value.clone()]);
             }
-            WORK_LIMIT if !current.is_empty() => {
+            WORK_LIMIT => {
                 number(1, u32::MAX.into())?;
                 of_store.push(vec!["_work.set".into(), value.clone()]);
             }

@@ -40,13 +40,12 @@ impl Port for Redis {
         out.freeze()
     }
 
-    /// Deletes expired keys, wakes blocked clients, follows the leader, and answers other ports.
+    /// Wakes blocked clients, follows the leader, and answers other ports.
     async fn background(self: Arc<Self>, address: SocketAddr) {
         let Shared { node, store, waiters, health, clients, tcp_port, sentinel, outage, .. } =
             &self.0.own;
         tcp_port.get_or_init(|| address.port());
         tokio::join!(
-            store.sweep(),
             waiters.watch(&self.0.own.messages.0, outage.delay().unwrap_or_default()),
             sentinel.run(address, health),
             waiters.coordinate(node),

@@ -4,7 +4,6 @@
 
 use bytes::Bytes;
 
-use super::store::Store;
 use super::topics;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
@@ -34,7 +33,6 @@ pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("readwrite", 1),
     ("reset", 1),
     ("role", 1),
-    ("scan", -2),
     ("script", -2),
     ("select", 2),
     ("sentinel", -2),
@@ -52,7 +50,7 @@ pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
 ];
 
 /// Those of them that the store has too.
-const SHARED_COMMANDS: [&str; 3] = ["scan", "script", "select"];
+const SHARED_COMMANDS: [&str; 2] = ["script", "select"];
 
 /// A client command.
 #[derive(Debug)]
@@ -87,7 +85,7 @@ fn port_command(word: &[u8]) -> Option<(&'static str, i8)> {
 
 impl Request {
     /// Takes the words, unless it fails.
-    pub(super) fn new(words: &mut Vec<Bytes>, store: &Store) -> Answer<Self> {
+    pub(super) fn new(words: &mut Vec<Bytes>) -> Answer<Self> {
         // Clients may not call internal commands, because the port trusts and stores their results.
         if words[0].starts_with(b"_") {
             return Err(commands::unknown(words));
@@ -97,32 +95,22 @@ impl Request {
         let own = may_be_own.then(|| port_command(&words[0])).flatten();
         if let Some((name, arity)) = own {
             Args::new(words).check_arity(arity)?;
-            match name {
-                "scan" => {
-                    if let Some(key) = store.cursors.key_of(&words[1], store.is_extended()) {
-                        words[0] = "_scan".into();
-                        words[1] = key;
-                    }
-                }
-                // Only `SCRIPT KILL` is the port's, so that it does not wait behind the script.
-                "script" if words.len() > 2 || !words[1].eq_ignore_ascii_case(b"kill") => {}
-                _ => {
-                    let words = std::mem::take(words);
-                    return Ok(Self { name, executor: Executor::Port, is_write: false, words });
-                }
+            // Of `SCRIPT`, only `KILL` is the port's, so that it does not wait behind the script.
+            let is_kill = || words.len() == 2 && words[1].eq_ignore_ascii_case(b"kill");
+            if name != "script" || is_kill() {
+                let words = std::mem::take(words);
+                return Ok(Self { name, executor: Executor::Port, is_write: false, words });
             }
         }
-        let command = match stored.filter(|_| own.is_none()) {
-            Some(command) => Args::new(words).check_arity(command.arity).map(|()| command)?,
-            None => commands::find(words)?,
-        };
+        let Some(command) = stored else { return Err(commands::unknown(words)) };
+        Args::new(words).check_arity(command.arity)?;
         let executor = if topics::targets_topic(command.name, words) {
             Executor::Log
         } else {
             Executor::Store
         };
         Ok(Self {
-            name: own.map_or(command.name, |own| own.0),
+            name: command.name,
             executor,
             is_write: command.is_write,
             words: std::mem::take(words),

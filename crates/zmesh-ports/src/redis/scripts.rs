@@ -1,9 +1,8 @@
 //! Shell: The port's part in scripts. The store's leader runs them.
 //!
-//! Below feature level 4 no member can, nor can a leader that was built without Lua, but the locks
-//! of client libraries must keep working. The port then runs a script itself, if it only uses
-//! strings that it names in `KEYS`: it watches and reads these, runs the script on a copy, and sends
-//! its writes as a transaction.
+//! A leader that was built without Lua cannot, but the locks of client libraries must keep working.
+//! The port then runs a script itself, if it only uses strings that it names in `KEYS`: it watches
+//! and reads these, runs the script on a copy, and sends its writes as a transaction.
 
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_protocol::codec::Row;
 
 use super::channels;
@@ -26,7 +24,7 @@ use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
-use crate::kv::table::{CancelScript, FindScript, KillFoundScript, KillScript};
+use crate::kv::table::{CancelScript, FindScript, KillFoundScript};
 use crate::kv::{Rehearsal, rehearse};
 use crate::port::problem::Problem;
 
@@ -51,13 +49,6 @@ pub(super) async fn run(
     is_write: bool,
     cluster: Option<Uuid>,
 ) -> Answer<Outcome> {
-    if !port.store.is_extended()
-        && batch.commands.iter().any(|words| is_about_scripts(words))
-        && !learns_extension(&port.store).await?
-        && let Some(outcome) = run_at_port(port, batch).await?
-    {
-        return Ok(outcome);
-    }
     let mut outcome = port.store.run(batch, is_write, cluster).await?;
     if outcome.end == BatchEnd::Failed(NO_LUA) && batch.watched.is_none() {
         let outcome = run_at_port(port, batch).await?;
@@ -73,17 +64,9 @@ pub(super) async fn run(
 /// Runs `SCRIPT KILL`. It succeeds only once the kill is committed, because until then another leader
 /// may run the script again.
 pub(super) async fn kill(store: &Store) -> Answer {
-    if !store.has(Feature::LargeRedis) {
-        learns_extension(store).await?;
-    }
-    let was_killed = if !store.has(Feature::LargeRedis) {
-        query(store, &KillScript {}).await?
-    } else if let Some(script) = query(store, &FindScript {}).await? {
-        let killed = timeout(KILL_TIMEOUT, kill_everywhere(store, script)).await;
-        killed.ok().flatten().ok_or(NOT_COMMITTED)?
-    } else {
-        false
-    };
+    let Some(script) = query(store, &FindScript {}).await? else { return Err(NOT_BUSY) };
+    let killed = timeout(KILL_TIMEOUT, kill_everywhere(store, script)).await;
+    let was_killed = killed.ok().flatten().ok_or(NOT_COMMITTED)?;
     require(was_killed, NOT_BUSY).map(|()| OK)
 }
 
@@ -124,12 +107,6 @@ async fn publish(port: &Shared, published: Vec<Vec<Bytes>>, revision: u64) {
 /// Whether a command is `SCRIPT`, or runs a script.
 fn is_about_scripts(words: &[Bytes]) -> bool {
     needs_lua(words) || words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"script"))
-}
-
-/// Whether the store has level 4. A client learns the level with its first response.
-#[erased]
-async fn learns_extension(store: &Store) -> Answer<bool> {
-    transact(store, Vec::new(), Vec::new(), false).await.map(|_| store.is_extended())
 }
 
 /// Runs a pipeline up to its first command about scripts, or that command if nothing precedes it.

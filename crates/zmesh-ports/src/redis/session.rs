@@ -236,7 +236,7 @@ impl Session<'_> {
     async fn dispatch(&mut self, mut words: Vec<Bytes>) -> Result<(), MustClose> {
         let bytes = batch::size(&words);
         let is_queued = self.state.transaction.queued.is_some();
-        let request = Request::new(&mut words, &self.port.store);
+        let request = Request::new(&mut words);
         let name = request.as_ref().ok().map(|it| it.name);
         let mut request = request.and_then(|request| self.admit(request));
         if request.as_ref().is_ok_and(|it| self.may_take_other_keys(it)) {
@@ -319,7 +319,7 @@ impl Session<'_> {
             let took = self.now() - started;
             let others = outcome.as_ref().map_or(0, |it| it.replies.len().saturating_sub(1));
             self.log_if_slow(&batch.commands[0], others, took);
-            let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
+            let Ok(Outcome { replies, end, .. }) = outcome else {
                 // The store runs a pipeline up to its first denied command, so this is the first.
                 if let Some(denial) =
                     outcome.clone().err().filter(|it| it.class() == ErrorClass::Denied)
@@ -335,7 +335,6 @@ impl Session<'_> {
                 });
                 return self.flush_if_full().await;
             };
-            self.port.store.cursors.remember(&numbered);
             let done = replies.len().min(requests.len());
             window = if done == 0 { window } else { 2 * done };
             batch.commands.drain(..done);

@@ -1,4 +1,4 @@
-//! The scripts that a port keeps for `EVALSHA`, until the store can at feature level 4.
+//! The scripts that a port keeps for `EVALSHA`, while it runs them itself.
 //!
 //! Pure.
 

@@ -1,6 +1,5 @@
 //! Shell: Runs command batches on the store.
 
-mod cursors;
 mod plain_reads;
 mod reply_memory;
 mod spool;
@@ -23,7 +22,6 @@ use zmesh_node::__private::{
 };
 
 use super::scalars::scalars;
-use cursors::Cursors;
 use reply_memory::{PopQueue, has_pop};
 
 use crate::access::Identity;
@@ -31,17 +29,13 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
-use crate::kv::redis::reply::{Answer, ErrorClass};
+use crate::kv::redis::cost;
+use crate::kv::redis::reply::{Answer, Error, ErrorClass};
 use crate::kv::redis::scripts::needs_lua;
-use crate::kv::redis::{commands, cost};
 use crate::memory::SMALL_BYTES_MAX;
 use crate::port::problem::Problem;
 use crate::replica::{Applied, Client};
 
-/// The interval between sweeps for expired keys, below the feature level of the replicated clock.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// Retry delays while the members of a new cluster agree on their feature level.
-const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 /// The timeout of a batch that may be slow. It ends after the usual one without a leader, unless it
 /// may have been applied.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,15 +45,17 @@ const MEMORY_BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(10, 5
 /// How long it does so in all. The replies of a port that has died are freed when they expire.
 const MEMORY_TIMEOUT: Duration = SPOOL_TTL.saturating_mul(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const OLDER_MEMBER: &str = "ERR a member is of an earlier release, or has never started: see \
-                            `zmesh status` (nothing was done)";
+const UNDECODABLE_READ: &str = "ERR the store's response cannot be decoded";
+const UNDECODABLE_WRITE: Error = Error::classified(
+    ErrorClass::Uncertain,
+    "UNCERTAIN the store's response cannot be decoded, so the command may have run",
+);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
 #[doc(hidden)]
 pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
-    pub(super) cursors: Arc<Cursors>,
     /// The feature level that the members are known to have agreed on.
     level: Arc<AtomicU32>,
     /// How many keys the reads of this port have found, and missed.
@@ -85,11 +81,10 @@ impl Store {
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
         let rng = fastrand::Rng::with_seed(seed);
-        let (cursors, level, lookups, pops) = Default::default();
+        let (level, lookups, pops) = Default::default();
         Self {
             kv: always_in_session(kv),
             rng: Mutex::new(rng),
-            cursors,
             level,
             lookups,
             pops,
@@ -105,7 +100,6 @@ impl Store {
         Self {
             kv,
             rng: Mutex::new(self.rng.lock().fork()),
-            cursors: Arc::clone(&self.cursors),
             level: Arc::clone(&self.level),
             lookups: Arc::clone(&self.lookups),
             pops: Arc::clone(&self.pops),
@@ -115,10 +109,6 @@ impl Store {
 
     pub(super) fn seed(&self) -> u64 {
         self.rng.lock().u64(..)
-    }
-
-    pub(super) fn is_extended(&self) -> bool {
-        self.has(Feature::ExtendedRedis)
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
@@ -178,13 +168,9 @@ impl Store {
     ) -> Answer<Outcome> {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
-        let selected = batch.database;
-        let mut pauses = AGREEMENT_PAUSES.iter();
-        if self.is_extended() || needs_extension(batch) {
-            batch.database.get_or_insert(0);
-        }
+        batch.database.get_or_insert(0);
+        batch.allows_spooling = true;
         let only_reads = !is_write;
-        let mut has_started = false;
         // A pop that timed out behind other commands would lose what it takes.
         let mut is_slow = may_be_slow(batch) || (is_write && has_pop(batch));
         let mut memory_pauses = self.memory_pauses();
@@ -195,8 +181,7 @@ impl Store {
             let now = client.node().wall().unix_ms();
             (batch.now, batch.seed) =
                 kept_seed.map_or_else(|| self.time_and_seed(batch, is_write, now), |it| (now, it));
-            batch.allows_spooling = self.has(Feature::LargeRedis);
-            batch.commits_messages = (is_slow && is_write) && self.has(Feature::CommittedMessages);
+            batch.commits_messages = is_slow && is_write;
             let applied = if is_slow {
                 request_slowly(client, batch, is_write, self.leader_timeout).await
             } else {
@@ -208,11 +193,8 @@ impl Store {
                 is_slow = true;
                 continue;
             }
-            let mut applied = applied.map_err(|problem| match problem {
-                problem if only_reads => problem.of_read(),
-                problem if has_started => problem.in_part(),
-                problem => problem,
-            })?;
+            let mut applied =
+                applied.map_err(|problem| if only_reads { problem.of_read() } else { problem })?;
             if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
                 applied.response = spool::fetch(client, spooled, only_reads).await?;
             }
@@ -221,11 +203,7 @@ impl Store {
                 applied.response = Box::pin(secured).await;
             }
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
-                // The cluster may have been replaced by one of an earlier release.
-                self.level.store(0, Ordering::Relaxed);
-                batch.database = selected.or_else(|| needs_extension(batch).then_some(0));
-                sleep(*pauses.next().ok_or(OLDER_MEMBER)?).await;
-                continue;
+                return Err(if is_write { UNDECODABLE_WRITE } else { UNDECODABLE_READ.into() });
             };
             if let BatchEnd::Failed(error) = &outcome.end
                 && batch.watched.is_none()
@@ -241,10 +219,8 @@ impl Store {
                 self.count_lookups(&outcome);
                 return Ok(outcome);
             }
-            let is_again = outcome.end == BatchEnd::Again;
             is_write = true;
-            has_started = is_again && !batch.allows_spooling;
-            if is_again && batch.allows_spooling {
+            if outcome.end == BatchEnd::Again {
                 Box::pin(await_memory(memory_pauses.next())).await?;
             }
         }
@@ -268,10 +244,7 @@ impl Store {
 
     fn time_and_seed(&self, batch: &RedisBatch, is_write: bool, now: u64) -> (u64, u64) {
         // In the spool, the seed identifies a batch.
-        let is_plain = !is_write
-            && plain_reads::are_all(batch)
-            && self.is_extended()
-            && !spool::is_needed(batch);
+        let is_plain = !is_write && plain_reads::are_all(batch) && !spool::is_needed(batch);
         if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) }
     }
 
@@ -283,19 +256,6 @@ impl Store {
         match reply.strip_prefix(b"-") {
             Some(error) => Err(String::from_utf8_lossy(error.trim_ascii()).into_owned().into()),
             None => Ok(scalars(reply).pop().unwrap_or_default()),
-        }
-    }
-
-    /// Periodically deletes expired keys, including those that no client accesses. Writes nothing
-    /// while no key has expired. Once the members have agreed on the replicated clock, the leader
-    /// expires keys and the port sends nothing.
-    pub async fn sweep(&self) {
-        loop {
-            sleep(SWEEP_INTERVAL).await;
-            while !Feature::LogTime.is_enabled_at(self.kv.client().agreed_level())
-                && self.ask(vec!["_sweep".into()]).await.is_ok_and(|swept| swept == "1")
-            {
-            }
         }
     }
 }
@@ -351,7 +311,7 @@ async fn attempt_slowly(
         }
     };
     let work = pin!(async {
-        if batch.allows_spooling && spool::is_needed(batch) {
+        if spool::is_needed(batch) {
             spool::run(client, batch, has_script(batch)).await
         } else {
             request(client, batch, is_write).await
@@ -373,10 +333,6 @@ fn is_session_full(problem: &Problem) -> bool {
 
 fn has_script(batch: &RedisBatch) -> bool {
     batch.commands.iter().any(|words| needs_lua(words))
-}
-
-fn needs_extension(batch: &RedisBatch) -> bool {
-    batch.commands.iter().any(|words| commands::is_extended(words))
 }
 
 fn may_be_slow(batch: &RedisBatch) -> bool {

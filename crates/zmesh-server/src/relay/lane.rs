@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
 use super::RelayClients;
@@ -38,8 +37,6 @@ enum LaneFailure {
     Log(#[from] log::Error),
     #[error("the cluster has no log")]
     NoLog,
-    #[error("the members of the log have not agreed on feature level {}", Feature::Outbox.level())]
-    Outdated,
     #[error(transparent)]
     Store(#[from] ReplicaError),
 }
@@ -157,7 +154,7 @@ impl LaneRelay {
         source: u64,
         mut entries: &[(u128, LaneEntry)],
     ) -> Result<u128, LaneFailure> {
-        let client = self.client()?;
+        let client = self.client().await?;
         if self.was_refused {
             let topic = self.lane.topic.clone().try_into().map_err(log::Error::InvalidCommand)?;
             let intake = request::query(&client, GetIntake { topic, source }).await?;
@@ -188,7 +185,7 @@ impl LaneRelay {
         &self,
         entries: Vec<(u128, LaneEntry)>,
     ) -> Result<SettledGroups, LaneFailure> {
-        let client = self.client()?;
+        let client = self.client().await?;
         let mut settled = Vec::new();
         let mut groups = BTreeMap::<GroupId, Vec<(u64, u64)>>::new();
         for (_, entry) in entries {
@@ -214,10 +211,7 @@ impl LaneRelay {
             {
                 "the topic's Raft group is unavailable".to_owned()
             }
-            LaneFailure::Log(_)
-            | LaneFailure::NoLog
-            | LaneFailure::Outdated
-            | LaneFailure::Store(_) => failure.to_string(),
+            LaneFailure::Log(_) | LaneFailure::NoLog | LaneFailure::Store(_) => failure.to_string(),
         };
         while reason.len() > REASON_BYTES_MAX {
             reason.pop();
@@ -230,13 +224,14 @@ impl LaneRelay {
         }
     }
 
-    /// The client of the topic's Raft group, once that is ready for the relay's commands.
-    fn client(&self) -> Result<Client, LaneFailure> {
+    /// The client of the topic's Raft group, once it knows the cluster of that.
+    async fn client(&self) -> Result<Client, LaneFailure> {
         let client = self.clients.log_of(&self.lane.topic).ok_or(LaneFailure::NoLog)?;
-        // Asking for the level binds a remote client to its cluster.
-        let is_ready =
-            Feature::Outbox.is_enabled_at(client.agreed_level()) && client.cluster().is_some();
-        is_ready.then(|| client.clone()).ok_or(LaneFailure::Outdated)
+        if client.cluster().is_none() {
+            // This waits for a replica, and binds the client to its cluster.
+            client.pinned().await.map_err(log::Error::from)?;
+        }
+        Ok(client.clone())
     }
 }
 

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use zmesh_base::feature::Feature;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::table::{GetState, GetUsage, SetCeiling};
@@ -63,12 +62,7 @@ fn is_loaded(status: &Status) -> bool {
 /// Adjusts the ceiling whenever this member leads, until the store stops.
 pub fn maintain(node: &Node, store: &Replica, own: Ceiling) {
     let node = node.weak();
-    spawn_leader_task(store, move || CeilingKeeper {
-        node: node.clone(),
-        own,
-        checks: 0,
-        has_warned: false,
-    });
+    spawn_leader_task(store, move || CeilingKeeper { node: node.clone(), own, checks: 0 });
 }
 
 /// Each check derives the ceiling from the current state, so a step can be cancelled anywhere.
@@ -77,7 +71,6 @@ struct CeilingKeeper {
     own: Ceiling,
     /// The number of checks in this term.
     checks: u32,
-    has_warned: bool,
 }
 
 impl LeaderTask for CeilingKeeper {
@@ -88,14 +81,7 @@ impl LeaderTask for CeilingKeeper {
         self.checks = self.checks.saturating_add(1);
         let store = leader.replica()?;
         if let Some(ceiling) = change(&self.node, &store, self.own).await {
-            if Feature::StoreCeiling.is_enabled_at(store.agreed_level()) {
-                leader.propose(SetCeiling { ceiling }.request()?).await?;
-            } else if !is_quick && !std::mem::replace(&mut self.has_warned, true) {
-                tracing::warn!(
-                    "the store's limits do not fit into the members' memory, and follow it only \
-                     once all members are upgraded: lower them with `zmesh kv limits`"
-                );
-            }
+            leader.propose(SetCeiling { ceiling }.request()?).await?;
         }
         drop(store);
         sleep(if is_quick { SHORT_INTERVAL } else { INTERVAL }).await;

@@ -100,12 +100,6 @@ pub fn find(words: &[Bytes]) -> Answer<&'static Command> {
     Args::new(words).check_arity(command.arity).map(|()| command)
 }
 
-/// Whether feature level 3 lacks a command, or the database that it names.
-pub fn is_extended(words: &[Bytes]) -> bool {
-    let Some(command) = words.first().and_then(|name| named(name)) else { return false };
-    command.is_extended || command.name == "copy" && keys::copies_to_other_database(words)
-}
-
 pub fn unknown(words: &[Bytes]) -> Error {
     let mut words = words.iter().map(|word| shown(word));
     let name = words.next().unwrap_or_default();

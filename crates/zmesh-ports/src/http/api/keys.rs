@@ -1,7 +1,5 @@
 //! Handlers for the key-value store: single keys, listings and transactions.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
@@ -23,7 +21,6 @@ use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Request, decode_bytes};
 use crate::http::response::{self, BYTES, Body};
-use crate::http::ttl_leases::revoke_if_empty;
 use crate::http::watchers::WatchedKeys;
 use crate::kv::script::{Outcome, Script};
 use crate::kv::{
@@ -98,7 +95,7 @@ pub(super) async fn one(
         Method::GET | Method::HEAD => {
             in_one_cluster(&mesh.kv, |kv| get(mesh, kv, request, key)).await
         }
-        Method::PUT => in_one_cluster(&mesh.kv, |kv| put(mesh, kv, request, key)).await,
+        Method::PUT => in_one_cluster(&mesh.kv, |kv| put(kv, request, key)).await,
         Method::DELETE => in_one_cluster(&mesh.kv, |kv| delete(kv, request, key)).await,
         _ => Err(HttpProblem::method("GET, HEAD, PUT, DELETE")),
     }
@@ -138,12 +135,7 @@ async fn get(
 }
 
 #[erased]
-async fn put(
-    mesh: &Mesh,
-    kv: Kv,
-    request: &Request,
-    key: &Bytes,
-) -> Result<Response<Body>, HttpProblem> {
+async fn put(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let ttl = parameters.duration("ttl")?;
     let lease = leases::parameter(&parameters)?;
@@ -153,28 +145,17 @@ async fn put(
     let value = input::value(request)?;
     let kv = lease.into_iter().fold(kv, |kv, lease| kv.of_revision(lease));
     let guarded = Guarded::new(&kv, request, key)?;
-    let set = |ttl: Option<Duration>, lease: Option<u64>| {
-        let value = value.clone();
-        guarded.run(move |kv, conditions| {
-            let set = conditions.into_iter().fold(kv.set(key.clone(), value.clone()), Set::when);
-            lease.into_iter().fold(ttl.into_iter().fold(set, Set::ttl), Set::lease).into_future()
-        })
-    };
-    let ttl = match ttl {
-        Some(ttl) if mesh.ttl_leases.are_needed(&kv).await? => ttl,
-        ttl => return Ok(written(&kv, &set(ttl, lease.map(|it| it.number)).await?)),
-    };
-    // Even if the lease may have been granted, the key was not written.
-    let lease =
-        guarded.granting().grant(ttl).await.map_err(|it| HttpProblem::from(it).of_read())?.id;
-    let result = set(None, Some(lease)).await;
-    match &result {
-        Ok(_) => mesh.ttl_leases.replace(&kv, key, lease).await,
-        // If this fails too, the lease remains until it expires.
-        Err(problem) if problem.effect == Effect::None => drop(revoke_if_empty(&kv, lease).await),
-        Err(_) => {}
-    }
-    Ok(written(&kv, &result?))
+    let set = guarded.run(|kv, conditions| {
+        let mut set = conditions.into_iter().fold(kv.set(key.clone(), value.clone()), Set::when);
+        if let Some(ttl) = ttl {
+            set = set.ttl(ttl);
+        }
+        if let Some(lease) = lease {
+            set = set.lease(lease.number);
+        }
+        set.into_future()
+    });
+    Ok(written(&kv, &set.await?))
 }
 
 async fn delete(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, HttpProblem> {

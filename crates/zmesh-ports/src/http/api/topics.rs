@@ -153,14 +153,7 @@ pub(super) async fn record(
 
 async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    // Forward trace headers only if all members support record headers. Otherwise they would cause
-    // the record to be rejected.
-    let headers = if topic.takes_headers().await? {
-        request.forwarded_headers()?
-    } else {
-        request.message_headers()?
-    };
-    let records = input::records(request, headers)?;
+    let records = input::records(request, request.forwarded_headers()?)?;
     if let Some(when) = When::of(request)? {
         return scheduled::add(request, topic, records, when).await;
     }

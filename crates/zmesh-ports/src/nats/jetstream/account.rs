@@ -1,25 +1,17 @@
 //! Shell: All streams that a client may know of. Together they are its account.
 
-use std::sync::Arc;
-
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 
 use super::backend::{StreamLog, StreamTopic};
-use super::catalog::StreamCatalog;
 use super::error::ApiResult;
 use super::stream_config::{StreamConfig, StreamStorage};
-use crate::access::Rights;
 use crate::log::subjects::SubjectStatus;
 use crate::log::table::ListSubjects;
 use crate::log::{self, NamePrefix, ValidName, request};
-use crate::port::credentials::is_visible;
 
 /// Reads the states of the streams, one Raft group after another.
 pub(super) struct StreamPages<'a> {
-    catalog: &'a Arc<StreamCatalog>,
     log: &'a StreamLog,
-    rights: &'a Rights,
     raft_group: usize,
     after: NamePrefix,
 }
@@ -38,22 +30,14 @@ pub(super) struct AccountUsage {
 }
 
 impl<'a> StreamPages<'a> {
-    /// `log` acts on behalf of the client that has these `rights`.
-    pub(super) fn new(
-        catalog: &'a Arc<StreamCatalog>,
-        log: &'a StreamLog,
-        rights: &'a Rights,
-    ) -> Self {
-        Self { catalog, log, rights, raft_group: 0, after: NamePrefix::EMPTY }
+    /// `log` acts on behalf of the client, so it lists only the streams that the client may see.
+    pub(super) fn new(log: &'a StreamLog) -> Self {
+        Self { log, raft_group: 0, after: NamePrefix::EMPTY }
     }
 
     #[erased]
     pub(super) async fn next(&mut self) -> ApiResult<Option<StreamPage>> {
         let Some(client) = self.log.clients.get(self.raft_group) else { return Ok(None) };
-        if !Feature::JobQueues.is_enabled_at(client.agreed_level()) {
-            self.raft_group += 1;
-            return self.read_each(self.raft_group - 1).await.map(Some);
-        }
         let rows = request::query(client, ListSubjects { after: self.after.clone() }).await?;
         let last = rows.last().map(|(name, _)| name.clone());
         self.raft_group += usize::from(last.is_none());
@@ -62,23 +46,6 @@ impl<'a> StreamPages<'a> {
             Some((self.log.topic(ValidName::try_from(name).ok()?), status))
         });
         Ok(Some(page.collect()))
-    }
-
-    /// Below feature level 7, each stream needs a query.
-    async fn read_each(&self, raft_group: usize) -> ApiResult<StreamPage> {
-        self.catalog.refresh(raft_group).await?;
-        let mut page = Vec::new();
-        for stream in
-            self.catalog.select(|it| is_visible(self.rights, &String::from_utf8_lossy(&it.topic)))
-        {
-            let topic = self.log.topic(stream.topic.clone());
-            if topic.raft_group == raft_group
-                && let Some(status) = topic.existing().await?
-            {
-                page.push((topic, status));
-            }
-        }
-        Ok(page)
     }
 }
 

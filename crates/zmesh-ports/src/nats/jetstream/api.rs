@@ -24,7 +24,7 @@ use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiOperation, ApiPath, ApiRoute};
 use super::stored::StreamMessage;
 use super::workload::WorkTicket;
-use crate::log::{self, Refusal};
+use crate::log;
 use crate::nats::info::API_LEVEL;
 
 /// How often a change is tried while others get ahead of it.
@@ -100,9 +100,6 @@ impl ApiCall<'_> {
 
     #[erased]
     async fn run(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {
-        if self.appender.catalog.is_outdated() {
-            return Err(log::Error::from(Refusal::Outdated).into());
-        }
         let level = self.request.header("Nats-Required-Api-Level");
         ApiError::fixed(412, 10185, "JetStream minimum api level required")
             .when(level.is_some_and(|it| it.parse().unwrap_or(u32::MAX) > API_LEVEL))?;

@@ -2,7 +2,7 @@
 //!
 //! A long poll on each Raft group reports changes. It may come from a replica that lags, so it only
 //! prompts a refresh. Refreshes are linearizable and take turns, so the copy never goes back.
-//! Nothing is sent to a Raft group without a leader, or to one that does not know streams.
+//! Nothing is sent to a Raft group without a leader.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use zmesh_base::erased;
-use zmesh_base::feature::Feature;
 use zmesh_base::future::boxed;
 use zmesh_node::__private::has_leader;
 
@@ -101,11 +100,6 @@ impl StreamCatalog {
     pub(super) async fn find_log(&self) -> Option<&StreamLog> {
         let clients = log_clients(&self.log).await.ok()?.into();
         Some(self.found.get_or_init(|| StreamLog { log: self.log.clone(), clients }))
-    }
-
-    /// Whether the members have agreed on a feature level without streams. That of a new cluster is 1.
-    pub(super) fn is_outdated(&self) -> bool {
-        self.clients().iter().any(|it| (2..Feature::Subjects.level()).contains(&it.agreed_level()))
     }
 
     /// Whether every Raft group has been read.
@@ -197,11 +191,11 @@ impl StreamCatalog {
         if self.is_cut_off.load(Ordering::Relaxed) {
             return;
         }
-        let refreshed = timeout(REFRESH_TIMEOUT, self.refresh_where(is_available)).await;
+        let refreshed = timeout(REFRESH_TIMEOUT, self.refresh_where(has_leader)).await;
         if !matches!(refreshed, Ok(Ok(()))) && !self.is_cut_off.swap(true, Ordering::Relaxed) {
             let catalog = Arc::clone(self);
             tokio::spawn(boxed(async move {
-                while let Err(error) = catalog.refresh_where(is_available).await {
+                while let Err(error) = catalog.refresh_where(has_leader).await {
                     sleep(if error.is_temporary() { RETRY_MAX } else { REFUSAL_PAUSE }).await;
                 }
                 catalog.is_cut_off.store(false, Ordering::Relaxed);
@@ -227,7 +221,7 @@ impl StreamCatalog {
         let mut known = None;
         let mut pause = RETRY_MIN;
         loop {
-            if is_available(&client) {
+            if has_leader(&client) {
                 match self.next_version(&client, raft_group, known).await {
                     Ok(version) => {
                         known = Some(version);
@@ -339,11 +333,6 @@ impl KnownStream {
     fn patterns(&self) -> impl Iterator<Item = &[u8]> {
         self.config.subjects.iter().map(String::as_bytes).filter(|it| names::is_filter(it))
     }
-}
-
-/// Whether a Raft group can be expected to answer a query about streams.
-pub(super) fn is_available(client: &Client) -> bool {
-    has_leader(client) && Feature::Subjects.is_enabled_at(client.agreed_level())
 }
 
 /// Asks for the page after the last possible name, which has only the version.

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use zmesh_node::__private::has_leader;
 
 use super::backend::{PAGE_BYTES, StreamLog, StreamTopic};
-use super::catalog::{KnownStream, StreamCatalog, is_available};
+use super::catalog::{KnownStream, StreamCatalog};
 use super::error::ApiResult;
 use super::publication::{self, PreparedRecord};
 use super::schedule::{self, MessageSchedule};
@@ -52,7 +53,7 @@ pub(super) async fn run(router: &Router, catalog: &StreamCatalog, log: &StreamLo
                 has_stored,
                 unknown_zones: &mut unknown_zones,
             };
-            if is_available(&round.topic.client)
+            if has_leader(&round.topic.client)
                 && let Err(error) = round.run().await
             {
                 tracing::debug!(?error, stream = stream.config.name, "NATS: due work has failed");

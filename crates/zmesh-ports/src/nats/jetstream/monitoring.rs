@@ -42,7 +42,7 @@ impl StreamMonitor {
         request: StreamsRequest,
     ) -> ApiResult<StreamsReport> {
         let now = times::format(self.describer.now());
-        let Some(log) = self.catalog.log().filter(|_| !self.catalog.is_outdated()) else {
+        let Some(log) = self.catalog.log() else {
             let server = json!({ "now": now, "disabled": true });
             return Ok(StreamsReport { server, ..StreamsReport::default() });
         };
@@ -51,7 +51,7 @@ impl StreamMonitor {
         let mut usage = AccountUsage::default();
         let mut streams = Vec::new();
         let mut details = JoinSet::new();
-        let mut pages = StreamPages::new(&self.catalog, &log, rights);
+        let mut pages = StreamPages::new(&log);
         while let Some(page) = pages.next().await? {
             for (topic, status) in page {
                 usage.add(&topic, &status);

@@ -10,8 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use zmesh_base::SmallSet;
+use zmesh_node::__private::has_leader;
 
-use super::catalog::{StreamCatalog, is_available};
+use super::catalog::StreamCatalog;
 use crate::error::{Effect, ErrorCode};
 use crate::port::problem::Problem;
 
@@ -75,6 +76,6 @@ impl LogOutages {
     }
 
     fn has_leader(&self, raft_group: usize) -> bool {
-        self.catalog.clients().get(raft_group).is_some_and(is_available)
+        self.catalog.clients().get(raft_group).is_some_and(has_leader)
     }
 }

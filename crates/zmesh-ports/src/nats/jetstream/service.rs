@@ -118,7 +118,7 @@ impl JetStream {
             }
         }
         let loading = async {
-            while !self.catalog.is_loaded() && !self.catalog.is_outdated() {
+            while !self.catalog.is_loaded() {
                 sleep(START_CHECK_INTERVAL).await;
                 self.refresh().await;
             }

@@ -23,7 +23,7 @@ impl Session<'_> {
     }
 }
 
-/// Waits briefly for the feature level, which the members of a new cluster may not have agreed on yet.
+/// Waits briefly for the feature level, which this node may not have learned yet.
 pub(super) async fn require_sparing(store: &Store) -> Answer<()> {
     match zmesh_node::__private::require(&store.kv, Feature::SparingFlush).await {
         Ok(()) => Ok(()),

@@ -1,7 +1,6 @@
 //! Shell: The transaction of a connection: `WATCH`, the commands that `MULTI` queues, and `EXEC`.
 
 use bytes::{Bytes, BytesMut};
-use zmesh_base::feature::Feature;
 
 use super::super::channels;
 use super::super::outage::OutageStyle;
@@ -53,18 +52,13 @@ impl Session<'_> {
             !transaction.has_failed,
             "EXECABORT Transaction discarded because of previous errors.",
         )?;
-        // The store follows each `SELECT` too, unless all select database 0, which works at any
-        // feature level.
-        let is_select = |request: &Request| request.name == "select";
-        let selects =
-            self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
         let is_write = queued.iter().any(|it| it.is_write);
         let is_message = |it: &Request| matches!(it.name, "publish" | "spublish");
-        let commits_messages = is_write && self.port.store.has(Feature::CommittedMessages);
-        let is_stored = |it: &Request| {
-            it.executor == Executor::Store
-                || selects && is_select(it)
-                || commits_messages && is_message(it)
+        // The store follows each `SELECT` too, and commits the messages with the writes.
+        let is_stored = |request: &Request| {
+            request.executor == Executor::Store
+                || request.name == "select"
+                || is_write && is_message(request)
         };
         let commands = queued.iter().filter(|it| is_stored(it)).map(stored_words);
         let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
@@ -81,9 +75,7 @@ impl Session<'_> {
                 )
                 .into());
             }
-            BatchEnd::Done | BatchEnd::Writes | BatchEnd::Again | BatchEnd::Blocked(_) => {
-                self.port.store.cursors.remember(&outcome.numbered)
-            }
+            BatchEnd::Done | BatchEnd::Writes | BatchEnd::Again | BatchEnd::Blocked(_) => {}
         }
         let mut stored = outcome.replies.into_iter();
         let mut replies = Vec::new();
@@ -93,7 +85,7 @@ impl Session<'_> {
                 Executor::Store => reply.map(Reply::Encoded).into(),
                 Executor::Log | Executor::Port => {
                     let answer = if is_message(request) {
-                        let revision = if commits_messages { outcome.messages_revision } else { 0 };
+                        let revision = if is_write { outcome.messages_revision } else { 0 };
                         channels::publish(&self.port, &request.words, revision).await
                     } else {
                         self.answer(request.name, &request.words).await

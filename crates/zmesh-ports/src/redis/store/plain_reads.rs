@@ -10,7 +10,7 @@ const PLAIN_READS: &[&str] = &[
     "get", "mget", "getrange", "hget", "hmget", "hgetall", "hvals", "lindex", "lrange", "smembers",
     "zrange", "xrange",
 ];
-/// The precision of the time in such a batch. A store that has its own clock ignores it.
+/// The precision of the time in such a batch. The store has its own clock, and ignores it.
 const TIME_STEP_MS: u64 = 10_000;
 
 /// Whether a batch has only plain reads.
@@ -20,7 +20,7 @@ pub(super) fn are_all(batch: &RedisBatch) -> bool {
     batch.commands.iter().all(|words| words.first().is_some_and(|name| is_plain(name)))
 }
 
-/// The time and the seed of a batch of plain reads, for a store that has its own clock.
+/// The time and the seed of a batch of plain reads.
 pub(super) const fn time_and_seed(now: u64) -> (u64, u64) {
     (now - now % TIME_STEP_MS, 0)
 }

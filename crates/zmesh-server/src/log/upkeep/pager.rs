@@ -3,7 +3,6 @@
 use std::task::Poll;
 
 use bytes::Bytes;
-use zmesh_base::feature::Feature;
 use zmesh_log::upkeep::{PAGING_QUERY, paging_commands};
 use zmesh_node::__private::Leader;
 
@@ -14,9 +13,6 @@ use crate::replica::ReplicaError;
 /// Pages index points in and out until nothing is due.
 pub(super) async fn run(leader: &Leader) -> Result<(), ReplicaError> {
     for _ in 0..ROUNDS_MAX {
-        if !Feature::IndexPaging.is_enabled_at(leader.replica()?.agreed_level()) {
-            break;
-        }
         let due = leader.query(Bytes::from_static(PAGING_QUERY)).await?;
         if !propose_all(leader, paging_commands(due).collect()).await? {
             break;

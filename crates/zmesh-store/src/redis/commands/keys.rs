@@ -119,12 +119,6 @@ fn copy(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(source.inspect(|source| duplicate(db, source, target, to)).is_some().into())
 }
 
-/// Whether a `COPY` names a database other than 0.
-pub(super) fn copies_to_other_database(words: &[Bytes]) -> bool {
-    let mut options = words.get(3..).unwrap_or_default().windows(2);
-    options.any(|it| it[0].eq_ignore_ascii_case(b"DB") && parsed(&it[1]).is_some_and(|n: u8| n > 0))
-}
-
 /// Copies a key of the selected database to the key `to` of `database`.
 fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     if source.kind == Kind::String {

@@ -165,8 +165,7 @@ impl ApiCall<'_> {
     /// Describes the streams that the client may know of as an account without limits.
     pub(super) async fn account_info(&self) -> ApiResult<Value> {
         let mut usage = AccountUsage::default();
-        let mut pages =
-            StreamPages::new(&self.appender.catalog, &self.user().log, &self.user().rights);
+        let mut pages = StreamPages::new(&self.user().log);
         while let Some(page) = pages.next().await? {
             page.iter().for_each(|(topic, status)| usage.add(topic, status));
         }
