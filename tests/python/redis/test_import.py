@@ -1,4 +1,4 @@
-"""Keys move between Valkey and the port with DUMP, RESTORE, MIGRATE, `zmesh import` and import_redis.py."""
+"""Keys move between Valkey and the port with DUMP, RESTORE, MIGRATE and `zmesh import`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import random
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,6 @@ import pytest
 from nodes import ZMESH, Cluster
 from redis import Redis, ResponseError
 
-IMPORTER = Path(__file__).parents[3] / "examples" / "import_redis.py"
 # Integers of every width, and strings at the lengths where an encoding changes.
 ELEMENTS = [
     *(str(sign * 2**bits) for bits in (0, 7, 12, 15, 23, 31, 62) for sign in (1, -1)),
@@ -299,15 +297,3 @@ def test_import_refuses_swapped_arguments(source: Redis, one: Redis, urls: tuple
     ran = run(ZMESH, "import", "--replace", *reversed(urls))
     assert (ran.returncode, source.get("key")) == (2, b"precious")
     assert "the target is not zmesh" in ran.stderr
-
-
-def test_the_example_copies_all_databases_and_large_collections(
-    source: Redis, one: Redis, urls: tuple[str, str]
-) -> None:
-    fill(source)
-    fill_large(source)
-    database(urls[0], 3).set("third", 3)
-    ran = run(sys.executable, IMPORTER, *urls)
-    assert (ran.returncode, ran.stderr) == (0, "")
-    assert_same(source, one)
-    assert database(urls[1], 3).keys() == [b"third"]
