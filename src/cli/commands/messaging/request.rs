@@ -1,6 +1,5 @@
 //! `zmesh request`: sends a request to one node, to any matching node, or to all matching nodes.
 
-use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use zmesh::{ErrorCode, Node, RequestError, Undecoded, text};
 use super::recipients::{self, Outcomes, RecipientArgs};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::connect::client::Client;
+use crate::cli::input::standard_input;
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -47,23 +47,6 @@ pub(crate) struct MessageContent {
     raw: bool,
     #[command(flatten)]
     headers: HeaderArgs,
-}
-
-/// Maximum bytes read from standard input; JSON can be longer than the encoded payload.
-const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
-
-pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    // Read one byte past the limit to detect oversized input.
-    let read = io::stdin().lock().take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes);
-    read.map_err(|error| {
-        Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
-    })?;
-    if bytes.len() as u64 > INPUT_BYTES_MAX {
-        Err(Failure::new(Exit::Usage, "standard input exceeds 64 MiB"))
-    } else {
-        Ok(bytes)
-    }
 }
 
 /// Parses the JSON that `what` names, and that `argument` has given. `alternative` says how to send

@@ -2,9 +2,8 @@
 
 use serde_json::json;
 use zmesh::protocol::json::Shape;
-use zmesh::text;
 
-use crate::cli::commands::messaging::request::standard_input;
+use crate::cli::input::standard_text;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Returns the payload that an argument gives, as JSON.
@@ -13,8 +12,7 @@ pub(super) fn read(argument: &str) -> Result<String, Failure> {
         let hint = r#"quote it for the shell, as in '{"to": "ada@example.com"}'"#;
         return to_json(argument).map_err(|failure| failure.next(hint));
     }
-    let text = text::decode(&standard_input()?)
-        .map_err(|error| Failure::new(Exit::Usage, format!("standard input is {error}")))?;
+    let text = standard_text()?;
     if text.trim().is_empty() {
         let hint = "check the command that provides it; for a job without a payload, omit `-`";
         return Err(Failure::new(Exit::Usage, "standard input is empty").next(hint));
