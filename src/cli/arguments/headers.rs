@@ -9,8 +9,7 @@ use crate::cli::output::failure::{Exit, Failure};
 /// The headers to attach to a message or a record.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct HeaderArgs {
-    /// Header to attach, such as tenant=a; may be repeated. Nodes running older releases do not
-    /// receive headers.
+    /// Header to attach, such as tenant=a; may be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pairs: Vec<HeaderArg>,
 }

@@ -32,7 +32,7 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 /// Label of a service that listens.
 const RELAYED_LABEL: &str = "_publish.relayed";
-/// How long it may take to learn the route to a node that only dials. Earlier releases have none.
+/// How long it may take to learn the route to a node that only dials.
 pub(crate) const RELAYED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the nodes that the first node knows, some of which may be unreachable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -290,7 +290,7 @@ pub(crate) fn start_over(
     Ok(node)
 }
 
-/// The failure detection of the environment. Commands of earlier releases ignored it, so an invalid
+/// The failure detection of the environment. A command works with the default too, so an invalid
 /// setting only causes a warning.
 fn heartbeat() -> Heartbeat {
     let heartbeat = heartbeat_from_env().map_err(|error| error.to_string());

@@ -54,16 +54,20 @@ fn producer_gets_the_output_or_the_error_of_a_command() {
     let served = serve();
     log(&served, "groups create t g --tries-max 1");
     let job = |limit, script| {
-        let result = format!("result t {}", log(&served, "append t in --result").stdout.trim());
-        assert_says(&log(&served, &format!("{result} --wait 0s")), 3, "may still run");
+        let id = served.run(&["job", "enqueue", "t", "in"]).stdout;
+        let show = |wait| served.run(&["job", "show", "t", id.trim(), "--wait", wait]);
+        assert_says(&show("0s"), 3, "the job is waiting");
         let mut consume = served.command(&["log", "consume", "t", "g", "--count", "1"]);
         finish(consume.args(["--time-limit", limit, "--", "sh", "-c", script]));
-        log(&served, &result)
+        show("1min")
     };
-    assert_eq!(job("1h", "tr a-z A-Z"), done("IN"));
-    assert_says(&job("1h", "exit 7"), 1, "exit status: 7");
+    let assert_shows = |run: Run, exit, text| {
+        assert!(run.exit == exit && run.stdout.contains(text), "{run:?}");
+    };
+    assert_shows(job("1h", "tr a-z A-Z"), 0, r#"result   "IN""#);
+    assert_shows(job("1h", "exit 7"), 1, "exit status: 7");
     // A surviving `sleep` would keep the consumer's standard error open.
-    assert_says(&job("100ms", "sleep 600; true"), 1, "time limit of 100ms");
+    assert_shows(job("100ms", "sleep 600; true"), 1, "time limit of 100ms");
     assert_says(&log(&served, "consume typo g --until-empty"), 0, "typo does not exist");
 }
 

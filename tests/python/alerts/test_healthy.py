@@ -56,8 +56,8 @@ async def native_worker(member: Member) -> Rounds:
     while "mails" not in await asyncio.to_thread(member.zmesh, "log groups list"):
         await asyncio.sleep(PAUSE)
     while True:
-        job = await asyncio.to_thread(member.zmesh, "log append mails hello --result")
-        assert await asyncio.to_thread(member.zmesh, f"log result mails {job}") == "hello"
+        job = await asyncio.to_thread(member.zmesh, "job enqueue mails hello")
+        assert "hello" in await asyncio.to_thread(member.zmesh, f"job show mails {job} --wait 1min")
         yield
 
 

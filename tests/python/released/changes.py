@@ -3,13 +3,19 @@
 from releases import LATEST, ROOT
 
 # Programs of the released manual that no longer work, as `PAGE:LINE` of their opening fence.
-PROGRAMS: dict[str, str] = {}
+PROGRAMS: dict[str, str] = {
+    "docs/guide/embedding.md:79": "`Written::with_memory`",
+}
 
 # Parts of the released surface.txt that are gone: a line's first field, or a part of any line.
-# A flag includes its values and its variable.
+# A flag includes its values and its variable. After a first field, it is gone only from that line.
 SURFACE = {
     "--cluster-secret": "`--cluster-secret`",
     "--join-token": "`--join-token`",
+    "command zmesh log append --keep-result": "`zmesh log append --result`",
+    "command zmesh log append --result": "`zmesh log append --result`",
+    "command zmesh log result": "`zmesh log result`",
+    "command zmesh mirror end": "`zmesh mirror end`",
 }
 
 

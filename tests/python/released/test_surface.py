@@ -16,7 +16,8 @@ def missing(released: Surface, offered: Surface) -> list[str]:
     for name, parts in released.items():
         if name in offered:
             for part in sorted(parts - offered[name]):
-                entries_by_part[part].append(name)
+                if not changes.is_announced(changes.SURFACE, f"{name} {part.split()[0]}"):
+                    entries_by_part[part].append(name)
         elif not changes.is_announced(changes.SURFACE, name):
             problems.append(name)
     for part, names in entries_by_part.items():

@@ -28,7 +28,6 @@ mod periodic;
 pub(super) mod print;
 mod queue;
 mod read;
-mod results;
 mod scheduled;
 mod subjects;
 mod topics;
@@ -78,8 +77,6 @@ pub(crate) enum Command {
     /// Manage periodic jobs, which the cluster appends at an interval or by a cron expression.
     #[command(subcommand)]
     Periodic(periodic::Command),
-    /// Wait for the result of a job from `append --result`, and print it.
-    Result(results::Args),
 }
 
 /// Runs `zmesh log`.
@@ -95,7 +92,6 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Periodic(command) => periodic::run(command, context).await,
         Command::Queue(command) => queue::run(command, context).await,
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
-        Command::Result(args) => results::run(args, context).await.map_err(Failure::unread),
         Command::Scheduled(command) => scheduled::run(command, context).await,
         Command::Subjects(command) => subjects::run(command, context).await,
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),

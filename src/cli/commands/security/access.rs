@@ -207,9 +207,7 @@ pub(crate) fn failed(error: &access::Error) -> Failure {
     let code = error.code();
     let failure = Failure::from_code(code, error.effect(), error);
     if code == ErrorCode::Outdated {
-        failure.next(
-            "upgrade every member: an access policy needs feature level 4, and a rotation level 5",
-        )
+        failure.next("upgrade every member")
     } else if matches!(error, access::Error::Rejected(Rejected::NotFound(_))) {
         failure.next("see `zmesh access show`")
     } else if error.effect() == Effect::Unknown {

@@ -110,9 +110,6 @@ async fn set_limits(
         EvictionArg::Expiring => Eviction::Expiring,
         EvictionArg::Off => Eviction::Off,
     });
-    if eviction != usage.eviction {
-        store.read(store.kv().require_level()).await.map_err(unchanged)?;
-    }
     let loss = loss(&usage, usage.ceiling.map_or(limits, |it| it.fit(limits)), eviction);
     if args.review.dry_run {
         let facts = json!({ "limits": limits, "eviction": eviction });
@@ -199,10 +196,6 @@ async fn discard_history(
 
 async fn print_usage(store: &StoreSession, context: &Context) -> Result<(), Failure> {
     print::usage(&store.read(store.kv().usage()).await?, context)
-}
-
-fn unchanged(failure: Failure) -> Failure {
-    failure.adding("nothing was written")
 }
 
 /// Reports an earlier write of the same command with the failure of a later one.

@@ -1,14 +1,10 @@
-//! `zmesh kv clear --prefix`.
-//!
-//! This is one write. Below feature level 4, a large prefix takes several: whatever could refuse a
-//! later one is checked before the first, and a failure in between reports what is already deleted.
+//! `zmesh kv clear --prefix`, which is one write.
 
 use bytes::Bytes;
 use serde_json::json;
 use zmesh::ErrorCode;
-use zmesh::kv::{KeyRange, Operation, PAGE_BYTES_MAX, StepResult};
+use zmesh::kv::{KeyRange, PAGE_BYTES_MAX, StepResult};
 use zmesh::replica::Acks;
-use zmesh_server::kv::layout::{Header, header_rows};
 use zmesh_server::kv::mirror::{MARKS, is_of_system};
 
 use super::review::{Review, preview};
@@ -47,35 +43,18 @@ pub(super) async fn clear(
     {
         store.confirm(review, &loss)?;
     }
-    let is_atomic = usage.unix_ms().is_some();
-    let mut keys = 0;
-    let mut first = None;
-    let revision = loop {
-        let kv = store.fenced_kv(fenced).with_acks(acks);
-        let mut clear = if is_atomic {
-            kv.txn().then_clear_all(range.clone())
-        } else {
-            kv.txn().then(Operation::ClearRange { range: range.clone() })
-        };
-        if let Some(fence) = &fenced.fence {
-            clear = clear.fenced_by(fence);
-        }
-        let settled = store.write(&kv, clear).await.map_err(|failure| match first {
-            Some(first) => incomplete(failure, keys, first),
-            None => failure,
-        })?;
-        let Some(StepResult::ClearedRange { cleared, has_more }) = settled.results.first() else {
-            break settled.revision;
-        };
-        keys += u64::from(*cleared);
-        first = first.or_else(|| (*cleared > 0).then_some(settled.revision));
-        if !has_more {
-            break settled.revision;
-        }
-    };
-    if !is_atomic {
-        refuse_collections(store, &range).await?;
+    let kv = store.fenced_kv(fenced).with_acks(acks);
+    let mut clear = kv.txn().then_clear_all(range);
+    if let Some(fence) = &fenced.fence {
+        clear = clear.fenced_by(fence);
     }
+    let settled = store.write(&kv, clear).await?;
+    let revision = settled.revision;
+    let mut keys = 0;
+    if let Some(StepResult::ClearedRange { cleared, .. }) = settled.results.first() {
+        keys = *cleared;
+    }
+    let first = (keys > 0).then_some(revision);
     let line = json!({ "revision": revision, "cleared": keys, "first_revision": first });
     if context.out.is_json() {
         context.out.json(&line)
@@ -113,28 +92,13 @@ async fn refuse_mirror_state(store: &StoreSession, prefix: &Bytes) -> Result<(),
     Ok(())
 }
 
-/// Fails if Redis collections remain, which only the Redis port deletes below feature level 4.
-async fn refuse_collections(store: &StoreSession, range: &KeyRange) -> Result<(), Failure> {
-    let mut pages = store.kv().rows().list(header_rows(range)).pages();
-    while let Some(page) = store.read(pages.next()).await? {
-        let mut headers = page.entries.iter().filter_map(|row| Header::decode(&row.value).ok());
-        if headers.any(|header| header.is_collection()) {
-            let message = "strings were deleted, but Redis collections were not, because a member \
-                           runs an earlier release";
-            return Err(Failure::coded(Exit::Refused, ErrorCode::Outdated, message)
-                .next("delete them through the Redis port, or finish the upgrade first"));
-        }
-    }
-    Ok(())
-}
-
 /// Fails if a mirror protects a key with the prefix.
 async fn refuse_mirrored(store: &StoreSession, prefix: &Bytes) -> Result<(), Failure> {
     if is_of_system(prefix) {
         return Ok(());
     }
     let mut marks = store.kv().list(KeyRange::prefix(MARKS)).keys_only().pages();
-    // Permissions need feature level 4, where the store itself refuses the one write.
+    // A caller may lack the right to list the marks. The store then refuses the write itself.
     let unless_denied = |it: Failure| if it.is(ErrorCode::Refused) { Ok(None) } else { Err(it) };
     while let Some(page) = store.read(marks.next()).await.or_else(unless_denied)? {
         for mark in &page.entries {
@@ -160,28 +124,4 @@ async fn refuse_mirrored(store: &StoreSession, prefix: &Bytes) -> Result<(), Fai
 fn overlap<'a>(one: &'a Bytes, other: &'a Bytes) -> Option<&'a Bytes> {
     let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
     long.starts_with(short).then_some(long)
-}
-
-/// Reports a failure after earlier steps have deleted keys, the first of them at `revision`.
-fn incomplete(failure: Failure, keys: u64, revision: u64) -> Failure {
-    failure.after_changes(&format!("earlier steps had already deleted {keys} keys")).next(format!(
-        "repeat the command to delete the rest, or read the deleted keys with `zmesh dump \
-         --revision {}`",
-        revision.saturating_sub(1)
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::ExitCode;
-
-    use super::*;
-
-    #[test]
-    fn timeout_after_the_first_step_does_not_claim_that_nothing_changed() {
-        let failure = incomplete(Failure::new(Exit::Unreachable, "timed out"), 4_096, 7);
-        assert_eq!(failure.exit_code(), ExitCode::from(Exit::Unknown));
-        let text = format!("{failure:?}");
-        assert!(text.contains("deleted 4096 keys") && text.contains("--revision 6"), "{text}");
-    }
 }

@@ -98,24 +98,19 @@ pub(super) fn entry(entry: &Entry, attributes: &Attributes) -> Value {
 
 /// Prints the store's size, limits and eviction policy.
 pub(super) fn usage(usage: &Usage, context: &Context) -> Result<(), Failure> {
-    // A leader of an earlier release reports only the state. The other fields are unknown, not 0.
-    let mut unreported = Usage::default();
-    unreported.state = usage.state;
     let Usage { state: size, expiring, leases, evicted, reserve_bytes, .. } = usage;
-    match (context.out.is_json(), *usage == unreported) {
-        (true, true) => context.out.json(size),
-        (true, false) => context.out.json(usage),
-        (false, true) => context.out.text(&state(size)),
-        (false, false) => context.out.text(&format!(
-            "{}\nfull     {}\nreserve  {} for locks, leased keys and queue consumers\n\
-             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted{}",
-            state(size),
-            if usage.is_full { "yes" } else { "no" },
-            Size(*reserve_bytes),
-            if usage.eviction == Eviction::Off { "off" } else { "expiring" },
-            lowered(usage),
-        )),
+    if context.out.is_json() {
+        return context.out.json(usage);
     }
+    context.out.text(&format!(
+        "{}\nfull     {}\nreserve  {} for locks, leased keys and queue consumers\n\
+             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted{}",
+        state(size),
+        if usage.is_full { "yes" } else { "no" },
+        Size(*reserve_bytes),
+        if usage.eviction == Eviction::Off { "off" } else { "expiring" },
+        lowered(usage),
+    ))
 }
 
 /// A further line if the members' memory lowers the limits.

@@ -8,8 +8,6 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use zmesh::Headers;
-use zmesh::config::Period;
-use zmesh::jobs::Jobs;
 use zmesh::log::{
     Accepted, Error, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, Refusal, Scheduling,
     Topic, WithHeaders,
@@ -57,12 +55,6 @@ pub(crate) struct Args {
     /// topic rejects are lost silently.
     #[arg(long, value_name = "LEVEL", conflicts_with = "expected")]
     acks: Option<Acks>,
-    /// Append one job whose worker stores a result, and print its id for `zmesh log result`.
-    #[arg(long, conflicts_with_all = ["acks", "deliver_after", "deliver_at", "expected"])]
-    result: bool,
-    /// How long the result is kept.
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "result")]
-    keep_result: Period,
     #[command(flatten)]
     when: DueArgs,
     #[command(flatten)]
@@ -78,9 +70,6 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let message = "cannot combine record arguments with standard input";
         return Err(Failure::new(Exit::Usage, message));
     }
-    if args.result && (is_stdin || args.values.len() != 1) {
-        return Err(Failure::new(Exit::Usage, "--result needs exactly one record, as an argument"));
-    }
     let headers = args.headers.headers()?;
     let session = LogSession::open(&args.connect).await?;
     super::mistyped::warn_if_mistyped(&session, &args.topic, context).await;
@@ -88,9 +77,6 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let log = if is_stdin { session.long_running() } else { session.log.clone() };
     let topic = log.topic(args.topic.clone());
     let topic = if args.existing { topic.existing() } else { topic };
-    if args.result {
-        return enqueue(args, session, &topic, headers, context).await;
-    }
     let within = session.client.timeout();
     let mut writer =
         SequentialAppender { topic, args, context, headers, within, count: 0, ends: None };
@@ -106,25 +92,6 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             Err(failure.after_changes(&format!("{count} earlier records were {done}")))
         }
         Err(failure) => Err(failure),
-    }
-}
-
-/// Appends one job that has a result, and prints its id.
-async fn enqueue(
-    args: &Args,
-    session: LogSession,
-    topic: &Topic,
-    headers: Headers,
-    context: &Context,
-) -> Result<(), Failure> {
-    let record =
-        Record { key: args.key.clone().map(Into::into), value: args.values.concat().into() };
-    let job = Jobs::of(&session.kv(), topic).enqueue_record(record.with_headers(headers));
-    let id = session.change(job.keep_result(args.keep_result.0).into_future()).await?.id();
-    if context.out.is_json() {
-        context.out.json(&json!({ "topic": args.topic, "job": id }))
-    } else {
-        context.out.text(&id)
     }
 }
 

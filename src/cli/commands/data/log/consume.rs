@@ -45,7 +45,7 @@ becomes a dead letter when it reaches the consumer group's delivery limit: see `
 dead`. A record can be delivered more than once, so the command must be idempotent, or \
 acknowledge ZMESH_DELIVERY in a transaction: see `zmesh kv txn --help`.
 
-For a job from `zmesh log append --result`, the command's standard output is stored as the result.";
+For a job from `zmesh job enqueue`, the command's standard output is stored as the result.";
 
 /// Arguments of `zmesh log consume`.
 #[derive(Debug, clap::Args)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use zmesh::__private::{Discarding, discarded_by, health_of};
+use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::subjects::SubjectStatus;
 use zmesh::log::{Error, Log, PAGE_ROWS_MAX, Topic};
@@ -56,8 +57,9 @@ pub(super) async fn of(topic: &Topic, command: Discarding) -> Result<Vec<String>
 /// The state of a topic's subject index, if it has one.
 pub(super) async fn index_of(topic: &Topic) -> Result<Option<SubjectStatus>, Error> {
     match topic.subject_status().await {
-        // The policy of an earlier release denies a query that it does not know.
-        Err(error) if !error.is_retryable() => Ok(None),
+        Err(Error::Refused(_)) => Ok(None),
+        // A caller may have the right to change a topic without the right to read it.
+        Err(error) if error.code() == ErrorCode::Refused => Ok(None),
         status => status.map(Some),
     }
 }

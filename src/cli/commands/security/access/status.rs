@@ -1,10 +1,7 @@
 //! What `zmesh status` says about the access policy.
 
 use zmesh::NodeId;
-use zmesh::status::{PolicyStatus, RemoteNode, Status};
-use zmesh_base::SmallSet;
-
-use crate::cli::connect::client::is_command;
+use zmesh::status::{PolicyStatus, Status};
 
 /// Returns a node's policy as a remark, unless it has none.
 pub(crate) fn remark(node: &NodeId, policy: PolicyStatus, newest: u64) -> Option<String> {
@@ -24,19 +21,4 @@ pub(crate) fn open_remark(status: &Status, policy: PolicyStatus) -> Option<Strin
                    data: grant each service its rights, and then run `zmesh access enforce on`";
     let is_secure_member = status.encrypted && status.running().is_some();
     (is_secure_member && !policy.enforced).then(|| warning.to_owned())
-}
-
-/// The names of the nodes that ignore the policy, among these and those that they know.
-pub(crate) fn outdated<'a>(
-    nodes: impl Iterator<Item = (&'a Status, &'a [RemoteNode])>,
-) -> Option<String> {
-    let mut names = SmallSet::new();
-    for (status, remote) in nodes {
-        let linked = status.peers.iter().map(|peer| (&peer.node, &peer.labels));
-        let remote = remote.iter().map(|it| (&it.node, &it.labels));
-        let all = linked.chain(remote).chain([(&status.node, &status.labels)]);
-        let outdated = all.filter(|(_, labels)| !PolicyStatus::is_followed_by(labels));
-        names.extend(outdated.map(|(node, _)| node.as_str()).filter(|name| !is_command(name)));
-    }
-    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }
