@@ -13,9 +13,10 @@ use crate::http::response::Body;
 use crate::kv::{Condition, Error, Kv, Revision};
 use crate::replica::session::IdempotencyKey;
 
-/// The steps of an idempotency key. The first two are shared with gateways of earlier releases.
+/// The steps of an idempotency key. All gateways must number them alike, because a retry may
+/// reach another one. Stored responses may use the reserved step for the grant of a lease.
 const FIRST_ATTEMPT_STEP: u32 = 0;
-const GRANT_STEP: u32 = 1;
+const RESERVED_STEP: u32 = 1;
 
 /// A write of one key, with the guards of its request.
 #[derive(Debug)]
@@ -34,11 +35,6 @@ impl Guarded {
         let preconditions = Preconditions::of(request, kv.client().cluster())?;
         let first_guess = preconditions.first_guess()?;
         Ok(Self { kv: kv.clone(), key: key.clone(), preconditions, first_guess, idempotency })
-    }
-
-    /// Returns the handle with which to grant a lease for this write.
-    pub(super) fn granting(&self) -> Kv {
-        self.step(GRANT_STEP)
     }
 
     /// Calls `write` with the conditions to apply. It is called again, having had no effect, if the
@@ -61,7 +57,7 @@ impl Guarded {
                 let conflict = HttpProblem::from(Error::Conflict { current });
                 return Err(conflict.status(StatusCode::PRECONDITION_FAILED));
             }
-            step = step.max(GRANT_STEP) + 1;
+            step = step.max(RESERVED_STEP) + 1;
         }
     }
 
