@@ -259,8 +259,8 @@ struct KeyReader<'a> {
 
 impl KeyReader<'_> {
     fn value(&self, key: &[u8]) -> Result<Bytes, Failure> {
-        let then = self.then();
-        let view = self.view(0, &then, Vec::new)?;
+        let past = self.past_reading();
+        let view = self.view(0, &past, Vec::new)?;
         let Some(found) = view.get(key).filter(|_| !self.hides(key, 0)) else {
             return Ok(Response::Absent { revision: self.machine.revision() }.encode());
         };
@@ -273,8 +273,8 @@ impl KeyReader<'_> {
 
     fn entry(&self, key: &Bytes, at: u64) -> Result<Bytes, Failure> {
         let revision = self.machine.revision();
-        let then = self.then();
-        let view = self.view(at, &then, || vec![KeyRange::key(key.clone())])?;
+        let past = self.past_reading();
+        let view = self.view(at, &past, || vec![KeyRange::key(key.clone())])?;
         let Some(found) = view.get(key).filter(|_| !self.hides(key, at)) else {
             return Ok(self.encode::<GetEntry>(&Lookup::Absent { revision }, Vec::new(), false));
         };
@@ -286,10 +286,10 @@ impl KeyReader<'_> {
 
     /// The caller's right to each key has been checked, so no restriction applies.
     fn entries(&self, query: &GetEntries) -> Result<Bytes, Failure> {
-        let then = self.then();
+        let past = self.past_reading();
         let mut annotations = Vec::new();
         let ranges = || query.keys.iter().cloned().map(KeyRange::key).collect();
-        let view = self.view(query.revision, &then, ranges)?;
+        let view = self.view(query.revision, &past, ranges)?;
         let mut page = Page { revision: view.revision, ..Page::default() };
         let mut bytes = 0;
         for key in &query.keys {
@@ -307,8 +307,8 @@ impl KeyReader<'_> {
     }
 
     fn list(&self, selection: &Selection, shows_writers: bool) -> Result<Bytes, Failure> {
-        let then = self.then();
-        let view = self.view(selection.revision, &then, || vec![selection.range.clone()])?;
+        let past = self.past_reading();
+        let view = self.view(selection.revision, &past, || vec![selection.range.clone()])?;
         let view = KeyView { shows_writers, ..view };
         let (page, annotations) = match self.restriction {
             Some(it) => view.page_of(selection, &listed(view, &it.readable, &selection.range)),
@@ -318,8 +318,8 @@ impl KeyReader<'_> {
     }
 
     fn processed(&self, revision: u64) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
-        let then = self.then();
-        self.view(revision, &then, || vec![KeyRange::prefix(PROCESSED)]).map(processed::newest_rows)
+        let past = self.past_reading();
+        self.view(revision, &past, || vec![KeyRange::prefix(PROCESSED)]).map(processed::newest_rows)
     }
 
     fn leases(&self, after: u64, limit: u32) -> LeaseList {
@@ -374,7 +374,7 @@ impl KeyReader<'_> {
     }
 
     /// The reading for a past revision. Unless the query gives one, keys are as they were stored.
-    fn then(&self) -> ClockReading {
+    fn past_reading(&self) -> ClockReading {
         ClockReading::new(LogTime { now: self.as_of, ahead: 0 }, None)
     }
 
@@ -382,7 +382,7 @@ impl KeyReader<'_> {
     fn view<'a>(
         &'a self,
         revision: u64,
-        then: &'a ClockReading,
+        past: &'a ClockReading,
         ranges: impl FnOnce() -> Vec<KeyRange>,
     ) -> Result<KeyView<'a>, Failure> {
         let KvMachine { store: current, pins, .. } = self.machine;
@@ -396,7 +396,7 @@ impl KeyReader<'_> {
             }
             KeyView {
                 revision: store.readable(revision)?,
-                reading: Some(then),
+                reading: Some(past),
                 ..KeyView::rows(store)
             }
         };

@@ -18,8 +18,8 @@ use crate::time::Time;
 const PIPELINE_BYTES: usize = 64 << 10;
 /// How long a request that gets no bytes keeps memory for which others wait. It is counted in
 /// several checks, so that a pause of this process does not look like one of the client.
-const STALL_MAX: Duration = Duration::from_secs(2);
-const STALL_CHECKS: u32 = 4;
+pub(super) const STALL_MAX: Duration = Duration::from_secs(2);
+pub(super) const STALL_CHECKS: u32 = 4;
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug, Default)]

@@ -83,6 +83,9 @@ impl<'a> Draft<'a> {
     }
 
     /// The runs of a range that is bounded, and neither empty nor trimmed.
+    ///
+    /// Each change of the draft splits the stored rows. With `a b c d` stored, `b` deleted and `cc`
+    /// added, the runs are the stored `a`, the stored `c`, the drafted `cc` and the stored `d`.
     fn untrimmed_runs(
         &self,
         rows: &KeyRange,
@@ -93,9 +96,12 @@ impl<'a> Draft<'a> {
         let (store, changes) = self.layers();
         let order = store.order_of(start);
         let position = |row: &[u8]| order.position(row).unwrap_or_else(identity);
+        // The positions of the stored rows that no run has covered yet. `None` ends the iterator,
+        // at once if the budget of work is spent.
         let mut rest = self.visit(STEP).then(|| position(start)..position(end));
         let changes = changes.range(start, end);
         let mut changes = directed(changes, is_reverse);
+        // A change yields two runs: the stored rows up to it, and then its own row, which waits here.
         let mut drafted = None;
         from_fn(move || {
             if let Some(row) = drafted.take() {
@@ -103,15 +109,18 @@ impl<'a> Draft<'a> {
             }
             let Range { start, end } = rest.take()?;
             let Some((row, new)) = changes.next().filter(|_| self.visit(STEP)) else {
+                // No change is left, or no budget for one, so this is the last run.
                 return Some(RowRun::Stored(start..end));
             };
             self.passed.set(self.passed.get() + 1);
             let (before, after) = match order.position(row) {
+                // The change replaces or deletes this stored row, so neither side has it.
                 Ok(at) => (start..at, at + 1..end),
                 Err(at) => (start..at, at..end),
             };
             let (next, later) = if is_reverse { (after, before) } else { (before, after) };
             rest = Some(later);
+            // A deletion has no row of its own.
             drafted = new.map(|_| row);
             Some(RowRun::Stored(next))
         })

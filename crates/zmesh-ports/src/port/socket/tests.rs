@@ -14,6 +14,7 @@ use crate::memory::{Budget, Priority};
 use crate::node::Node;
 use crate::port::caller::Gate;
 use crate::port::credentials::{Credential, Issuer};
+use crate::port::input::{STALL_CHECKS, STALL_MAX};
 use crate::port::traffic::Traffic;
 use crate::port::write_timeout::WriteTimeout;
 use crate::time::Clock;
@@ -221,18 +222,22 @@ async fn stall(delay: impl Future<Output = ()>) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_request_keeps_its_memory_only_until_another_needs_it() {
-    assert_eq!(stall(async {}).await.as_secs(), 2);
-    assert_eq!(stall(sleep(Duration::from_secs(9))).await.as_secs(), 9);
+    assert_eq!(stall(async {}).await.as_secs(), STALL_MAX.as_secs());
+    let needed_after = STALL_MAX * 4;
+    assert_eq!(stall(sleep(needed_after)).await.as_secs(), needed_after.as_secs());
 }
 
 /// After a pause, timers expire before the sockets report their input.
 #[tokio::test(start_paused = true)]
 async fn a_pause_of_the_process_is_no_stall() {
+    let before_pause = STALL_MAX / STALL_CHECKS;
+    let paused = Duration::from_secs(5);
     let pause = async {
-        sleep(Duration::from_millis(500)).await;
-        tokio::time::advance(Duration::from_secs(5)).await;
+        sleep(before_pause).await;
+        tokio::time::advance(paused).await;
     };
-    assert_eq!(stall(pause).await.as_secs(), 7);
+    // However long it is, the pause counts as one check at most, so the others follow it.
+    assert_eq!(stall(pause).await.as_secs(), (paused + STALL_MAX).as_secs());
 }
 
 /// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.

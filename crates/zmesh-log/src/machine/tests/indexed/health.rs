@@ -28,13 +28,18 @@ impl World {
 #[test]
 fn client_that_asks_for_records_attends_them_for_a_minute() {
     let mut world = World::with_group(&SubjectOptions::default(), |_| {});
-    world.pass(100_000);
+    const MINUTE_MS: u64 = 60_000;
+    // A consumer group that was never asked counts as asked at time 0, which must be long ago.
+    world.pass(2 * MINUTE_MS);
     world.update("abc");
-    assert_eq!(world.verdicts(0), [(3, Some(0))]);
+    let unattended = |world: &World, later| world.verdicts(later)[0].0;
+    assert_eq!(world.verdicts(0), [(3, Some(0))], "three records wait, and none is lost");
+    // The client asks, but takes no record.
     world.watch(Some(0));
-    assert_eq!([59_999, 60_000].map(|later| world.verdicts(later)[0].0), [0, 3]);
+    assert_eq!(unattended(&world, MINUTE_MS - 1), 0);
+    assert_eq!(unattended(&world, MINUTE_MS), 3);
     world.watch(Some(1));
-    assert_eq!(world.verdicts(60_000)[0].0, 0, "a job is in flight");
+    assert_eq!(unattended(&world, MINUTE_MS), 0, "a job is in flight");
 }
 
 #[test]
