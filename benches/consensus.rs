@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::kv::{Command, KvMachine};
+use zmesh::kv::KvMachine;
 use zmesh::replica::{Core, Store, settle};
 use zmesh::{Time, wal};
+use zmesh_node::kv::table::SetKey;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::fresh;
 
 fn main() {
@@ -67,8 +69,8 @@ impl Group {
 fn commit(bencher: divan::Bencher<'_, '_>, writes: usize) {
     let (leader, mut group) = Group::elected();
     let value = Bytes::from(vec![7; 128]);
-    let command = Command::Set { key: Bytes::from_static(b"key"), value };
-    let command = command.encode().expect("within the limits");
+    let command = SetKey { key: Bytes::from_static(b"key"), value };
+    let command = command.request().expect("within the limits");
     let deadline = Time::from_start(Duration::from_secs(3_600));
     bencher.counter(divan::counter::ItemsCount::new(writes)).bench_local(|| {
         let before = group.done;

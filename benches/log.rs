@@ -24,12 +24,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::log::{
-    Append, Command, Compaction, LogMachine, ReadLimits, Record, Start, Topic, TopicOptions,
-    Upkeep, keep,
+    Append, Compaction, LogMachine, ReadLimits, Record, Start, Topic, TopicOptions, Upkeep, keep,
 };
 use zmesh::replica::{Effects, Machine};
 use zmesh::report::usage::resident;
 use zmesh::testing::TestCluster;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::bench::rounds::{Sample, medians};
 use zmesh_testkit::bench::{self, rounds};
 
@@ -76,7 +76,7 @@ fn bytes_per_topic() -> Option<u64> {
     let mut machine = LogMachine::new();
     for number in 0..TOPICS {
         let append = Append::new(format!("topic-{number}"), 0, &[Record::new(VALUE)]).unwrap();
-        let command = Command::Append(append).encode().unwrap();
+        let command = append.request().unwrap();
         machine.apply(number + 1, &command, &mut Effects::default());
     }
     let after = resident(std::process::id())?;

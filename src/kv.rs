@@ -51,10 +51,10 @@ pub use zmesh_node::kv::{
     PagedList, Pages, Revision, SERVICE, Set, SetMany, Stale, Txn, Watch, WatchFrom, Written,
 };
 pub use zmesh_node::kv::{
-    Attributes, Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,
-    Failure, Field, InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,
-    OPERATIONS_MAX, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response,
-    Selection, Settled, State, StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
+    Attributes, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
+    InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits, OPERATIONS_MAX,
+    Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Response, Selection, Settled, State,
+    StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
 pub use zmesh_node::kv::{
     Backlog, Committed, CreateFeed, DeliveryTime, Feed, OutboxTxn, PendingRecord,

@@ -8,10 +8,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::{
-    Command, Condition, EventQuery, KeyRange, KvMachine, Operation, Position, Query, Selection,
+    Condition, EventQuery, InvalidCommand, KeyRange, KvMachine, Operation, Position, Selection,
     Transaction,
 };
 use zmesh::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine};
+use zmesh_node::kv::table::{
+    GetEntry, GetEvents, ListKeys, SetKey, StoreCommand, StoreQuery, Transact,
+};
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::bench::median;
 
 use super::Scale;
@@ -92,7 +96,7 @@ fn fan_out(bench: &mut Bench, watchers: usize) {
                 bytes_max: 10_000,
                 wants_previous: false,
             };
-            Query::Events(query).encode().unwrap()
+            GetEvents { query }.request().unwrap()
         })
         .collect();
     const WRITES: u64 = 200;
@@ -165,19 +169,19 @@ impl Bench {
         let rng = fastrand::Rng::with_seed(7);
         let mut bench = Self { machine: KvMachine::new(), index: 2, keys, rng };
         for number in 0..keys {
-            bench.apply(&Command::Set { key: key(number), value: VALUE });
+            bench.apply(&SetKey { key: key(number), value: VALUE });
         }
         bench
     }
 
-    fn apply(&mut self, command: &Command) {
-        let bytes = command.encode().unwrap();
+    fn apply(&mut self, command: &impl Row<Table = StoreCommand, Error = InvalidCommand>) {
+        let bytes = command.request().unwrap();
         std::hint::black_box(self.machine.apply(self.index, &bytes, &mut Effects::default()));
         self.index += 1;
     }
 
-    fn query(&self, query: &Query) {
-        std::hint::black_box(self.machine.query(&query.encode().unwrap(), &NoAppliedLog));
+    fn query(&self, query: &impl Row<Table = StoreQuery, Error = InvalidCommand>) {
+        std::hint::black_box(self.machine.query(&query.request().unwrap(), &NoAppliedLog));
     }
 
     fn key(&mut self) -> Bytes {
@@ -186,32 +190,34 @@ impl Bench {
 
     fn set(&mut self) {
         let key = self.key();
-        self.apply(&Command::Set { key, value: VALUE });
+        self.apply(&SetKey { key, value: VALUE });
     }
 
     fn set_if(&mut self) {
         let key = self.key();
         let revision = self.machine.value(&key).map_or(0, |(revision, _)| revision);
-        self.apply(&Command::Transaction(Transaction {
-            conditions: vec![Condition::revision(key.clone(), revision)],
-            then: vec![Operation::set(key, VALUE)],
-            otherwise: Vec::new(),
-        }));
+        self.apply(&Transact {
+            transaction: Transaction {
+                conditions: vec![Condition::revision(key.clone(), revision)],
+                then: vec![Operation::set(key, VALUE)],
+                otherwise: Vec::new(),
+            },
+        });
     }
 
     fn add(&mut self) {
         let then = vec![Operation::add("counter", 1)];
-        self.apply(&Command::Transaction(Transaction { then, ..Transaction::default() }));
+        self.apply(&Transact { transaction: Transaction { then, ..Transaction::default() } });
     }
 
     fn get(&mut self) {
         let key = self.key();
-        self.query(&Query::Entry { key, revision: 0 });
+        self.query(&GetEntry { key, revision: 0 });
     }
 
     fn list(&mut self) {
         let range = KeyRange::between(self.key(), "");
-        self.query(&Query::List(Selection { limit: PAGE, ..Selection::of(range) }));
+        self.query(&ListKeys { selection: Selection { limit: PAGE, ..Selection::of(range) } });
     }
 }
 

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::Node;
-use zmesh::log::{Append, Command, Log, ReadLimits, Record, Upkeep};
+use zmesh::log::{Append, Log, ReadLimits, Record, Upkeep};
 use zmesh::replica::session::Submission;
 use zmesh::status::Running;
 use zmesh::wal::{Entry, EntryKind, HardState, Options, RealDisk, Wal};
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::bench::usage::memory;
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::processes::{DEADLINE, Processes};
@@ -183,5 +184,5 @@ impl Member {
 /// The data of an entry that appends one record of this size.
 fn submission(value_bytes: usize) -> Bytes {
     let append = Append::new(TOPIC, 1, &[Record::new(vec![0xAB; value_bytes])]).unwrap();
-    Submission::Once { command: Command::Append(append).encode().unwrap() }.encode()
+    Submission::Once { command: append.request().unwrap() }.encode()
 }

@@ -14,6 +14,8 @@ use zmesh::kv::Kv;
 use zmesh::replica::{ClientError, Options, Replica, Status};
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, NodeId};
+use zmesh_node::kv::table::GetValue;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 /// A cluster that takes a snapshot every few entries, and sends it in many parts.
@@ -128,7 +130,7 @@ async fn lagging_follower_catches_up_by_snapshot_under_load() {
     cluster.wait_healthy(DEADLINE).await.unwrap();
     let own = cluster.replica(absent);
     for (key, value) in written {
-        let query = zmesh::kv::Query::Get { key: key.into() }.encode().unwrap();
+        let query = GetValue { key: key.into() }.request().unwrap();
         let found = own.read_stale(query).await.unwrap().response;
         assert!(found.ends_with(value.as_bytes()), "missing from the follower's local state");
     }
@@ -232,7 +234,7 @@ async fn member_follows_a_leader_that_joined_while_it_was_down() {
     cluster.wait_healthy(DEADLINE).await.unwrap();
     let status = status(cluster.replica(absent)).await.unwrap();
     assert!(status.members.iter().any(|member| member.node == new_id && member.voter));
-    let query = zmesh::kv::Query::Get { key: "after".into() }.encode().unwrap();
+    let query = GetValue { key: "after".into() }.request().unwrap();
     let own = cluster.replica(absent).read_stale(query).await.unwrap().response;
     assert!(own.ends_with(b"the change"));
 }

@@ -14,6 +14,8 @@ use zmesh::replica::{Progress, Replica, ReplicaError, ReplicaSettings, Status, S
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
+use zmesh_node::kv::table::GetValue;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -400,7 +402,7 @@ async fn restarted_follower_catches_up_under_load() {
     .await;
     assert!(repaired >= 100, "{repaired} entries were counted");
     // Read the follower's local state, not the leader's.
-    let query = zmesh::kv::Query::Get { key: "key-299".into() }.encode().unwrap();
+    let query = GetValue { key: "key-299".into() }.request().unwrap();
     let own = cluster.replica(absent).read_stale(query).await.unwrap();
     assert!(matches!(Response::decode(&own.response), Ok(Response::Value { .. })), "{own:?}");
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use zmesh::consensus::membership::Member;
 use zmesh::consensus::membership::{Bootstrap, Change};
 use zmesh::consensus::{self, Log, Persist, Refusal, Role};
-use zmesh::kv::{Command, KvMachine, Query, Response};
+use zmesh::kv::{KvMachine, Response};
 use zmesh::replica::{
     Acks, CommandId, Core, Done, Machine, MemberChange, Options, ReplicaError, Reply, Setup,
     Status, Waiting,
@@ -19,6 +19,8 @@ use zmesh::replica::{Store, settle};
 use zmesh::wal::{Fault, MemoryDisk, Operation as DiskOperation};
 use zmesh::{Effect, Incarnation};
 use zmesh::{NodeId, Time, wal};
+use zmesh_node::kv::table::{GetValue, SetKey};
+use zmesh_protocol::codec::Row;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -268,7 +270,7 @@ impl<M: Machine> ClusterOf<M> {
 
     fn read(&mut self, raft_id: u64, ticket: u32) {
         let deadline = self.now + 5 * SECOND;
-        let query = Query::Get { key: Bytes::from_static(b"key") }.encode().unwrap();
+        let query = GetValue { key: Bytes::from_static(b"key") }.request().unwrap();
         self.at(raft_id).core.read(query, deadline, ticket);
     }
 
@@ -279,7 +281,7 @@ impl<M: Machine> ClusterOf<M> {
 
 fn set(value: &str) -> Bytes {
     let value = Bytes::from(value.to_owned());
-    Command::Set { key: Bytes::from_static(b"key"), value }.encode().unwrap()
+    SetKey { key: Bytes::from_static(b"key"), value }.request().unwrap()
 }
 
 fn value(reply: &Reply) -> Response {

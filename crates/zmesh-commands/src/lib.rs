@@ -1,4 +1,4 @@
-//! What can be asked of the store and the log: tables, types, rights and errors. Nothing here does I/O.
+//! What can be asked of the store and the log: tables, types, rights and refusals. Nothing here does I/O.
 //!
 //! The clients in `zmesh-node` and the state machines in `zmesh-store` and `zmesh-log` share these.
 //! `zmesh` re-exports many of the types, so a public method of one is API. What only the workspace
@@ -6,11 +6,10 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
-pub mod client_error;
 pub mod kv;
 pub mod log;
 #[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 pub mod restriction;
 
-use zmesh_base::{error, id};
+use zmesh_base::error;
 use zmesh_protocol::{codec, protocol};

@@ -1,11 +1,9 @@
-//! The commands, queries, responses and errors of the log.
+//! The commands, queries and responses of the log.
 
 pub mod ancestry;
 pub mod batch;
 pub mod command;
 pub mod consumers;
-mod error;
-mod group_error;
 pub mod health;
 pub mod jobs;
 pub mod name;
@@ -22,13 +20,12 @@ pub mod table;
 pub mod typed;
 
 pub use batch::Batch;
-pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
-pub use command::query::{PAGE_ROWS_MAX, Query, Read};
+pub use command::answer::{Dirty, Page, TopicView};
+pub use command::query::{PAGE_ROWS_MAX, Read};
 pub use command::refusal::Refusal;
 pub use command::valid_name::{NamePrefix, ValidName};
-pub use command::{Append, Command, Expected, InvalidCommand};
+pub use command::{Append, Expected, InvalidCommand};
 pub use consumers::Start;
-pub use error::Error;
 pub use name::{NAME_BYTES_MAX, is_name};
 pub use options::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
 pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
@@ -44,10 +41,8 @@ pub mod groups {
     pub use super::consumers::failure::JobFailure;
     pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
     pub use super::consumers::{
-        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
-        GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
-        Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
-        WheelKind,
+        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupOptions, GroupStatus,
+        MEMBERS_MAX, MemberStatus, Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX,
+        TIMEOUT_MIN, Verdict, WheelKind,
     };
-    pub use super::group_error::GroupError;
 }

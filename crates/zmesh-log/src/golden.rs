@@ -3,7 +3,7 @@
 //! 3ed17070 at 7.
 //!
 //! Members of different releases apply the same Raft log, so the digest of a released level must
-//! never change. This file uses only the released API, so that it compiles against a release.
+//! never change.
 
 mod corpus;
 mod rows;
@@ -14,8 +14,9 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::LogMachine;
-use crate::log::groups::{GroupCommand, GroupQuery, GroupResponse};
-use crate::log::{Answer, Command, Query};
+use crate::codec::Row;
+use crate::consumers::table::{FetchRecords, ListGroups};
+use crate::log::table::{GetTopic, ListTopics, QueryGroups, ReadRecords, response_to};
 use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine, Stamp};
 use corpus::Corpus;
 
@@ -45,8 +46,6 @@ struct CorpusRun {
     accepted: BTreeSet<u8>,
     /// The digest of responses, timers and snapshots.
     applied: u32,
-    /// The digest of what the released decoders make of the same bytes.
-    decoded: u32,
 }
 
 impl CorpusRun {
@@ -89,13 +88,7 @@ impl CorpusRun {
         note(&mut self.applied, &(&response, effects.take_alarms(), self.machine.log_floor()));
         self.accepted.extend(command.first().filter(|_| response[0] != 255));
         self.corpus.learn(index, command, &response, &self.machine);
-        let decoded = Command::decode(command);
-        if let Ok(Command::Group { command, .. }) = &decoded {
-            note(&mut self.decoded, &GroupCommand::decode(command).map(|it| (it.encode(), it)));
-        }
-        note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
-        note(&mut self.decoded, &Command::decode_with_id(command, level));
-        self.decode_response(&response);
+        self.decode_damaged(&response);
     }
 
     fn query(&mut self, query: &Bytes) {
@@ -106,30 +99,19 @@ impl CorpusRun {
         let response = self.machine.query(query, &self.log);
         note(&mut self.applied, &(&response, self.machine.may_answer(query, 0)));
         self.requested.extend(corpus::requested(query, &response));
-        let decoded = Query::decode(query);
-        if let Ok(Query::Group { query, .. }) = &decoded {
-            note(&mut self.decoded, &GroupQuery::decode(query).map(|it| (it.encode(), it)));
-        }
-        note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
-        note(&mut self.decoded, &Query::decode_with_headers(query));
-        self.decode_response(&response);
+        self.decode_damaged(&response);
     }
 
-    fn decode_response(&mut self, response: &Bytes) {
-        for bytes in [response.clone(), self.corpus.damage(response)] {
-            // No release sends the detail 2 of refusal 7, and all of them read it as 0.
-            let bytes = match &bytes[..] {
-                [255, 7, 2, rest @ ..] => [&[255, 7, 0], rest].concat().into(),
-                _ => bytes,
-            };
-            let decoded = Answer::decode(&bytes);
-            if let Ok(Answer::Group(response)) = &decoded {
-                note(
-                    &mut self.decoded,
-                    &GroupResponse::decode(response).map(|it| (it.encode(), it)),
-                );
-            }
-            note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
+    /// Damages a response, which must not make a client panic. That advances the corpus, so the
+    /// digests depend on this call.
+    fn decode_damaged(&mut self, response: &Bytes) {
+        let damaged = self.corpus.damage(response);
+        _ = response_to::<ReadRecords>(&damaged);
+        _ = GetTopic::response(&damaged);
+        _ = ListTopics::response(&damaged);
+        if let Some(of_group) = QueryGroups::response(&damaged) {
+            _ = FetchRecords::response(&of_group);
+            _ = ListGroups::response(&of_group);
         }
     }
 
@@ -155,16 +137,16 @@ fn each_level_answers_as_released() {
         replay.corpus.has_level_5 = level >= 5;
         replay.corpus.has_level_7 = level >= 7;
         replay.run(level, level >= 5, STEPS);
-        (replay.applied, replay.decoded)
+        replay.applied
     });
     let released = [
-        (4_183_665_842, 3_240_320_421),
-        (2_218_321_310, 3_714_674_961),
-        (1_792_166_626, 3_200_776_387),
-        (310_436_579, 2_140_575_137),
-        (2_783_958_469, 587_100_031),
-        (843_477_075, 1_733_032_537),
-        (3_122_747_153, 2_627_379_909),
+        4_183_665_842,
+        2_218_321_310,
+        1_792_166_626,
+        310_436_579,
+        2_783_958_469,
+        843_477_075,
+        3_122_747_153,
     ];
     assert_eq!(Vec::from_iter(digests), released);
 }
@@ -181,10 +163,10 @@ fn upgraded_log_answers_as_released() {
         Vec::from_iter(replay.accepted.clone()),
         Vec::from_iter((1..=14).chain(16..=21).chain([23]))
     );
-    assert_eq!((replay.applied, replay.decoded), (310_300_008, 1_062_209_015));
+    assert_eq!(replay.applied, 310_300_008);
 
     replay.corpus.has_level_5 = true;
     replay.run(5, true, STEPS);
     assert!(replay.accepted.is_superset(&[26, 27].into()));
-    assert_eq!((replay.applied, replay.decoded), (1_517_815_279, 387_822_418));
+    assert_eq!(replay.applied, 1_517_815_279);
 }

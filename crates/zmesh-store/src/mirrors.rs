@@ -79,7 +79,9 @@ fn mark<'a>(store: &'a KeyStore, key: &[u8]) -> Option<&'a [u8]> {
 mod tests {
     use super::*;
     use crate::KvMachine;
-    use crate::kv::{Command, Operation, Response, Transaction};
+    use crate::codec::Row;
+    use crate::kv::table::{ClearKey, SetKey, Transact};
+    use crate::kv::{Operation, Response, Transaction};
     use crate::mvcc::NewValue;
     use crate::replica::{Effects, Machine, image_bytes};
     use proptest::prelude::*;
@@ -124,22 +126,29 @@ mod tests {
     fn writes_are_refused_when_all_members_refuse_them() {
         const LEVEL: u32 = zmesh_base::feature::Feature::Mirrors.level();
         let mut machine = KvMachine::new();
-        let mut apply = |index, command: Command, level| {
-            let command = command.encode().unwrap();
+        let mut apply = |index, command: Bytes, level| {
             let answer = machine.apply(index, &command, &mut Effects::at_level(level));
-            Response::decode(&answer).unwrap().accepted().is_ok()
+            matches!(
+                Response::decode(&answer).unwrap(),
+                Response::Done { .. } | Response::Transaction(_)
+            )
         };
-        let set = |key: &'static str| Command::Set { key: key.into(), value: Bytes::new() };
+        let set =
+            |key: &'static str| SetKey { key: key.into(), value: Bytes::new() }.request().unwrap();
         assert!(apply(1, set("_mirror/keys/a"), LEVEL) && apply(2, set("ab"), LEVEL - 1));
         assert!(
-            !apply(3, set("ab"), LEVEL) && !apply(4, Command::Clear { key: "ab".into() }, LEVEL)
+            !apply(3, set("ab"), LEVEL)
+                && !apply(4, ClearKey { key: "ab".into() }.request().unwrap(), LEVEL)
         );
         let both = ["_mirror/keys/a", "ab"].map(|key| Operation::set(key, "v"));
         let both = Transaction { then: both.into(), ..Transaction::default() };
-        assert!(apply(5, Command::Transaction(both), LEVEL) && apply(6, set("b"), LEVEL));
+        assert!(
+            apply(5, Transact { transaction: both }.request().unwrap(), LEVEL)
+                && apply(6, set("b"), LEVEL)
+        );
         let mut restored = KvMachine::new();
         restored.restore(&mut &image_bytes(machine.snapshot())[..]).unwrap();
-        let answer = restored.apply(7, &set("ab").encode().unwrap(), &mut Effects::at_level(LEVEL));
+        let answer = restored.apply(7, &set("ab"), &mut Effects::at_level(LEVEL));
         let refused = Response::Failed { operation: 0, failure: Failure::Mirrored };
         assert_eq!(Response::decode(&answer), Ok(refused), "the mirror was lost on restore");
     }

@@ -9,10 +9,14 @@ use proptest::prelude::*;
 use zmesh_base::feature::{LEVEL_MAX, LEVEL_MIN};
 
 use super::*;
-use crate::kv::Error;
+use crate::codec::Row;
 use crate::kv::command::{
-    Command, Condition, Entry, Event, EventQuery, KeyRange, Limits, Operation, Page, Position,
-    Query, Selection, Settled, State, StepResult, Transaction,
+    Condition, Entry, Event, EventQuery, KeyRange, Limits, Operation, Page, Position, Selection,
+    Settled, State, StepResult, Transaction,
+};
+use crate::kv::table::{
+    AtLeast, ClearKey, CompactHistory, ExpireLease, GetEvents, GetState, GetValue, GrantLease,
+    KeepLease, ListKeys, RevokeLease, SetKey, SetLimits, Transact,
 };
 use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 use model::Model;
@@ -67,22 +71,47 @@ fn effects(machine: &KvMachine) -> Effects {
     Effects::at_level(if machine.features().has(Feature::LogTime) { LEVEL_MAX } else { LEVEL_MIN })
 }
 
-fn apply(machine: &mut KvMachine, index: u64, command: &Command) -> Response {
-    let bytes = command.encode().unwrap();
-    let mut effects = effects(machine);
-    Response::decode(&machine.apply(index, &bytes, &mut effects)).unwrap()
+fn apply(
+    machine: &mut KvMachine,
+    index: u64,
+    command: &impl Row<Table = StoreCommand, Error = InvalidCommand>,
+) -> Response {
+    apply_bytes(machine, index, &command.request().unwrap())
 }
 
-fn ask(machine: &KvMachine, query: &Query) -> Response {
-    Response::decode(&machine.query(&query.encode().unwrap(), &NoAppliedLog)).unwrap()
+fn apply_bytes(machine: &mut KvMachine, index: u64, command: &Bytes) -> Response {
+    let mut effects = effects(machine);
+    Response::decode(&machine.apply(index, command, &mut effects)).unwrap()
+}
+
+fn ask(
+    machine: &KvMachine,
+    query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
+) -> Response {
+    Response::decode(&machine.query(&query.request().unwrap(), &NoAppliedLog)).unwrap()
+}
+
+/// Separates failures from the other responses to valid requests.
+trait Accepted: Sized {
+    fn accepted(self) -> Result<Self, Failure>;
+}
+
+impl Accepted for Response {
+    fn accepted(self) -> Result<Self, Failure> {
+        assert!(!matches!(self, Self::Refused(_)), "{self:?}");
+        if let Self::Failed { failure, .. } = self { Err(failure) } else { Ok(self) }
+    }
 }
 
 /// Runs a query that may fail.
-fn try_ask(machine: &KvMachine, query: &Query) -> Result<Response, Error> {
+fn try_ask(
+    machine: &KvMachine,
+    query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
+) -> Result<Response, Failure> {
     ask(machine, query).accepted()
 }
 
-fn settled(response: Response) -> Result<Settled, Error> {
+fn settled(response: Response) -> Result<Settled, Failure> {
     let Response::Transaction(settled) = response.accepted()? else { panic!("no transaction") };
     Ok(settled)
 }
@@ -90,21 +119,21 @@ fn settled(response: Response) -> Result<Settled, Error> {
 fn set(machine: &mut KvMachine, index: u64, key: &str, value: &str) {
     let key = Bytes::from(key.to_owned());
     let value = Bytes::from(value.to_owned());
-    let response = apply(machine, index, &Command::Set { key, value });
+    let response = apply(machine, index, &SetKey { key, value });
     assert_eq!(response, Response::Done { revision: index });
 }
 
 fn state(machine: &KvMachine) -> State {
-    let Response::State(state) = ask(machine, &Query::State) else { panic!("no state") };
+    let Response::State(state) = ask(machine, &GetState {}) else { panic!("no state") };
     state
 }
 
 /// Reads all pages of a listing.
-fn list(machine: &KvMachine, selection: &Selection) -> Result<Vec<Entry>, Error> {
+fn list(machine: &KvMachine, selection: &Selection) -> Result<Vec<Entry>, Failure> {
     let mut selection = selection.clone();
     let mut all = Vec::new();
     loop {
-        let page = try_ask(machine, &Query::List(selection.clone()))?;
+        let page = try_ask(machine, &ListKeys { selection: selection.clone() })?;
         let Response::Page(page) = page else { panic!("no page") };
         let Page { next, entries, matched, .. } = page;
         assert_eq!(matched, entries.len() as u64);
@@ -124,13 +153,13 @@ fn events(
     after: u64,
     range: &KeyRange,
     limit: u32,
-) -> Result<Vec<Event>, Error> {
+) -> Result<Vec<Event>, Failure> {
     let mut from = Position::after(after);
     let mut all = Vec::new();
     loop {
         let range = range.clone();
         let query = EventQuery { range, from, limit, bytes_max: 1 << 20, wants_previous: true };
-        let found = try_ask(machine, &Query::Events(query))?;
+        let found = try_ask(machine, &GetEvents { query })?;
         let Response::Events(found) = found else { panic!("no events") };
         all.extend(found.events);
         if found.next >= Position::after(found.revision) {
@@ -169,53 +198,62 @@ impl Pair {
             Step::Expire { lease: number, is_kept } => {
                 let lease = lease(number);
                 let kept = self.model.leases.get(&lease).copied().unwrap_or(1);
-                Command::Expire { lease, kept: kept - u64::from(is_kept) }
+                StoreCommand::ExpireLease(ExpireLease { lease, kept: kept - u64::from(is_kept) })
             }
-            Step::Grant => Command::Grant { ttl: Duration::from_secs(1) },
-            Step::Keep { lease: number } => Command::Keep { lease: lease(number) },
+            Step::Grant => StoreCommand::GrantLease(GrantLease { ttl: Duration::from_secs(1) }),
+            Step::Keep { lease: number } => {
+                StoreCommand::KeepLease(KeepLease { lease: lease(number) })
+            }
             Step::Attach { key, lease: number } => {
                 let value = Bytes::from_static(b"lent");
                 let lease = Some(lease(number));
                 let set = Operation::Set { key, value, lease, wants_previous: false };
-                Command::Transaction(Transaction { then: vec![set], ..Transaction::default() })
+                let transaction = Transaction { then: vec![set], ..Transaction::default() };
+                StoreCommand::Transact(Transact { transaction })
             }
-            Step::Revoke { lease: number } => Command::Revoke { lease: lease(number) },
+            Step::Revoke { lease: number } => {
+                StoreCommand::RevokeLease(RevokeLease { lease: lease(number) })
+            }
         };
-        let response = apply(&mut self.machine, index, &command);
+        let response = apply_bytes(&mut self.machine, index, &command.request().unwrap());
         self.follow(index, command, &response);
         assert_eq!(self.machine.revision(), self.model.revision());
     }
 
     /// Applies the same command to the model.
-    fn follow(&mut self, index: u64, command: Command, response: &Response) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the model has only the commands of `Step`")]
+    fn follow(&mut self, index: u64, command: StoreCommand, response: &Response) {
         let model = &mut self.model;
         let unknown =
             |lease| Response::Failed { operation: 0, failure: Failure::LeaseUnknown { lease } };
         match command {
-            Command::Clear { key } => model.make(index, [(key, None)].into()),
-            Command::Compact { revision } => {
+            StoreCommand::ClearKey(ClearKey { key }) => model.make(index, [(key, None)].into()),
+            StoreCommand::CompactHistory(CompactHistory { revision }) => {
                 model.first = model.first.max(revision.min(model.revision()));
             }
-            Command::Expire { lease, kept } => {
+            StoreCommand::ExpireLease(ExpireLease { lease, kept }) => {
                 if model.leases.get(&lease) == Some(&kept) {
                     model.end_lease(index, lease);
                 }
             }
-            Command::Grant { .. } => {
+            StoreCommand::GrantLease(_) => {
                 model.leases.insert(index, index);
                 self.granted.insert(0, index);
             }
-            Command::Keep { lease } => match model.leases.get_mut(&lease) {
+            StoreCommand::KeepLease(KeepLease { lease }) => match model.leases.get_mut(&lease) {
                 Some(kept) => *kept = index,
                 None => assert_eq!(*response, unknown(lease)),
             },
-            Command::Limits(_) => {}
-            Command::Revoke { lease } if !model.leases.contains_key(&lease) => {
+            StoreCommand::RevokeLease(RevokeLease { lease })
+                if !model.leases.contains_key(&lease) =>
+            {
                 assert_eq!(*response, unknown(lease));
             }
-            Command::Revoke { lease } => model.end_lease(index, lease),
-            Command::Set { key, value } => model.make(index, [(key, Some((value, 0)))].into()),
-            Command::Transaction(transaction) => {
+            StoreCommand::RevokeLease(RevokeLease { lease }) => model.end_lease(index, lease),
+            StoreCommand::SetKey(SetKey { key, value }) => {
+                model.make(index, [(key, Some((value, 0)))].into());
+            }
+            StoreCommand::Transact(Transact { transaction }) => {
                 let expected = model.transact(index, &transaction);
                 match (expected, response) {
                     (None, Response::Failed { .. }) => {}
@@ -226,6 +264,7 @@ impl Pair {
                     (expected, found) => panic!("expected {expected:?}, found {found:?}"),
                 }
             }
+            other => panic!("the model lacks {other:?}"),
         }
     }
 
@@ -239,12 +278,12 @@ impl Pair {
             let found = list(machine, &selection);
             let events = events(machine, at, range, limit);
             if at < model.first {
-                let compacted = Error::Failed(Failure::Compacted { first: model.first });
-                assert_eq!(found, Err(compacted.clone()));
+                let compacted = Failure::Compacted { first: model.first };
+                assert_eq!(found, Err(compacted));
                 assert_eq!(events, Err(compacted));
                 continue;
             } else if at > revision {
-                assert_eq!(found, Err(Failure::Behind { revision }.into()));
+                assert_eq!(found, Err(Failure::Behind { revision }));
                 assert_eq!(events, Ok(Vec::new()));
                 continue;
             }
@@ -270,7 +309,8 @@ fn key_that_one_transaction_creates_and_deletes_matches_the_model() {
     for is_legacy in [false, true] {
         let then = vec![Operation::set("a", "1"), Operation::clear("a")];
         let mut pair = Pair::new(is_legacy);
-        pair.step(2, Step::Do(Command::Transaction(Transaction { then, ..Default::default() })));
+        let transaction = Transaction { then, ..Default::default() };
+        pair.step(2, Step::Do(StoreCommand::Transact(Transact { transaction })));
         pair.check(&KeyRange::all(), 1, false);
     }
 }
@@ -318,12 +358,12 @@ proptest! {
         let limits = Limits { history_changes_max: history, ..Limits::default() };
         let mut pair = Pair::new(is_legacy);
         let mut since = 1;
-        apply(&mut pair.machine, 1, &Command::Limits(limits));
+        apply(&mut pair.machine, 1, &SetLimits { limits });
         let from = Position::after(after);
         let events = EventQuery { range, from, limit: 9, bytes_max: 99, wants_previous: false };
-        let get = Box::new(Query::State);
-        let queries = [Query::Events(events), Query::AtLeast { revision: after, query: get }];
-        let mut waiting: Vec<_> = queries.iter().map(|query| query.encode().unwrap()).collect();
+        let at_least = AtLeast { revision: after, query: GetState {}.request().unwrap() };
+        let mut waiting =
+            vec![GetEvents { query: events }.request().unwrap(), at_least.request().unwrap()];
         waiting.retain(|query| pair.machine.poll_query(query, &NoAppliedLog).is_none());
         for (index, step) in (2..).zip(steps) {
             pair.step(index, step);
@@ -362,7 +402,7 @@ proptest! {
         for (index, value) in (2..6).zip(["1", "2", "3", "4"]) {
             let key = Bytes::from_static(b"k");
             let value = Bytes::from(value);
-            pair.step(index, Step::Do(Command::Set { key, value }));
+            pair.step(index, Step::Do(StoreCommand::SetKey(SetKey { key, value })));
         }
         pair.step(6, Step::Grant);
         pair.step(7, Step::Attach { key: Bytes::from_static(b"lent"), lease: 0 });
@@ -408,7 +448,7 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
 
 fn transact(machine: &mut KvMachine, index: u64, operation: Operation) -> Response {
     let then = vec![operation];
-    apply(machine, index, &Command::Transaction(Transaction { then, ..Transaction::default() }))
+    apply(machine, index, &Transact { transaction: Transaction { then, ..Transaction::default() } })
 }
 
 /// A full store must still accept writes that free space.
@@ -416,18 +456,18 @@ fn transact(machine: &mut KvMachine, index: u64, operation: Operation) -> Respon
 fn full_store_rejects_growth_and_accepts_shrinking() {
     for mut machine in [false, true].map(store_unless) {
         let limits = Limits { bytes_max: 250, ..Limits::default() };
-        apply(&mut machine, 2, &Command::Limits(limits));
+        apply(&mut machine, 2, &SetLimits { limits });
         set(&mut machine, 3, "a", "12345678901234567890");
         set(&mut machine, 4, "b", "1");
         let quota = Response::Failed { operation: 0, failure: Failure::Quota { bytes_max: 250 } };
         let key = |key: &'static str| Bytes::from_static(key.as_bytes());
-        let large = Command::Set { key: key("c"), value: key("") };
+        let large = SetKey { key: key("c"), value: key("") };
         assert_eq!(apply(&mut machine, 5, &large), quota);
         assert_eq!(transact(&mut machine, 6, Operation::Add { key: key("c"), delta: 1 }), quota);
         assert_eq!(machine.len(), 2, "a rejected write was applied");
         set(&mut machine, 7, "a", "123");
         assert_eq!(
-            apply(&mut machine, 8, &Command::Clear { key: key("a") }),
+            apply(&mut machine, 8, &ClearKey { key: key("a") }),
             Response::Done { revision: 8 }
         );
         set(&mut machine, 9, "c", "1");
@@ -441,16 +481,16 @@ fn full_store_rejects_growth_and_accepts_shrinking() {
 fn history_is_bounded_and_keeps_the_newest() {
     let mut machine = store();
     let limits = Limits { history_changes_max: 3, ..Limits::default() };
-    apply(&mut machine, 2, &Command::Limits(limits));
+    apply(&mut machine, 2, &SetLimits { limits });
     for index in 3..10 {
         set(&mut machine, index, "a", "1");
     }
     assert_eq!((state(&machine).history_changes, state(&machine).first), (3, 6));
     let limits = Limits { history_bytes_max: 0, ..Limits::default() };
-    apply(&mut machine, 10, &Command::Limits(limits));
+    apply(&mut machine, 10, &SetLimits { limits });
     assert_eq!((state(&machine).history_changes, state(&machine).first), (1, 8));
     assert_eq!(events(&machine, 8, &KeyRange::all(), 10).unwrap().len(), 1);
-    let compacted = Error::Failed(Failure::Compacted { first: 8 });
+    let compacted = Failure::Compacted { first: 8 };
     assert_eq!(events(&machine, 7, &KeyRange::all(), 10), Err(compacted));
 }
 
@@ -459,14 +499,14 @@ fn history_is_bounded_and_keeps_the_newest() {
 fn idle_watch_gets_progress_before_compaction() {
     let mut machine = store();
     let limits = Limits { history_changes_max: 8, ..Limits::default() };
-    apply(&mut machine, 2, &Command::Limits(limits));
+    apply(&mut machine, 2, &SetLimits { limits });
     let mut from = Position::after(2);
     let mut notifications = 0;
     for index in 3..200 {
         set(&mut machine, index, "busy", "1");
         let range = KeyRange::key("quiet");
         let query = EventQuery { range, from, limit: 10, bytes_max: 99, wants_previous: false };
-        let query = Query::Events(query).encode().unwrap();
+        let query = GetEvents { query }.request().unwrap();
         let Some(answer) = machine.poll_query(&query, &NoAppliedLog) else { continue };
         assert!(machine.may_answer(&query, index - 1), "may_answer missed the query");
         let Response::Events(found) = Response::decode(&answer).unwrap() else {
@@ -484,9 +524,9 @@ fn idle_watch_gets_progress_before_compaction() {
 fn query_for_a_later_revision_waits() {
     let mut machine = store();
     set(&mut machine, 2, "a", "1");
-    let get = Box::new(Query::Get { key: Bytes::from_static(b"a") });
-    let query = Query::AtLeast { revision: 3, query: get };
-    let bytes = query.encode().unwrap();
+    let get = GetValue { key: Bytes::from_static(b"a") }.request().unwrap();
+    let query = AtLeast { revision: 3, query: get };
+    let bytes = query.request().unwrap();
     assert_eq!(machine.poll_query(&bytes, &NoAppliedLog), None);
     let behind = Response::Failed { operation: 0, failure: Failure::Behind { revision: 2 } };
     assert_eq!(ask(&machine, &query), behind);
@@ -494,6 +534,20 @@ fn query_for_a_later_revision_waits() {
     let answer = machine.poll_query(&bytes, &NoAppliedLog).unwrap();
     let value = Bytes::from_static(b"1");
     assert_eq!(Response::decode(&answer).unwrap(), Response::Value { revision: 2, value });
+}
+
+/// Deeply nested queries could overflow the stack.
+#[test]
+fn queries_do_not_nest() {
+    let machine = store();
+    let inner = AtLeast { revision: 0, query: GetState {}.request().unwrap() };
+    assert!(matches!(ask(&machine, &inner), Response::State(_)));
+    let refused = Response::Refused(InvalidCommand::Unknown);
+    let outer = AtLeast { revision: 0, query: inner.request().unwrap() };
+    assert_eq!(ask(&machine, &outer), refused);
+    let empty = AtLeast { revision: 0, query: Bytes::new() }.request().unwrap();
+    let deep = AtLeast { revision: 0, query: empty.repeat(10_000).into() };
+    assert_eq!(ask(&machine, &deep), refused);
 }
 
 /// A counter must fail rather than wrap around.
@@ -506,7 +560,7 @@ fn counter_rejects_overflow_and_non_numbers() {
         settled(done).map(|settled| settled.results)
     };
     assert_eq!(add(2, i64::MAX), Ok(vec![StepResult::Added(i64::MAX)]));
-    assert_eq!(add(3, 1), Err(Failure::NotNumber.into()));
+    assert_eq!(add(3, 1), Err(Failure::NotNumber));
     assert_eq!(add(4, i64::MIN), Ok(vec![StepResult::Added(-1)]));
     set(&mut machine, 5, "n", "one");
     let failure = transact(&mut machine, 6, Operation::Add { key, delta: 1 });
@@ -519,7 +573,7 @@ fn counter_rejects_overflow_and_non_numbers() {
 fn renewed_lease_does_not_expire_without_a_clock() {
     let mut machine = KvMachine::new();
     let mut effects = Effects::at_level(LEVEL_MIN);
-    let grant = Command::Grant { ttl: Duration::from_secs(3) }.encode().unwrap();
+    let grant = GrantLease { ttl: Duration::from_secs(3) }.request().unwrap();
     machine.apply(2, &grant, &mut effects);
     let [alarm] = &machine.alarms()[..] else { panic!("expected one timer") };
     assert_eq!((alarm.id, alarm.after), (2, Duration::from_secs(3)));
@@ -531,7 +585,7 @@ fn renewed_lease_does_not_expire_without_a_clock() {
         wants_previous: false,
     };
     transact(&mut machine, 3, attach);
-    apply(&mut machine, 4, &Command::Keep { lease: 2 });
+    apply(&mut machine, 4, &KeepLease { lease: 2 });
     machine.apply(5, &too_late, &mut effects);
     assert_eq!(machine.len(), 1, "the lease expired despite its renewal");
     let in_time = machine.alarms()[0].command.clone();
@@ -545,7 +599,7 @@ fn renewed_lease_does_not_expire_without_a_clock() {
 fn transaction_with_a_stale_token_is_refused_altogether() {
     let mut machine = store();
     set(&mut machine, 2, "lock", "alpha");
-    apply(&mut machine, 3, &Command::Clear { key: Bytes::from_static(b"lock") });
+    apply(&mut machine, 3, &ClearKey { key: Bytes::from_static(b"lock") });
     set(&mut machine, 4, "lock", "beta");
     let write = |token| {
         let key = Bytes::from_static(b"lock");
@@ -555,11 +609,13 @@ fn transaction_with_a_stale_token_is_refused_altogether() {
             lease: None,
             wants_previous: false,
         };
-        Command::Transaction(Transaction {
-            conditions: vec![Condition::Held { key, token }],
-            then: vec![set("then")],
-            otherwise: vec![set("otherwise")],
-        })
+        Transact {
+            transaction: Transaction {
+                conditions: vec![Condition::Held { key, token }],
+                then: vec![set("then")],
+                otherwise: vec![set("otherwise")],
+            },
+        }
     };
     let fenced = Response::Failed { operation: 0, failure: Failure::Fenced };
     assert_eq!(apply(&mut machine, 5, &write(2)), fenced);
@@ -590,8 +646,7 @@ fn list_in_a_transaction_sees_the_steps_before_it() {
         Operation::List { selection },
     ];
     let transaction = Transaction { then, ..Transaction::default() };
-    let Response::Transaction(settled) = apply(&mut machine, 9, &Command::Transaction(transaction))
-    else {
+    let Response::Transaction(settled) = apply(&mut machine, 9, &Transact { transaction }) else {
         panic!("the transaction was rejected")
     };
     let Some(StepResult::Listed(page)) = settled.results.last() else { panic!("no page") };

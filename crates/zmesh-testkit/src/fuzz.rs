@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh::__private::Row;
 use zmesh::config::{PeerAddress, Period, Size, Written};
 use zmesh::consensus::Persist;
 use zmesh::consensus::membership::{Bootstrap, encode_level};
 use zmesh::keys::{AllowList, PublicKey};
 use zmesh::kv::{self, KvMachine};
-use zmesh::log::groups::{GroupCommand, GroupQuery, GroupResponse, Groups};
-use zmesh::log::{self, LogMachine};
+use zmesh::log::groups::Groups;
+use zmesh::log::{Append, LogMachine};
 use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
 use zmesh::protocol::frame::Envelopes;
 use zmesh::protocol::handlers::Pattern;
@@ -28,7 +29,16 @@ use zmesh::replica::{
 use zmesh::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 use zmesh::{Address, NodeId, Time};
-use zmesh_base::feature::LEVEL_MAX;
+use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_node::kv::table::{ClearKey, GetEntry, SetKey, StoreCommand, StoreQuery};
+use zmesh_node::log::consumers::table::{
+    ConsumerCommand, ConsumerQuery, FetchRecords, JoinGroup, ListConsumers, ListDead, ListGroups,
+    SettleRecords,
+};
+use zmesh_node::log::table::{
+    GetCursor, GetTopic, ListCursors, ListTopics, LogCommand, LogQuery, NextDirty, ReadRecords,
+    response_to,
+};
 
 use crate::fresh;
 
@@ -223,6 +233,7 @@ pub fn client(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let bytes = Bytes::copy_from_slice(body);
     let mut effects = effects();
+    let is_initial = |feature| feature == Feature::Initial;
     match kind % 9 {
         0 => {
             let mut machine = Sessions::new(started::<KvMachine>());
@@ -243,29 +254,41 @@ pub fn client(data: &[u8]) {
             drop(machine.query(&bytes, &NoAppliedLog));
         }
         4 => {
-            if let Ok(command) = kv::Command::decode(&bytes) {
-                let again = command.encode().and_then(|bytes| kv::Command::decode(&bytes));
+            if let Ok(command) = StoreCommand::read(&bytes, is_initial) {
+                let again =
+                    command.request().and_then(|bytes| StoreCommand::read(&bytes, is_initial));
                 assert_eq!(again, Ok(command));
             }
         }
         5 => {
-            if let Ok(query) = kv::Query::decode(&bytes) {
-                let again = query.encode().and_then(|bytes| kv::Query::decode(&bytes));
+            if let Ok(query) = StoreQuery::read(&bytes, is_initial) {
+                let again = query.request().and_then(|bytes| StoreQuery::read(&bytes, is_initial));
                 assert_eq!(again, Ok(query));
             }
         }
         6 => {
             let _ = kv::Response::decode(&bytes);
-            let _ = log::Answer::decode(&bytes).map(|_| ());
+            let _ = response_to::<Append>(&bytes);
+            let _ = GetCursor::response(&bytes);
+            let _ = GetTopic::response(&bytes);
+            let _ = ListCursors::response(&bytes);
+            let _ = ListTopics::response(&bytes);
+            let _ = NextDirty::response(&bytes);
+            let _ = ReadRecords::response(&bytes);
         }
         7 => {
-            let _ = log::Command::decode(&bytes);
-            let _ = log::Query::decode(&bytes);
+            let _ = LogCommand::parse(&bytes, LEVEL_MAX, |_| true);
+            let _ = LogQuery::parse(&bytes);
         }
         _ => {
-            let _ = GroupCommand::decode(body).map(|_| ());
-            let _ = GroupQuery::decode(body).map(|_| ());
-            let _ = GroupResponse::decode(body).map(|_| ());
+            let _ = ConsumerCommand::parse(&bytes, |_| true);
+            let _ = ConsumerQuery::parse(&bytes);
+            let _ = FetchRecords::response(&bytes);
+            let _ = JoinGroup::response(&bytes);
+            let _ = ListConsumers::response(&bytes);
+            let _ = ListDead::response(&bytes);
+            let _ = ListGroups::response(&bytes);
+            let _ = SettleRecords::response(&bytes);
             let _ = Groups::decode(body).map(|_| ());
         }
     }
@@ -501,11 +524,11 @@ pub fn model(data: &[u8]) {
             0 | 1 => {
                 let value = vec![*value; usize::from(value % 5)];
                 plain.insert(key.clone(), value.clone());
-                kv::Command::Set { key: key.clone().into(), value: value.into() }
+                SetKey { key: key.clone().into(), value: value.into() }.request()
             }
             2 => {
                 plain.remove(&key);
-                kv::Command::Clear { key: key.clone().into() }
+                ClearKey { key: key.clone().into() }.request()
             }
             _ => {
                 let image = image_bytes(machine.snapshot());
@@ -514,10 +537,10 @@ pub fn model(data: &[u8]) {
                 continue;
             }
         };
-        let command = command.encode().expect("within the limits");
+        let command = command.expect("within the limits");
         drop(machine.apply(index, &command, &mut effects()));
-        let query = kv::Query::Entry { key: key.clone().into(), revision: 0 };
-        let query = query.encode().expect("within the limits");
+        let query = GetEntry { key: key.clone().into(), revision: 0 };
+        let query = query.request().expect("within the limits");
         let found = match kv::Response::decode(&machine.query(&query, &NoAppliedLog)) {
             Ok(kv::Response::Entry { entry, .. }) => Some(entry.value.to_vec()),
             Ok(kv::Response::Absent { .. }) => None,

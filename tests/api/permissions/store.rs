@@ -9,7 +9,7 @@ use zmesh::access::{Account, Change};
 use zmesh::dump::Export;
 use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
-use zmesh::kv::{Command, Condition, KeyRange, Kv, Limits, Operation, Selection};
+use zmesh::kv::{Condition, KeyRange, Kv, Limits, Operation, Selection};
 use zmesh::replica::session::{IdempotencyKey, Inquiry, Outcome, SessionError, Submission};
 use zmesh::replica::{
     Acks, AppliedLog, Client, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine,
@@ -18,6 +18,8 @@ use zmesh::replica::{
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
+use zmesh_node::kv::table::{ClearKey, SetKey};
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, client, denied, redis};
@@ -167,8 +169,8 @@ async fn no_rule_reaches_the_rows_and_settings_of_the_store() {
     let kv = site.kv("all");
     let row = &b"\xffredis/oq"[..];
     kv.set("a", "1").await.unwrap();
-    let set = Command::Set { key: row.into(), value: "1".into() };
-    denied(kv.client().command(set.encode().unwrap()).await);
+    let set = SetKey { key: row.into(), value: "1".into() };
+    denied(kv.client().command(set.request().unwrap()).await);
     denied(kv.rows().get(row).await);
     denied(kv.rows().list(KeyRange::all()).await);
     denied(kv.limits(Limits::default()).await);
@@ -287,7 +289,7 @@ async fn a_session_does_not_exist_for_another_identity() {
 
 #[test]
 fn owners_of_sessions_and_names_are_in_the_snapshot() {
-    let command = Command::Clear { key: "k".into() }.encode().unwrap();
+    let command = ClearKey { key: "k".into() }.request().unwrap();
     let numbered = |session, serial| Submission::Numbered {
         id: CommandId { session, serial },
         lowest: 0,

@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use zmesh::log::groups::{
-    DeadLetter, Delivered, GroupCommand, GroupOptions, GroupQuery, GroupResponse, MemberStatus,
-    Outcome as Settled, Refusal as GroupRefusal, Settlement, Start, Verdict, WheelKind,
+    DeadLetter, Delivered, GroupOptions, MemberStatus, Outcome as Settled, Refusal as GroupRefusal,
+    Settlement, Start, Verdict, WheelKind,
 };
+use zmesh_node::log::consumers::table::{
+    AsGroupRefusal, CreateGroup, DeleteGroup, DropDead, FetchRecords, GetGroup, HasRecords,
+    JoinGroup, KeepMember, LeaveGroup, ListConsumers, ListDead, ListGroups, RequeueDead,
+    SettleRecords, TurnWheel,
+};
+use zmesh_protocol::codec::{Encoding, Row};
 
-use super::{hex, table};
+use super::{hex, reply, table};
 
 /// Checks each row of the consumer group table: commands, queries and responses.
 #[test]
@@ -20,38 +26,37 @@ fn table_of_consumer_groups_has_the_bytes_of_the_code() {
     let max = 16;
     let settle = |verdict| {
         let deliveries = vec![Settlement { offset: 3, delivery: 9 }];
-        GroupCommand::Settle { group: g(), member, verdict, deliveries }.encode()
+        SettleRecords { group: g(), member, verdict, deliveries }.request().unwrap()
     };
     let wheel = WheelKind::Members;
     let expected = [
-        GroupCommand::Create { group: g(), start: Start::Offset(3), options }.encode(),
-        GroupCommand::Delete { group: g() }.encode(),
-        GroupCommand::Join { group: g(), name: "w".to_owned() }.encode(),
-        GroupCommand::Leave { group: g(), member }.encode(),
-        GroupCommand::KeepAlive { group: g(), member }.encode(),
-        GroupCommand::Fetch { group: g(), member, max }.encode(),
+        CreateGroup { group: g(), start: Start::Offset(3), options }.request().unwrap(),
+        DeleteGroup { group: g() }.request().unwrap(),
+        JoinGroup { group: g(), name: "w".to_owned() }.request().unwrap(),
+        LeaveGroup { group: g(), member }.request().unwrap(),
+        KeepMember { group: g(), member }.request().unwrap(),
+        FetchRecords { group: g(), member, max }.request().unwrap(),
         settle(Verdict::Ack),
         settle(Verdict::Again { after: Duration::from_secs(1) }),
         settle(Verdict::Bury),
         settle(Verdict::Extend),
         settle(Verdict::Release),
-        GroupCommand::Requeue { group: g(), offsets: offsets.clone() }.encode(),
-        GroupCommand::Drop { group: g(), offsets }.encode(),
-        GroupCommand::Tick { group: g(), id: 6, wheel, round: 2 }.encode(),
-        GroupQuery::Groups { after: String::new(), max }.encode(),
-        GroupQuery::Status { group: g() }.encode(),
-        GroupQuery::Members { group: g(), from, max }.encode(),
-        GroupQuery::Dead { group: g(), from, max }.encode(),
-        GroupQuery::Ready { group: g(), member }.encode(),
-        GroupResponse::Done.encode(),
-        GroupResponse::Refused(GroupRefusal::NotMember).encode(),
-        GroupResponse::Joined { member, options }.encode(),
-        GroupResponse::Fetched(vec![Delivered { offset: 3, delivery: 9, tries: 1 }]).encode(),
-        GroupResponse::Settled(vec![Settled::Done, Settled::Stale, Settled::Full]).encode(),
-        GroupResponse::Members(vec![MemberStatus { id: 7, name: "w".to_owned(), in_flight: 1 }])
-            .encode(),
-        GroupResponse::Dead(vec![DeadLetter { offset: 3, tries: 5 }]).encode(),
-        GroupResponse::Ready(true).encode(),
+        RequeueDead { group: g(), offsets: offsets.clone() }.request().unwrap(),
+        DropDead { group: g(), offsets }.request().unwrap(),
+        TurnWheel { group: g(), id: 6, wheel, round: 2 }.request().unwrap(),
+        ListGroups { after: String::new(), max }.request().unwrap(),
+        GetGroup { group: g() }.request().unwrap(),
+        ListConsumers { group: g(), from, max }.request().unwrap(),
+        ListDead { group: g(), from, max }.request().unwrap(),
+        HasRecords { group: g(), member }.request().unwrap(),
+        reply::<DeleteGroup>(()),
+        AsGroupRefusal::encode(&GroupRefusal::NotMember),
+        reply::<JoinGroup>((member, options)),
+        reply::<FetchRecords>(vec![Delivered { offset: 3, delivery: 9, tries: 1 }]),
+        reply::<SettleRecords>(vec![Settled::Done, Settled::Stale, Settled::Full]),
+        reply::<ListConsumers>(vec![MemberStatus { id: 7, name: "w".to_owned(), in_flight: 1 }]),
+        reply::<ListDead>(vec![DeadLetter { offset: 3, tries: 5 }]),
+        reply::<HasRecords>(true),
     ];
     let rows = table("Groups of consumers");
     assert_eq!(rows.len(), expected.len());

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::{
-    Command, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
-    InvalidCommand, KeyRange, Kind, Lease, Limits, Operation, Page, Position, Query, Response,
-    Selection, Settled, State, StepResult, Transaction, Unmet, Usage,
+    Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
+    InvalidCommand, KeyRange, Kind, Lease, Limits, Operation, Page, Position, Response, Selection,
+    Settled, State, StepResult, Transaction, Unmet, Usage,
 };
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use zmesh_node::kv::command::replies::{Lookup, Pinned};
 use zmesh_node::kv::command::{Annotation, Annotations, LogTime};
 use zmesh_node::kv::table::{
-    ApplyEdit, GetEntries, GetEntry, GetRowEvents, GetUsage, Logical, PinState, SetCeiling,
-    SetEviction, UnpinState,
+    ApplyEdit, AtLeast, ClearKey, CompactHistory, ExpireLease, GetEntries, GetEntry, GetEvents,
+    GetHistory, GetRowEvents, GetState, GetUsage, GetValue, GrantLease, KeepLease, ListKeys,
+    ListLeases, Logical, PinState, RevokeLease, SetCeiling, SetEviction, SetKey, SetLimits,
+    Transact, UnpinState,
 };
 use zmesh_protocol::codec::{Row, Wire};
 
@@ -53,8 +55,8 @@ fn check_examples(title: &str, expected: &[Bytes]) {
 fn kv_commands() -> Vec<Bytes> {
     let key = Bytes::from_static(b"k");
     let value = Bytes::from_static(b"v");
-    let of = |conditions: Vec<Condition>, then: Vec<Operation>| {
-        Command::Transaction(Transaction { conditions, then, otherwise: Vec::new() })
+    let of = |conditions: Vec<Condition>, then: Vec<Operation>| Transact {
+        transaction: Transaction { conditions, then, otherwise: Vec::new() },
     };
     let when = |condition| of(vec![condition], Vec::new());
     let then = |operation| of(Vec::new(), vec![operation]);
@@ -71,28 +73,29 @@ fn kv_commands() -> Vec<Bytes> {
         wants_previous: true,
     };
     let commands = [
-        Command::Set { key: key.clone(), value: value.clone() },
-        Command::Clear { key: key.clone() },
-        Command::Transaction(Transaction::default()),
-        when(Condition::exists(key.clone())),
-        when(Condition::absent(key.clone())),
-        when(Condition::Held { key: key.clone(), token: 7 }),
-        when(number),
-        when(Condition::value(key.clone(), value)),
-        then(set),
-        then(Operation::Clear { key: key.clone(), wants_previous: false }),
-        then(Operation::ClearRange { range: KeyRange::prefix(key.clone()) }),
-        then(Operation::add(key.clone(), -1)),
-        then(Operation::get(key.clone())),
-        then(Operation::List { selection: Selection::first_page(KeyRange::key(key)) }),
-        Command::Grant { ttl: Duration::from_secs(1) },
-        Command::Keep { lease: 5 },
-        Command::Revoke { lease: 5 },
-        Command::Expire { lease: 5, kept: 7 },
-        Command::Compact { revision: 7 },
-        Command::Limits(Limits { bytes_max: 1, history_changes_max: 2, history_bytes_max: 3 }),
+        SetKey { key: key.clone(), value: value.clone() }.request(),
+        ClearKey { key: key.clone() }.request(),
+        Transact { transaction: Transaction::default() }.request(),
+        when(Condition::exists(key.clone())).request(),
+        when(Condition::absent(key.clone())).request(),
+        when(Condition::Held { key: key.clone(), token: 7 }).request(),
+        when(number).request(),
+        when(Condition::value(key.clone(), value)).request(),
+        then(set).request(),
+        then(Operation::Clear { key: key.clone(), wants_previous: false }).request(),
+        then(Operation::ClearRange { range: KeyRange::prefix(key.clone()) }).request(),
+        then(Operation::add(key.clone(), -1)).request(),
+        then(Operation::get(key.clone())).request(),
+        then(Operation::List { selection: Selection::first_page(KeyRange::key(key)) }).request(),
+        GrantLease { ttl: Duration::from_secs(1) }.request(),
+        KeepLease { lease: 5 }.request(),
+        RevokeLease { lease: 5 }.request(),
+        ExpireLease { lease: 5, kept: 7 }.request(),
+        CompactHistory { revision: 7 }.request(),
+        SetLimits { limits: Limits { bytes_max: 1, history_changes_max: 2, history_bytes_max: 3 } }
+            .request(),
     ];
-    commands.iter().map(|command| command.encode().unwrap()).collect()
+    commands.map(Result::unwrap).into()
 }
 
 fn kv_queries() -> Vec<Bytes> {
@@ -108,16 +111,16 @@ fn kv_queries() -> Vec<Bytes> {
     let selection =
         Selection { revision: 7, is_reverse: true, ..Selection::first_page(KeyRange::all()) };
     let queries = [
-        Query::Get { key: key.clone() },
-        Query::Entry { key: key.clone(), revision: 7 },
-        Query::List(selection),
-        Query::History { key: key.clone(), after: 7, limit: 10 },
-        Query::Events(events),
-        Query::AtLeast { revision: 7, query: Box::new(Query::Get { key }) },
-        Query::Leases { after: 5, limit: 10 },
-        Query::State,
+        GetValue { key: key.clone() }.request(),
+        GetEntry { key: key.clone(), revision: 7 }.request(),
+        ListKeys { selection }.request(),
+        GetHistory { key: key.clone(), after: 7, limit: 10 }.request(),
+        GetEvents { query: events }.request(),
+        AtLeast { revision: 7, query: GetValue { key }.request().unwrap() }.request(),
+        ListLeases { after: 5, limit: 10 }.request(),
+        GetState {}.request(),
     ];
-    queries.iter().map(|query| query.encode().unwrap()).collect()
+    queries.map(Result::unwrap).into()
 }
 
 fn kv_answers() -> Vec<Bytes> {
@@ -201,7 +204,7 @@ fn kv_edits() -> Vec<Bytes> {
 
 fn kv_logical() -> Vec<Bytes> {
     let [key, value] = ["k", "v"].map(Bytes::from);
-    let query = Query::Entry { key: key.clone(), revision: 0 }.encode().unwrap();
+    let query = GetEntry { key: key.clone(), revision: 0 }.request().unwrap();
     let range = KeyRange::all();
     let from = Position { revision: 7, ordinal: 1 };
     let events = EventQuery { range, from, limit: 10, bytes_max: 256, wants_previous: true };

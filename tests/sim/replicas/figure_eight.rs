@@ -13,8 +13,10 @@ use zmesh::Time;
 use zmesh::consensus::membership::Bootstrap;
 use zmesh::consensus::wire::{self, Envelope};
 use zmesh::consensus::{Log, Persist, Role};
-use zmesh::kv::{Command, KvMachine};
+use zmesh::kv::KvMachine;
 use zmesh::replica::{Core, Store, settle};
+use zmesh_node::kv::table::SetKey;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::fresh;
 
 const STEP: Duration = Duration::from_millis(20);
@@ -155,9 +157,9 @@ fn is_safe(counts: bool) -> bool {
     let index = five.get(1).core.consensus().last_index() + 1;
     // (a) An entry of the first term reaches the second replica only.
     five.connect(1, &[2]);
-    let command = Command::Set { key: "k".into(), value: "v".into() };
+    let command = SetKey { key: "k".into(), value: "v".into() };
     let deadline = five.now + Duration::from_secs(60);
-    five.get(1).core.propose(command.encode().unwrap(), deadline, ());
+    five.get(1).core.propose(command.request().unwrap(), deadline, ());
     five.steps(3);
     assert_eq!(five.get(2).core.consensus().last_index(), index);
     // (b) The fifth replica is elected, and is the only one with a different entry at that index.

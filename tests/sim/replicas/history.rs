@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use zmesh::Effect;
 use zmesh::consensus::membership::Membership;
-use zmesh::kv::{Command, Comparison, Condition, Field, Operation as Step, Response, Transaction};
+use zmesh::kv::{Comparison, Condition, Field, Operation as Step, Response, Transaction};
 use zmesh::replica::session::Submission;
 use zmesh::replica::{Acks, Effects, Machine, ReplicaError, Reply};
 use zmesh::wal::{Entry, EntryKind, Point};
+use zmesh_node::kv::table::{SetKey, Transact};
+use zmesh_protocol::codec::Row;
 
 /// Records everything that was acknowledged. Its methods fail when an invariant is violated.
 #[derive(Default)]
@@ -227,19 +229,22 @@ impl History {
 pub(crate) fn write(key: &Bytes, value: &Bytes) -> Bytes {
     let set = Step::set(key.clone(), value.clone());
     let command = match value.last() {
-        Some(b'0'..=b'3') => Command::Transaction(Transaction {
-            conditions: vec![Condition::Number {
-                key: key.clone(),
-                field: Field::Version,
-                comparison: Comparison::Less,
-                number: 3,
-            }],
-            then: vec![set.clone(), Step::add("below three", 1)],
-            otherwise: vec![Step::clear(key.clone()), Step::get("below three"), set],
-        }),
-        _ => Command::Set { key: key.clone(), value: value.clone() },
+        Some(b'0'..=b'3') => Transact {
+            transaction: Transaction {
+                conditions: vec![Condition::Number {
+                    key: key.clone(),
+                    field: Field::Version,
+                    comparison: Comparison::Less,
+                    number: 3,
+                }],
+                then: vec![set.clone(), Step::add("below three", 1)],
+                otherwise: vec![Step::clear(key.clone()), Step::get("below three"), set],
+            },
+        }
+        .request(),
+        _ => SetKey { key: key.clone(), value: value.clone() }.request(),
     };
-    command.encode().expect("within the limits")
+    command.expect("within the limits")
 }
 
 fn ensure(condition: bool, failure: impl FnOnce() -> String) -> Checked {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use zmesh::consensus::membership::{Bootstrap, Member, Membership};
 use zmesh::consensus::wire;
 use zmesh::consensus::{Log, Role};
-use zmesh::kv::Query;
 use zmesh::replica::session::Submission;
 use zmesh::replica::{
     AckLevel, Acks, Applied, Core, Job, Machine, Options, Sessions, Setup, Snapshots, Store,
@@ -17,6 +16,8 @@ use zmesh::replica::{
 };
 use zmesh::wal::{self, Disk, HardState, Keep, MemoryDisk};
 use zmesh::{Incarnation, Time};
+use zmesh_node::kv::table::GetValue;
+use zmesh_protocol::codec::Row;
 
 use crate::replicas::history::History;
 use crate::replicas::ledger::{Ledger, in_sessions};
@@ -690,7 +691,7 @@ impl World {
             running.core.propose_with(once(command), acks, deadline, ticket);
         } else {
             self.history.begin_read(ticket, node, key.clone());
-            let query = Query::Get { key }.encode().expect("within the limits");
+            let query = GetValue { key }.request().expect("within the limits");
             let leads = running.core.consensus().role() == Role::Leader;
             if mutant == Some(Mutant::ReadWithoutQuorum) && leads {
                 let (index, response) = running.core.read_stale(&query);

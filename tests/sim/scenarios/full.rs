@@ -2,6 +2,7 @@
 
 use super::*;
 use zmesh::kv::Limits;
+use zmesh_node::kv::table::SetLimits;
 
 const VALUE: usize = 100_000;
 const KEYS: u32 = 10;
@@ -9,7 +10,7 @@ const KEYS: u32 = 10;
 fn write(cluster: &mut Cluster, ticket: u32) -> Reply {
     let deadline = cluster.now + 5 * SECOND;
     let key = Bytes::from(format!("key-{}", ticket % KEYS));
-    let command = Command::Set { key, value: vec![b'x'; VALUE].into() }.encode().unwrap();
+    let command = SetKey { key, value: vec![b'x'; VALUE].into() }.request().unwrap();
     cluster.at(1).core.propose(command, deadline, ticket);
     cluster.pass(Duration::from_millis(100));
     cluster.answer(1, ticket).expect("a single replica responds immediately")
@@ -24,7 +25,7 @@ fn compaction_frees_space_automatically() {
     cluster.at(1).disk.set_capacity(Some(5 << 20));
     cluster.pass(2 * SECOND);
     let limits = Limits { history_bytes_max: 0, ..Limits::default() };
-    let limits = Command::Limits(limits).encode().unwrap();
+    let limits = SetLimits { limits }.request().unwrap();
     let deadline = cluster.now + 5 * SECOND;
     cluster.at(1).core.propose(limits, deadline, 0);
     cluster.pass(SECOND);
@@ -59,7 +60,7 @@ fn replica_waits_for_a_disk_that_rejects_all_writes() {
     assert_eq!(cluster.answer(1, 2), None, "it may yet be written");
     assert_eq!(write(&mut cluster, 3), Err(ReplicaError::NoSpace));
     assert_eq!(cluster.at(1).core.failure(), None);
-    let query = Query::Get { key: Bytes::from_static(b"key-1") }.encode().unwrap();
+    let query = GetValue { key: Bytes::from_static(b"key-1") }.request().unwrap();
     let (_, read) = cluster.at(1).core.read_stale(&query);
     assert!(matches!(Response::decode(&read), Ok(Response::Value { .. })), "reads still work");
     cluster.at(1).disk.heal();

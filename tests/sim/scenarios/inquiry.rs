@@ -82,7 +82,7 @@ fn proposed_command_is_in_progress_until_it_is_applied() {
     let id = CommandId { session: index, serial: 1 };
     assert_eq!(single.inquire(id), Inquiry::NotSeen);
 
-    let set = Command::Set { key: "k".into(), value: "v".into() }.encode().unwrap();
+    let set = SetKey { key: "k".into(), value: "v".into() }.request().unwrap();
     single.propose(&Submission::Numbered { id, lowest: 1, command: set }, 2);
     assert_eq!(single.inquire(id), Inquiry::InProgress);
     assert_eq!(single.inquire(CommandId { serial: 2, ..id }), Inquiry::NotSeen);

@@ -11,7 +11,7 @@ fn read_immediately(
     ticket: u32,
 ) -> Option<Reply> {
     let now = cluster.now;
-    let query = Query::Get { key: "key".into() }.encode().unwrap();
+    let query = GetValue { key: "key".into() }.request().unwrap();
     cluster.at(leader).core.read_in_parallel(followers, query, now + SECOND, ticket);
     cluster.at(leader).turn(now);
     cluster.answer(leader, ticket)

@@ -1,11 +1,8 @@
 //! What the commands, queries and responses of the key-value store consist of.
 //!
-//! [`Command`], [`Query`] and [`Response`] are the public forms of those in the first release. The
-//! state machine and the client use the [table](super::table), which has all.
+//! The commands and queries themselves are the rows of the [table](super::table).
 //!
 //! Pure; decoding never panics and copies nothing.
-
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -36,82 +33,19 @@ pub use attributes::{
 };
 pub use entry::{Entry, Event, Events, Page};
 pub use kind::Kind;
-pub use query::{EventQuery, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Selection};
+pub use query::{EventQuery, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Selection};
 pub use range::KeyRange;
 pub use response::{Failure, InvalidResponse, Lease, Response, Settled, State, StepResult, Unmet};
 pub use transaction::{Comparison, Condition, Field, OPERATIONS_MAX, Operation, Transaction};
 pub use usage::{Eviction, Usage};
 pub use writer::ValueWriter;
 
-use crate::codec::{Malformed, Rest, Value, Wire};
-use encodings::CheckedOnRead;
+use crate::codec::{Malformed, Wire};
 
 /// Maximum key size in bytes. A key must not be empty.
 pub const KEY_BYTES_MAX: usize = zmesh_base::limit::KEY_BYTES;
 /// Maximum value size in bytes. A value may be empty.
 pub const VALUE_BYTES_MAX: usize = zmesh_base::limit::VALUE_BYTES;
-
-/// A command that modifies the store.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown, check = Self::check_limits)]
-pub enum Command {
-    /// Deletes a key. Succeeds if it does not exist.
-    #[wire(tag = 2)]
-    Clear {
-        /// The key.
-        #[wire(with = Rest)]
-        key: Bytes,
-    },
-    /// Discards the history before a revision, which becomes the oldest readable one.
-    #[wire(tag = 8)]
-    Compact {
-        /// The revision, capped at the current one.
-        revision: u64,
-    },
-    /// Expires a lease unless it was renewed since its timer started. The leader proposes this when
-    /// the TTL elapses.
-    #[wire(tag = 7)]
-    Expire {
-        /// The lease.
-        lease: u64,
-        /// The revision of the lease's last renewal at the time the timer started.
-        kept: u64,
-    },
-    /// Grants a lease, whose id is the revision of this command.
-    #[wire(tag = 4)]
-    Grant {
-        /// The time to live without renewal, in whole milliseconds.
-        ttl: Duration,
-    },
-    /// Renews a lease, restarting its TTL.
-    #[wire(tag = 5)]
-    Keep {
-        /// The lease.
-        lease: u64,
-    },
-    /// Sets the store's size limits.
-    #[wire(tag = 9)]
-    Limits(Limits),
-    /// Revokes a lease and deletes its attached keys.
-    #[wire(tag = 6)]
-    Revoke {
-        /// The lease.
-        lease: u64,
-    },
-    /// Creates or overwrites a key.
-    #[wire(tag = 1)]
-    Set {
-        /// The key.
-        #[wire(with = Value)]
-        key: Bytes,
-        /// The new value.
-        #[wire(with = Rest)]
-        value: Bytes,
-    },
-    /// Applies several operations atomically, in one Raft log entry.
-    #[wire(tag = 3)]
-    Transaction(#[wire(with = CheckedOnRead)] Transaction),
-}
 
 /// The store's size limits. They are part of the replicated state, and so identical on all
 /// replicas.
@@ -186,40 +120,6 @@ pub enum InvalidCommand {
 impl From<Malformed> for InvalidCommand {
     fn from(_: Malformed) -> Self {
         Self::Truncated
-    }
-}
-
-impl Command {
-    /// Encodes the command for proposal.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: a key, a value or the number of operations exceeds its limits.
-    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.check().map(|()| self.to_bytes())
-    }
-
-    /// Decodes a command. Keys and values are slices of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: the input is malformed or exceeds a limit.
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        Self::from_bytes(bytes.clone())
-    }
-
-    fn check_limits(&self) -> Result<(), InvalidCommand> {
-        match self {
-            Self::Clear { key } => check_key(key),
-            Self::Set { key, value } => check_pair(key, value),
-            Self::Transaction(transaction) => transaction.check(),
-            Self::Compact { .. }
-            | Self::Expire { .. }
-            | Self::Grant { .. }
-            | Self::Keep { .. }
-            | Self::Limits(_)
-            | Self::Revoke { .. } => Ok(()),
-        }
     }
 }
 

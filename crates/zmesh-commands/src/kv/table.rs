@@ -217,7 +217,7 @@ zmesh_protocol::table! {
     /// Gets changes in order. As a waiting query, it waits for one.
     #[wire(check = |it: &Self| it.query.range.check())]
     [5] Initial => GetEvents { query: EventQuery } -> Events as Tagged<6>;
-    /// Runs another query of the first release, except [`GetEvents`], once the replica has reached
+    /// Runs another `Initial` query, except [`GetEvents`], once the replica has reached
     /// a revision.
     [6] Initial => AtLeast { revision: u64, query: Bytes as Rest } -> Bytes as Rest;
     /// Lists the leases with an id higher than `after`.
@@ -238,11 +238,11 @@ zmesh_protocol::table! {
     /// Counts the Redis commands that have reached a limit of work or memory on this replica.
     [29, 1] LargeRedis => CountLimited {} -> u64 as Tagged<29>;
 
-    /// Runs a query of the first release on logical keys instead of rows. Its response may follow
+    /// Runs an `Initial` query on logical keys instead of rows. Its response may follow
     /// [annotations](super::command::Annotations). Keys that expired before the log time `as_of`
     /// are absent from a past revision.
     [12] LogicalKeys => Logical { as_of: u64, query: Bytes as Rest } -> Bytes as Rest;
-    /// Runs a query of the first release on rows. The entries of a list have
+    /// Runs an `Initial` query on rows. The entries of a list have
     /// [marked versions](super::command::ValueWriter).
     [35] SparingFlush => WithWriters { query: Bytes as Rest } -> Bytes as Rest;
     /// Gets the changes of the rows that store the keys in the query's range, with marked versions.
@@ -338,7 +338,7 @@ impl StoreQuery {
     ///
     /// # Errors
     ///
-    /// The reason with which the store refuses it. Only the first release's queries have several.
+    /// The reason with which the store refuses it. Only `Initial` queries have several.
     #[inline]
     pub fn read(
         bytes: &Bytes,

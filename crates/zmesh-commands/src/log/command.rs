@@ -1,7 +1,6 @@
-//! The commands of the first release, for programs that drive the state machine themselves.
+//! What the commands of the log's [table](super::table) consist of.
 //!
-//! Clients and replicas use the [table](super::table), which has every command. Pure; decoding
-//! never panics and copies nothing.
+//! Pure; decoding never panics and copies nothing.
 
 pub mod answer;
 pub mod query;
@@ -12,10 +11,9 @@ use std::borrow::Borrow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::name::is_name;
 use super::options::TopicOptions;
 use super::record::{self, InvalidRecord, Record, WithHeaders};
-use crate::codec::{Encoding, Malformed, Name, Reader, Rest, Wire};
+use crate::codec::{Encoding, Malformed, Name, Reader, Wire};
 use valid_name::ValidName;
 
 /// The length of the topic id that may follow a command.
@@ -24,101 +22,6 @@ pub(super) const TOPIC_ID_BYTES: usize = 8;
 const APPEND: u8 = 1;
 const EXPECTS: u8 = 1;
 const MUST_EXIST: u8 = 2;
-
-/// A command that modifies the log.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown)]
-pub enum Command {
-    /// Appends records to a topic atomically.
-    #[wire(tag = 1)]
-    Append(Append),
-    /// Relocates old records into this Raft log entry, so that their original entries can be
-    /// truncated. The body is a list of parts, which is not decoded here; a part that does not
-    /// match the log is skipped. Proposed by the leader.
-    #[wire(tag = 10)]
-    Carry(#[wire(with = Rest)] Bytes),
-    /// Deletes a cursor. Succeeds if it does not exist.
-    #[wire(tag = 7)]
-    ClearCursor {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// The cursor.
-        #[wire(with = ValidName)]
-        cursor: Bytes,
-    },
-    /// Advances the replicated clock that measures record age. Proposed by the leader.
-    #[wire(tag = 8)]
-    Clock {
-        /// The clock value at the start of the measured interval, in seconds.
-        seen: u32,
-        /// The elapsed time, in seconds.
-        step: u32,
-    },
-    /// Starts a compaction round or performs one step of it. The body is not decoded here; a step
-    /// that does not match the log is rejected. Proposed by the leader.
-    #[wire(tag = 11)]
-    Compact(#[wire(with = Rest)] Bytes),
-    /// Replaces the options of a topic.
-    #[wire(tag = 3)]
-    Configure {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// The complete new options.
-        options: TopicOptions,
-    },
-    /// Creates a topic. Succeeds if it already exists with the same options.
-    #[wire(tag = 2)]
-    Create {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// The topic options.
-        options: TopicOptions,
-    },
-    /// Deletes a topic and all its contents. Succeeds if it does not exist.
-    #[wire(tag = 4)]
-    Delete {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-    },
-    /// A consumer group command. Like an append, creating or joining a consumer group creates a
-    /// missing topic.
-    #[wire(tag = 9)]
-    Group {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// A [`GroupCommand`](super::consumers::GroupCommand), which is not decoded here.
-        #[wire(with = Rest)]
-        command: Bytes,
-    },
-    /// Sets a cursor.
-    #[wire(tag = 6)]
-    SetCursor {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// The cursor.
-        #[wire(with = ValidName)]
-        cursor: Bytes,
-        /// The precondition on the current value.
-        expected: Expected,
-        /// Its new offset.
-        offset: u64,
-    },
-    /// Removes the records below an offset.
-    #[wire(tag = 5)]
-    Trim {
-        /// The topic.
-        #[wire(with = ValidName)]
-        topic: Bytes,
-        /// The first offset to retain.
-        before: u64,
-    },
-}
 
 /// An append command, with the records as encoded by the producer.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -176,90 +79,6 @@ impl From<Malformed> for InvalidCommand {
     }
 }
 
-impl Command {
-    /// Encodes the command for proposal.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: a name is invalid or an option is out of range.
-    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.validate().map(|()| self.to_bytes())
-    }
-
-    /// Decodes a command. Variable-length fields are slices of `bytes`. The records of an append
-    /// are not validated.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: the input is malformed.
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        Self::from_bytes(bytes.clone())
-    }
-
-    /// Like [`encode`](Self::encode), but restricts the command to the topic with this id.
-    #[doc(hidden)]
-    pub fn encode_with_id(&self, id: u64) -> Result<Bytes, InvalidCommand> {
-        Ok(with_topic_id(self.encode()?, id))
-    }
-
-    /// Like [`decode`](Self::decode), but also returns the topic id, if present. `level` is the
-    /// agreed feature level.
-    #[doc(hidden)]
-    pub fn decode_with_id(
-        bytes: &Bytes,
-        level: u32,
-    ) -> Result<(Self, Option<u64>), InvalidCommand> {
-        match Self::decode(bytes) {
-            Ok(Self::Append(mut append)) => {
-                let id = append.take_id(level);
-                Ok((Self::Append(append), id))
-            }
-            Ok(command) => Ok((command, None)),
-            Err(invalid) => {
-                let end = bytes.len().checked_sub(TOPIC_ID_BYTES).ok_or(invalid)?;
-                let command = Self::decode(&bytes.slice(..end)).map_err(|_| invalid)?;
-                Ok((command, Some(bytes.slice(end..).u64()?)))
-            }
-        }
-    }
-
-    /// The target topic, if any.
-    #[doc(hidden)]
-    pub fn topic(&self) -> Option<&Bytes> {
-        match self {
-            Self::Append(append) => Some(&append.topic),
-            Self::Carry(_) | Self::Clock { .. } | Self::Compact(_) => None,
-            Self::ClearCursor { topic, .. }
-            | Self::Configure { topic, .. }
-            | Self::Create { topic, .. }
-            | Self::Delete { topic }
-            | Self::Group { topic, .. }
-            | Self::SetCursor { topic, .. }
-            | Self::Trim { topic, .. } => Some(topic),
-        }
-    }
-
-    fn validate(&self) -> Result<(), InvalidCommand> {
-        let (topic, cursor, options) = match self {
-            Self::Append(append) => (&append.topic, None, None),
-            Self::ClearCursor { topic, cursor } | Self::SetCursor { topic, cursor, .. } => {
-                (topic, Some(cursor), None)
-            }
-            Self::Carry(_) | Self::Clock { .. } | Self::Compact(_) => return Ok(()),
-            Self::Configure { topic, options } | Self::Create { topic, options } => {
-                (topic, None, Some(options))
-            }
-            Self::Delete { topic } | Self::Group { topic, .. } | Self::Trim { topic, .. } => {
-                (topic, None, None)
-            }
-        };
-        if !is_name(topic) || cursor.is_some_and(|cursor| !is_name(cursor)) {
-            return Err(InvalidCommand::Name);
-        }
-        options.map_or(Ok(()), |options| options.check().map_err(|_| InvalidCommand::Options))
-    }
-}
-
 impl Append {
     /// Creates an append without an expected offset.
     ///
@@ -275,8 +94,7 @@ impl Append {
         Self::with_headers(topic, timestamp, &records)
     }
 
-    /// Like [`new`](Self::new), but for records with headers, which require feature
-    /// level 3.
+    /// Like [`new`](Self::new), but for records with headers.
     ///
     /// # Errors
     ///
@@ -390,11 +208,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::codec::Row;
     use crate::log::options::Compaction;
+    use crate::log::table::{
+        AdvanceAge, ChangeGroups, ClearCursor, ConfigureTopic, CreateTopic, DeleteTopic,
+        LogCommand, RelocateRecords, SetCursor, TrimTopic,
+    };
     use proptest::prelude::*;
 
-    fn some_name() -> impl Strategy<Value = Bytes> {
-        "[a-z0-9._-]{1,12}".prop_map(|name| Bytes::from(name.into_bytes()))
+    fn decode(bytes: &Bytes) -> Result<LogCommand, InvalidCommand> {
+        LogCommand::decode(bytes, |_| true).ok_or(InvalidCommand::Unknown)?
+    }
+
+    fn some_name() -> impl Strategy<Value = ValidName> {
+        "[a-z0-9._-]{1,12}".prop_map(|name| Bytes::from(name).try_into().unwrap())
     }
 
     fn some_options() -> impl Strategy<Value = TopicOptions> {
@@ -419,37 +246,53 @@ mod tests {
         (some_name(), numbers, prop::collection::vec(any::<u8>(), 0..20)).prop_map(
             |(topic, (expected, must_exist, timestamp, count), records)| {
                 let records = records.into();
-                Append { topic, expected, must_exist, timestamp, count, records }
+                Append {
+                    topic: Bytes::clone(&topic),
+                    expected,
+                    must_exist,
+                    timestamp,
+                    count,
+                    records,
+                }
             },
         )
     }
 
-    fn some_command() -> impl Strategy<Value = Command> {
+    fn some_command() -> impl Strategy<Value = LogCommand> {
         let expected = prop_oneof![
             Just(Expected::Any),
             Just(Expected::Absent),
             any::<u64>().prop_map(Expected::Offset)
         ];
         prop_oneof![
-            some_append().prop_map(Command::Append),
-            (some_name(), some_options())
-                .prop_map(|(topic, options)| Command::Create { topic, options }),
-            (some_name(), some_options())
-                .prop_map(|(topic, options)| Command::Configure { topic, options }),
-            some_name().prop_map(|topic| Command::Delete { topic }),
-            (some_name(), any::<u64>()).prop_map(|(topic, before)| Command::Trim { topic, before }),
+            some_append().prop_map(LogCommand::Append),
+            (some_name(), some_options()).prop_map(|(topic, options)| LogCommand::CreateTopic(
+                CreateTopic { topic, options }
+            )),
+            (some_name(), some_options()).prop_map(|(topic, options)| LogCommand::ConfigureTopic(
+                ConfigureTopic { topic, options }
+            )),
+            some_name().prop_map(|topic| LogCommand::DeleteTopic(DeleteTopic { topic })),
+            (some_name(), any::<u64>())
+                .prop_map(|(topic, before)| LogCommand::TrimTopic(TrimTopic { topic, before })),
             (some_name(), some_name(), expected, any::<u64>()).prop_map(
                 |(topic, cursor, expected, offset)| {
-                    Command::SetCursor { topic, cursor, expected, offset }
+                    LogCommand::SetCursor(SetCursor { topic, cursor, expected, offset })
                 }
             ),
             (some_name(), some_name())
-                .prop_map(|(topic, cursor)| Command::ClearCursor { topic, cursor }),
-            (some_name(), prop::collection::vec(any::<u8>(), 0..20))
-                .prop_map(|(topic, command)| Command::Group { topic, command: command.into() }),
-            prop::collection::vec(any::<u8>(), 0..20)
-                .prop_map(|parts| Command::Carry(parts.into())),
-            any::<(u32, u32)>().prop_map(|(seen, step)| Command::Clock { seen, step }),
+                .prop_map(|(topic, cursor)| LogCommand::ClearCursor(ClearCursor { topic, cursor })),
+            (some_name(), prop::collection::vec(any::<u8>(), 0..20)).prop_map(
+                |(topic, command)| LogCommand::ChangeGroups(ChangeGroups {
+                    topic,
+                    command: command.into()
+                })
+            ),
+            prop::collection::vec(any::<u8>(), 0..20).prop_map(
+                |parts| LogCommand::RelocateRecords(RelocateRecords { parts: parts.into() })
+            ),
+            any::<(u32, u32)>()
+                .prop_map(|(seen, step)| LogCommand::AdvanceAge(AdvanceAge { seen, step })),
         ]
     }
 
@@ -457,19 +300,18 @@ mod tests {
         /// Commands persist in the Raft log, so they must decode to exactly what was encoded.
         #[test]
         fn commands_round_trip(command in some_command()) {
-            let bytes = command.encode().unwrap();
-            prop_assert_eq!(Command::decode(&bytes), Ok(command.clone()));
-            let Command::Append(append) = command else {
+            let bytes = command.request().unwrap();
+            prop_assert_eq!(decode(&bytes), Ok(command.clone()));
+            let LogCommand::Append(append) = command else {
                 prop_assert_eq!(Append::peek(&bytes), None);
-                if matches!(command, Command::Carry(_) | Command::Group { .. }) {
+                if matches!(command, LogCommand::RelocateRecords(_) | LogCommand::ChangeGroups(_)) {
                     return Ok(());
                 }
                 // Apart from opaque bodies, only the records of an append may have any length.
                 for cut in 0..bytes.len() {
-                    let options = match Command::decode(&bytes.slice(..cut)) {
-                        Ok(Command::Create { options, .. } | Command::Configure { options, .. }) => {
-                            options
-                        }
+                    let options = match decode(&bytes.slice(..cut)) {
+                        Ok(LogCommand::CreateTopic(row)) => row.options,
+                        Ok(LogCommand::ConfigureTopic(row)) => row.options,
                         other => {
                             prop_assert!(other.is_err(), "cut at {}", cut);
                             continue;
@@ -480,7 +322,7 @@ mod tests {
                 }
                 let mut long = BytesMut::from(&bytes[..]);
                 long.put_u8(0);
-                prop_assert!(Command::decode(&long.freeze()).is_err());
+                prop_assert!(decode(&long.freeze()).is_err());
                 return Ok(());
             };
             prop_assert_eq!(Append::peek(&bytes), Some(append));
@@ -490,7 +332,7 @@ mod tests {
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let bytes = Bytes::from(bytes);
-            drop(Command::decode(&bytes));
+            drop(decode(&bytes));
             drop(Append::peek(&bytes));
         }
     }
@@ -498,12 +340,12 @@ mod tests {
     /// Names are user input and end up in tables and files.
     #[test]
     fn names_and_options_are_checked_before_they_are_proposed() {
-        let topic = Bytes::from_static(b"a/b");
-        assert_eq!(Command::Delete { topic: topic.clone() }.encode(), Err(InvalidCommand::Name));
-        let clear = Command::ClearCursor { topic: Bytes::from_static(b"a"), cursor: topic };
-        assert_eq!(clear.encode(), Err(InvalidCommand::Name));
+        let name = |text: &'static str| <ValidName>::try_from(Bytes::from(text));
+        assert_eq!(name("a/b"), Err(InvalidCommand::Name));
+        let append = Append::new("a/b", 0, &[Record::new("v")]).unwrap();
+        assert_eq!(append.request(), Err(InvalidCommand::Name));
         let options = TopicOptions { bytes: Some(0), ..TopicOptions::default() };
-        let create = Command::Create { topic: Bytes::from_static(b"a"), options };
-        assert_eq!(create.encode(), Err(InvalidCommand::Options));
+        let create = CreateTopic { topic: name("a").unwrap(), options };
+        assert_eq!(create.request(), Err(InvalidCommand::Options));
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Pure.
 
-pub mod command;
 pub mod failure;
 pub mod fields;
 mod legacy;
@@ -12,7 +11,6 @@ pub mod refusal;
 pub mod response;
 pub mod table;
 
-pub use command::{GroupCommand, GroupQuery};
 pub use legacy::WheelKind;
 pub use options::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,
@@ -21,6 +19,5 @@ pub use options::{
 pub use policy::{Backoff, GroupPolicy, PolicyStatus};
 pub use refusal::Refusal;
 pub use response::{
-    Counts, DeadLetter, Delivered, GroupResponse, GroupStatus, InvalidGroupResponse, MemberStatus,
-    Outcome, Settlement, Verdict,
+    Counts, DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
 };

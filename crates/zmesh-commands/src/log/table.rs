@@ -13,8 +13,11 @@ use bytes::Bytes;
 
 use super::ancestry::{ANCESTORS_MAX, TopicAncestor};
 use super::batch::{Batch, Batches};
-use super::command::answer::{Answer, AppendedRange, Dirty, NamedPage, Page, TopicView};
+use super::command::answer::{
+    AppendedRange, CompactionReply, Dirty, MirrorReply, NamedPage, Page, TopicView,
+};
 use super::command::query::Read;
+use super::command::refusal::Refusal;
 use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
 use super::health::TopicHealth;
@@ -33,7 +36,7 @@ use super::subjects::{
     RecordDemand, RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus,
     TakenRecords, TopicOutline,
 };
-use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
+use crate::codec::{Encoding, Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
 use crate::codec::{Row, Tagged, Trailing, Value, Wire};
 
 /// The encoding of a response without content.
@@ -42,7 +45,7 @@ pub type AsDone = Tagged<0>;
 pub type AsOffset = Tagged<3>;
 /// The encoding of a [`TopicView`].
 pub type AsView = Tagged<4>;
-/// The encoding of a [`Refusal`](super::Refusal), with which any row may be answered.
+/// The encoding of a [`Refusal`], with which any row may be answered.
 pub type AsRefusal = Tagged<255>;
 /// The encoding of an id or an epoch for the relay.
 pub type AsRelayedNumber = Tagged<21, Tagged<0>>;
@@ -52,7 +55,7 @@ type AsSubjects<E = Plain> = Tagged<33, E>;
 type AsJobs = Tagged<34>;
 
 zmesh_protocol::table! {
-    /// A command that changes the log. See also [`Command`](super::Command).
+    /// A command that changes the log.
     pub enum LogCommand: InvalidCommand;
 
     /// Appends records to a topic atomically.
@@ -82,7 +85,7 @@ zmesh_protocol::table! {
     /// Relocates old records into this entry.
     [10] Initial => RelocateRecords { parts: Bytes as Rest } -> () as AsDone;
     /// Starts a compaction round, which responds with its end, or performs one step.
-    [11] Initial => CompactTopic { step: Bytes as Rest } -> Answer;
+    [11] Initial => CompactTopic { step: Bytes as Rest } -> CompactionReply;
 
     /// Appends records from another cluster to a mirror whose next offset is `next`. They keep
     /// their offsets, between which there may be gaps.
@@ -91,7 +94,7 @@ zmesh_protocol::table! {
         topic: ValidName, id: u64, next: u64, batches: Vec<Batch> as Batches
     } -> AppendedRange;
     /// Begins, steers or ends a topic's time as a mirror. The response depends on the action.
-    [13] MirrorPromotion => ControlMirror { control: Bytes as Rest } -> Answer;
+    [13] MirrorPromotion => ControlMirror { control: Bytes as Rest } -> MirrorReply;
     /// Passes the keys that the leader has read to an ordered consumer group.
     [14] ConsumerPolicies => LearnKeys { scan: Bytes as Rest } -> () as AsDone;
 
@@ -208,7 +211,7 @@ zmesh_protocol::table! {
 }
 
 zmesh_protocol::table! {
-    /// A query about the log. See also [`Query`](super::Query).
+    /// A query about the log.
     ///
     /// A query changes nothing, so a replica answers it whatever the agreed level. Its feature says
     /// from when on every replica does.
@@ -459,6 +462,15 @@ impl LogQuery {
 /// Decodes `bytes` if they are a valid `R`.
 pub fn peek<R: Row>(bytes: &Bytes) -> Option<R> {
     R::matches(bytes).then(|| R::from_bytes(bytes.slice(R::OPCODE.len()..)).ok())?
+}
+
+/// Decodes the log's response to an `R`, which may be a refusal. `None` if it is malformed.
+pub fn response_to<R: Row>(response: &Bytes) -> Option<Result<R::Response, Refusal>> {
+    // The refusal is tried first, because the responses of some rows may be any bytes.
+    match AsRefusal::decode(response.clone()) {
+        Ok(refusal) => Some(Err(refusal)),
+        Err(_) => R::response(response).map(Ok),
+    }
 }
 
 /// Why a request is refused. Only the rows of the first release report what is wrong with them; a

@@ -6,14 +6,15 @@
 
 use std::time::Duration;
 
+use super::WheelKind;
 use super::clock::{GroupTimer, due};
 use super::group::GroupState;
+use super::table::TurnWheel;
 use super::wheel::Wheel;
-use super::{GroupCommand, WheelKind};
 
 /// A timer requested by a consumer group. The state machine converts it to an
 /// [`Alarm`](crate::replica::Alarm).
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct GroupAlarm {
     /// The timer id, which is unique within the Raft group. It is twice the consumer group's id,
     /// plus 0 for the delivery timer or 1 for the session timer.
@@ -21,11 +22,11 @@ pub struct GroupAlarm {
     /// The delay until the timer fires.
     pub after: Duration,
     /// The command to apply when the timer fires.
-    pub command: GroupCommand,
+    pub command: TurnWheel,
 }
 
 /// A timer change caused by a command.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum AlarmChange {
     /// Cancels the timer with this id.
     Clear(u64),
@@ -105,7 +106,7 @@ pub(super) fn alarms_of(name: &str, group: &GroupState) -> Vec<GroupAlarm> {
     let alarm = |(wheel, round, after): (WheelKind, u64, Duration)| GroupAlarm {
         id: group.id * 2 + u64::from(wheel.number()),
         after,
-        command: GroupCommand::Tick { group: name.to_owned(), id: group.id, wheel, round },
+        command: TurnWheel { group: name.to_owned(), id: group.id, wheel, round },
     };
     group.wheels().map(alarm).collect()
 }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::attempts::QueueNotes;
 use super::cancellations::Cancellations;
-use super::command::row_of;
 use super::group::GroupState;
 use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
@@ -20,9 +19,8 @@ use super::table::{
     SkipRecords, TurnWheel,
 };
 use super::{
-    BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
-    GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
-    Verdict,
+    BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupOptions, GroupPolicy, GroupStatus,
+    MemberStatus, Outcome, PolicyStatus, Refusal, Start, Verdict,
 };
 use crate::codec::{Encoding, Row};
 use crate::log::ancestry::TopicAncestor;
@@ -136,29 +134,7 @@ impl Groups {
         (is_growing && new > 0).then_some(new)
     }
 
-    /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer
-    /// changes are appended to `alarms`.
-    pub fn apply(
-        &mut self,
-        index: u64,
-        bounds: Bounds,
-        command: &GroupCommand,
-        alarms: &mut Vec<AlarmChange>,
-    ) -> GroupResponse {
-        let context = GroupContext {
-            index,
-            bounds,
-            now: None,
-            counts_revocations: false,
-            counts_gaps: true,
-            has_queues: false,
-            rows: None,
-        };
-        let response = self.apply_in(context, &row_of(command.clone()), alarms);
-        response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
-    }
-
-    /// Like [`apply`](Self::apply), for any row of the table. Returns the encoded response.
+    /// Applies a command, and returns its encoded response. Timer changes are appended to `alarms`.
     pub(crate) fn apply_in(
         &mut self,
         context: GroupContext<'_>,
@@ -204,25 +180,8 @@ impl Groups {
             return None;
         };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
-        is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; count]).encode())
-    }
-
-    /// Answers a query.
-    pub fn query(&self, bounds: Bounds, query: &GroupQuery) -> GroupResponse {
-        self.answer(bounds, query).into()
-    }
-
-    /// Answers a waiting query, or returns `None` if it must keep waiting. A query for an unknown
-    /// consumer also waits, because this replica may not have applied the join yet.
-    pub fn poll_query(&self, bounds: Bounds, query: &GroupQuery) -> Option<GroupResponse> {
-        let response = self.query(bounds, query);
-        let waits = matches!(query, GroupQuery::Ready { .. })
-            && matches!(
-                response,
-                GroupResponse::Ready(false)
-                    | GroupResponse::Refused(Refusal::NoGroup | Refusal::NotMember)
-            );
-        (!waits).then_some(response)
+        // All of these rows have the same response.
+        is_former.then(|| <SettleRecords as Row>::Reply::encode(&vec![Outcome::Stale; count]))
     }
 
     /// Whether a consumer group with this name exists.
@@ -568,26 +527,6 @@ impl Groups {
                 Ok(())
             }
         }
-    }
-
-    fn answer(&self, bounds: Bounds, query: &GroupQuery) -> Result<GroupResponse, Refusal> {
-        Ok(match query {
-            GroupQuery::Dead { group, from, max } => {
-                GroupResponse::Dead(self.dead_letters(group, bounds.first.max(*from), *max)?)
-            }
-            GroupQuery::Groups { after, max } => {
-                GroupResponse::Groups(self.statuses(after, *max, bounds))
-            }
-            GroupQuery::Members { group, from, max } => {
-                GroupResponse::Members(self.members(group, *from, *max)?)
-            }
-            GroupQuery::Ready { group, member } => {
-                GroupResponse::Ready(self.is_ready(group, *member, bounds)?)
-            }
-            GroupQuery::Status { group } => {
-                GroupResponse::Status(Box::new(self.status(group, bounds)?))
-            }
-        })
     }
 
     fn find(&self, name: &str) -> Result<&GroupState, Refusal> {

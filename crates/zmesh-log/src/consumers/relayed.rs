@@ -5,7 +5,8 @@
 use std::ops::Range;
 
 use super::group::{DeliveryHistory, GroupState, RELAY};
-use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
+use super::table::SettleRecords;
+use super::{BATCH_MAX, Groups, Settlement, Verdict};
 
 impl Groups {
     /// The id of a consumer group.
@@ -24,11 +25,11 @@ impl Groups {
     }
 
     /// The commands that acknowledge the last delivery of each record, whoever received it.
-    pub(crate) fn acknowledgements(&self, name: &str, offsets: &[u64]) -> Vec<GroupCommand> {
+    pub(crate) fn acknowledgements(&self, name: &str, offsets: &[u64]) -> Vec<SettleRecords> {
         let last = |&offset: &u64| {
             Some(Settlement { offset, delivery: self.groups.get(name)?.last_delivery(offset)? })
         };
-        let settle = |deliveries: &[Settlement]| GroupCommand::Settle {
+        let settle = |deliveries: &[Settlement]| SettleRecords {
             group: name.to_owned(),
             member: RELAY,
             verdict: Verdict::Ack,

@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use super::group::GroupState;
 use super::*;
-use crate::codec::Row;
+use crate::codec::{Malformed, Row};
+use crate::consumers::table::{
+    ConsumerCommand, CreateGroup, DeleteGroup, DropDead, FetchRecords, JoinGroup, KeepMember,
+    LeaveGroup, PostponeRecords, RequeueDead, SettleRecords, SkipRecords,
+};
 
 mod codec;
 mod model;
@@ -33,17 +37,23 @@ impl Topic {
         let bounds = Bounds { first: 0, next: records };
         let (groups, changes) = Default::default();
         let mut topic = Self { groups, bounds, index: 0, now: None, changes, has_queues: false };
-        let create = GroupCommand::Create { group: g(), start: Start::First, options };
-        assert_eq!(topic.apply(create), GroupResponse::Done);
+        let create = CreateGroup { group: g(), start: Start::First, options };
+        topic.apply(create);
         topic
     }
 
-    fn apply(&mut self, command: GroupCommand) -> GroupResponse {
-        let response = self.apply_row(&command::row_of(command));
-        response.map(|response| GroupResponse::decode(&response).unwrap()).into()
+    fn try_apply<R: Row<Error = Malformed>>(&mut self, command: R) -> Result<R::Response, Refusal> {
+        let command = ConsumerCommand::parse(&command.request().unwrap(), |_| true).unwrap();
+        self.apply_row(&command).map(|response| R::response(&response).unwrap())
     }
 
-    fn apply_row(&mut self, command: &table::ConsumerCommand) -> Result<bytes::Bytes, Refusal> {
+    /// Applies a command that must be accepted.
+    #[track_caller]
+    fn apply<R: Row<Error = Malformed>>(&mut self, command: R) -> R::Response {
+        self.try_apply(command).unwrap()
+    }
+
+    fn apply_row(&mut self, command: &ConsumerCommand) -> Result<bytes::Bytes, Refusal> {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
         let context = GroupContext {
@@ -62,36 +72,30 @@ impl Topic {
     }
 
     fn join(&mut self, name: &str) -> u64 {
-        let response = self.apply(GroupCommand::Join { group: g(), name: name.to_owned() });
-        let GroupResponse::Joined { member, .. } = response else { panic!("{response:?}") };
+        let (member, _) = self.apply(JoinGroup { group: g(), name: name.to_owned() });
         member
     }
 
     fn fetch(&mut self, member: u64, max: u32) -> Vec<Delivered> {
-        let response = self.apply(GroupCommand::Fetch { group: g(), member, max });
-        let GroupResponse::Fetched(records) = response else { panic!("{response:?}") };
-        records
+        self.apply(FetchRecords { group: g(), member, max })
     }
 
     fn settle(&mut self, member: u64, verdict: Verdict, record: Delivered) -> Outcome {
         let Delivered { offset, delivery, .. } = record;
         let deliveries = vec![Settlement { offset, delivery }];
-        let response = self.apply(GroupCommand::Settle { group: g(), member, verdict, deliveries });
-        let GroupResponse::Settled(outcomes) = response else { panic!("{response:?}") };
-        outcomes[0]
+        self.apply(SettleRecords { group: g(), member, verdict, deliveries })[0]
     }
 
     fn status(&self) -> GroupStatus {
-        let response = self.groups.query(self.bounds, &GroupQuery::Status { group: g() });
-        let GroupResponse::Status(status) = response else { panic!("{response:?}") };
-        *status
+        self.groups.status("g", self.bounds).unwrap()
     }
 
     fn dead(&self) -> Vec<DeadLetter> {
-        let query = GroupQuery::Dead { group: g(), from: 0, max: u32::MAX };
-        let response = self.groups.query(self.bounds, &query);
-        let GroupResponse::Dead(dead) = response else { panic!("{response:?}") };
-        dead
+        self.groups.dead_letters("g", self.bounds.first, u32::MAX).unwrap()
+    }
+
+    fn is_ready(&self, member: u64) -> bool {
+        self.groups.is_ready("g", member, self.bounds).unwrap()
     }
 
     /// Fires every active timer once.
@@ -139,10 +143,10 @@ fn departed_consumers_records_are_redelivered_first_and_in_order() {
     let b = topic.join("b");
     let held = topic.fetch(a, 3);
     topic.settle(a, Verdict::Ack, held[1]);
-    topic.apply(GroupCommand::Leave { group: g(), member: a });
+    topic.apply(LeaveGroup { group: g(), member: a });
     assert_eq!(tries(&topic.fetch(b, 3)), [(0, 2), (2, 2), (3, 1)]);
-    let fetch = GroupCommand::Fetch { group: g(), member: a, max: 1 };
-    assert_eq!(topic.apply(fetch), GroupResponse::Refused(Refusal::NotMember));
+    let fetch = FetchRecords { group: g(), member: a, max: 1 };
+    assert_eq!(topic.try_apply(fetch), Err(Refusal::NotMember));
 }
 
 /// Retries that are due sooner than they can be processed must starve neither new records nor each other.
@@ -162,8 +166,8 @@ fn retries_take_turns_with_new_records() {
                 topic.groups.run_timers(topic.now.unwrap(), 0);
                 if offset < 30 {
                     let deliveries = vec![Settlement { offset, delivery }];
-                    let postpone = table::PostponeRecords { group: g(), member, after, deliveries };
-                    topic.apply_row(&table::ConsumerCommand::PostponeRecords(postpone)).unwrap();
+                    let postpone = PostponeRecords { group: g(), member, after, deliveries };
+                    topic.apply(postpone);
                 } else {
                     topic.settle(member, Verdict::Ack, record);
                 }
@@ -235,8 +239,8 @@ fn rejoin_replaces_previous_incarnation() {
         let new = topic.join("a");
         assert_eq!(topic.status().members, 1);
         assert_eq!(tries(&topic.fetch(new, 2)), [(0, 2), (1, 1)]);
-        let alive = GroupCommand::KeepAlive { group: g(), member: old };
-        assert_eq!(topic.apply(alive), GroupResponse::Refused(Refusal::NotMember));
+        let alive = KeepMember { group: g(), member: old };
+        assert_eq!(topic.try_apply(alive), Err(Refusal::NotMember));
     }
 }
 
@@ -248,7 +252,7 @@ fn late_acknowledgement_counts_until_redelivery() {
     let a = topic.join("a");
     let b = topic.join("b");
     let held = topic.fetch(a, 2);
-    topic.apply(GroupCommand::Leave { group: g(), member: a });
+    topic.apply(LeaveGroup { group: g(), member: a });
     assert_eq!(topic.settle(a, Verdict::Ack, held[0]), Outcome::Done);
     let again = topic.fetch(b, 2);
     assert_eq!(tries(&again), [(1, 2)]);
@@ -273,11 +277,11 @@ fn record_that_fails_too_often_becomes_a_dead_letter() {
     topic.settle(a, Verdict::Bury, hopeless);
     assert_eq!(topic.dead().len(), 2);
 
-    let requeue = GroupCommand::Requeue { group: g(), offsets: vec![0, 7] };
-    let outcomes = GroupResponse::Settled(vec![Outcome::Done, Outcome::Stale]);
-    assert_eq!(topic.apply(requeue), outcomes);
-    let drop = GroupCommand::Drop { group: g(), offsets: vec![1, 0] };
-    assert_eq!(topic.apply(drop), outcomes);
+    let requeue = RequeueDead { group: g(), offsets: vec![0, 7] };
+    let outcomes = Ok(vec![Outcome::Done, Outcome::Stale]);
+    assert_eq!(topic.try_apply(requeue), outcomes);
+    let drop = DropDead { group: g(), offsets: vec![1, 0] };
+    assert_eq!(topic.try_apply(drop), outcomes);
     assert_eq!(tries(&topic.fetch(a, 1)), [(0, 1)], "requeueing resets the attempts");
 }
 
@@ -291,8 +295,7 @@ fn poison_record_takes_no_prefetched_record_with_it() {
             let member = topic.join("a");
             let held = topic.fetch(member, 99);
             assert_eq!((held[0].offset, held.len()), (0, expected));
-            let ready = topic.groups.query(topic.bounds, &GroupQuery::Ready { group: g(), member });
-            assert_eq!(ready, GroupResponse::Ready(false));
+            assert!(!topic.is_ready(member));
             assert_eq!(Groups::decode(&topic.groups.encode()).unwrap(), topic.groups);
             while let Some(due) = topic.groups.next_timer() {
                 topic.now = Some(due);
@@ -320,8 +323,8 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
     let Delivered { offset, delivery, .. } = topic.fetch(a, 1)[0];
     let other = topic.fetch(b, 1)[0];
     let deliveries = vec![Settlement { offset, delivery }];
-    let skip = table::SkipRecords { group: g(), member: a, deliveries, gap: 0..999 };
-    let command = table::ConsumerCommand::parse(&skip.request().unwrap(), |_| true).unwrap();
+    let skip = SkipRecords { group: g(), member: a, deliveries, gap: 0..999 };
+    let command = ConsumerCommand::parse(&skip.request().unwrap(), |_| true).unwrap();
     let context = GroupContext {
         index: 9,
         bounds: topic.bounds,
@@ -362,14 +365,13 @@ fn excess_dead_letters_stall_delivery_and_are_kept() {
     }
     assert!(topic.fetch(a, 1).is_empty(), "dead letters are unbounded");
     assert_eq!(topic.dead().len(), 3);
-    let ready = GroupQuery::Ready { group: g(), member: a };
-    assert_eq!(topic.groups.poll_query(topic.bounds, &ready), None);
-    topic.apply(GroupCommand::Drop { group: g(), offsets: vec![0] });
-    assert_eq!(topic.groups.poll_query(topic.bounds, &ready), Some(GroupResponse::Ready(true)));
+    assert!(!topic.is_ready(a));
+    topic.apply(DropDead { group: g(), offsets: vec![0] });
+    assert!(topic.is_ready(a));
     assert_eq!(tries(&topic.fetch(a, 9)), [(3, 1)]);
-    let requeue = GroupCommand::Requeue { group: g(), offsets: vec![1, 2] };
-    let outcomes = GroupResponse::Settled(vec![Outcome::Done, Outcome::Full]);
-    assert_eq!(topic.apply(requeue), outcomes, "pending limit exceeded");
+    let requeue = RequeueDead { group: g(), offsets: vec![1, 2] };
+    let outcomes = Ok(vec![Outcome::Done, Outcome::Full]);
+    assert_eq!(topic.try_apply(requeue), outcomes, "pending limit exceeded");
 }
 
 /// Covers both the per-consumer and the overall limit.
@@ -397,7 +399,7 @@ fn deliveries_expire_unless_extended() {
         assert_eq!(topic.status().in_flight, 2, "expired early");
         topic.tick();
         topic.settle(a, Verdict::Extend, held[0]);
-        topic.apply(GroupCommand::KeepAlive { group: g(), member: a });
+        topic.apply(KeepMember { group: g(), member: a });
     }
     let status = topic.status();
     assert_eq!((status.in_flight, status.available, status.counts.expired), (1, 1, 1));
@@ -429,10 +431,10 @@ fn idle_group_has_no_timer() {
     let record = topic.fetch(a, 1)[0];
     assert_eq!(topic.groups.alarms().count(), 2);
     topic.changes.clear();
-    topic.apply(GroupCommand::KeepAlive { group: g(), member: a });
+    topic.apply(KeepMember { group: g(), member: a });
     assert_eq!(topic.changes, [], "a timer restarted by every command never fires");
     topic.settle(a, Verdict::Ack, record);
-    topic.apply(GroupCommand::Leave { group: g(), member: a });
+    topic.apply(LeaveGroup { group: g(), member: a });
     assert_eq!(topic.groups.alarms().count(), 0);
     assert_eq!(topic.changes, [AlarmChange::Clear(2), AlarmChange::Clear(3)]);
 }
@@ -445,13 +447,13 @@ fn timer_of_deleted_group_is_ignored() {
     topic.fetch(a, 1);
     let alarms: Vec<_> = topic.groups.alarms().collect();
     topic.changes.clear();
-    topic.apply(GroupCommand::Delete { group: g() });
+    topic.apply(DeleteGroup { group: g() });
     assert_eq!(topic.changes, [AlarmChange::Clear(2), AlarmChange::Clear(3)]);
     let a = topic.join("a");
     topic.fetch(a, 1);
     let before = topic.groups.clone();
     for alarm in alarms {
-        assert_eq!(topic.apply(alarm.command), GroupResponse::Done);
+        assert_eq!(topic.try_apply(alarm.command), Ok(()));
     }
     assert_eq!(topic.groups, before);
 }
@@ -479,23 +481,22 @@ fn groups_and_members_are_bounded() {
     for number in 1..GROUPS_MAX {
         let group = format!("g{number}");
         let start = Start::End;
-        let create = GroupCommand::Create { group, start, options: options() };
-        assert_eq!(topic.apply(create.clone()), GroupResponse::Done);
-        assert_eq!(topic.apply(create), GroupResponse::Done, "create is idempotent");
+        let create = CreateGroup { group, start, options: options() };
+        assert_eq!(topic.try_apply(create.clone()), Ok(()));
+        assert_eq!(topic.try_apply(create), Ok(()), "create is idempotent");
     }
-    let join = GroupCommand::Join { group: "more".to_owned(), name: "a".to_owned() };
-    assert_eq!(topic.apply(join), GroupResponse::Refused(Refusal::TooManyGroups));
-    let create = |options| GroupCommand::Create { group: g(), start: Start::End, options };
+    let join = JoinGroup { group: "more".to_owned(), name: "a".to_owned() };
+    assert_eq!(topic.try_apply(join), Err(Refusal::TooManyGroups));
+    let create = |options| CreateGroup { group: g(), start: Start::End, options };
     let other = create(GroupOptions::default());
-    assert_eq!(topic.apply(other), GroupResponse::Refused(Refusal::Differs));
+    assert_eq!(topic.try_apply(other), Err(Refusal::Differs));
     for number in 0..MEMBERS_MAX {
         topic.join(&format!("m{number}"));
     }
     topic.join("m0");
-    let join = GroupCommand::Join { group: g(), name: "more".to_owned() };
-    assert_eq!(topic.apply(join), GroupResponse::Refused(Refusal::TooManyMembers));
+    let join = JoinGroup { group: g(), name: "more".to_owned() };
+    assert_eq!(topic.try_apply(join), Err(Refusal::TooManyMembers));
 
-    let page = GroupQuery::Groups { after: "g1".to_owned(), max: 2 };
-    let GroupResponse::Groups(page) = topic.groups.query(topic.bounds, &page) else { panic!() };
+    let page = topic.groups.statuses("g1", 2, topic.bounds);
     assert_eq!(page.iter().map(|group| &group.name[..]).collect::<Vec<_>>(), ["g10", "g11"]);
 }

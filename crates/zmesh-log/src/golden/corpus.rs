@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::LogMachine;
-use crate::log::groups::GroupResponse;
-use crate::log::{Answer, Command};
+use crate::codec::Row;
+use crate::consumers::table::{FetchRecords, JoinGroup};
+use crate::log::table::ChangeGroups;
 
 const START: u64 = 1_800_000_000_000;
 const TOPICS: [&str; 5] = ["a", "b", "c", "m", "old"];
@@ -341,17 +342,13 @@ impl Corpus {
             if let [16, added @ ..] = &response[..] {
                 known.scheduled = u64::from_le_bytes(added[..8].try_into().unwrap());
             }
-            let Ok(Answer::Group(response)) = Answer::decode(response) else { continue };
-            match GroupResponse::decode(&response) {
-                Ok(GroupResponse::Joined { member, .. }) => {
-                    known.member = member;
-                    known.group = if known.group < known.id { index } else { known.group };
-                }
-                Ok(GroupResponse::Fetched(records)) if !records.is_empty() => {
-                    known.offset = records[0].offset;
-                    known.delivery = records[0].delivery;
-                }
-                Ok(_) | Err(_) => {}
+            let Some(response) = ChangeGroups::response(response) else { continue };
+            if let Some((member, _)) = JoinGroup::response(&response) {
+                known.member = member;
+                known.group = if known.group < known.id { index } else { known.group };
+            } else if let Some([first, ..]) = FetchRecords::response(&response).as_deref() {
+                known.offset = first.offset;
+                known.delivery = first.delivery;
             }
         }
     }
@@ -419,7 +416,7 @@ pub(super) fn append_to_large_topic() -> Bytes {
 /// The command that the leader proposes after this response, if any.
 pub(super) fn requested(query: &[u8], response: &Bytes) -> Option<Bytes> {
     match (query.first()?, &response[..]) {
-        (8 | 10, [9, _, ..]) => Command::Carry(response.slice(1..)).encode().ok(),
+        (8 | 10, [9, _, ..]) => Some([&[10], &response[1..]].concat().into()),
         (14, [14, ..]) => Some(response.clone()),
         (18, [9, _, ..]) => Some(response.slice(1..)),
         (23, [a, b, c, d, 23, ..]) => {

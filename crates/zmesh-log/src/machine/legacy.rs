@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::LogMachine;
+use crate::codec::Row;
 use crate::consumers::{AlarmChange, GroupAlarm};
-use crate::log::command::Command;
+use crate::log::table::{AdvanceAge, ChangeGroups};
 use crate::replica::{Alarm, Effects};
 
 /// The id of the alarm that advances record age.
@@ -27,7 +28,7 @@ impl LogMachine {
 
     fn age_alarm(&self) -> Option<Alarm> {
         let step = self.step().filter(|_| !self.has_clock())?;
-        let command = Command::Clock { seen: self.clock, step }.encode().ok()?;
+        let command = AdvanceAge { seen: self.clock, step }.request().ok()?;
         Some(Alarm { id: CLOCK_TIMER, after: Duration::from_secs(step.into()), command })
     }
 
@@ -48,9 +49,9 @@ impl LogMachine {
 
 /// Wraps a consumer group timer in a log command.
 pub(super) fn wrap_timer(name: &Bytes, alarm: &GroupAlarm) -> Option<Alarm> {
-    let command = Command::Group { topic: name.clone(), command: alarm.command.encode() };
     // The topic exists, so its name is valid.
-    let command = command.encode().ok()?;
+    let topic = name.clone().try_into().ok()?;
+    let command = ChangeGroups { topic, command: alarm.command.request().ok()? }.request().ok()?;
     Some(Alarm { id: alarm.id, after: alarm.after, command })
 }
 

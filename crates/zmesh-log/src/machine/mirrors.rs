@@ -13,7 +13,7 @@ use super::legacy::wrap_timer;
 use super::{CURSORS_MAX, LogMachine, TOPICS_MAX};
 use crate::control::{GUARDED, MARK, MirrorAction, MirrorControl};
 use crate::log::command::Expected;
-use crate::log::command::answer::{Answer, AppendedRange};
+use crate::log::command::answer::{AppendedRange, MirrorReply};
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
 use crate::log::record;
@@ -90,14 +90,14 @@ impl LogMachine {
         index: u64,
         command: &ControlMirror,
         effects: &mut Effects,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<MirrorReply, Refusal> {
         let MirrorControl { topic: name, id, action } =
             MirrorControl::of(command).ok_or(Refusal::Invalid)?;
         match action {
             MirrorAction::Advance { first, next } => {
                 self.mirror(&name, id)?;
                 self.with(&name, |topic| topic.skip_to(first.max(next)))?;
-                self.trim(&name, first, effects).map(Answer::Offset)
+                self.trim(&name, first, effects).map(MirrorReply::Number)
             }
             MirrorAction::Begin { aside, options } => {
                 self.check_begin(&name, id, aside.as_ref())?;
@@ -108,7 +108,7 @@ impl LogMachine {
                 self.mirror(&name, id)?;
                 self.forget_positions(&name, &cursors, &groups)?;
                 let left_out = cursors.iter().filter(|(it, at)| !self.copy_cursor(&name, it, *at));
-                Ok(Answer::Offset(left_out.count() as u64))
+                Ok(MirrorReply::Number(left_out.count() as u64))
             }
             MirrorAction::Group(position) => {
                 self.mirror(&name, id)?;
@@ -122,7 +122,7 @@ impl LogMachine {
                 let copied = self.mirror(&name, id)?.end();
                 self.with(&name, |topic| topic.skip_to(next))?;
                 self.clear_cursor(&name, &Bytes::from_static(MARK))?;
-                Ok(Answer::Offset(copied))
+                Ok(MirrorReply::Number(copied))
             }
             MirrorAction::Restore { from, aside } => {
                 if id != 0 || self.topics.contains_key(&name) {
@@ -134,7 +134,7 @@ impl LogMachine {
                 }
                 self.rename(&name, &aside, effects);
                 self.rename(&from, &name, effects);
-                self.topic(&name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
+                self.topic(&name).map(MirrorReply::Topic).ok_or(Refusal::TopicUnknown)
             }
         }
     }
@@ -185,7 +185,7 @@ impl LogMachine {
         name: &Bytes,
         options: TopicOptions,
         effects: &mut Effects,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<MirrorReply, Refusal> {
         match self.topics.get(name) {
             None => _ = self.create(index, name, options, effects)?,
             // A consumer that joins creates a missing topic with the defaults, which nobody chose.
@@ -197,7 +197,7 @@ impl LogMachine {
         // The source's ids may be lower than those that the topic has had.
         self.with_schedule(name, |schedule| *schedule = TopicSchedule::default())?;
         self.set_cursor(name, &Bytes::from_static(MARK), Expected::Any, GUARDED)?;
-        self.topic(name).map(Answer::Topic).ok_or(Refusal::TopicUnknown)
+        self.topic(name).map(MirrorReply::Topic).ok_or(Refusal::TopicUnknown)
     }
 
     /// Moves a topic, if it exists, to an unused name. There it is an ordinary topic.
@@ -259,7 +259,7 @@ impl LogMachine {
         index: u64,
         name: &Bytes,
         position: &GroupPosition,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<MirrorReply, Refusal> {
         if position.options.check().is_err() && !self.has_subjects(name) {
             return Err(Refusal::Invalid);
         }
@@ -289,7 +289,7 @@ impl LogMachine {
         })?;
         self.consumer_groups += usize::from(is_new && is_set);
         self.update_timers(name);
-        Ok(Answer::Offset(u64::from(!is_set)))
+        Ok(MirrorReply::Number(u64::from(!is_set)))
     }
 }
 

@@ -21,7 +21,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 
 use super::{LogMachine, TOPICS_MAX};
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Malformed, Reader, Row, Writer};
 use crate::log::command::answer::AppendedRange;
 use crate::log::command::refusal::Refusal;
 use crate::log::relayed::{
@@ -189,7 +189,8 @@ impl LogMachine {
         let offsets = &Vec::from_iter(surviving.map(|(_, offset)| *offset));
         let topic = self.existing(name)?;
         for command in topic.groups.acknowledgements(group, offsets) {
-            self.group(index, name, &command.encode(), effects)?;
+            let command = command.request().map_err(|_| Refusal::Invalid)?;
+            self.group(index, name, &command, effects)?;
         }
         let topic = self.existing(name)?;
         let ranges = topic.groups.settled_around(

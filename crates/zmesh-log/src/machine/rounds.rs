@@ -10,7 +10,7 @@ use super::LogMachine;
 use super::rewrite::Relocation;
 use crate::codec::Wire;
 use crate::compaction::Compact;
-use crate::log::command::answer::{Answer, Dirty};
+use crate::log::command::answer::{CompactionReply, Dirty};
 use crate::log::command::refusal::Refusal;
 use crate::replica::AppliedLog;
 
@@ -21,7 +21,7 @@ impl LogMachine {
         index: u64,
         step: Bytes,
         level: u32,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CompactionReply, Refusal> {
         let step = Compact::from_bytes(step).map_err(|_| Refusal::Invalid)?;
         let topic = self.topics.get(&step.topic).filter(|it| it.id == step.id);
         let topic = topic.ok_or(Refusal::TopicUnknown)?;
@@ -29,8 +29,8 @@ impl LogMachine {
             return Err(Refusal::RoundOver);
         }
         let done = self.with(&step.topic, |topic| match step.round {
-            0 => topic.begin_round(index, step.until).map(Answer::Offset),
-            _ => topic.compact(index, &step, level).then_some(Answer::Done),
+            0 => topic.begin_round(index, step.until).map(|until| CompactionReply::Begun { until }),
+            _ => topic.compact(index, &step, level).then_some(CompactionReply::Replaced),
         })?;
         done.ok_or(Refusal::RoundOver)
     }

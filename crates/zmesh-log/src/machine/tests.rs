@@ -6,11 +6,15 @@ use std::time::Duration;
 use zmesh_base::feature::Feature;
 
 use super::*;
-use crate::codec::Wire;
+use crate::codec::{Encoding, Wire};
+use crate::consumers::table::AsGroupRefusal;
 use crate::control;
 use crate::control::MirrorControl;
-use crate::log::table::CopyRecords;
-use crate::log::{Answer, Command, Query, Record, ValidName};
+use crate::log::table::{
+    AdvanceAge, AsRefusal, ClearCursor, ConfigureTopic, CopyRecords, CreateTopic, DeleteTopic,
+    FindOffset, GetCursor, NextRelocation, RelocateRecords, SetCursor, TrimTopic, response_to,
+};
+use crate::log::{InvalidCommand, NamePrefix, Record, ValidName};
 use crate::protocol::headers::Headers;
 use crate::replica::{AppliedCommands, AppliedLogError, FEATURE_LEVEL, image_bytes};
 
@@ -47,6 +51,11 @@ impl AppliedLog for Log {
     }
 }
 
+/// A row of the log's tables.
+trait LogRow: Row<Error = InvalidCommand> {}
+
+impl<R: Row<Error = InvalidCommand>> LogRow for R {}
+
 /// A state machine and its Raft log.
 struct World {
     machine: LogMachine,
@@ -73,22 +82,37 @@ impl World {
         index
     }
 
-    fn apply_with(&mut self, command: &Command, effects: &mut Effects) -> Answer {
-        self.apply_bytes(command.encode().unwrap(), effects)
-    }
-
-    fn apply_bytes(&mut self, bytes: Bytes, effects: &mut Effects) -> Answer {
+    fn apply_bytes(&mut self, bytes: Bytes, effects: &mut Effects) -> Bytes {
         let index = self.put(bytes.clone());
-        Answer::decode(&self.machine.apply(index, &bytes, effects)).unwrap()
+        self.machine.apply(index, &bytes, effects)
     }
 
-    fn apply(&mut self, command: &Command) -> Answer {
+    fn try_apply_with<R: LogRow>(
+        &mut self,
+        command: &R,
+        effects: &mut Effects,
+    ) -> Result<R::Response, Refusal> {
+        response_to::<R>(&self.apply_bytes(command.request().unwrap(), effects)).unwrap()
+    }
+
+    fn try_apply<R: LogRow>(&mut self, command: &R) -> Result<R::Response, Refusal> {
+        self.try_apply_with(command, &mut effects())
+    }
+
+    /// Applies a command that must be accepted.
+    #[track_caller]
+    fn apply_with<R: LogRow>(&mut self, command: &R, effects: &mut Effects) -> R::Response {
+        self.try_apply_with(command, effects).unwrap()
+    }
+
+    #[track_caller]
+    fn apply<R: LogRow>(&mut self, command: &R) -> R::Response {
         self.apply_with(command, &mut effects())
     }
 
     /// Logs a command as a duplicate within its session, which is skipped.
-    fn repeat(&mut self, command: &Command) {
-        let bytes = command.encode().unwrap();
+    fn repeat(&mut self, command: &impl LogRow) {
+        let bytes = command.request().unwrap();
         let index = self.put(bytes.clone());
         self.machine.skip(index, &bytes);
     }
@@ -99,23 +123,19 @@ impl World {
         self.log.entries = self.log.entries.split_off(&self.log.first);
     }
 
-    fn ask(&self, query: &Query) -> Answer {
-        let bytes = query.encode().unwrap();
-        Answer::decode(&self.machine.query(&bytes, &self.log)).unwrap()
+    fn ask<R: LogRow>(&self, query: &R) -> Result<R::Response, Refusal> {
+        response_to::<R>(&self.machine.query(&query.request().unwrap(), &self.log)).unwrap()
     }
 
     /// The relocation command that the state machine requests, if any.
-    fn spare(&self, slack: u64) -> Option<Command> {
-        let answer = self.ask(&Query::Spare { slack });
-        let Answer::Spare(parts) = answer else { panic!("{answer:?}") };
-        (!parts.is_empty()).then_some(Command::Carry(parts))
+    fn spare(&self, slack: u64) -> Option<RelocateRecords> {
+        let parts = self.ask(&NextRelocation { slack }).unwrap();
+        (!parts.is_empty()).then_some(RelocateRecords { parts })
     }
 
     fn page(&self, topic: &str, from: u64, bytes_max: u32, records_max: u32) -> Page {
-        let topic = Bytes::from(topic.to_owned());
-        let answer = self.ask(&Query::Read(Read { topic, id: 0, from, bytes_max, records_max }));
-        let Answer::Records(page) = answer else { panic!("{answer:?}") };
-        page
+        let read = Read { topic: name(topic), id: 0, from, bytes_max, records_max };
+        self.ask(&ReadRecords { read, headers: None }).unwrap()
     }
 
     fn view(&self, topic: &str) -> TopicView {
@@ -149,6 +169,20 @@ fn valid(topic: &str) -> ValidName {
     name(topic).try_into().unwrap()
 }
 
+fn name_prefix(prefix: &str) -> NamePrefix {
+    name(prefix).try_into().unwrap()
+}
+
+/// The refusal that a response is, if any.
+fn refusal_in(response: &Bytes) -> Option<Refusal> {
+    AsRefusal::decode(response.clone()).ok()
+}
+
+/// The response of a consumer group to an `R`, which may be a refusal.
+fn group_response<R: Row>(response: &Bytes) -> Result<R::Response, crate::consumers::Refusal> {
+    R::response(response).ok_or_else(|| AsGroupRefusal::decode(response.clone()).unwrap())
+}
+
 /// The offsets and values of a page's records, starting at `from`.
 fn records(page: &Page, from: u64) -> Vec<(u64, Bytes)> {
     let of = |batch: &Batch| {
@@ -166,10 +200,10 @@ fn alarm(effects: &mut Effects) -> Option<Alarm> {
 #[test]
 fn records_are_read_out_of_the_log_with_their_offsets() {
     let mut world = World::new();
-    let first = world.apply(&Command::Append(append("a", 5, &["x", "y"])));
-    assert_eq!(first, Answer::Appended { id: 2, first: 0, next: 2 });
-    world.apply(&Command::Append(append("b", 6, &["other"])));
-    world.apply(&Command::Append(append("a", 7, &["z"])));
+    let first = world.try_apply(&append("a", 5, &["x", "y"]));
+    assert_eq!(first, Ok(AppendedRange { id: 2, first: 0, next: 2 }));
+    world.apply(&append("b", 6, &["other"]));
+    world.apply(&append("a", 7, &["z"]));
     let page = world.page("a", 0, 1_000, 1_000);
     assert_eq!((page.id, page.first, page.next), (2, 0, 3));
     assert_eq!(page.batches[0].records, append("a", 0, &["x", "y"]).records, "re-encoded");
@@ -182,14 +216,13 @@ fn records_are_read_out_of_the_log_with_their_offsets() {
 #[test]
 fn expected_offset_is_met_or_nothing_is_appended() {
     let mut world = World::new();
-    let with =
-        |expected| Command::Append(Append { expected: Some(expected), ..append("a", 1, &["x"]) });
-    let mismatch = |current| Answer::Refused(Refusal::OffsetMismatch { current });
-    assert_eq!(world.apply(&with(1)), mismatch(0));
+    let with = |expected| Append { expected: Some(expected), ..append("a", 1, &["x"]) };
+    let mismatch = |current| Err(Refusal::OffsetMismatch { current });
+    assert_eq!(world.try_apply(&with(1)), mismatch(0));
     assert!(world.machine.is_empty(), "a refused append has created a topic");
-    assert_eq!(world.apply(&with(0)), Answer::Appended { id: 3, first: 0, next: 1 });
-    assert_eq!(world.apply(&with(0)), mismatch(1));
-    assert_eq!(world.apply(&with(1)), Answer::Appended { id: 3, first: 1, next: 2 });
+    assert_eq!(world.try_apply(&with(0)), Ok(AppendedRange { id: 3, first: 0, next: 1 }));
+    assert_eq!(world.try_apply(&with(0)), mismatch(1));
+    assert_eq!(world.try_apply(&with(1)), Ok(AppendedRange { id: 3, first: 1, next: 2 }));
     assert_eq!(records(&world.page("a", 0, 99, 99), 0), [(0, name("x")), (1, name("x"))]);
 }
 
@@ -197,37 +230,45 @@ fn expected_offset_is_met_or_nothing_is_appended() {
 #[test]
 fn append_creates_its_topic_unless_it_must_exist() {
     let mut world = World::new();
-    let strict = Command::Append(Append { must_exist: true, ..append("a", 1, &["x"]) });
-    assert_eq!(world.apply(&strict), Answer::Refused(Refusal::TopicUnknown));
-    world.apply(&Command::Append(append("a", 1, &["x"])));
+    let strict = Append { must_exist: true, ..append("a", 1, &["x"]) };
+    assert_eq!(world.try_apply(&strict), Err(Refusal::TopicUnknown));
+    world.apply(&append("a", 1, &["x"]));
     assert_eq!(world.view("a").options, TopicOptions::default());
-    assert!(matches!(world.apply(&strict), Answer::Appended { first: 1, .. }));
+    assert!(matches!(world.try_apply(&strict), Ok(AppendedRange { first: 1, .. })));
     let options = TopicOptions { record_bytes_max: 3, ..TopicOptions::default() };
-    let create = |options| Command::Create { topic: name("a"), options };
-    assert_eq!(world.apply(&create(options)), Answer::Refused(Refusal::TopicExists));
-    let same = world.apply(&create(TopicOptions::default()));
-    assert_eq!(same, Answer::Topic(world.view("a")), "a retry must not fail");
-    world.apply(&Command::Configure { topic: name("a"), options });
-    let large = world.apply(&Command::Append(append("a", 1, &["four"])));
-    assert_eq!(large, Answer::Refused(Refusal::TooLarge { limit: 3 }));
+    let create = |options| CreateTopic { topic: valid("a"), options };
+    assert_eq!(world.try_apply(&create(options)), Err(Refusal::TopicExists));
+    let same = world.try_apply(&create(TopicOptions::default()));
+    assert_eq!(same, Ok(world.view("a")), "a retry must not fail");
+    world.apply(&ConfigureTopic { topic: valid("a"), options });
+    let large = world.try_apply(&append("a", 1, &["four"]));
+    assert_eq!(large, Err(Refusal::TooLarge { limit: 3 }));
 }
 
 /// Offsets restart in a recreated topic, so readers of the old one must not continue in it.
 #[test]
 fn recreated_topic_has_a_new_id() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("a", 1, &["x", "y"])));
+    world.apply(&append("a", 1, &["x", "y"]));
     let old = world.view("a").id;
-    world.apply(&Command::Delete { topic: name("a") });
+    world.apply(&DeleteTopic { topic: valid("a") });
     assert_eq!(world.machine.log_floor(), None);
-    world.apply(&Command::Append(append("a", 1, &["z"])));
+    world.apply(&append("a", 1, &["z"]));
     let read = |id| Read { topic: name("a"), id, from: 0, bytes_max: 99, records_max: 99 };
-    assert_eq!(world.ask(&Query::Read(read(old))), Answer::Refused(Refusal::TopicUnknown));
-    let Answer::Records(page) = world.ask(&Query::Read(read(world.view("a").id))) else { panic!() };
+    assert_eq!(
+        world.ask(&ReadRecords { read: read(old), headers: None }),
+        Err(Refusal::TopicUnknown)
+    );
+    let page = world.ask(&ReadRecords { read: read(world.view("a").id), headers: None }).unwrap();
     assert_eq!(records(&page, 0), [(0, name("z"))]);
     // A lagging replica waits for the requested incarnation. A replica that already has a later
     // incarnation reports the requested one as deleted.
-    let poll = |id| world.machine.poll_query(&Query::Read(read(id)).encode().unwrap(), &world.log);
+    let poll = |id| {
+        world.machine.poll_query(
+            &ReadRecords { read: read(id), headers: None }.request().unwrap(),
+            &world.log,
+        )
+    };
     assert!(poll(world.view("a").id + 1).is_none());
     assert!(poll(old).is_some());
 }
@@ -239,22 +280,17 @@ fn headers_require_support_from_all_members() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
     let plain = Record::with_key("k", "v");
     let records = [plain.clone().into(), plain.clone().with_headers(headers)];
-    let append = Command::Append(Append::with_headers("a", 1, &records).unwrap());
+    let append = Append::with_headers("a", 1, &records).unwrap();
     let mut world = World::new();
     for level in 1..Feature::RecordHeaders.level() {
-        let refused = world.apply_with(&append, &mut Effects::at_level(level));
-        assert_eq!(refused, Answer::Refused(Refusal::Records), "level {level}");
+        let refused = world.try_apply_with(&append, &mut Effects::at_level(level));
+        assert_eq!(refused, Err(Refusal::Records), "level {level}");
         assert!(world.machine.is_empty());
     }
-    assert!(matches!(world.apply(&append), Answer::Appended { .. }));
+    assert!(world.try_apply(&append).is_ok());
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 999, records_max: 99 };
-    let query = Query::Read(read);
-    for (query, expected) in [
-        (query.encode_with_headers().unwrap(), records.to_vec()),
-        (query.encode().unwrap(), vec![plain.into(); 2]),
-    ] {
-        let answer = Answer::decode(&world.machine.query(&query, &world.log)).unwrap();
-        let Answer::Records(page) = answer else { panic!("{answer:?}") };
+    for (headers, expected) in [(Some(()), records.to_vec()), (None, vec![plain.into(); 2])] {
+        let page = world.ask(&ReadRecords { read: read.clone(), headers }).unwrap();
         assert_eq!(page.batches[0].decode_with_headers(), Ok(expected));
     }
 }
@@ -263,19 +299,19 @@ fn headers_require_support_from_all_members() {
 #[test]
 fn rejected_and_duplicate_appends_are_skipped() {
     let mut world = World::new();
-    let first = Command::Append(append("a", 1, &["x"]));
+    let first = append("a", 1, &["x"]);
     world.apply(&first);
     world.repeat(&first);
     let damaged = Append { records: Bytes::from_static(b"\x01"), ..append("a", 1, &["x"]) };
-    let refused = world.apply(&Command::Append(damaged));
-    assert_eq!(refused, Answer::Refused(Refusal::Records));
-    world.apply(&Command::Append(append("a", 1, &["y"])));
+    let refused = world.try_apply(&damaged);
+    assert_eq!(refused, Err(Refusal::Records));
+    world.apply(&append("a", 1, &["y"]));
     world.repeat(&first);
     assert_eq!(records(&world.page("a", 0, 999, 99), 0), [(0, name("x")), (1, name("y"))]);
     let index = world.put(Bytes::from_static(b"\x01\x01"));
     let entry = world.log.entries[&index].clone();
     let answer = world.machine.apply(index, &entry, &mut effects());
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(Refusal::Name)));
+    assert_eq!(refusal_in(&answer), Some(Refusal::Name));
 }
 
 /// A page respects the reader's limits, except that an oversized batch is returned on its own.
@@ -283,7 +319,7 @@ fn rejected_and_duplicate_appends_are_skipped() {
 fn page_has_at_least_one_batch_and_respects_limits() {
     let mut world = World::new();
     for value in ["aaaa", "bbbb", "cccc"] {
-        world.apply(&Command::Append(append("a", 1, &[value])));
+        world.apply(&append("a", 1, &[value]));
     }
     let found =
         |bytes_max, records_max| records(&world.page("a", 0, bytes_max, records_max), 0).len();
@@ -299,21 +335,23 @@ fn page_has_at_least_one_batch_and_respects_limits() {
 fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
     let mut world = World::new();
     let options = TopicOptions { records: Some(3), ..TopicOptions::default() };
-    world.apply(&Command::Create { topic: name("a"), options });
+    world.apply(&CreateTopic { topic: valid("a"), options });
     let options = TopicOptions { bytes: Some(10_000), ..TopicOptions::default() };
-    world.apply(&Command::Create { topic: name("b"), options });
+    world.apply(&CreateTopic { topic: valid("b"), options });
     let value = "v".repeat(100);
     for _ in 0..500 {
-        world.apply(&Command::Append(append("a", 1, &["x"])));
-        world.apply(&Command::Append(append("b", 1, &[&value])));
+        world.apply(&append("a", 1, &["x"]));
+        world.apply(&append("b", 1, &[&value]));
     }
     world.compact();
     let view = world.view("a");
     assert_eq!((view.first, view.next), (497, 500));
-    let read =
-        |from| Query::Read(Read { topic: name("a"), id: 0, from, bytes_max: 9, records_max: 9 });
+    let read = |from| ReadRecords {
+        read: Read { topic: name("a"), id: 0, from, bytes_max: 9, records_max: 9 },
+        headers: None,
+    };
     let old = world.ask(&read(496));
-    assert_eq!(old, Answer::Refused(Refusal::OffsetTooOld { first: 497 }));
+    assert_eq!(old, Err(Refusal::OffsetTooOld { first: 497 }));
     assert_eq!(records(&world.page("a", 497, 999, 9), 497).len(), 3);
     let view = world.view("b");
     assert!((10_000..10_000 + 5_000).contains(&view.bytes), "{view:?}");
@@ -330,10 +368,10 @@ fn record_expires_soon_after_its_age() {
         let mut effects = before(Feature::LogTime);
         let age = Duration::from_secs(age);
         let options = TopicOptions { age: Some(age), ..TopicOptions::default() };
-        world.apply_with(&Command::Create { topic: name("a"), options }, &mut effects);
+        world.apply_with(&CreateTopic { topic: valid("a"), options }, &mut effects);
         let mut next = alarm(&mut effects).unwrap();
         assert_eq!(world.machine.alarms(), [next.clone()]);
-        world.apply(&Command::Append(append("a", 1, &["x"])));
+        world.apply(&append("a", 1, &["x"]));
         // The timer was set before the append, so assume the worst case: it fires right after the
         // append.
         let mut passed = Duration::ZERO;
@@ -342,7 +380,7 @@ fn record_expires_soon_after_its_age() {
             passed += if is_first { Duration::ZERO } else { next.after };
             is_first = false;
             assert!(passed < age * 2 + Duration::from_secs(3), "never expired");
-            let command = Command::decode(&next.command).unwrap();
+            let command = peek::<AdvanceAge>(&next.command).unwrap();
             let before = world.machine.clock;
             world.apply_with(&command, &mut effects);
             next = alarm(&mut effects).unwrap();
@@ -353,7 +391,7 @@ fn record_expires_soon_after_its_age() {
         }
         assert!(passed >= age, "gone after {passed:?} of {age:?}");
         assert_eq!(world.machine.log_floor(), None);
-        world.apply_with(&Command::Delete { topic: name("a") }, &mut effects);
+        world.apply_with(&DeleteTopic { topic: valid("a") }, &mut effects);
         assert_eq!(alarm(&mut effects), None, "no topic needs the clock");
         assert_eq!(world.machine.alarms(), []);
     }
@@ -364,56 +402,56 @@ fn record_expires_soon_after_its_age() {
 fn offset_by_time_finds_first_record_at_or_after_it() {
     let mut world = World::new();
     for (timestamp, value) in [(10, "a"), (30, "b"), (20, "c"), (40, "d")] {
-        world.apply(&Command::Append(append("a", timestamp, &[value])));
+        world.apply(&append("a", timestamp, &[value]));
         // Starts a new point, so that some timestamps fall between points.
-        world.repeat(&Command::Append(append("a", timestamp, &[value])));
+        world.repeat(&append("a", timestamp, &[value]));
     }
-    let find = |timestamp| world.ask(&Query::Find { topic: name("a"), timestamp });
+    let find = |timestamp| world.ask(&FindOffset { topic: valid("a"), timestamp });
     for (timestamp, offset) in
         [(0, 0), (10, 0), (11, 1), (20, 1), (30, 1), (31, 3), (40, 3), (41, 4)]
     {
-        assert_eq!(find(timestamp), Answer::Offset(offset), "{timestamp}");
+        assert_eq!(find(timestamp), Ok(offset), "{timestamp}");
     }
-    world.apply(&Command::Trim { topic: name("a"), before: 2 });
-    let find = |timestamp| world.ask(&Query::Find { topic: name("a"), timestamp });
-    assert_eq!(find(0), Answer::Offset(2));
+    world.apply(&TrimTopic { topic: valid("a"), before: 2 });
+    let find = |timestamp| world.ask(&FindOffset { topic: valid("a"), timestamp });
+    assert_eq!(find(0), Ok(2));
 }
 
 /// Cursors keep their stored values, even when the records are trimmed.
 #[test]
 fn cursors_are_set_compared_listed_and_cleared() {
     let mut world = World::new();
-    let set = |cursor: &str, expected, offset| Command::SetCursor {
-        topic: name("a"),
-        cursor: name(cursor),
+    let set = |cursor: &str, expected, offset| SetCursor {
+        topic: valid("a"),
+        cursor: valid(cursor),
         expected,
         offset,
     };
-    assert_eq!(world.apply(&set("c", Expected::Any, 1)), Answer::Refused(Refusal::TopicUnknown));
-    world.apply(&Command::Append(append("a", 1, &["x"])));
-    let missing = world.apply(&set("c", Expected::Offset(0), 1));
-    assert_eq!(missing, Answer::Refused(Refusal::CursorMissing));
-    assert_eq!(world.apply(&set("c", Expected::Absent, 1)), Answer::Done);
-    let current = Answer::Refused(Refusal::CursorMismatch { current: 1 });
-    assert_eq!(world.apply(&set("c", Expected::Absent, 2)), current);
-    assert_eq!(world.apply(&set("c", Expected::Offset(0), 2)), current);
-    assert_eq!(world.apply(&set("c", Expected::Offset(1), 2)), Answer::Done);
-    assert_eq!(world.apply(&set("b", Expected::Any, 9)), Answer::Done);
+    assert_eq!(world.try_apply(&set("c", Expected::Any, 1)), Err(Refusal::TopicUnknown));
+    world.apply(&append("a", 1, &["x"]));
+    let missing = world.try_apply(&set("c", Expected::Offset(0), 1));
+    assert_eq!(missing, Err(Refusal::CursorMissing));
+    assert_eq!(world.try_apply(&set("c", Expected::Absent, 1)), Ok(()));
+    let current = Err(Refusal::CursorMismatch { current: 1 });
+    assert_eq!(world.try_apply(&set("c", Expected::Absent, 2)), current);
+    assert_eq!(world.try_apply(&set("c", Expected::Offset(0), 2)), current);
+    assert_eq!(world.try_apply(&set("c", Expected::Offset(1), 2)), Ok(()));
+    assert_eq!(world.try_apply(&set("b", Expected::Any, 9)), Ok(()));
     let list = |after: &str, limit| {
-        world.ask(&Query::Cursors { topic: name("a"), after: name(after), limit })
+        world.ask(&ListCursors { topic: valid("a"), after: name_prefix(after), limit })
     };
     let b = (name("b"), 9);
     let c = (name("c"), 2);
-    assert_eq!(list("", 9), Answer::Cursors { cursors: vec![b.clone(), c.clone()], more: false });
-    assert_eq!(list("", 1), Answer::Cursors { cursors: vec![b], more: true });
-    assert_eq!(list("b", 1), Answer::Cursors { cursors: vec![c], more: false });
-    let get = |world: &World| world.ask(&Query::Cursor { topic: name("a"), cursor: name("c") });
-    world.apply(&Command::Trim { topic: name("a"), before: 1 });
-    assert_eq!(get(&world), Answer::Cursor(Some(2)));
-    world.apply(&Command::ClearCursor { topic: name("a"), cursor: name("c") });
-    assert_eq!(get(&world), Answer::Cursor(None));
+    assert_eq!(list("", 9), Ok(NamedPage { rows: vec![b.clone(), c.clone()], more: false }));
+    assert_eq!(list("", 1), Ok(NamedPage { rows: vec![b], more: true }));
+    assert_eq!(list("b", 1), Ok(NamedPage { rows: vec![c], more: false }));
+    let get = |world: &World| world.ask(&GetCursor { topic: valid("a"), cursor: valid("c") });
+    world.apply(&TrimTopic { topic: valid("a"), before: 1 });
+    assert_eq!(get(&world), Ok(Some(2)));
+    world.apply(&ClearCursor { topic: valid("a"), cursor: valid("c") });
+    assert_eq!(get(&world), Ok(None));
     assert_eq!(world.machine.cursors, 1);
-    world.apply(&Command::Delete { topic: name("a") });
+    world.apply(&DeleteTopic { topic: valid("a") });
     assert_eq!(world.machine.cursors, 0);
 }
 
@@ -421,22 +459,22 @@ fn cursors_are_set_compared_listed_and_cleared() {
 #[test]
 fn cursors_are_limited() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("a", 1, &["x"])));
-    let set = |number: usize| Command::SetCursor {
-        topic: name("a"),
-        cursor: name(&number.to_string()),
+    world.apply(&append("a", 1, &["x"]));
+    let set = |number: usize| SetCursor {
+        topic: valid("a"),
+        cursor: valid(&number.to_string()),
         expected: Expected::Any,
         offset: 0,
     };
     for number in 0..TOPIC_CURSORS_MAX {
-        assert_eq!(world.apply(&set(number)), Answer::Done);
+        assert_eq!(world.try_apply(&set(number)), Ok(()));
     }
     let limit = TOPIC_CURSORS_MAX as u64;
-    let full = Answer::Refused(Refusal::CursorsFull { limit });
-    assert_eq!(world.apply(&set(TOPIC_CURSORS_MAX)), full);
+    let full = Err(Refusal::CursorsFull { limit });
+    assert_eq!(world.try_apply(&set(TOPIC_CURSORS_MAX)), full);
     assert_eq!(
-        world.apply(&set(0)),
-        Answer::Done,
+        world.try_apply(&set(0)),
+        Ok(()),
         "an existing cursor does not count against the limit"
     );
 }
@@ -446,11 +484,11 @@ fn cursors_are_limited() {
 fn topics_are_listed_in_pages() {
     let mut world = World::new();
     for topic in ["a", "b.1", "b.2", "b.3", "c"] {
-        world.apply(&Command::Append(append(topic, 1, &["x"])));
+        world.apply(&append(topic, 1, &["x"]));
     }
     let list = |prefix: &str, after: &str, limit| {
-        let query = Query::Topics { prefix: name(prefix), after: name(after), limit };
-        let Answer::Topics { topics, more } = world.ask(&query) else { panic!() };
+        let query = ListTopics { prefix: name_prefix(prefix), after: name_prefix(after), limit };
+        let NamedPage { rows: topics, more } = world.ask(&query).unwrap();
         let names = topics.into_iter().map(|(topic, _)| String::from_utf8(topic.to_vec()).unwrap());
         (names.collect::<Vec<_>>(), more)
     };
@@ -465,15 +503,15 @@ fn topics_are_listed_in_pages() {
 #[test]
 fn replica_without_the_entries_reports_behind() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("a", 1, &["x"])));
+    world.apply(&append("a", 1, &["x"]));
     world.log.entries = BTreeMap::new();
     world.log.first = 7;
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 9, records_max: 9 };
-    let behind = Answer::Refused(Refusal::Behind { first: 7 });
-    assert_eq!(world.ask(&Query::Read(read.clone())), behind);
+    let behind = Err(Refusal::Behind { first: 7 });
+    assert_eq!(world.ask(&ReadRecords { read: read.clone(), headers: None }), behind);
     // A log that differs from what was applied must not yield wrong offsets.
     world.log.first = 0;
-    assert_eq!(world.ask(&Query::Read(read)), Answer::Refused(Refusal::Damaged));
+    assert_eq!(world.ask(&ReadRecords { read, headers: None }), Err(Refusal::Damaged));
 }
 
 /// Reading one topic among many interleaved ones takes a bounded number of log reads.
@@ -484,7 +522,7 @@ fn reads_of_one_topic_among_many_stay_short() {
     let value = "v".repeat(120);
     for _ in 0..20 {
         for topic in 0..500 {
-            world.apply(&Command::Append(append(&format!("t{topic}"), 1, &[&value])));
+            world.apply(&append(&format!("t{topic}"), 1, &[&value]));
         }
     }
     world.log.reads.set(0);
@@ -496,15 +534,15 @@ fn reads_of_one_topic_among_many_stay_short() {
 #[test]
 fn damaged_snapshot_is_refused_and_the_state_stays() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("a", 1, &["x"])));
-    world.apply(&Command::SetCursor {
-        topic: name("a"),
-        cursor: name("c"),
+    world.apply(&append("a", 1, &["x"]));
+    world.apply(&SetCursor {
+        topic: valid("a"),
+        cursor: valid("c"),
         expected: Expected::Any,
         offset: 3,
     });
-    world.repeat(&Command::Append(append("a", 1, &["x"])));
-    world.apply(&Command::Append(append("a", 1, &["x", "y"])));
+    world.repeat(&append("a", 1, &["x"]));
+    world.apply(&append("a", 1, &["x", "y"]));
     let snapshot = image_bytes(world.machine.snapshot());
     let before = world.machine.clone();
     for cut in 0..snapshot.len() {
@@ -543,15 +581,16 @@ fn records_expire_on_time_while_topics_with_a_shorter_age_come_and_go() {
     let mut world = World::new();
     let aged =
         |seconds| TopicOptions { age: Some(Duration::from_secs(seconds)), ..Default::default() };
-    world.apply(&Command::Create { topic: name("keep"), options: aged(80) });
-    world.apply(&Command::Append(append("keep", 1, &["x"])));
+    world.apply(&CreateTopic { topic: valid("keep"), options: aged(80) });
+    world.apply(&append("keep", 1, &["x"]));
     let start = world.machine.time.time;
     for turn in 1..=240 {
         world.machine.advance(Stamp { time: start + turn * 400, step: None }, &mut effects());
-        world.apply(&match turn % 2 {
-            0 => Command::Delete { topic: name("brief") },
-            _ => Command::Create { topic: name("brief"), options: aged(8) },
-        });
+        if turn % 2 == 0 {
+            world.apply(&DeleteTopic { topic: valid("brief") });
+        } else {
+            world.apply(&CreateTopic { topic: valid("brief"), options: aged(8) });
+        }
         assert!(turn >= 200 || world.view("keep").first == 0, "expired after {turn} turns");
     }
     assert_eq!(world.view("keep").first, 1);

@@ -12,16 +12,17 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::codec::Wire;
+use crate::codec::{Row, Wire};
 use crate::compaction::{Compact, WHOLE_TOPIC};
 use crate::index::key_offsets::{Latest, put_survivors};
 use crate::index::points;
 use crate::log::Record;
 use crate::log::batch::Batch;
-use crate::log::command::Command;
-use crate::log::command::answer::{Answer, Dirty, Page};
-use crate::log::command::query::{Query, Read};
+use crate::log::command::InvalidCommand;
+use crate::log::command::answer::{CompactionReply, Dirty, Page};
+use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
+use crate::log::table::{CompactTopic, NextSweep, ReadRecords, RelocateRecords, response_to};
 use crate::machine::part::RelocationPart;
 use crate::position::GroupPosition;
 use crate::topic::queue::PinnedQueue;
@@ -29,11 +30,11 @@ use crate::topic::queue::PinnedQueue;
 /// Bytes per read. A read blocks other work on the replica.
 const READ_BYTES: u32 = 256 * 1024;
 
-/// The cleaner's next action.
+/// The cleaner's next action, with the encoded request.
 #[derive(Debug)]
 pub enum CleanerStep {
-    Query(Query),
-    Propose(Command),
+    Query(Bytes),
+    Propose(Bytes),
     /// The round is finished.
     Over,
 }
@@ -45,6 +46,8 @@ pub enum RoundError {
     UnexpectedAnswer,
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[error(transparent)]
+    Invalid(#[from] InvalidCommand),
 }
 
 /// Drives one compaction round of one topic.
@@ -93,7 +96,7 @@ enum RoundPhase {
     Replace {
         round: u64,
         until: u64,
-        command: Command,
+        command: CompactTopic,
     },
     Over,
 }
@@ -123,31 +126,30 @@ impl<S: BuildHasher> Cleaner<S> {
         Self { dirty, survivors, state: RoundPhase::Rest { is_before: true }, bytes: (0, 0) }
     }
 
-    pub fn step(&self) -> CleanerStep {
-        let Dirty { topic, id, .. } = &self.dirty;
-        let sweep =
-            |until| CleanerStep::Query(Query::Sweep { topic: topic.clone(), id: *id, until });
-        match &self.state {
-            RoundPhase::Rest { .. } => sweep(0),
-            RoundPhase::Carry { parts, .. } => CleanerStep::Propose(Command::Carry(parts.clone())),
-            RoundPhase::Scan { from } => CleanerStep::Query(Query::Read(self.read(*from))),
-            RoundPhase::Begin { until } => {
-                CleanerStep::Propose(self.compact(0, *until, vec![], Bytes::new()))
+    pub fn step(&self) -> Result<CleanerStep, RoundError> {
+        Ok(match &self.state {
+            RoundPhase::Rest { .. } => self.sweep(0)?,
+            RoundPhase::Carry { parts, .. } => {
+                CleanerStep::Propose(RelocateRecords { parts: parts.clone() }.request()?)
             }
-            RoundPhase::Sweep { until, .. } => sweep(*until),
-            RoundPhase::Replace { command, .. } => CleanerStep::Propose(command.clone()),
+            RoundPhase::Scan { from } => {
+                CleanerStep::Query(ReadRecords { read: self.read(*from), headers: None }.request()?)
+            }
+            RoundPhase::Begin { until } => {
+                CleanerStep::Propose(self.compact(0, *until, vec![], Bytes::new()).request()?)
+            }
+            RoundPhase::Sweep { until, .. } => self.sweep(*until)?,
+            RoundPhase::Replace { command, .. } => CleanerStep::Propose(command.request()?),
             RoundPhase::Over => CleanerStep::Over,
-        }
+        })
     }
 
     /// Consumes the result of a step: the response, and the log index if the step was a command.
-    pub fn take(&mut self, index: u64, answer: Answer) -> Result<(), RoundError> {
-        if let Answer::Refused(refusal) = answer {
-            return Err(refusal.into());
-        }
-        let state = std::mem::replace(&mut self.state, RoundPhase::Over);
-        self.state = match (state, answer) {
-            (RoundPhase::Rest { is_before }, Answer::Spare(parts)) => {
+    /// An error ends the round.
+    pub fn take(&mut self, index: u64, response: &Bytes) -> Result<(), RoundError> {
+        self.state = match std::mem::replace(&mut self.state, RoundPhase::Over) {
+            RoundPhase::Rest { is_before } => {
+                let parts = accepted::<NextSweep>(response)?;
                 match (parts.is_empty(), is_before) {
                     (false, is_before) => RoundPhase::Carry { is_before, parts },
                     (true, true) => match self.survivors {
@@ -159,30 +161,40 @@ impl<S: BuildHasher> Cleaner<S> {
                     (true, false) => RoundPhase::Over,
                 }
             }
-            (RoundPhase::Carry { is_before, .. }, Answer::Done) => RoundPhase::Rest { is_before },
-            (RoundPhase::Scan { from }, Answer::Records(page)) => self.scan(from, &page)?,
-            (RoundPhase::Begin { .. }, Answer::Offset(until)) => {
-                RoundPhase::Sweep { round: index, until }
+            RoundPhase::Carry { is_before, .. } => {
+                accepted::<RelocateRecords>(response)?;
+                RoundPhase::Rest { is_before }
             }
-            (RoundPhase::Sweep { .. }, Answer::Spare(parts)) if parts.is_empty() => {
-                RoundPhase::Rest { is_before: false }
-            }
-            (RoundPhase::Sweep { round, until }, Answer::Spare(parts)) => {
-                let (sources, left) = self.survivors_of(&parts)?;
-                self.bytes.0 += parts.len() as u64;
-                self.bytes.1 += left.len() as u64;
-                RoundPhase::Replace {
-                    round,
-                    until,
-                    command: self.compact(round, until, sources, left),
+            RoundPhase::Scan { from } => self.scan(from, &accepted::<ReadRecords>(response)?)?,
+            RoundPhase::Begin { .. } => match accepted::<CompactTopic>(response)? {
+                CompactionReply::Begun { until } => RoundPhase::Sweep { round: index, until },
+                CompactionReply::Replaced => return Err(RoundError::UnexpectedAnswer),
+            },
+            RoundPhase::Sweep { round, until } => {
+                let parts = accepted::<NextSweep>(response)?;
+                if parts.is_empty() {
+                    RoundPhase::Rest { is_before: false }
+                } else {
+                    let (sources, left) = self.survivors_of(&parts)?;
+                    self.bytes.0 += parts.len() as u64;
+                    self.bytes.1 += left.len() as u64;
+                    let command = self.compact(round, until, sources, left);
+                    RoundPhase::Replace { round, until, command }
                 }
             }
-            (RoundPhase::Replace { round, until, .. }, Answer::Done) => {
-                RoundPhase::Sweep { round, until }
-            }
-            _ => return Err(RoundError::UnexpectedAnswer),
+            RoundPhase::Replace { round, until, .. } => match accepted::<CompactTopic>(response)? {
+                CompactionReply::Replaced => RoundPhase::Sweep { round, until },
+                CompactionReply::Begun { .. } => return Err(RoundError::UnexpectedAnswer),
+            },
+            RoundPhase::Over => return Err(RoundError::UnexpectedAnswer),
         };
         Ok(())
+    }
+
+    /// Asks for the next points that end at or before `until`. 0 selects the rest of the sweep.
+    fn sweep(&self, until: u64) -> Result<CleanerStep, InvalidCommand> {
+        let topic = self.dirty.topic.clone().try_into()?;
+        Ok(CleanerStep::Query(NextSweep { topic, id: self.dirty.id, until }.request()?))
     }
 
     fn read(&self, from: u64) -> Read {
@@ -240,9 +252,21 @@ impl<S: BuildHasher> Cleaner<S> {
         Ok((sources, left.freeze()))
     }
 
-    fn compact(&self, round: u64, until: u64, sources: Vec<(u64, u32)>, batches: Bytes) -> Command {
+    fn compact(
+        &self,
+        round: u64,
+        until: u64,
+        sources: Vec<(u64, u32)>,
+        batches: Bytes,
+    ) -> CompactTopic {
         let topic = self.dirty.topic.clone();
         let id = self.dirty.id;
-        Command::Compact(Compact { topic, id, round, until, sources, batches }.to_bytes())
+        CompactTopic { step: Compact { topic, id, round, until, sources, batches }.to_bytes() }
     }
+}
+
+/// The response to an `R`, unless it was refused.
+fn accepted<R: Row>(response: &Bytes) -> Result<R::Response, RoundError> {
+    let outcome = response_to::<R>(response).ok_or(RoundError::UnexpectedAnswer)?;
+    outcome.map_err(RoundError::Refused)
 }

@@ -10,5 +10,5 @@ pub use client::{
     PendingRecord, Revision, SERVICE, Set, SetMany, Stale, StoreSnapshot, Txn, Watch, WatchFrom,
     Written,
 };
-pub use error::Error;
+pub use error::{Error, error_in};
 pub use zmesh_commands::kv::*;

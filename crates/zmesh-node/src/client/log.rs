@@ -9,10 +9,11 @@ pub mod request;
 /// The client side of consumer groups.
 pub mod groups {
     pub use super::client::consumers::ages::GroupAges;
+    pub use super::client::consumers::consumer::{Consumer, ConsumerBuilder};
     pub use super::client::consumers::dead_letters::DeadRecord;
     pub use super::client::consumers::delivery::Delivery;
+    pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
-    pub use super::client::consumers::member::{Consumer, ConsumerBuilder, Member, MemberBuilder};
     #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};

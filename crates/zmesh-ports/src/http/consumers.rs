@@ -11,9 +11,11 @@ use zmesh_node::log::health::{GroupHealth, TopicHealth};
 
 use crate::codec::{Malformed, Row};
 use crate::log::NamePrefix;
-use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
-use crate::log::table::{CountScheduled, GetHealth, ListQueues, ReadRecords};
-use crate::log::{Answer, PAGE_ROWS_MAX, Query, Read, TopicView};
+use crate::log::groups::GroupStatus;
+use crate::log::table::{
+    CountScheduled, GetHealth, ListCursors, ListQueues, ListTopics, QueryGroups, ReadRecords,
+};
+use crate::log::{PAGE_ROWS_MAX, Read, TopicView};
 use crate::replica::{Client, Replica};
 
 /// How much one scrape reads from topics to learn when their waiting jobs were appended.
@@ -57,10 +59,6 @@ pub(super) enum GroupSource {
 }
 
 impl GroupSource {
-    async fn ask(&self, query: Bytes) -> Option<Answer> {
-        Answer::decode(&self.response(query).await?).ok()
-    }
-
     async fn query<R: Row>(&self, row: R) -> Option<R::Response> {
         let query = row.request().ok()?;
         R::response(&self.response(query).await?)
@@ -71,27 +69,13 @@ impl GroupSource {
         topic: &Bytes,
         row: R,
     ) -> Option<R::Response> {
-        let query = Query::Group { topic: topic.clone(), query: row.request().ok()? };
-        let Answer::Group(response) = ask(self, &query).await? else { return None };
-        R::response(&response)
+        let query =
+            QueryGroups { topic: topic.clone().try_into().ok()?, query: row.request().ok()? };
+        R::response(&self.query(query).await?)
     }
 
-    /// A leader below feature level 7 has no verdicts.
     async fn health(&self, topic: &Bytes, now: u64) -> Option<TopicHealth> {
-        let health = self.query(GetHealth { topic: topic.clone().try_into().ok()?, now }).await;
-        if health.is_some() {
-            return health;
-        }
-        #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
-        let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
-        let query = Query::Group { topic: topic.clone(), query: query.encode() };
-        let Answer::Group(response) = ask(self, &query).await? else { return None };
-        let Ok(GroupResponse::Groups(groups)) = GroupResponse::decode(&response) else {
-            return None;
-        };
-        let groups =
-            groups.into_iter().map(|status| GroupHealth { status, unattended: 0, lost: None });
-        Some(TopicHealth { unclaimed: 0, groups: groups.collect() })
+        self.query(GetHealth { topic: topic.clone().try_into().ok()?, now }).await
     }
 
     async fn response(&self, query: Bytes) -> Option<Bytes> {
@@ -119,10 +103,11 @@ impl Consumers {
     async fn add_topics(&mut self, source: &GroupSource) {
         let mut last = Bytes::new();
         loop {
-            let query = Query::Topics { prefix: Bytes::new(), after: last, limit: PAGE_ROWS_MAX };
-            let Some(Answer::Topics { topics, more }) = ask(source, &query).await else { return };
-            last = topics.last().map(|(name, _)| name.clone()).unwrap_or_default();
-            for (name, view) in topics {
+            let Ok(after) = last.try_into() else { return };
+            let query = ListTopics { prefix: NamePrefix::EMPTY, after, limit: PAGE_ROWS_MAX };
+            let Some(page) = source.query(query).await else { return };
+            last = page.rows.last().map(|(name, _)| name.clone()).unwrap_or_default();
+            for (name, view) in page.rows {
                 if self.topics.len() == REPORTED_ROWS {
                     self.is_cut = true;
                     return;
@@ -133,7 +118,7 @@ impl Consumers {
                 }
                 self.topics.push((text(&name), view));
             }
-            if !more {
+            if !page.more {
                 return;
             }
         }
@@ -141,9 +126,8 @@ impl Consumers {
 
     /// One page covers every topic that has a series.
     async fn add_scheduled(&mut self, source: &GroupSource) {
-        let Ok(query) = (CountScheduled { after: NamePrefix::EMPTY }).request() else { return };
-        if let Some(Answer::Cursors { cursors: counts, .. }) = source.ask(query).await {
-            self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
+        if let Some(page) = source.query(CountScheduled { after: NamePrefix::EMPTY }).await {
+            self.scheduled.extend(page.rows.iter().map(|(topic, count)| (text(topic), *count)));
         }
     }
 
@@ -206,20 +190,15 @@ impl Consumers {
     }
 
     async fn add_cursors(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
-        let after = Bytes::new();
-        let limit = PAGE_ROWS_MAX;
-        let query = Query::Cursors { topic: topic.clone(), after, limit };
-        let Some(Answer::Cursors { cursors, more }) = ask(source, &query).await else { return };
+        let Ok(name) = topic.clone().try_into() else { return };
+        let query = ListCursors { topic: name, after: NamePrefix::EMPTY, limit: PAGE_ROWS_MAX };
+        let Some(page) = source.query(query).await else { return };
         let room = REPORTED_ROWS - self.cursors.len();
-        self.is_cut |= more || cursors.len() > room;
+        self.is_cut |= page.more || page.rows.len() > room;
         let lag = |offset: u64| view.next.saturating_sub(offset.max(view.first));
-        let cursors = cursors.into_iter().take(room);
+        let cursors = page.rows.into_iter().take(room);
         self.cursors.extend(cursors.map(|(name, at)| (text(topic), text(&name), lag(at))));
     }
-}
-
-async fn ask(source: &GroupSource, query: &Query) -> Option<Answer> {
-    source.ask(query.encode().ok()?).await
 }
 
 fn text(name: &Bytes) -> String {

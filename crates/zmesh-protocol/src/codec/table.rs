@@ -116,6 +116,18 @@ macro_rules! table {
                     _ => None,
                 }
             }
+
+            /// Encodes whichever row this is.
+            ///
+            /// # Errors
+            ///
+            /// The error of the row's check.
+            #[inline]
+            $visibility fn request(&self) -> Result<::bytes::Bytes, $error> {
+                match self {
+                    $(Self::$row(row) => Ok($crate::codec::Row::request(row)?),)*
+                }
+            }
         }
 
         $(

@@ -21,10 +21,10 @@ use zmesh_log::upkeep::{KEYS_MAX, Latest};
 use zmesh_log::{HostedLog, LogMachine};
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
-use crate::log::command::Command;
-use crate::log::command::answer::Answer;
-use crate::log::command::query::Query;
+use crate::codec::Row;
+use crate::log::NamePrefix;
 use crate::log::placement::service;
+use crate::log::table::{NextDirty, NextRelocation, NextSweep, RelocateRecords, response_to};
 use crate::node::{Node, RegisterError};
 use crate::replica::{Replica, ReplicaError, ReplicaSettings};
 use crate::wal::{Disk, RealDisk};
@@ -102,8 +102,8 @@ pub fn try_start_on(
 
 /// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
 /// dropped. The task appends scheduled records, reads keys for ordered consumer groups, compacts
-/// topics, and relocates old retained records that keep the Raft log from being truncated; see
-/// [`Command::Carry`]. [`start`] already calls this function.
+/// topics, and relocates old retained records that keep the Raft log from being truncated.
+/// [`start`] already calls this function.
 pub fn keep(replica: &Replica, upkeep: Upkeep) {
     maintain(replica, upkeep, KEYS_MAX);
 }
@@ -173,16 +173,13 @@ impl Maintenance {
 
 /// Runs one compaction round for every topic that is due.
 async fn compact(leader: &Leader, keys_max: usize) -> Result<(), TaskError> {
-    let mut after = Bytes::new();
+    let mut after = NamePrefix::EMPTY;
     let mut result = Ok(());
     loop {
-        let Some(Answer::Dirty(Some(dirty))) =
-            query_replica(leader, &Query::Dirty { after }).await?
-        else {
-            return result;
-        };
-        after = dirty.topic.clone();
-        let topic = String::from_utf8_lossy(&after).into_owned();
+        let response = leader.query(NextDirty { after }.request()?).await?;
+        let Some(dirty) = accepted::<NextDirty>(&response)? else { return result };
+        after = dirty.topic.clone().try_into()?;
+        let topic = String::from_utf8_lossy(&dirty.topic).into_owned();
         let hashes = [RandomState::new(), RandomState::new()];
         let mut cleaner = Cleaner::new(dirty, Latest::new(hashes, keys_max));
         match clean(leader, &mut cleaner).await? {
@@ -206,18 +203,21 @@ async fn clean(
     cleaner: &mut Cleaner<RandomState>,
 ) -> Result<Result<(), RoundError>, ReplicaError> {
     loop {
-        let (index, answer) = match cleaner.step() {
-            CleanerStep::Over => return Ok(Ok(())),
-            CleanerStep::Query(query) => (0, query_replica(leader, &query).await?),
-            CleanerStep::Propose(command) => {
-                let command = command.encode().expect("names from the state machine are valid");
-                let applied = leader.propose(command).await?;
-                (applied.index, Answer::decode(&applied.response).ok())
+        let taken = match cleaner.step() {
+            Ok(CleanerStep::Over) => return Ok(Ok(())),
+            Ok(CleanerStep::Query(query)) => {
+                if NextSweep::matches(&query) {
+                    // A sweep stops at points that are paged out.
+                    pager::run(leader).await?;
+                }
+                cleaner.take(0, &leader.query(query).await?)
             }
+            Ok(CleanerStep::Propose(command)) => {
+                let applied = leader.propose(command).await?;
+                cleaner.take(applied.index, &applied.response)
+            }
+            Err(error) => Err(error),
         };
-        let taken = answer
-            .ok_or(RoundError::UnexpectedAnswer)
-            .and_then(|answer| cleaner.take(index, answer));
         if taken.is_err() {
             return Ok(taken);
         }
@@ -225,28 +225,25 @@ async fn clean(
     }
 }
 
-/// Queries the leader's applied state.
-async fn query_replica(leader: &Leader, query: &Query) -> Result<Option<Answer>, ReplicaError> {
-    if matches!(query, Query::Spare { .. } | Query::Sweep { .. }) {
-        // A sweep stops at points that are paged out.
-        pager::run(leader).await?;
-    }
-    let query = query.encode().expect("names from the state machine are valid");
-    Ok(Answer::decode(&leader.query(query).await?).ok())
+/// The response to an `R`, unless it was refused.
+fn accepted<R: Row>(response: &Bytes) -> Result<R::Response, TaskError> {
+    let outcome = response_to::<R>(response).ok_or("malformed response from the log")?;
+    Ok(outcome?)
 }
 
 /// Relocates the records that the state machine asks for.
 async fn relocate(leader: &Leader, slack_bytes: u64) -> Result<(), TaskError> {
     let slack = slack_bytes.max(1024 * 1024);
     for _ in 0..ROUNDS_MAX {
-        let parts = match query_replica(leader, &Query::Spare { slack }).await? {
-            Some(Answer::Spare(parts)) if !parts.is_empty() => parts,
-            Some(Answer::Refused(refusal)) => {
-                return Err(format!("the Raft log cannot be truncated: {refusal}").into());
-            }
-            Some(_) | None => break,
-        };
-        leader.propose(Command::Carry(parts).encode()?).await?;
+        // A sweep stops at points that are paged out.
+        pager::run(leader).await?;
+        let response = leader.query(NextRelocation { slack }.request()?).await?;
+        let parts = accepted::<NextRelocation>(&response)
+            .map_err(|error| format!("the Raft log cannot be truncated: {error}"))?;
+        if parts.is_empty() {
+            break;
+        }
+        leader.propose(RelocateRecords { parts }.request()?).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())

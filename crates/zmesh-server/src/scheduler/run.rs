@@ -10,9 +10,9 @@ use zmesh_node::__private::{Leader, TaskError};
 
 use super::list;
 use crate::codec::Row;
-use crate::kv::command::Response;
 use crate::kv::command::schedules::{ListedSchedule, ScheduleId, SchedulePage, ScheduleProgress};
 use crate::kv::due_times::DueTimes;
+use crate::kv::error_in;
 use crate::kv::table::{AdvanceSchedule, ListSchedules};
 use crate::log::relayed::RelayedOffset;
 use crate::log::table::{FindRelayed, QueryGroups};
@@ -67,7 +67,8 @@ pub(super) async fn advance(
     let command = AdvanceSchedule { id: id.clone(), revision, progress, run };
     let response = store.propose(command.request()?).await?.response;
     if AdvanceSchedule::response(&response).is_none() {
-        Response::decode(&response)?.accepted()?;
+        let error = error_in(&response).ok_or("malformed response from the store")?;
+        return Err(error.into());
     }
     Ok(Some(Duration::ZERO))
 }

@@ -6,7 +6,9 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use super::*;
 use crate::KvMachine;
-use crate::kv::{Command, KeyRange, Limits};
+use crate::codec::Row;
+use crate::kv::table::SetKey;
+use crate::kv::{KeyRange, Limits};
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
 struct World {
@@ -146,7 +148,7 @@ fn large_collection_expires_immediately_and_is_swept_later() {
 #[test]
 fn flush_runs_in_steps_and_keeps_locks() {
     let mut world = World::legacy();
-    world.apply(&Command::Set { key: "_lock/a/1".into(), value: "ada".into() }.encode().unwrap());
+    world.apply(&SetKey { key: "_lock/a/1".into(), value: "ada".into() }.request().unwrap());
     assert_eq!(world.run(&format!("mset {}; dbsize", numbers(10_000))), "+OK :5000");
     assert_eq!([world.run("flushall"), world.run("flushall")], ["", "+OK"]);
     assert!(world.run("del _lock/a/1").starts_with("-ERR") && world.machine.len() == 1);
@@ -273,7 +275,7 @@ proptest! {
             if let Some(victim) = victim.filter(|_| is_damaged) {
                 let value = victim.value().iter().map(|byte| *[0, 1, 0xff].get(rng.usize(..30)).unwrap_or(byte)).collect();
                 let key = victim.key()[..rng.usize(1..60).min(victim.key().len())].to_vec().into();
-                world.apply(&Command::Set { key, value }.encode().unwrap());
+                world.apply(&SetKey { key, value }.request().unwrap());
             }
             (0..30).for_each(|_| drop(world.run(&any_command(&mut rng))));
         }

@@ -3,18 +3,21 @@
 use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::edit;
+use crate::kv::table::GetHistory;
 use crate::rows::layout::{header_rows, string_rows};
 
 const KEYS: [&str; 4] = ["config/a", "config/b", "config/c", "dump"];
 
 fn with_history(changes: u64) -> Timed {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_changes_max: changes, ..Limits::default() }));
+    world.command(&SetLimits {
+        limits: Limits { history_changes_max: changes, ..Limits::default() },
+    });
     world
 }
 
 fn put(world: &mut Timed, key: &'static str, value: &'static str) -> u64 {
-    world.command(&Command::Set { key: key.into(), value: value.into() });
+    world.command(&SetKey { key: key.into(), value: value.into() });
     world.index
 }
 
@@ -24,7 +27,7 @@ fn flood(world: &mut Timed, commands: usize) {
     }
 }
 
-fn value_at(world: &Timed, key: &'static str, revision: u64) -> Result<Vec<Bytes>, Error> {
+fn value_at(world: &Timed, key: &'static str, revision: u64) -> Result<Vec<Bytes>, Failure> {
     let selection = Selection { revision, ..Selection::of(KeyRange::key(key)) };
     Ok(list(&world.machine, &selection)?.into_iter().map(|entry| entry.value).collect())
 }
@@ -39,7 +42,7 @@ fn redis_traffic_leaves_the_history_of_other_keys() {
     assert_eq!(value_at(&world, "config/a", old).unwrap(), ["old"]);
     assert_eq!(events(&world.machine, old, &KeyRange::prefix("config/"), 9).unwrap().len(), 1);
 
-    let compacted = Err(Error::Failed(Failure::Compacted { first: world.machine.store.first }));
+    let compacted = Err(Failure::Compacted { first: world.machine.store.first });
     assert_eq!(value_at(&world, "cache:7", old), compacted);
     world.redis("set config/a mine");
     flood(&mut world, 100);
@@ -80,17 +83,23 @@ fn archive_stays_within_the_limits_and_is_compacted() {
         revisions.iter().filter(|it| value_at(world, "config/a", **it).is_ok()).count()
     };
     assert_eq!(readable(&world), 51);
-    world.command(&Command::Compact { revision: revisions[490] });
+    world.command(&CompactHistory { revision: revisions[490] });
     assert_eq!(readable(&world), 10);
 }
 
 /// Everything that readers of keys and of rows can learn about a range from a revision on.
-fn observe(world: &Timed, range: &KeyRange, revision: u64) -> Vec<Result<String, Error>> {
+fn observe(world: &Timed, range: &KeyRange, revision: u64) -> Vec<Result<String, Failure>> {
     let at = |range: &KeyRange| Selection { revision, limit: 2, ..Selection::of(range.clone()) };
     let [strings, _] = string_rows(range);
     let rows = [strings, header_rows(range)].map(|it| list(&world.machine, &at(&it)));
     let mut seen = Vec::from_iter(rows.map(|rows| Ok(format!("{:?}", rows?))));
-    seen.push(world.ask(&Query::List(at(range))).response.accepted().map(|it| format!("{it:?}")));
+    seen.push(
+        world
+            .ask(&ListKeys { selection: at(range) })
+            .response
+            .accepted()
+            .map(|it| format!("{it:?}")),
+    );
     seen.push(events(&world.machine, revision, range, 1).map(|it| format!("{it:?}")));
     let mut from = Position::after(revision);
     let mut changes = Ok(String::new());
@@ -99,7 +108,7 @@ fn observe(world: &Timed, range: &KeyRange, revision: u64) -> Vec<Result<String,
     {
         let query =
             EventQuery { range: range.clone(), from, limit: 1, bytes_max: 1, wants_previous: true };
-        match world.ask(&Query::Events(query)).response.accepted() {
+        match world.ask(&GetEvents { query }).response.accepted() {
             Ok(Response::Events(found)) => {
                 found.events.iter().for_each(|event| *text += &format!("{event:?}"));
                 from = found.next;
@@ -117,7 +126,7 @@ fn run(world: &mut Timed, action: u8, key: usize) {
     let step = |operation| edit::Step::Operation(operation);
     match action {
         0..6 => drop(put(world, key, "v")),
-        6..9 => drop(world.command(&Command::Clear { key: key.into() })),
+        6..9 => drop(world.command(&ClearKey { key: key.into() })),
         9..12 => drop(world.edit([Operation::set(key, "w"), Operation::clear(other)].map(step))),
         12..15 => drop(world.edit([edit::Step::Expire {
             key: key.into(),
@@ -157,7 +166,7 @@ proptest! {
             }
         }
         for key in &KEYS[..3] {
-            let query = Query::History { key: (*key).into(), after: 0, limit: 100 };
+            let query = GetHistory { key: (*key).into(), after: 0, limit: 100 };
             prop_assert_eq!(short.ask(&query).response, whole.ask(&query).response);
         }
     }

@@ -9,7 +9,7 @@ use crate::kv::table::{PinState, SetCeiling, SetEviction};
 /// A store of 200 kB with two queues, which a cache has filled.
 fn full() -> Timed {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { bytes_max: 200_000, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { bytes_max: 200_000, ..Limits::default() } });
     world.redis("set plain v; rpush jobs a b; xadd x 1 f v; xgroup create x g 0");
     assert!(!world.usage().is_full);
     fill(&mut world, "ex 3600");
@@ -32,10 +32,10 @@ fn full_store_serves_locks_leases_deletes_and_consumers() {
     fill(&mut world, "nx ex 3600");
     assert_eq!(world.redis("lmove jobs working left right; get plain"), "$1 a $1 v");
     assert!(world.redis("xreadgroup group g c streams x >; xack x g 1").ends_with("$1 v :1"));
-    let lock = Command::Set { key: "_lock/nightly/1".into(), value: vec![0; 9_000].into() };
+    let lock = SetKey { key: "_lock/nightly/1".into(), value: vec![0; 9_000].into() };
     assert!(world.command(&lock).accepted().is_ok());
-    let other = Command::Set { key: "other".into(), value: "v".into() };
-    assert_eq!(world.command(&other).accepted(), Err(Failure::Quota { bytes_max: 200_000 }.into()));
+    let other = SetKey { key: "other".into(), value: "v".into() };
+    assert_eq!(world.command(&other).accepted(), Err(Failure::Quota { bytes_max: 200_000 }));
     assert_eq!(world.redis("flushall"), "+OK");
     assert!(!world.usage().is_full);
 }
@@ -44,7 +44,7 @@ fn full_store_serves_locks_leases_deletes_and_consumers() {
 fn large_collection_can_be_deleted_from_a_store_beyond_its_limit() {
     let mut world = Timed::new();
     world.redis(&format!("rpush l {0}; rpush m {0}", numbers(0..5_000)));
-    world.command(&Command::Limits(Limits { bytes_max: 1, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { bytes_max: 1, ..Limits::default() } });
     assert_eq!(world.redis("ltrim l 2000 2999; del m; llen l"), "+OK :1 :1000");
     world.settle();
     assert_eq!(world.machine.len(), 1_001);
@@ -55,7 +55,7 @@ fn space_of_a_deleted_collection_is_usable_immediately() {
     let mut world = Timed::new();
     world.redis(&format!("set cached v ex 9; rpush l {}", numbers(0..5_000)));
     let bytes_max = world.usage().state.bytes;
-    world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { bytes_max, ..Limits::default() } });
     world.apply(&SetEviction { eviction: Eviction::Expiring }.request().unwrap());
     let commands = format!("del l; set new {}; exists cached", "v".repeat(90_000));
     assert_eq!(world.redis(&commands), ":1 +OK :1");

@@ -49,7 +49,7 @@ fn only_deletes_may_use_the_last_of_the_disk() {
     let world = Timed::new();
     let frees = |command: Bytes| world.machine.disk_use(&command) == DiskUse::Frees;
     assert!(frees(world.batch("DEL a; LTRIM b 0 1").encode()));
-    assert!(frees(Command::Clear { key: "a".into() }.encode().unwrap()));
+    assert!(frees(ClearKey { key: "a".into() }.request().unwrap()));
     assert!(!frees(world.batch("DEL a; SET a 1").encode()));
-    assert!(!frees(Command::Set { key: "a".into(), value: "1".into() }.encode().unwrap()));
+    assert!(!frees(SetKey { key: "a".into(), value: "1".into() }.request().unwrap()));
 }

@@ -1,7 +1,8 @@
 //! Numbered Redis databases.
 
 use super::timed::{Timed, numbers};
-use crate::kv::command::{Command, Limits};
+use crate::kv::command::Limits;
+use crate::kv::table::SetLimits;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::replica::{Machine, NoAppliedLog};
 
@@ -39,7 +40,7 @@ fn keys_move_between_databases_with_their_expiry() {
 #[test]
 fn flush_of_more_keys_than_the_history_holds_spares_the_other_databases() {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_changes_max: 10, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { history_changes_max: 10, ..Limits::default() } });
     for (flushed, other) in [(0, 1), (1, 0)] {
         world.redis(&format!("flushall; select {other}; set k v"));
         world.redis(&format!("select {flushed}; mset {}", numbers(0..8_400)));

@@ -40,11 +40,7 @@ fn expired_key_is_absent_before_the_tick_and_has_one_event() {
     assert_eq!((world.list_at(0).as_str(), usage.state.keys, usage.expiring), ("other=v", 1, 0));
     assert_eq!(world.redis("dbsize; keys *"), ":1 *1 $5 other");
     let absent = Response::Absent { revision: before };
-    assert_eq!(
-        ask(&world.machine, &Query::Get { key: "native".into() }),
-        absent,
-        "for old clients"
-    );
+    assert_eq!(ask(&world.machine, &GetValue { key: "native".into() }), absent, "for old clients");
     world.settle();
     let mut deleted: Vec<_> =
         world.events(before).into_iter().map(|it| (it.key, it.entry)).collect();
@@ -95,11 +91,13 @@ fn write_to_an_expired_key_starts_a_new_one() {
     let mut world = Timed::new();
     world.redis("set n 41 px 5");
     world.pass(6);
-    let add = Command::Transaction(Transaction {
-        conditions: vec![Condition::absent("n")],
-        then: vec![Operation::add("n", 1), Operation::get("n")],
-        otherwise: Vec::new(),
-    });
+    let add = Transact {
+        transaction: Transaction {
+            conditions: vec![Condition::absent("n")],
+            then: vec![Operation::add("n", 1), Operation::get("n")],
+            otherwise: Vec::new(),
+        },
+    };
     let results = settled(world.command(&add)).unwrap().results;
     let StepResult::Got(Some(entry)) = &results[1] else { panic!("{results:?}") };
     assert_eq!((&entry.value[..], entry.created, entry.version), (&b"1"[..], world.index, 1));
@@ -112,7 +110,7 @@ fn write_to_an_expired_key_starts_a_new_one() {
 #[test]
 fn changed_or_renamed_key_keeps_its_expiry_and_its_lease() {
     let mut world = Timed::new();
-    world.command(&Command::Grant { ttl: Duration::from_secs(1) });
+    world.command(&GrantLease { ttl: Duration::from_secs(1) });
     let key = "leased".into();
     let value = "1".into();
     let lease = Some(world.index);
@@ -132,7 +130,7 @@ fn changed_or_renamed_key_keeps_its_expiry_and_its_lease() {
 #[test]
 fn step_of_the_clock_restarts_leases() {
     let mut world = Timed::without_clock();
-    world.command(&Command::Grant { ttl: Duration::from_secs(10) });
+    world.command(&GrantLease { ttl: Duration::from_secs(10) });
     assert_eq!(world.machine.alarms().len(), 1);
     world.stamp(NOON, Some(0));
     assert!(world.machine.alarms().is_empty());
@@ -162,7 +160,7 @@ fn lease_does_not_wait_for_keys_that_expire_together() {
     let mut world = Timed::new();
     let sets: Vec<_> = (0..2_000).map(|number| format!("set {number} v px 50")).collect();
     world.redis(&sets.join(";"));
-    world.command(&Command::Grant { ttl: Duration::from_millis(100) });
+    world.command(&GrantLease { ttl: Duration::from_millis(100) });
     world.pass(101);
     world.tick();
     assert!(world.usage().leases == 0 && world.machine.len() > 3_000, "a tick is not bounded");
@@ -218,6 +216,6 @@ fn watch_notices_a_change_that_the_history_has_dropped() {
     assert!(!Timed::new().commits(|world| {
         world.redis("set k 1");
         world.redis("del k");
-        world.command(&Command::Compact { revision: u64::MAX });
+        world.command(&CompactHistory { revision: u64::MAX });
     }));
 }

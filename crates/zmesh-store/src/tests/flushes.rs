@@ -2,17 +2,17 @@
 
 use zmesh_base::feature::{Feature, LEVEL_MAX};
 
+use super::Accepted;
 use super::timed::{Timed, numbers};
 use crate::kv::command::edit::Step;
-use crate::kv::command::{
-    Command, InvalidCommand, Limits, Operation, Query, Response, ValueWriter,
-};
+use crate::kv::command::{InvalidCommand, Limits, Operation, Response, ValueWriter};
+use crate::kv::table::{GetEntry, SetKey, SetLimits};
 use crate::redis::batch::RedisBatch;
 
 const EARLIER_LEVEL: u32 = Feature::SparingFlush.level() - 1;
 
 fn set(world: &mut Timed, key: &'static str) {
-    world.command(&Command::Set { key: key.into(), value: "1".into() }).accepted().unwrap();
+    world.command(&SetKey { key: key.into(), value: "1".into() }).accepted().unwrap();
 }
 
 fn add(world: &mut Timed, key: &'static str) {
@@ -46,7 +46,7 @@ fn flush_deletes_a_string_only_if_redis_clients_wrote_all_of_it() {
 #[test]
 fn flush_of_more_keys_than_the_history_holds_spares_native_keys() {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_changes_max: 10, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { history_changes_max: 10, ..Limits::default() } });
     set(&mut world, "4native");
     world.redis(&format!("mset {}; select 1; set k v", numbers(0..10_000)));
     assert_eq!(world.redis("flushall"), "+OK");
@@ -87,7 +87,7 @@ fn readers_of_keys_and_of_rows_see_no_writer_in_a_version() {
     let mut world = Timed::new();
     set(&mut world, "k");
     world.redis("set k v");
-    let query = Query::Entry { key: "k".into(), revision: 0 };
+    let query = GetEntry { key: "k".into(), revision: 0 };
     for response in [world.ask(&query).response, super::ask(&world.machine, &query)] {
         let Response::Entry { entry, .. } = response else { panic!("{response:?}") };
         assert_eq!(entry.version, 2);

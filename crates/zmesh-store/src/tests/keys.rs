@@ -4,18 +4,18 @@ use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::Kind;
 use crate::kv::command::edit::{CollectionShape, Step};
-use crate::kv::table::{PinState, UnpinState};
+use crate::kv::table::{GetEntry, GetHistory, PinState, UnpinState};
 use crate::rows::layout::{Pack, member_part};
 
 #[test]
 fn native_readers_see_one_key_for_a_collection() {
     let mut world = Timed::new();
     world.redis("hset b f 1 g 2; set a v px 900; rpush c x");
-    world.command(&Command::Set { key: Bytes::from_static(b"\xffz"), value: "last".into() });
+    world.command(&SetKey { key: Bytes::from_static(b"\xffz"), value: "last".into() });
     let all = "a=v, b=(hash of length 2), c=(list of length 1), \\xffz=last";
     assert_eq!((world.list_at(0).as_str(), world.usage().state.keys), (all, 4));
     let reversed = Selection { is_reverse: true, limit: 3, ..Selection::of(KeyRange::all()) };
-    let found = world.ask(&Query::List(reversed));
+    let found = world.ask(&ListKeys { selection: reversed });
     let kinds: Vec<_> = found.annotations.attributes(3, || 0).iter().map(|it| it.kind).collect();
     assert_eq!(kinds, [Kind::String, Kind::List, Kind::Hash]);
     let then = world.machine.revision();
@@ -40,8 +40,8 @@ fn range_of_any_size_is_deleted_by_one_entry() {
     for (history_changes_max, is_flush) in [(9, true), (9, false), (99_999, true), (99_999, false)]
     {
         let mut world = Timed::new();
-        world.command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
-        world.command(&Command::Set { key: "_lock/a/1".into(), value: "held".into() });
+        world.command(&SetLimits { limits: Limits { history_changes_max, ..Limits::default() } });
+        world.command(&SetKey { key: "_lock/a/1".into(), value: "held".into() });
         fill(&mut world, 4_200);
         let before = world.machine.revision();
         let index = world.index;
@@ -71,12 +71,12 @@ fn range_is_cleared_whole_or_not_at_all() {
     let set = Step::Operation(Operation::set("done", ""));
     for (history_changes_max, others) in [(9, 0), (9, 1), (99_999, 0), (99_999, 1)] {
         let mut world = Timed::new();
-        world.command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
+        world.command(&SetLimits { limits: Limits { history_changes_max, ..Limits::default() } });
         fill(&mut world, 4_200);
         let steps = [clear_range("k/"), set.clone()].into_iter().take(1 + others);
         let response = world.edit(Vec::from_iter(steps));
         if (history_changes_max, others) == (9, 1) {
-            assert_eq!(response.accepted(), Err(Failure::RangeTooLarge { keys_max: 4_096 }.into()));
+            assert_eq!(response.accepted(), Err(Failure::RangeTooLarge { keys_max: 4_096 }));
             assert_eq!(world.usage().state.keys, 4_200);
         } else {
             let all = StepResult::ClearedRange { cleared: 4_200, has_more: false };
@@ -101,11 +101,11 @@ fn range_is_cleared_in_steps_below_level_8() {
 fn list_in_a_transaction_fails_instead_of_omitting_keys() {
     let mut world = Timed::new();
     for key in ["a", "b", "c"] {
-        world.command(&Command::Set { key: key.into(), value: vec![0; 400_000].into() });
+        world.command(&SetKey { key: key.into(), value: vec![0; 400_000].into() });
     }
     let mut list = |selection| world.edit([Step::Operation(Operation::List { selection })]);
     let all = Selection::of(KeyRange::all());
-    assert_eq!(list(all.clone()).accepted(), Err(Failure::ResultsTooLarge.into()));
+    assert_eq!(list(all.clone()).accepted(), Err(Failure::ResultsTooLarge));
     list(Selection { limit: 2, ..all }).accepted().unwrap();
     list(Selection::first_page(KeyRange::all())).accepted().unwrap();
 }
@@ -113,12 +113,12 @@ fn list_in_a_transaction_fails_instead_of_omitting_keys() {
 #[test]
 fn purge_aborts_transactions_and_spares_mirrors() {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_changes_max: 9, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { history_changes_max: 9, ..Limits::default() } });
     world.redis("set k v; set m/a v");
     fill(&mut world, 4_200);
-    world.command(&Command::Set { key: "_mirror/keys/m/".into(), value: "mark".into() });
+    world.command(&SetKey { key: "_mirror/keys/m/".into(), value: "mark".into() });
     let refused = world.edit([Step::ClearAll { range: KeyRange::between("k", "n") }]).accepted();
-    assert_eq!(refused, Err(Failure::Mirrored.into()));
+    assert_eq!(refused, Err(Failure::Mirrored));
     assert_eq!(world.usage().state.keys, 4_203);
     assert!(!world.commits(|world| drop(world.redis("flushall"))));
     assert_eq!(world.list_at(0), "_mirror/keys/m/=mark, m/a=v");
@@ -129,11 +129,11 @@ fn name_has_one_type() {
     let mut world = Timed::new();
     world.redis("hset k f 1");
     let refused = world.edit([Step::Operation(Operation::add("k", 1))]).accepted();
-    assert_eq!(refused, Err(Failure::NotNumber.into()));
-    world.command(&Command::Set { key: "k".into(), value: "v".into() });
+    assert_eq!(refused, Err(Failure::NotNumber));
+    world.command(&SetKey { key: "k".into(), value: "v".into() });
     assert_eq!((world.redis("type k").as_str(), world.machine.len()), ("+string", 1));
     world.redis("del k; sadd k m");
-    world.command(&Command::Clear { key: "k".into() });
+    world.command(&ClearKey { key: "k".into() });
     let value = |entry: Option<Entry>| entry.map(|it| String::from_utf8(it.value.into()).unwrap());
     let values = [Some("(hash of length 1)"), Some("v"), Some("(set of length 1)"), None];
     let values = values.map(|it| it.map(str::to_owned));
@@ -143,7 +143,7 @@ fn name_has_one_type() {
         Vec::from_iter(events[1..].iter().map(|it| value(it.previous.clone()))),
         values[..3]
     );
-    let history = world.ask(&Query::History { key: "k".into(), after: 0, limit: 9 }).response;
+    let history = world.ask(&GetHistory { key: "k".into(), after: 0, limit: 9 }).response;
     let Response::Events(history) = history else { panic!() };
     assert_eq!(Vec::from_iter(history.events.into_iter().map(|it| value(it.entry))), values);
 }
@@ -162,7 +162,7 @@ fn collection_needs_a_name() {
 fn upgrade_renames_a_string_beneath_a_collection() {
     let mut world = Timed::without_clock();
     world.redis("hset k f 1");
-    world.command(&Command::Set { key: "k".into(), value: "v".into() });
+    world.command(&SetKey { key: "k".into(), value: "v".into() });
     assert_eq!(world.machine.next_timer(0), Some(1), "the first stamp must be a tick");
     world.stamp(1, Some(0));
     world.machine.tick(world.index + 1, &mut Effects::at_level(LEVEL_MAX));
@@ -280,7 +280,7 @@ fn staged_collection_replaces_a_key_in_one_change() {
         ("*2 $1 a $1 b :-1", 3)
     );
     let in_use = world.edit([stage(7, true, "c")]).accepted();
-    assert_eq!(in_use, Err(Failure::NoCollection { step: 0 }.into()));
+    assert_eq!(in_use, Err(Failure::NoCollection { step: 0 }));
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn abandoned_staging_is_reclaimed() {
 fn mirrored_collection_is_read_only_and_expires() {
     let mut world = Timed::new();
     world.redis("xadd app:x 1 f v; xgroup create app:x g 0; hset app:h f 1; set app:s v px 5");
-    world.command(&Command::Set { key: "_mirror/keys/app:".into(), value: Bytes::new() });
+    world.command(&SetKey { key: "_mirror/keys/app:".into(), value: Bytes::new() });
     for command in
         ["hset app:h f 2", "del app:h", "xreadgroup group g c streams app:x >", "persist app:s"]
     {
@@ -312,17 +312,17 @@ fn pinned_revision_outlasts_the_history() {
     world.redis("set k old");
     let pinned = PinState::response(&world.apply(&PinState { id: 1 }.request().unwrap())).unwrap();
     world.redis("set k new");
-    world.command(&Command::Compact { revision: u64::MAX });
+    world.command(&CompactHistory { revision: u64::MAX });
     assert_eq!(world.list_at(pinned.revision), "k=old");
     world.apply(&UnpinState { id: 1 }.request().unwrap());
-    let read = Query::Entry { key: "k".into(), revision: pinned.revision };
+    let read = GetEntry { key: "k".into(), revision: pinned.revision };
     assert!(try_ask(&world.machine, &read).is_err());
 }
 
 #[test]
 fn key_is_bare_only_while_it_has_no_header() {
     let mut world = Timed::new();
-    let set = Command::Set { key: "k".into(), value: "v".into() };
+    let set = SetKey { key: "k".into(), value: "v".into() };
     let is_bare = |world: &Timed| world.machine.store.live.get(&b"k"[..]).unwrap().is_bare;
     let has_header = |world: &Timed| world.machine.store.rows_of(b"k").header.is_some();
     world.redis("hset other f 1");

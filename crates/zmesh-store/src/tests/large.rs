@@ -5,8 +5,8 @@ use zmesh_base::limit::SPOOL_TTL;
 
 use super::timed::{Timed, numbers};
 use crate::codec::Row;
-use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, SpoolPart};
-use crate::kv::{Command, Limits};
+use crate::kv::Limits;
+use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, SetLimits, SpoolPart};
 use crate::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
 use crate::replica::{Machine, NoAppliedLog};
 
@@ -114,7 +114,7 @@ fn copy_continues_behind_each_step() {
 fn with_list(mebibytes: usize) -> Timed {
     let mut world = Timed::new();
     let push = format!("rpush l {}", "j".repeat(1 << 20));
-    world.command(&Command::Limits(Limits { bytes_max: 80 << 20, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { bytes_max: 80 << 20, ..Limits::default() } });
     let push = world.batch(&push);
     (0..mebibytes).for_each(|_| drop(world.outcome(&push)));
     world

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::timed::{Timed, numbers};
 use crate::codec::Row;
 use crate::kv::command::edit::Step;
-use crate::kv::command::{Command, Eviction, KeyRange, Limits, Operation};
-use crate::kv::table::SetEviction;
+use crate::kv::command::{Eviction, KeyRange, Limits, Operation};
+use crate::kv::table::{GrantLease, SetEviction, SetKey, SetLimits};
 use crate::notifications::messages;
 use crate::rows::layout::NOTIFICATIONS;
 
@@ -51,9 +51,9 @@ fn commands_have_the_events_of_redis() {
 #[test]
 fn native_writes_and_expiry_have_events() {
     let mut world = notifying();
-    world.command(&Command::Set { key: "k".into(), value: "v".into() });
+    world.command(&SetKey { key: "k".into(), value: "v".into() });
     assert_eq!(events(&world), "0:set k");
-    world.command(&Command::Grant { ttl: Duration::from_secs(5) });
+    world.command(&GrantLease { ttl: Duration::from_secs(5) });
     let key = "leased".into();
     let value = "v".into();
     let lease = Some(world.index);
@@ -75,7 +75,7 @@ fn eviction_has_an_event() {
     world.apply(&SetEviction { eviction: Eviction::Expiring }.request().unwrap());
     world.redis("set old 1 ex 9");
     let bytes_max = world.usage().state.bytes;
-    world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { bytes_max, ..Limits::default() } });
     world.redis("select 1; set new 1");
     assert_eq!(events(&world), "1:set new, 0:evicted old");
 }

@@ -5,6 +5,7 @@
 //! bytes, and digests of all its bytes and of what becomes of it and of its damaged forms. A line
 //! changes only together with a new feature level; a new sample adds one.
 
+mod notation;
 mod samples;
 
 use std::fmt::Write;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use crate::KvMachine;
-use crate::kv::command::{Annotations, Command, Query, Response, Usage};
+use crate::kv::command::{Annotations, Response, Usage};
 use crate::kv::table::{StoreCommand, StoreQuery};
 use crate::redis::batch::Outcome;
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
@@ -138,7 +139,7 @@ impl Store {
         let digest = digest(sample, |command| {
             let stage = self.machine.stage(command);
             let may_start_ttl = self.machine.may_start_ttl(command);
-            let decoded = (command.len() <= DAMAGED_BYTES_MAX).then(|| Command::decode(command));
+            let decoded = (command.len() <= DAMAGED_BYTES_MAX).then(|| notation::command(command));
             format!("{stage:?} {may_start_ttl} {decoded:?} {}", self.apply(command))
         });
         crc32c::crc32c_append(digest, &image_bytes(self.machine.snapshot()))
@@ -149,7 +150,7 @@ impl Store {
             let response = self.machine.query(query, &NoAppliedLog);
             let polled = self.machine.poll_query(query, &NoAppliedLog);
             let may_answer = self.machine.may_answer(query, self.index);
-            format!("{response:?} {polled:?} {may_answer} {:?}", Query::decode(query))
+            format!("{response:?} {polled:?} {may_answer} {:?}", notation::query(query))
         })
     }
 }

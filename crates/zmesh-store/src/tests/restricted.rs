@@ -8,7 +8,9 @@ use zmesh_commands::restriction::{ByteAllowance, Restriction};
 use zmesh_protocol::access::{Ranges, Span};
 
 use crate::KvMachine;
-use crate::kv::{Command, KeyRange};
+use crate::codec::Row;
+use crate::kv::KeyRange;
+use crate::kv::table::GrantLease;
 use crate::redis::batch::RedisBatch;
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
 
@@ -48,7 +50,7 @@ fn quotas_and_owners_of_leases_do_not_depend_on_a_replicas_past() {
     let mut rng = fastrand::Rng::with_seed(1);
     machine.advance(Stamp { time: 1_000, step: None }, &mut Effects::at_level(LEVEL_MAX));
     let mut restriction = Restriction { owner: 7, ..Restriction::default() };
-    let grant = Command::Grant { ttl: Duration::from_secs(9) }.encode().unwrap();
+    let grant = GrantLease { ttl: Duration::from_secs(9) }.request().unwrap();
     machine.apply(1, &restriction.attach(&grant), &mut Effects::at_level(LEVEL_MAX));
     let mut refused = 0;
     for index in 2..300 {

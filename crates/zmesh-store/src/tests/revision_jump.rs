@@ -2,6 +2,7 @@
 //! revisions.
 
 use super::*;
+use crate::kv::table::GetEntry;
 use crate::replica::Sessions;
 use zmesh_protocol::replica::submission::{Outcome, Submission};
 
@@ -26,8 +27,11 @@ impl World {
         }
     }
 
-    fn apply(&mut self, command: &Command) -> Response {
-        let command = command.encode().unwrap();
+    fn apply(
+        &mut self,
+        command: &impl Row<Table = StoreCommand, Error = InvalidCommand>,
+    ) -> Response {
+        let command = command.request().unwrap();
         Response::decode(&self.submit(&Submission::Once { command })).unwrap()
     }
 
@@ -35,25 +39,34 @@ impl World {
     fn set(&mut self, key: &'static str) -> u64 {
         let key = Bytes::from_static(key.as_bytes());
         let value = Bytes::new();
-        let response = self.apply(&Command::Set { key, value });
+        let response = self.apply(&SetKey { key, value });
         let Response::Done { revision } = response else { panic!("{response:?}") };
         revision
     }
 
-    fn poll(&self, query: &Query) -> Option<Response> {
-        let answer = self.sessions.poll_query(&query.encode().unwrap(), &NoAppliedLog)?;
+    fn poll(
+        &self,
+        query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
+    ) -> Option<Response> {
+        let answer = self.sessions.poll_query(&query.request().unwrap(), &NoAppliedLog)?;
         Some(Response::decode(&answer).unwrap())
     }
 
-    fn may_answer(&self, query: &Query, since: u64) -> bool {
-        self.sessions.may_answer(&query.encode().unwrap(), since)
+    fn may_answer(
+        &self,
+        query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
+        since: u64,
+    ) -> bool {
+        self.sessions.may_answer(&query.request().unwrap(), since)
     }
 }
 
-fn events(from: u64) -> Query {
+fn events(from: u64) -> GetEvents {
     let range = KeyRange::all();
     let from = Position { revision: from, ordinal: 0 };
-    Query::Events(EventQuery { range, from, limit: 10, bytes_max: 1_000, wants_previous: false })
+    GetEvents {
+        query: EventQuery { range, from, limit: 10, bytes_max: 1_000, wants_previous: false },
+    }
 }
 
 /// Watches, reads and waiting queries continue across the jump without missing changes.
@@ -74,8 +87,8 @@ fn history_continues_across_a_jump() {
     let Some(Response::Events(found)) = world.poll(&waits) else { panic!("no events") };
     assert_eq!(found.events.len(), 1);
     let read = |world: &World, revision| {
-        let entry = Query::Entry { key: Bytes::from_static(b"a"), revision };
-        let query = Query::AtLeast { revision, query: Box::new(entry) };
+        let entry = GetEntry { key: Bytes::from_static(b"a"), revision };
+        let query = AtLeast { revision, query: entry.request().unwrap() };
         let response = world.poll(&query)?;
         let Response::Entry { entry, .. } = response else { panic!("{response:?}") };
         Some((entry.revision, entry.created, entry.version))
@@ -97,12 +110,12 @@ fn history_continues_across_a_jump() {
 #[test]
 fn leases_survive_a_jump() {
     let mut world = World::new();
-    let grant = Command::Grant { ttl: Duration::from_secs(3) };
+    let grant = GrantLease { ttl: Duration::from_secs(3) };
     let Response::Leases { leases, .. } = world.apply(&grant) else { panic!("no lease") };
     let lease = leases[0].id;
     let early = world.sessions.inner().alarms()[0].command.clone();
     world.submit(&Submission::Above { number: 1_000_000 });
-    world.apply(&Command::Keep { lease });
+    world.apply(&KeepLease { lease });
     world.submit(&Submission::Once { command: early });
     assert_eq!(world.sessions.inner().alarms().len(), 1, "the lease expired despite its renewal");
     let late = world.sessions.inner().alarms()[0].command.clone();

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::kv::{Command, Comparison, Condition, Field, KeyRange, Operation, Transaction};
+use crate::kv::table::{ClearKey, CompactHistory, SetKey, StoreCommand, Transact};
+use crate::kv::{Comparison, Condition, Field, KeyRange, Operation, Transaction};
 
 /// One test step. Leases are chosen from those already granted.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    Do(Command),
+    Do(StoreCommand),
     Expire { lease: usize, is_kept: bool },
     Grant,
     Keep { lease: usize },
@@ -74,12 +75,16 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
     let transaction = (prop::collection::vec(condition(), 0..2), operations(), operations());
     let lease = 0_usize..3;
     prop_oneof![
-        4 => (key(), value()).prop_map(|(key, value)| Step::Do(Command::Set { key, value })),
-        2 => key().prop_map(|key| Step::Do(Command::Clear { key })),
+        4 => (key(), value())
+            .prop_map(|(key, value)| Step::Do(StoreCommand::SetKey(SetKey { key, value }))),
+        2 => key().prop_map(|key| Step::Do(StoreCommand::ClearKey(ClearKey { key }))),
         4 => transaction.prop_map(|(conditions, then, otherwise)| {
-            Step::Do(Command::Transaction(Transaction { conditions, then, otherwise }))
+            let transaction = Transaction { conditions, then, otherwise };
+            Step::Do(StoreCommand::Transact(Transact { transaction }))
         }),
-        1 => (0_u64..40).prop_map(|revision| Step::Do(Command::Compact { revision })),
+        1 => (0_u64..40).prop_map(|revision| {
+            Step::Do(StoreCommand::CompactHistory(CompactHistory { revision }))
+        }),
         1 => Just(Step::Grant),
         1 => lease.clone().prop_map(|lease| Step::Keep { lease }),
         3 => (key(), lease.clone()).prop_map(|(key, lease)| Step::Attach { key, lease }),

@@ -7,9 +7,11 @@ use crate::KvMachine;
 use crate::codec::Row;
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{
-    Annotations, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
+    Annotations, Event, EventQuery, InvalidCommand, KeyRange, Position, Response, Selection, Usage,
 };
-use crate::kv::table::{ApplyEdit, GetUsage, Logical};
+use crate::kv::table::{
+    ApplyEdit, GetEvents, GetUsage, ListKeys, Logical, StoreCommand, StoreQuery,
+};
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
@@ -72,8 +74,11 @@ impl Timed {
         self.machine.apply(self.index, command, &mut Effects::at_level(self.level))
     }
 
-    pub(super) fn command(&mut self, command: &Command) -> Response {
-        Response::decode(&self.apply(&command.encode().unwrap())).unwrap()
+    pub(super) fn command(
+        &mut self,
+        command: &impl Row<Table = StoreCommand, Error = InvalidCommand>,
+    ) -> Response {
+        Response::decode(&self.apply(&command.request().unwrap())).unwrap()
     }
 
     pub(super) fn edit(&mut self, then: impl Into<Vec<Step>>) -> Response {
@@ -118,8 +123,11 @@ impl Timed {
         self.outcome(&RedisBatch { watched, ..self.batch("set done 1") }).end == BatchEnd::Done
     }
 
-    pub(super) fn ask(&self, query: &Query) -> Annotated {
-        let query = Logical { as_of: 0, query: query.encode().unwrap() }.request().unwrap();
+    pub(super) fn ask(
+        &self,
+        query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
+    ) -> Annotated {
+        let query = Logical { as_of: 0, query: query.request().unwrap() }.request().unwrap();
         let mut response = self.machine.query(&query, &NoAppliedLog);
         let annotations = Annotations::detach(&mut response).unwrap();
         Annotated { annotations, response: Response::decode(&response).unwrap() }
@@ -128,7 +136,7 @@ impl Timed {
     /// The keys and values that a native reader sees at a revision.
     pub(super) fn list_at(&self, revision: u64) -> String {
         let selection = Selection { revision, ..Selection::of(KeyRange::all()) };
-        let Response::Page(page) = self.ask(&Query::List(selection)).response else { panic!() };
+        let Response::Page(page) = self.ask(&ListKeys { selection }).response else { panic!() };
         let entries = page.entries.iter();
         let entries =
             entries.map(|it| format!("{}={}", it.key.escape_ascii(), it.value.escape_ascii()));
@@ -144,9 +152,7 @@ impl Timed {
             let limit = u32::MAX;
             let bytes_max = u32::MAX;
             let query = EventQuery { range, from, limit, bytes_max, wants_previous: true };
-            let Response::Events(found) = self.ask(&Query::Events(query)).response else {
-                panic!()
-            };
+            let Response::Events(found) = self.ask(&GetEvents { query }).response else { panic!() };
             from = found.next;
             events.extend(found.events);
         }

@@ -20,7 +20,7 @@ impl Poller {
     }
 
     /// The keys of the changes up to now.
-    fn poll(&mut self, world: &Timed) -> Result<Vec<Bytes>, Error> {
+    fn poll(&mut self, world: &Timed) -> Result<Vec<Bytes>, Failure> {
         let mut keys = Vec::new();
         loop {
             let query = GetEvents { query: self.0.clone() }.request().unwrap();
@@ -39,12 +39,12 @@ impl Poller {
 
 fn small_history() -> Timed {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_bytes_max: 50_000, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { history_bytes_max: 50_000, ..Limits::default() } });
     world
 }
 
 fn put(world: &mut Timed, key: &'static str, bytes: usize) {
-    world.command(&Command::Set { key: key.into(), value: vec![0; bytes].into() });
+    world.command(&SetKey { key: key.into(), value: vec![0; bytes].into() });
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn large_values_of_other_keys_displace_no_change_of_a_watch() {
     for _ in 0..5 {
         put(&mut world, "busy/a", 10);
         (0..4).for_each(|_| put(&mut world, "large", 100_000));
-        world.command(&Command::Clear { key: "busy/a".into() });
+        world.command(&ClearKey { key: "busy/a".into() });
         (0..4).for_each(|_| put(&mut world, "large", 100_000));
         assert_eq!(quiet.poll(&world), Ok(Vec::new()));
         assert_eq!(busy.poll(&world).unwrap(), ["busy/a", "busy/a"]);
@@ -70,11 +70,11 @@ fn thousands_of_watches_keep_their_changes_beside_others_that_overflow() {
     let mut watches = Vec::from_iter((0..20_000).map(|number| Poller::of(key(number), &world)));
     for number in 0..300 {
         let key = format!("large/{}/", number % 30).into();
-        world.command(&Command::Set { key, value: vec![0; 60_000].into() });
+        world.command(&SetKey { key, value: vec![0; 60_000].into() });
     }
     let changed = 19_000..20_000;
     for number in changed.clone() {
-        world.command(&Command::Set { key: key(number), value: Bytes::new() });
+        world.command(&SetKey { key: key(number), value: Bytes::new() });
     }
     (0..2).for_each(|_| put(&mut world, "other", 100_000));
     for (number, watch) in (0..).zip(&mut watches) {
@@ -88,15 +88,15 @@ fn watch_that_falls_behind_its_own_keys_ends() {
     let mut world = small_history();
     let mut watch = Poller::of("large", &world);
     (0..30).for_each(|_| put(&mut world, "large", 100_000));
-    assert!(matches!(watch.poll(&world), Err(Error::Failed(Failure::Compacted { .. }))));
+    assert!(matches!(watch.poll(&world), Err(Failure::Compacted { .. })));
 }
 
 #[test]
 fn purge_ends_only_the_watches_of_its_keys() {
     let mut world = Timed::new();
-    world.command(&Command::Limits(Limits { history_changes_max: 100, ..Limits::default() }));
+    world.command(&SetLimits { limits: Limits { history_changes_max: 100, ..Limits::default() } });
     for number in 0..5_000 {
-        world.command(&Command::Set { key: format!("old/{number}").into(), value: "x".into() });
+        world.command(&SetKey { key: format!("old/{number}").into(), value: "x".into() });
     }
     let mut other = Poller::of("other/", &world);
     let mut purged = Poller::of("old/", &world);
@@ -104,5 +104,5 @@ fn purge_ends_only_the_watches_of_its_keys() {
     world.edit([EditStep::ClearAll { range: KeyRange::prefix("old/") }]);
     put(&mut world, "other/b", 10);
     assert_eq!(other.poll(&world).unwrap(), ["other/a", "other/b"]);
-    assert!(matches!(purged.poll(&world), Err(Error::Failed(Failure::Compacted { .. }))));
+    assert!(matches!(purged.poll(&world), Err(Failure::Compacted { .. })));
 }

@@ -1,13 +1,13 @@
-//! The queries of the first release, and their parameters.
+//! The parameters of the queries that list keys and changes.
 //!
 //! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::InvalidCommand;
 use super::encodings::{CheckedOnRead, Flag};
 use super::range::KeyRange;
-use super::{InvalidCommand, check_key};
-use crate::codec::{Encoding, Reader, Rest, Wire};
+use crate::codec::{Encoding, Reader, Wire};
 
 /// Maximum entries or events per response, regardless of the requested limit.
 pub const PAGE_LIMIT_MAX: u32 = zmesh_base::limit::PAGE_ITEMS;
@@ -18,67 +18,6 @@ pub const PAGE_BYTES_MAX: u32 = zmesh_base::limit::PAGE_BYTES;
 const KEYS_ONLY: u8 = 1;
 const REVERSE: u8 = 2;
 const COUNT_ONLY: u8 = 4;
-
-/// A read-only query.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[wire(error = InvalidCommand, unknown = InvalidCommand::Unknown, check = Self::check_limits)]
-pub enum Query {
-    /// Runs a query on any replica that has reached this revision. Sent as a waiting query (a long
-    /// poll), it completes once the replica catches up.
-    #[wire(tag = 6)]
-    AtLeast {
-        /// The minimum revision.
-        revision: u64,
-        /// The inner query, which must not be `AtLeast` or `Events`.
-        #[wire(with = InnerQuery)]
-        query: Box<Self>,
-    },
-    /// Gets a key's value and metadata at the current or an earlier revision.
-    #[wire(tag = 2, order(revision, key))]
-    Entry {
-        /// The key.
-        #[wire(with = Rest)]
-        key: Bytes,
-        /// The revision, or 0 for the current one.
-        revision: u64,
-    },
-    /// Gets changes in order. Sent as a waiting query (a long poll), it completes once a matching
-    /// change exists.
-    #[wire(tag = 5)]
-    Events(EventQuery),
-    /// Gets a key's value.
-    #[wire(tag = 1)]
-    Get {
-        /// The key.
-        #[wire(with = Rest)]
-        key: Bytes,
-    },
-    /// Gets a key's changes, as far back as the history is retained.
-    #[wire(tag = 4, order(after, limit, key))]
-    History {
-        /// The key.
-        #[wire(with = Rest)]
-        key: Bytes,
-        /// Only changes after this revision.
-        after: u64,
-        /// The maximum number of changes, oldest first.
-        limit: u32,
-    },
-    /// Lists leases.
-    #[wire(tag = 7)]
-    Leases {
-        /// Only leases with a higher id than this.
-        after: u64,
-        /// The maximum number of leases.
-        limit: u32,
-    },
-    /// Lists a page of keys.
-    #[wire(tag = 3)]
-    List(Selection),
-    /// Gets the store's size and oldest retained revision.
-    #[wire(tag = 8)]
-    State,
-}
 
 /// Selects keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -189,67 +128,9 @@ impl Wire for Selection {
     }
 }
 
-impl Query {
-    /// Encodes the query.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: a key exceeds its limits, or `AtLeast` wraps an unsupported query.
-    pub fn encode(&self) -> Result<Bytes, InvalidCommand> {
-        self.check().map(|()| self.to_bytes())
-    }
-
-    /// Decodes a query. Keys are slices of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidCommand`]: the input is malformed or exceeds a limit.
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
-        Self::from_bytes(bytes.clone())
-    }
-
-    fn check_limits(&self) -> Result<(), InvalidCommand> {
-        match self {
-            Self::AtLeast { query, .. } => {
-                let nests = matches!(**query, Self::AtLeast { .. } | Self::Events(_));
-                if nests { Err(InvalidCommand::Unknown) } else { query.check() }
-            }
-            Self::Entry { key, .. } | Self::Get { key } | Self::History { key, .. } => {
-                check_key(key)
-            }
-            Self::Events(events) => events.range.check(),
-            Self::List(selection) => selection.range.check(),
-            Self::Leases { .. } | Self::State => Ok(()),
-        }
-    }
-}
-
 impl Position {
     /// The first position after all changes of `revision`.
     pub fn after(revision: u64) -> Self {
         Self { revision: revision.saturating_add(1), ordinal: 0 }
-    }
-}
-
-/// The query within [`Query::AtLeast`].
-struct InnerQuery;
-
-impl Encoding<Box<Query>> for InnerQuery {
-    type Error = InvalidCommand;
-
-    fn size(query: &Box<Query>) -> usize {
-        query.size()
-    }
-
-    fn write(query: &Box<Query>, out: &mut BytesMut) {
-        query.write(out);
-    }
-
-    fn read(input: &mut Bytes) -> Result<Box<Query>, InvalidCommand> {
-        // Another `AtLeast` is refused before it is decoded, to prevent unbounded recursion.
-        if input.starts_with(&[6]) {
-            return Err(InvalidCommand::Unknown);
-        }
-        Query::from_bytes(std::mem::take(input)).map(Box::new)
     }
 }

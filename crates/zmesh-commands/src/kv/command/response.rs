@@ -1,4 +1,4 @@
-//! The responses of the first release, and the failures of all commands and queries.
+//! The responses about keys and leases, and the failures of all commands and queries.
 //!
 //! Pure.
 
@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::entry::{Entry, Events, Page};
 use super::{InvalidCommand, Kind, Limits};
 use crate::codec::{List, Malformed, Plain, Reader, Rest, Wire};
+use crate::error::ErrorCode;
 
 /// Marks a failure as `Mirrored` rather than `Fenced`, with which it shares a failure number. It is
 /// sent as the operation index, which never gets this high in a real transaction. Clients that
@@ -278,6 +279,25 @@ impl Response {
             return Ok(Self::Failed { operation: 0, failure: Failure::Mirrored });
         }
         Ok(response)
+    }
+}
+
+impl Failure {
+    /// The stable code of this failure.
+    pub const fn code(&self) -> ErrorCode {
+        match self {
+            Self::Behind { .. } => ErrorCode::Behind,
+            Self::Compacted { .. } => ErrorCode::Compacted,
+            Self::Fenced => ErrorCode::Fenced,
+            Self::FeedsFull | Self::LeaseFull | Self::Quota { .. } => ErrorCode::QuotaExceeded,
+            Self::LeaseUnknown { .. } => ErrorCode::LeaseNotFound,
+            Self::FeedExists | Self::Mirrored => ErrorCode::Refused,
+            Self::NoCollection { .. } => ErrorCode::NotFound,
+            Self::NotNumber => ErrorCode::NotANumber,
+            Self::Outdated => ErrorCode::Outdated,
+            Self::RangeTooLarge { .. } | Self::ResultsTooLarge => ErrorCode::PayloadTooLarge,
+            Self::WrongType { .. } => ErrorCode::WrongType,
+        }
     }
 }
 

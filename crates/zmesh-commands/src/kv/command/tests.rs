@@ -6,11 +6,23 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::codec::Row;
-use crate::kv::table::{GetEntries, KEYS_MAX, StoreCommand, StoreQuery};
+use crate::codec::{Feature, Row};
+use crate::kv::table::{
+    AtLeast, ClearKey, CompactHistory, ExpireLease, GetEntries, GetEntry, GetEvents, GetHistory,
+    GetState, GetValue, GrantLease, KEYS_MAX, KeepLease, ListKeys, ListLeases, RevokeLease, SetKey,
+    SetLimits, StoreCommand, StoreQuery, Transact,
+};
+
+fn read_command(bytes: &Bytes) -> Result<StoreCommand, InvalidCommand> {
+    StoreCommand::read(bytes, |feature| feature == Feature::Initial)
+}
+
+fn read_query(bytes: &Bytes) -> Result<StoreQuery, InvalidCommand> {
+    StoreQuery::read(bytes, |feature| feature == Feature::Initial)
+}
 
 fn set(key: usize, value: usize) -> Result<Bytes, InvalidCommand> {
-    Command::Set { key: vec![b'k'; key].into(), value: vec![b'v'; value].into() }.encode()
+    SetKey { key: vec![b'k'; key].into(), value: vec![b'v'; value].into() }.request()
 }
 
 /// Checks both sides of each limit, because accepted commands persist in the log.
@@ -22,11 +34,11 @@ fn limits_hold_on_both_sides() {
     assert_eq!(set(0, 1), Err(InvalidCommand::Key));
     assert_eq!(set(KEY_BYTES_MAX + 1, 1), Err(InvalidCommand::Key));
     assert_eq!(set(1, VALUE_BYTES_MAX + 1), Err(InvalidCommand::Value));
-    assert_eq!(Query::decode(&Bytes::from_static(&[1])), Err(InvalidCommand::Key));
-    assert_eq!(Command::decode(&Bytes::new()), Err(InvalidCommand::Truncated));
-    assert_eq!(Command::decode(&Bytes::from_static(&[99])), Err(InvalidCommand::Unknown));
+    assert_eq!(read_query(&Bytes::from_static(&[1])), Err(InvalidCommand::Key));
+    assert_eq!(read_command(&Bytes::new()), Err(InvalidCommand::Truncated));
+    assert_eq!(read_command(&Bytes::from_static(&[99])), Err(InvalidCommand::Unknown));
     let long = Bytes::from_static(&[1, 255, 255, 255, 255, b'k']);
-    assert_eq!(Command::decode(&long), Err(InvalidCommand::Truncated));
+    assert_eq!(read_command(&long), Err(InvalidCommand::Truncated));
 }
 
 /// A transaction is one log entry, so conditions and operations share one limit.
@@ -35,25 +47,16 @@ fn transaction_size_is_limited() {
     let with = |conditions: usize, then: usize| {
         let key = Bytes::from_static(b"k");
         let condition = Condition::Exists { key: key.clone() };
-        Command::Transaction(Transaction {
-            conditions: vec![condition; conditions],
-            then: vec![Operation::Get { key }; then],
-            otherwise: Vec::new(),
-        })
+        Transact {
+            transaction: Transaction {
+                conditions: vec![condition; conditions],
+                then: vec![Operation::Get { key }; then],
+                otherwise: Vec::new(),
+            },
+        }
     };
-    assert!(with(1, OPERATIONS_MAX - 1).encode().is_ok());
-    assert_eq!(with(1, OPERATIONS_MAX).encode(), Err(InvalidCommand::TooMany));
-}
-
-/// Deeply nested queries could overflow the stack.
-#[test]
-fn queries_do_not_nest() {
-    let inner = Query::AtLeast { revision: 1, query: Box::new(Query::State) };
-    let outer = Query::AtLeast { revision: 1, query: Box::new(inner.clone()) };
-    assert!(inner.encode().is_ok());
-    assert_eq!(outer.encode(), Err(InvalidCommand::Unknown));
-    let nested: Vec<u8> = [&[6, 0, 0, 0, 0, 0, 0, 0, 0][..]; 10_000].concat();
-    assert_eq!(Query::decode(&nested.into()), Err(InvalidCommand::Unknown));
+    assert!(with(1, OPERATIONS_MAX - 1).request().is_ok());
+    assert_eq!(with(1, OPERATIONS_MAX).request(), Err(InvalidCommand::TooMany));
 }
 
 #[test]
@@ -133,50 +136,55 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-fn command() -> impl Strategy<Value = Command> {
+fn command() -> impl Strategy<Value = StoreCommand> {
     let operations = || prop::collection::vec(operation(), 0..4);
     prop_oneof![
-        bytes(1).prop_map(|key| Command::Clear { key }),
-        any::<u64>().prop_map(|revision| Command::Compact { revision }),
-        any::<(u64, u64)>().prop_map(|(lease, kept)| Command::Expire { lease, kept }),
-        any::<u64>().prop_map(|ttl| Command::Grant { ttl: Duration::from_millis(ttl) }),
-        any::<u64>().prop_map(|lease| Command::Keep { lease }),
+        bytes(1).prop_map(|key| StoreCommand::ClearKey(ClearKey { key })),
+        any::<u64>().prop_map(|revision| StoreCommand::CompactHistory(CompactHistory { revision })),
+        any::<(u64, u64)>()
+            .prop_map(|(lease, kept)| StoreCommand::ExpireLease(ExpireLease { lease, kept })),
+        any::<u64>().prop_map(|ttl| StoreCommand::GrantLease(GrantLease {
+            ttl: Duration::from_millis(ttl)
+        })),
+        any::<u64>().prop_map(|lease| StoreCommand::KeepLease(KeepLease { lease })),
         any::<[u64; 3]>().prop_map(|[bytes_max, history_changes_max, history_bytes_max]| {
-            Command::Limits(Limits { bytes_max, history_changes_max, history_bytes_max })
+            let limits = Limits { bytes_max, history_changes_max, history_bytes_max };
+            StoreCommand::SetLimits(SetLimits { limits })
         }),
-        any::<u64>().prop_map(|lease| Command::Revoke { lease }),
-        (bytes(1), bytes(0)).prop_map(|(key, value)| Command::Set { key, value }),
+        any::<u64>().prop_map(|lease| StoreCommand::RevokeLease(RevokeLease { lease })),
+        (bytes(1), bytes(0)).prop_map(|(key, value)| StoreCommand::SetKey(SetKey { key, value })),
         (prop::collection::vec(condition(), 0..4), operations(), operations()).prop_map(
             |(conditions, then, otherwise)| {
-                Command::Transaction(Transaction { conditions, then, otherwise })
+                let transaction = Transaction { conditions, then, otherwise };
+                StoreCommand::Transact(Transact { transaction })
             }
         ),
     ]
 }
 
-fn query() -> impl Strategy<Value = Query> {
+fn query() -> impl Strategy<Value = StoreQuery> {
     let events = (range(), any::<(u64, u32, u32, u32, bool)>()).prop_map(|(range, numbers)| {
         let (revision, ordinal, limit, bytes_max, wants_previous) = numbers;
         let from = Position { revision, ordinal };
-        Query::Events(EventQuery { range, from, limit, bytes_max, wants_previous })
+        let query = EventQuery { range, from, limit, bytes_max, wants_previous };
+        StoreQuery::GetEvents(GetEvents { query })
     });
-    let entry =
-        || (bytes(1), any::<u64>()).prop_map(|(key, revision)| Query::Entry { key, revision });
-    let at_least = (any::<u64>(), entry())
-        .prop_map(|(revision, query)| Query::AtLeast { revision, query: Box::new(query) });
+    let entry = || (bytes(1), any::<u64>()).prop_map(|(key, revision)| GetEntry { key, revision });
+    let at_least = (any::<u64>(), entry()).prop_map(|(revision, inner)| {
+        StoreQuery::AtLeast(AtLeast { revision, query: inner.request().unwrap() })
+    });
     prop_oneof![
         at_least,
-        entry(),
+        entry().prop_map(StoreQuery::GetEntry),
         events,
-        bytes(1).prop_map(|key| Query::Get { key }),
-        (bytes(1), any::<u64>(), any::<u32>()).prop_map(|(key, after, limit)| Query::History {
-            key,
-            after,
-            limit
+        bytes(1).prop_map(|key| StoreQuery::GetValue(GetValue { key })),
+        (bytes(1), any::<u64>(), any::<u32>()).prop_map(|(key, after, limit)| {
+            StoreQuery::GetHistory(GetHistory { key, after, limit })
         }),
-        any::<(u64, u32)>().prop_map(|(after, limit)| Query::Leases { after, limit }),
-        selection(any::<u64>()).prop_map(Query::List),
-        Just(Query::State),
+        any::<(u64, u32)>()
+            .prop_map(|(after, limit)| StoreQuery::ListLeases(ListLeases { after, limit })),
+        selection(any::<u64>()).prop_map(|selection| StoreQuery::ListKeys(ListKeys { selection })),
+        Just(StoreQuery::GetState(GetState {})),
     ]
 }
 
@@ -291,18 +299,16 @@ proptest! {
     /// Keys and values are opaque: no byte value is special.
     #[test]
     fn commands_survive_the_round_trip(command in command()) {
-        let bytes = command.encode().unwrap();
-        prop_assert!(all_cuts_differ(&bytes, &command, |bytes| Command::decode(bytes).ok()));
-        prop_assert!(StoreCommand::read(&bytes, |_| true).is_ok());
-        prop_assert_eq!(Command::decode(&bytes), Ok(command));
+        let bytes = command.request().unwrap();
+        prop_assert!(all_cuts_differ(&bytes, &command, |bytes| read_command(bytes).ok()));
+        prop_assert_eq!(read_command(&bytes), Ok(command));
     }
 
     #[test]
     fn queries_survive_the_round_trip(query in query()) {
-        let bytes = query.encode().unwrap();
-        prop_assert!(all_cuts_differ(&bytes, &query, |bytes| Query::decode(bytes).ok()));
-        prop_assert!(StoreQuery::read(&bytes, |_| true).is_ok());
-        prop_assert_eq!(Query::decode(&bytes), Ok(query));
+        let bytes = query.request().unwrap();
+        prop_assert!(all_cuts_differ(&bytes, &query, |bytes| read_query(bytes).ok()));
+        prop_assert_eq!(read_query(&bytes), Ok(query));
     }
 
     /// An empty value, an absent key and a refusal stay distinct.
@@ -317,11 +323,11 @@ proptest! {
     #[test]
     fn decoding_never_panics(kind in 0_u8..12, bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         let bytes = Bytes::from([&[kind], &bytes[..]].concat());
-        if let Ok(command) = Command::decode(&bytes) {
-            prop_assert_eq!(command.encode().unwrap(), bytes.clone());
+        if let Ok(command) = read_command(&bytes) {
+            prop_assert_eq!(command.request().unwrap(), bytes.clone());
         }
-        if let Ok(query) = Query::decode(&bytes) {
-            prop_assert_eq!(query.encode().unwrap(), bytes.clone());
+        if let Ok(query) = read_query(&bytes) {
+            prop_assert_eq!(query.request().unwrap(), bytes.clone());
         }
         if let Ok(response) = Response::decode(&bytes) {
             prop_assert_eq!(response.encode(), bytes);

@@ -1,4 +1,4 @@
-//! The responses of the log.
+//! The responses of the log's [table](crate::log::table).
 //!
 //! Pure; decoding never panics and copies nothing. The records of a batch are the bytes that were
 //! proposed.
@@ -6,74 +6,35 @@
 use bytes::{Bytes, BytesMut};
 
 use super::InvalidCommand;
-use super::refusal::Refusal;
 use super::valid_name::ValidName;
-use crate::codec::{Encoding, Padded, Plain, Reader, Repeated, Rest, Trailing, Wire};
+use crate::codec::{Encoding, Plain, Reader, Repeated, Wire};
 use crate::log::batch::{Batch, Batches};
 use crate::log::options::TopicOptions;
 
-/// A response from the log state machine.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[wire(error = InvalidCommand)]
-#[wire(ensure = |it: &Self| !matches!(it, Self::Appended { first, next, .. } if first >= next))]
-pub enum Answer {
-    /// Records were appended.
-    #[wire(tag = 1)]
-    Appended {
-        /// The topic's id.
-        id: u64,
-        /// The offset of the first record.
-        first: u64,
-        /// The offset after the last record.
-        next: u64,
-    },
-    /// The offset of a cursor, or `None` if it does not exist.
-    #[wire(tag = 6)]
-    Cursor(#[wire(with = Padded)] Option<u64>),
-    /// A page of cursors, sorted by name.
-    #[wire(tag = 7, order(more, cursors))]
-    Cursors {
-        /// Cursor names and offsets.
-        #[wire(with = NamedRows)]
-        cursors: Vec<(Bytes, u64)>,
-        /// Whether more cursors follow.
-        more: bool,
-    },
-    /// A topic that is due for compaction, if any.
-    #[wire(tag = 10)]
-    Dirty(#[wire(with = Trailing)] Option<Dirty>),
-    /// The command was applied.
-    #[wire(tag = 0)]
-    Done,
-    /// An encoded [`GroupResponse`](crate::log::consumers::GroupResponse), which is not decoded
-    /// here.
-    #[wire(tag = 8)]
-    Group(#[wire(with = Rest)] Bytes),
-    /// The offset found by a search, or the oldest retained offset after a trim.
+/// The response to a step of a compaction round.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub enum CompactionReply {
+    /// The round has begun.
     #[wire(tag = 3)]
-    Offset(u64),
-    /// Records of a topic.
-    #[wire(tag = 2)]
-    Records(Page),
-    /// The command or query was rejected and had no effect.
-    #[wire(tag = 255)]
-    Refused(Refusal),
-    /// The records to relocate, as the body of a [`Command::Carry`](crate::log::Command::Carry).
-    /// Empty if no relocation is needed.
-    #[wire(tag = 9)]
-    Spare(#[wire(with = Rest)] Bytes),
-    /// A topic.
+    Begun {
+        /// The offset at which it ends.
+        until: u64,
+    },
+    /// Records were replaced with their survivors.
+    #[wire(tag = 0)]
+    Replaced,
+}
+
+/// The response to an action of a mirror.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand)]
+pub enum MirrorReply {
+    /// An offset or a count, depending on the action.
+    #[wire(tag = 3)]
+    Number(u64),
+    /// The topic that has become a mirror, or was restored.
     #[wire(tag = 4)]
     Topic(TopicView),
-    /// A page of topics, sorted by name.
-    #[wire(tag = 5, order(more, topics))]
-    Topics {
-        /// Topic names and states.
-        #[wire(with = NamedRows)]
-        topics: Vec<(Bytes, TopicView)>,
-        /// Whether more topics follow.
-        more: bool,
-    },
 }
 
 /// The offset ranges for a compaction round.
@@ -178,27 +139,6 @@ where
 
 type NamedRows = Repeated<(ValidName, Plain)>;
 
-/// The bytes are not a valid response.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("malformed log response")]
-pub struct InvalidAnswer;
-
-impl Answer {
-    /// Encodes the response.
-    pub fn encode(&self) -> Bytes {
-        self.to_bytes()
-    }
-
-    /// Decodes a response. Names and records are slices of `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidAnswer`]: the input is malformed.
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidAnswer> {
-        Self::from_bytes(bytes.clone()).map_err(|_| InvalidAnswer)
-    }
-}
-
 impl Page {
     /// Whether the records exist, and have no gap that the page does not declare.
     fn is_consistent(&self) -> bool {
@@ -210,7 +150,15 @@ impl Page {
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::Debug;
+
     use super::*;
+    use crate::codec::Row;
+    use crate::log::table::{
+        AsRefusal, GetCursor, GetTopic, ListCursors, ListTopics, NextDirty, ReadRecords, TrimTopic,
+        response_to,
+    };
+    use crate::log::{Append, Refusal};
     use proptest::prelude::*;
 
     fn some_view() -> impl Strategy<Value = TopicView> {
@@ -241,64 +189,76 @@ mod tests {
         })
     }
 
-    fn some_answer() -> impl Strategy<Value = Answer> {
-        let name = || "[a-z]{1,9}".prop_map(|name| Bytes::from(name.into_bytes()));
-        let refusal = (1_u8..20, any::<u64>()).prop_map(|(number, detail)| {
-            // Variants without a detail field discard the value.
-            let refusal = Refusal::from_parts(number, detail).unwrap();
-            Answer::Refused(refusal)
-        });
-        prop_oneof![
-            Just(Answer::Done),
-            any::<(u64, u32, u16)>().prop_map(|(id, first, count)| Answer::Appended {
-                id,
-                first: u64::from(first),
-                next: u64::from(first) + u64::from(count) + 1,
-            }),
-            some_page().prop_map(Answer::Records),
-            any::<u64>().prop_map(Answer::Offset),
-            (name(), any::<(u64, u64, u64, u64)>()).prop_map(
-                |(topic, (id, from, until, tombstones))| {
-                    Answer::Dirty(Some(Dirty { topic, id, from, until, tombstones }))
-                }
-            ),
-            some_view().prop_map(Answer::Topic),
-            (prop::collection::vec((name(), some_view()), 0..4), any::<bool>())
-                .prop_map(|(topics, more)| Answer::Topics { topics, more }),
-            any::<Option<u64>>().prop_map(Answer::Cursor),
-            (prop::collection::vec((name(), any::<u64>()), 0..4), any::<bool>())
-                .prop_map(|(cursors, more)| Answer::Cursors { cursors, more }),
-            refusal,
-        ]
+    fn some_name() -> impl Strategy<Value = Bytes> {
+        "[a-z]{1,9}".prop_map(Bytes::from)
+    }
+
+    /// Checks that a response decodes to what was encoded. Returns whether each truncation of it is
+    /// rejected. One that is accepted must be a whole, shorter response.
+    fn round_trips<R: Row<Response: Debug + PartialEq>>(response: R::Response) -> bool {
+        let bytes = R::Reply::encode(&response);
+        assert_eq!(response_to::<R>(&bytes), Some(Ok(response)));
+        let mut rejects_cuts = true;
+        for cut in (0..bytes.len()).map(|end| bytes.slice(..end)) {
+            if let Some(shorter) = R::response(&cut) {
+                assert_eq!(R::Reply::encode(&shorter), cut);
+                rejects_cuts = false;
+            }
+        }
+        rejects_cuts
     }
 
     proptest! {
-        /// A response decodes to what was encoded, and a truncated one is rejected.
         #[test]
-        fn answers_round_trip(answer in some_answer(), cut in any::<prop::sample::Index>()) {
-            let bytes = answer.encode();
-            prop_assert_eq!(Answer::decode(&bytes), Ok(answer.clone()));
-            // Rows have no count prefix, so a page cut between two rows is still valid.
-            let cut = bytes.slice(..cut.index(bytes.len()));
-            if let Ok(less) = Answer::decode(&cut) {
-                prop_assert_eq!(less.encode(), cut);
-                let rows = matches!(
-                    answer,
-                    Answer::Topics { .. }
-                        | Answer::Cursors { .. }
-                        | Answer::Dirty(_)
-                        | Answer::Records(_)
-                );
-                prop_assert!(rows, "{:?} was cut to {:?}", answer, less);
-            }
+        fn fixed_responses_round_trip_and_reject_truncation(
+            (id, first, count) in any::<(u64, u32, u16)>(),
+            view in some_view(),
+            cursor in any::<Option<u64>>(),
+        ) {
+            let first = u64::from(first);
+            let next = first + u64::from(count) + 1;
+            assert!(round_trips::<Append>(AppendedRange { id, first, next }));
+            assert!(round_trips::<TrimTopic>(first));
+            assert!(round_trips::<GetTopic>(view));
+            assert!(round_trips::<GetCursor>(cursor));
+        }
+
+        /// Lists have no count prefix, so one that is cut between two items is still valid.
+        #[test]
+        fn lists_round_trip(
+            page in some_page(),
+            topics in prop::collection::vec((some_name(), some_view()), 0..4),
+            cursors in prop::collection::vec((some_name(), any::<u64>()), 0..4),
+            more in any::<bool>(),
+            topic in some_name(),
+            (id, from, until, tombstones) in any::<(u64, u64, u64, u64)>(),
+        ) {
+            round_trips::<ReadRecords>(page);
+            round_trips::<ListTopics>(NamedPage { more, rows: topics });
+            round_trips::<ListCursors>(NamedPage { more, rows: cursors });
+            round_trips::<NextDirty>(Some(Dirty { topic, id, from, until, tombstones }));
+        }
+
+        #[test]
+        fn refusals_round_trip(number in 1_u8..20, detail in any::<u64>()) {
+            // Variants without a detail field discard the value.
+            let refusal = Refusal::from_parts(number, detail).unwrap();
+            let bytes = AsRefusal::encode(&refusal);
+            prop_assert_eq!(response_to::<GetTopic>(&bytes), Some(Err(refusal)));
+            prop_assert_eq!(response_to::<GetTopic>(&bytes.slice(..bytes.len() - 1)), None);
         }
 
         /// Arbitrary peer input is decoded or rejected without panicking.
         #[test]
-        fn no_bytes_panic(kind in 0_u8..11, bytes in prop::collection::vec(any::<u8>(), 0..90)) {
-            let mut all = vec![kind];
-            all.extend(bytes);
-            drop(Answer::decode(&Bytes::from(all)));
+        fn no_bytes_panic(tag in 0_u8..11, rest in prop::collection::vec(any::<u8>(), 0..90)) {
+            let bytes = Bytes::from([&[tag], &rest[..]].concat());
+            _ = Append::response(&bytes);
+            _ = GetCursor::response(&bytes);
+            _ = GetTopic::response(&bytes);
+            _ = ListCursors::response(&bytes);
+            _ = ListTopics::response(&bytes);
+            _ = NextDirty::response(&bytes);
+            _ = ReadRecords::response(&bytes);
         }
     }
 
@@ -308,14 +268,14 @@ mod tests {
         let batch = |base| Batch { base, timestamp: 0, count: 2, records: Bytes::new() };
         let page = |gaps, batches, next| {
             let page = Page { id: 1, first: 0, next, gaps, batches };
-            Answer::decode(&Answer::Records(page).encode())
+            ReadRecords::response(&<ReadRecords as Row>::Reply::encode(&page))
         };
-        assert!(page(false, vec![batch(3), batch(5)], 7).is_ok());
-        assert_eq!(page(false, vec![batch(3), batch(6)], 8), Err(InvalidAnswer));
-        assert_eq!(page(false, vec![batch(3), batch(4)], 8), Err(InvalidAnswer));
-        assert!(page(true, vec![batch(3), batch(6)], 8).is_ok());
-        assert_eq!(page(true, vec![batch(3), batch(4)], 8), Err(InvalidAnswer));
-        assert_eq!(page(false, vec![batch(3)], 4), Err(InvalidAnswer), "beyond the high watermark");
-        assert_eq!(page(false, vec![batch(u64::MAX)], u64::MAX), Err(InvalidAnswer));
+        assert!(page(false, vec![batch(3), batch(5)], 7).is_some());
+        assert_eq!(page(false, vec![batch(3), batch(6)], 8), None);
+        assert_eq!(page(false, vec![batch(3), batch(4)], 8), None);
+        assert!(page(true, vec![batch(3), batch(6)], 8).is_some());
+        assert_eq!(page(true, vec![batch(3), batch(4)], 8), None);
+        assert_eq!(page(false, vec![batch(3)], 4), None, "beyond the high watermark");
+        assert_eq!(page(false, vec![batch(u64::MAX)], u64::MAX), None);
     }
 }

@@ -1,55 +1,12 @@
-//! The responses of consumer groups.
+//! What the responses of consumer groups consist of.
 //!
 //! Pure; decoding never panics, and its allocations are bounded by the input size.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::fields::{GroupText, RoundedUp};
 use super::options::GroupOptions;
-use super::refusal::Refusal;
 use crate::codec::{Malformed, Reader, Wire};
-
-/// A response to a consumer group command or query.
-#[derive(Clone, Debug, Eq, PartialEq, Wire)]
-pub enum GroupResponse {
-    /// A page of dead letters.
-    #[wire(tag = 8)]
-    Dead(Vec<DeadLetter>),
-    /// The command was applied, or there was nothing to do.
-    #[wire(tag = 0)]
-    Done,
-    /// The records assigned to a consumer; possibly none.
-    #[wire(tag = 3)]
-    Fetched(Vec<Delivered>),
-    /// A page of consumer groups.
-    #[wire(tag = 5)]
-    Groups(Vec<GroupStatus>),
-    /// The consumer has joined.
-    #[wire(tag = 2)]
-    Joined {
-        /// The consumer id, which is new for every join.
-        member: u64,
-        /// The options of the consumer group.
-        options: GroupOptions,
-    },
-    /// A page of consumers.
-    #[wire(tag = 7)]
-    Members(Vec<MemberStatus>),
-    /// Whether a fetch would return records.
-    #[wire(tag = 9)]
-    Ready(bool),
-    /// The request was rejected and had no effect.
-    #[wire(tag = 1)]
-    Refused(Refusal),
-    /// The outcome for each record, in order.
-    #[wire(tag = 4)]
-    Settled(Vec<Outcome>),
-    /// The status of a consumer group.
-    #[wire(tag = 6)]
-    Status(Box<GroupStatus>),
-}
 
 /// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
@@ -179,33 +136,6 @@ pub struct Counts {
     pub dropped: u64,
     /// Records removed from the topic before they were done.
     pub skipped: u64,
-}
-
-/// The bytes are not a valid consumer group response.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("malformed consumer group response")]
-pub struct InvalidGroupResponse;
-
-impl GroupResponse {
-    /// Encodes the response.
-    pub fn encode(&self) -> Bytes {
-        self.to_bytes()
-    }
-
-    /// Decodes a response.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidGroupResponse`]: the input is malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidGroupResponse> {
-        Self::from_bytes(Bytes::copy_from_slice(bytes)).map_err(|Malformed| InvalidGroupResponse)
-    }
-}
-
-impl From<Result<Self, Refusal>> for GroupResponse {
-    fn from(result: Result<Self, Refusal>) -> Self {
-        result.unwrap_or_else(Self::Refused)
-    }
 }
 
 impl Counts {

@@ -31,7 +31,7 @@ type AsDone = Tagged<0>;
 type AsOutcomes = Tagged<4>;
 
 zmesh_protocol::table! {
-    /// A command that changes a consumer group. See also [`GroupCommand`](super::GroupCommand).
+    /// A command that changes a consumer group.
     pub enum ConsumerCommand: Malformed;
 
     /// Creates a consumer group, unless it exists with the same options.
@@ -119,7 +119,7 @@ zmesh_protocol::table! {
 }
 
 zmesh_protocol::table! {
-    /// A query about consumer groups. See also [`GroupQuery`](super::GroupQuery).
+    /// A query about consumer groups.
     pub enum ConsumerQuery: Malformed;
 
     /// A page of consumer groups. `after` is empty for the first.

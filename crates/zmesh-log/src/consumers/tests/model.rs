@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::consumers::table::TurnWheel;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -42,7 +43,7 @@ struct World {
     /// Delays that end after this time were started on the clock, or carried over to it with an
     /// error that has passed.
     exact_from: u64,
-    alarms: BTreeMap<u64, (u64, GroupCommand)>,
+    alarms: BTreeMap<u64, (u64, TurnWheel)>,
     records: Vec<GroupState>,
     /// The time of last activity, by consumer id.
     members: BTreeMap<u64, u64>,
@@ -104,7 +105,7 @@ impl World {
         }
     }
 
-    fn apply(&mut self, command: GroupCommand) -> GroupResponse {
+    fn apply<R: Row<Error = Malformed>>(&mut self, command: R) -> R::Response {
         let response = self.topic.apply(command);
         for change in std::mem::take(&mut self.topic.changes) {
             match change {
@@ -139,7 +140,7 @@ impl World {
             Step::Join(name) => self.join(name),
             Step::Leave(which) => {
                 let Some(member) = self.member(which) else { return };
-                self.apply(GroupCommand::Leave { group: g(), member });
+                self.apply(LeaveGroup { group: g(), member });
                 let now = self.now;
                 self.gone(member, |_, _| now);
             }
@@ -196,8 +197,7 @@ impl World {
         let name = format!("m{name}");
         let earlier = self.group().members.iter().find(|(_, member)| member.name == name);
         let earlier = earlier.map(|(id, _)| *id);
-        let response = self.apply(GroupCommand::Join { group: g(), name });
-        let GroupResponse::Joined { member, .. } = response else { panic!("{response:?}") };
+        let (member, _) = self.apply(JoinGroup { group: g(), name });
         let now = self.now;
         let backs_off = self.topic.has_queues;
         let after_backoff = self.after_backoff();
@@ -210,12 +210,9 @@ impl World {
 
     fn fetch(&mut self, which: usize, max: u32) {
         let Some(member) = self.member(which) else { return };
-        let ready = GroupQuery::Ready { group: g(), member };
-        let was_ready = self.topic.groups.query(self.topic.bounds, &ready);
+        let is_ready = self.topic.is_ready(member);
         let takes_turns = self.group().notes.as_ref().is_some_and(|it| it.round.is_some());
-        let response = self.apply(GroupCommand::Fetch { group: g(), member, max });
-        let GroupResponse::Fetched(records) = response else { panic!("{response:?}") };
-        let is_ready = was_ready == GroupResponse::Ready(true);
+        let records = self.apply(FetchRecords { group: g(), member, max });
         assert_eq!(is_ready && max > 0, !records.is_empty(), "of {max}: {records:?}");
         assert!(records.len() <= max as usize);
         self.members.insert(member, self.now);
@@ -255,7 +252,7 @@ impl World {
         let (member, record) = self.delivered[self.delivered.len() - 1 - back];
         let Delivered { offset, delivery, .. } = record;
         let deliveries = vec![Settlement { offset, delivery }];
-        let command = GroupCommand::Settle { group: g(), member, verdict, deliveries };
+        let command = SettleRecords { group: g(), member, verdict, deliveries };
         let response = self.apply(command);
         if let Some(heard) = self.members.get_mut(&member) {
             *heard = self.now;
@@ -284,30 +281,30 @@ impl World {
             _ => None,
         };
         let outcome = if next.is_some() { Outcome::Done } else { Outcome::Stale };
-        assert_eq!(response, GroupResponse::Settled(vec![outcome]), "{record:?} {state:?}");
+        assert_eq!(response, [outcome], "{record:?} {state:?}");
         *state = next.unwrap_or(*state);
     }
 
     fn dead_letter(&mut self, offset: u64, requeue: bool) {
         let offsets = vec![offset];
-        let response = self.apply(if requeue {
-            GroupCommand::Requeue { group: g(), offsets }
+        let response = if requeue {
+            self.apply(RequeueDead { group: g(), offsets })
         } else {
-            GroupCommand::Drop { group: g(), offsets }
-        });
+            self.apply(DropDead { group: g(), offsets })
+        };
         let now = self.now;
         let mut nothing = GroupState::Done;
         let state = usize::try_from(offset).unwrap();
         let state = self.records.get_mut(state).unwrap_or(&mut nothing);
         let GroupState::Dead { delivery } = *state else {
-            assert_eq!(response, GroupResponse::Settled(vec![Outcome::Stale]));
+            assert_eq!(response, [Outcome::Stale]);
             return;
         };
-        if response == GroupResponse::Settled(vec![Outcome::Full]) {
+        if response == [Outcome::Full] {
             assert!(requeue && self.group().pending() == 6);
             return;
         }
-        assert_eq!(response, GroupResponse::Settled(vec![Outcome::Done]));
+        assert_eq!(response, [Outcome::Done]);
         *state = if requeue {
             GroupState::Waiting { tries: 0, delivery, not_before: now }
         } else {
@@ -323,7 +320,7 @@ impl World {
         groups.trim(first, &mut self.topic.changes);
         self.topic.groups = groups;
         // A no-op command, to process the timer changes.
-        self.apply(GroupCommand::Leave { group: g(), member: 0 });
+        self.apply(LeaveGroup { group: g(), member: 0 });
         for state in &mut self.records[..usize::try_from(first).unwrap()] {
             if *state != GroupState::Done {
                 *state = GroupState::Skipped;
@@ -355,8 +352,8 @@ impl World {
         for (number, member) in self.members.keys().copied().collect::<Vec<_>>().iter().enumerate()
         {
             if alive & (1 << (number % 8)) != 0 {
-                let alive = GroupCommand::KeepAlive { group: g(), member: *member };
-                assert_eq!(self.apply(alive), GroupResponse::Done);
+                let alive = KeepMember { group: g(), member: *member };
+                self.apply(alive);
                 self.members.insert(*member, self.now);
             }
         }
@@ -461,14 +458,14 @@ proptest! {
         }
         // With one working consumer and no further faults, the consumer group drains.
         world.wait(20_000, 0);
-        world.topic.apply(GroupCommand::Join { group: g(), name: "last".to_owned() });
+        world.topic.apply(JoinGroup { group: g(), name: "last".to_owned() });
         let member = world.topic.index;
         for _ in 0..400 {
             for record in world.topic.fetch(member, 4) {
                 world.topic.settle(member, Verdict::Ack, record);
             }
             let offsets = world.topic.dead().iter().map(|letter| letter.offset).collect();
-            world.topic.apply(GroupCommand::Requeue { group: g(), offsets });
+            world.topic.apply(RequeueDead { group: g(), offsets });
             world.topic.tick();
         }
         prop_assert_eq!(world.topic.status().lag, 0);

@@ -8,6 +8,7 @@ use super::*;
 use crate::compaction::Compact;
 use crate::index::key_offsets::Latest;
 use crate::log::Compaction;
+use crate::log::table::{CompactTopic, NextDirty, NextSweep};
 use crate::machine::part::RelocationPart;
 use crate::upkeep::cleaner::{Cleaner, CleanerStep, RoundError};
 
@@ -22,7 +23,7 @@ pub(super) const EAGER: Compaction =
     Compaction { after: Duration::ZERO, tombstones_for: Duration::ZERO, dirty_percent: 1 };
 
 fn create(world: &mut World, topic: &str, compaction: Compaction) {
-    world.apply(&Command::Create { topic: name(topic), options: compacted(compaction) });
+    world.apply(&CreateTopic { topic: valid(topic), options: compacted(compaction) });
 }
 
 /// Every record of a topic: offset, key and value.
@@ -44,19 +45,20 @@ pub(super) fn all(world: &World, topic: &str, bytes_max: u32) -> Vec<(u64, Bytes
 }
 
 pub(super) fn cleaner(world: &World, after: &str, keys_max: usize) -> Option<Cleaner<Hash>> {
-    let answer = world.ask(&Query::Dirty { after: name(after) });
-    let Answer::Dirty(dirty) = answer else { panic!("{answer:?}") };
+    let dirty = world.ask(&NextDirty { after: name_prefix(after) }).unwrap();
     dirty.map(|dirty| Cleaner::new(dirty, Latest::new(Default::default(), keys_max)))
 }
 
 /// Runs one step. Returns false if the round is over.
 pub(super) fn step(world: &mut World, cleaner: &mut Cleaner<Hash>) -> Result<bool, RoundError> {
-    let (index, answer) = match cleaner.step() {
+    let (index, answer) = match cleaner.step()? {
         CleanerStep::Over => return Ok(false),
-        CleanerStep::Query(query) => (0, world.ask(&query)),
-        CleanerStep::Propose(command) => (world.log.next, world.apply(&command)),
+        CleanerStep::Query(query) => (0, world.machine.query(&query, &world.log)),
+        CleanerStep::Propose(command) => {
+            (world.log.next, world.apply_bytes(command, &mut effects()))
+        }
     };
-    cleaner.take(index, answer)?;
+    cleaner.take(index, &answer)?;
     Ok(true)
 }
 
@@ -71,8 +73,7 @@ fn clean(world: &mut World, keys_max: usize) -> usize {
 
 fn set(world: &mut World, topic: &str, key: u64, value: &str) {
     let record = Record::with_key(format!("key-{key}"), value.to_owned());
-    let answer = world.apply(&Command::Append(append_records(topic, 5, &[record])));
-    assert!(matches!(answer, Answer::Appended { .. }), "{answer:?}");
+    world.apply(&append_records(topic, 5, &[record]));
 }
 
 /// A compacted topic's size depends on its number of keys, not of writes, and the rest of the disk
@@ -110,7 +111,7 @@ fn topic_is_readable_after_its_first_round_is_aborted() {
     while world.view("t").bytes == before {
         assert!(step(&mut world, &mut cleaner).unwrap());
     }
-    world.apply(&Command::Configure { topic: name("t"), options: TopicOptions::default() });
+    world.apply(&ConfigureTopic { topic: valid("t"), options: TopicOptions::default() });
     let kept = all(&world, "t", 1 << 20).len();
     assert!((202..400).contains(&kept), "{kept}");
 }
@@ -153,7 +154,7 @@ fn tombstones_expire() {
     assert_eq!(of_one(&world), [(1, name(""))]);
     for _ in 0..20 {
         let seen = world.machine.clock;
-        world.apply(&Command::Clock { seen, step: 10 });
+        world.apply(&AdvanceAge { seen, step: 10 });
     }
     fill(&mut world, 10);
     clean(&mut world, 99);
@@ -170,7 +171,7 @@ fn recent_records_are_not_compacted() {
     assert_eq!(clean(&mut world, 99), 0);
     for _ in 0..8 {
         let seen = world.machine.clock;
-        world.apply(&Command::Clock { seen, step: 10 });
+        world.apply(&AdvanceAge { seen, step: 10 });
     }
     (0..9).for_each(|_| set(&mut world, "t", 1, &value));
     assert!(clean(&mut world, 99) > 0);
@@ -184,10 +185,10 @@ fn recent_records_are_not_compacted() {
 #[test]
 fn record_without_a_key_is_refused() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("t", 1, &["before"])));
-    world.apply(&Command::Configure { topic: name("t"), options: compacted(EAGER) });
-    let answer = world.apply(&Command::Append(append("t", 1, &["x"])));
-    assert_eq!(answer, Answer::Refused(Refusal::KeyMissing));
+    world.apply(&append("t", 1, &["before"]));
+    world.apply(&ConfigureTopic { topic: valid("t"), options: compacted(EAGER) });
+    let answer = world.try_apply(&append("t", 1, &["x"]));
+    assert_eq!(answer, Err(Refusal::KeyMissing));
     let value = "v".repeat(3_000);
     (0..9).for_each(|_| set(&mut world, "t", 1, &value));
     clean(&mut world, 99);
@@ -206,7 +207,8 @@ fn forged_steps_are_refused() {
     (0..20).for_each(|at| set(&mut world, "t", at % 4, &value));
     let mut cleaner = cleaner(&world, "", 99).unwrap();
     let good = loop {
-        if let CleanerStep::Propose(Command::Compact(step)) = cleaner.step()
+        if let CleanerStep::Propose(command) = cleaner.step().unwrap()
+            && let Some(CompactTopic { step }) = peek(&command)
             && let Ok(compact) = Compact::from_bytes(step)
             && compact.round > 0
         {
@@ -225,15 +227,15 @@ fn forged_steps_are_refused() {
         Compact { batches: [&good.batches[..], &good.batches[..]].concat().into(), ..good.clone() },
         Compact { round: 0, until: 8, ..good.clone() },
     ] {
-        let refused = world.apply(&Command::Compact(forged.to_bytes()));
-        assert!(matches!(refused, Answer::Refused(_)), "{forged:?}: {refused:?}");
+        let refused = world.try_apply(&CompactTopic { step: forged.to_bytes() });
+        assert!(refused.is_err(), "{forged:?}: {refused:?}");
         // Only the log size counter may change.
         let after = image_bytes(world.machine.snapshot());
         assert_eq!(after[13..], before[13..], "{forged:?}");
     }
     while step(&mut world, &mut cleaner).unwrap() {}
-    let again = world.apply(&Command::Compact(good.to_bytes()));
-    assert_eq!(again, Answer::Refused(Refusal::RoundOver));
+    let again = world.try_apply(&CompactTopic { step: good.to_bytes() });
+    assert_eq!(again, Err(Refusal::RoundOver));
     assert!(all(&world, "t", 9_999).iter().all(|(.., found)| *found == value));
 }
 
@@ -299,25 +301,27 @@ fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event
                 Record::with_key(vec![b'a' + key], value)
             };
             let records: Vec<_> = keys.iter().map(record).collect();
-            world.apply(&Command::Append(append_records(&topic, number, &records)));
+            world.apply(&append_records(&topic, number, &records));
             let all = records.into_iter().map(|it| (it.key.unwrap(), it.value));
             written.entry(topic).or_default().extend(all);
         }
         Event::Carry { topic, is_whole } => {
             let id = world.machine.topic(&name(&format!("t{topic}"))).map_or(0, |view| view.id);
-            let sweep = Query::Sweep { topic: name(&format!("t{topic}")), id, until: 0 };
-            for query in [Query::Spare { slack: 0 }, sweep] {
-                if let Answer::Spare(parts) = world.ask(&query) {
+            let sweep = NextSweep { topic: valid(&format!("t{topic}")), id, until: 0 };
+            for query in [NextRelocation { slack: 0 }.request(), sweep.request()] {
+                let response = world.machine.query(&query.unwrap(), &world.log);
+                // Both queries have the same response.
+                if let Some(parts) = NextSweep::response(&response) {
                     let mut behind = parts.clone();
                     drop(RelocationPart::take(&mut behind));
                     let one = parts.slice(..parts.len() - behind.len());
-                    world.apply(&Command::Carry(if is_whole { parts } else { one }));
+                    world.apply(&RelocateRecords { parts: if is_whole { parts } else { one } });
                 }
             }
         }
         Event::Clock => {
             let seen = world.machine.clock;
-            world.apply(&Command::Clock { seen, step: 7 });
+            world.apply(&AdvanceAge { seen, step: 7 });
         }
         Event::Compact => world.compact(),
         Event::Configure { topic, is_compacted } => {
@@ -327,7 +331,7 @@ fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event
                 ..EAGER
             });
             let options = TopicOptions { compaction, ..TopicOptions::default() };
-            world.apply(&Command::Configure { topic: name(&format!("t{topic}")), options });
+            world.apply(&ConfigureTopic { topic: valid(&format!("t{topic}")), options });
         }
         Event::Restore => {
             let bytes = image_bytes(world.machine.snapshot());
@@ -337,7 +341,7 @@ fn apply_event(world: &mut World, written: &mut BTreeMap<String, Written>, event
             world.machine = restored;
         }
         Event::Trim { topic, before } => {
-            world.apply(&Command::Trim { topic: name(&format!("t{topic}")), before });
+            world.apply(&TrimTopic { topic: valid(&format!("t{topic}")), before });
         }
         Event::Clean | Event::Abandon => unreachable!("handled by the caller"),
     }

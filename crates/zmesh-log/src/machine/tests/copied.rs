@@ -11,20 +11,25 @@ fn batch(base: u64, timestamp: u64, values: &[&str]) -> Batch {
 
 /// Creates an empty mirror topic.
 fn mirror(world: &mut World) -> u64 {
-    world.apply(&Command::Create { topic: name("m"), options: TopicOptions::default() });
+    world.apply(&CreateTopic { topic: valid("m"), options: TopicOptions::default() });
     mark(world);
     world.view("m").id
 }
 
 fn mark(world: &mut World) {
-    let topic = name("m");
-    let cursor = Bytes::from_static(MARK);
-    world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 0 });
+    let topic = valid("m");
+    let cursor = Bytes::from_static(MARK).try_into().unwrap();
+    world.apply(&SetCursor { topic, cursor, expected: Expected::Any, offset: 0 });
 }
 
-fn copy(world: &mut World, id: u64, next: u64, batches: Vec<Batch>) -> Answer {
+fn copy(
+    world: &mut World,
+    id: u64,
+    next: u64,
+    batches: Vec<Batch>,
+) -> Result<AppendedRange, Refusal> {
     let copy = CopyRecords { topic: valid("m"), id, next, batches };
-    world.apply_bytes(copy.request().unwrap(), &mut effects())
+    world.try_apply(&copy)
 }
 
 #[test]
@@ -32,7 +37,7 @@ fn mirror_accepts_only_copies_until_unmarked() {
     let mut world = World::new();
     let id = mirror(&mut world);
     let copied = copy(&mut world, id, 0, vec![batch(5, 70, &["a", "b"]), batch(9, 60, &["c"])]);
-    assert_eq!(copied, Answer::Appended { id, first: 0, next: 10 });
+    assert_eq!(copied, Ok(AppendedRange { id, first: 0, next: 10 }));
     let view = world.view("m");
     assert_eq!(
         (view.first, view.next, view.timestamp),
@@ -40,26 +45,26 @@ fn mirror_accepts_only_copies_until_unmarked() {
         "the mirror starts at the source's first offset"
     );
 
-    let foreign = Command::Append(append("m", 1, &["x"]));
-    assert_eq!(world.apply_with(&foreign, &mut effects()), Answer::Refused(Refusal::Mirror));
+    let foreign = append("m", 1, &["x"]);
+    assert_eq!(world.try_apply(&foreign), Err(Refusal::Mirror));
     for (id, next, refusal) in [
         (id, 9, Refusal::OffsetMismatch { current: 10 }),
         (id + 1, 10, Refusal::TopicRemade { was: id + 1, is: id }),
     ] {
         let refused = copy(&mut world, id, next, vec![batch(10, 1, &["x"])]);
-        assert_eq!(refused, Answer::Refused(refusal));
+        assert_eq!(refused, Err(refusal));
     }
     let older =
         CopyRecords { topic: valid("m"), id, next: 10, batches: vec![batch(10, 1, &["x"])] };
-    let refused = world.apply_bytes(older.request().unwrap(), &mut before(Feature::Mirrors));
-    assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
+    let refused = world.try_apply_with(&older, &mut before(Feature::Mirrors));
+    assert_eq!(refused, Err(Refusal::Invalid), "other members may not support it");
 
-    let topic = name("m");
-    let cursor = Bytes::from_static(MARK);
-    world.apply(&Command::ClearCursor { topic, cursor });
+    let topic = valid("m");
+    let cursor = Bytes::from_static(MARK).try_into().unwrap();
+    world.apply(&ClearCursor { topic, cursor });
     let refused = copy(&mut world, id, 10, vec![batch(10, 1, &["x"])]);
-    assert_eq!(refused, Answer::Refused(Refusal::CursorMissing));
-    assert!(matches!(world.apply_with(&foreign, &mut effects()), Answer::Appended { .. }));
+    assert_eq!(refused, Err(Refusal::CursorMissing));
+    assert!(world.try_apply(&foreign).is_ok());
     let found = records(&world.page("m", 5, 999, 99), 5);
     let expected = [(5, "a"), (6, "b"), (9, "c"), (10, "x")];
     assert_eq!(found, expected.map(|(offset, value)| (offset, name(value))));
@@ -94,8 +99,8 @@ proptest! {
                     let end = other.end().unwrap();
                     let batches = vec![one, other];
                     let copy = CopyRecords { topic: valid("m"), id, next, batches };
-                    let answer = world.apply_bytes(copy.request().unwrap(), &mut effects());
-                    prop_assert_eq!(answer, Answer::Appended { id, first: next, next: end });
+                    let answer = world.try_apply(&copy);
+                    prop_assert_eq!(answer, Ok(AppendedRange { id, first: next, next: end }));
                     (next, last) = (end, Some(copy));
                 }
                 // After a lost response, the copy is resent as a duplicate or outside its session.
@@ -105,8 +110,8 @@ proptest! {
                     world.apply_bytes(copy.request().unwrap(), &mut effects());
                 },
                 5 => {
-                    world.apply_with(&Command::Append(append("m", 1, &values)), &mut effects());
-                    world.apply(&Command::Append(append("other", 1, &values)));
+                    world.try_apply(&append("m", 1, &values)).unwrap_err();
+                    world.apply(&append("other", 1, &values));
                 }
                 6 => {
                     let image = image_bytes(world.machine.snapshot());

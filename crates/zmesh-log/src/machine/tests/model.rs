@@ -151,10 +151,10 @@ fn run(
             };
             let values: Vec<Bytes> = values.iter().map(value).collect();
             let all: Vec<Record> = values.iter().cloned().map(Record::new).collect();
-            let answer = world.apply(&Command::Append(append_records(&topic, timestamp, &all)));
+            let answer = world.try_apply(&append_records(&topic, timestamp, &all));
             let model = models.entry(topic).or_default();
             let first = model.records.len() as u64;
-            let appended = matches!(answer, Answer::Appended { first: at, .. } if at == first);
+            let appended = matches!(answer, Ok(AppendedRange { first: at, .. }) if at == first);
             prop_assert!(appended, "{:?}", answer);
             model.records.extend(values.into_iter().map(|value| (timestamp, value)));
         }
@@ -165,7 +165,7 @@ fn run(
             }
             for _ in 0..=u8::from(twice) {
                 if let Some(carry) = &carry {
-                    prop_assert_eq!(world.apply(carry), Answer::Done);
+                    prop_assert_eq!(world.try_apply(carry), Ok(()));
                 }
             }
         }
@@ -174,7 +174,8 @@ fn run(
             let topic = format!("t{topic}");
             let options = TopicOptions::default();
             let options = TopicOptions { bytes, records, ..options };
-            world.apply(&Command::Configure { topic: name(&topic), options });
+            // The topic may not exist.
+            _ = world.try_apply(&ConfigureTopic { topic: valid(&topic), options });
             if let Some(model) = models.get_mut(&topic) {
                 // Records that were already dropped stay dropped.
                 model.trimmed = world.view(&topic).first.min(model.trimmed.max(model.must_have()));
@@ -184,15 +185,15 @@ fn run(
         }
         Step::Delete { topic } => {
             let topic = format!("t{topic}");
-            world.apply(&Command::Delete { topic: name(&topic) });
+            world.apply(&DeleteTopic { topic: valid(&topic) });
             models.remove(&topic);
         }
         Step::Refused { topic } => {
             let append = append(&format!("t{topic}"), 99, &["refused"]);
-            world.apply(&Command::Append(Append { expected: Some(u64::MAX), ..append }));
+            world.try_apply(&Append { expected: Some(u64::MAX), ..append }).unwrap_err();
         }
         Step::Repeat { topic } => {
-            world.repeat(&Command::Append(append(&format!("t{topic}"), 99, &["repeated"])));
+            world.repeat(&append(&format!("t{topic}"), 99, &["repeated"]));
         }
         Step::Restore => {
             let bytes = image_bytes(world.machine.snapshot());
@@ -201,7 +202,8 @@ fn run(
         }
         Step::Trim { topic, before } => {
             let topic = format!("t{topic}");
-            world.apply(&Command::Trim { topic: name(&topic), before });
+            // The topic may not exist.
+            _ = world.try_apply(&TrimTopic { topic: valid(&topic), before });
             if let Some(model) = models.get_mut(&topic) {
                 model.trimmed = model.trimmed.max(before.min(model.records.len() as u64));
             }
@@ -228,8 +230,8 @@ fn check_reads(
     }
     if let Some(below) = view.first.checked_sub(1) {
         let read = Read { topic: name(topic), id: 0, from: below, bytes_max, records_max };
-        let old = Answer::Refused(Refusal::OffsetTooOld { first: view.first });
-        prop_assert_eq!(world.ask(&Query::Read(read)), old);
+        let old = Err(Refusal::OffsetTooOld { first: view.first });
+        prop_assert_eq!(world.ask(&ReadRecords { read, headers: None }), old);
     }
     Ok(())
 }
@@ -239,8 +241,8 @@ fn check_times(world: &World, topic: &str, model: &Model) -> Result<(), TestCase
     for timestamp in 0..51 {
         let mut records = model.records.iter();
         let first = records.position(|(at, _)| *at >= timestamp).map_or(view.next, |at| at as u64);
-        let found = world.ask(&Query::Find { topic: name(topic), timestamp });
-        prop_assert_eq!(found, Answer::Offset(first.max(view.first)), "time {}", timestamp);
+        let found = world.ask(&FindOffset { topic: valid(topic), timestamp });
+        prop_assert_eq!(found, Ok(first.max(view.first)), "time {}", timestamp);
     }
     Ok(())
 }

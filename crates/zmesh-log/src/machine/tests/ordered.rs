@@ -5,10 +5,16 @@ use std::collections::{BTreeSet, VecDeque};
 use proptest::prelude::*;
 
 use super::*;
-use crate::consumers::table::{CreateWithPolicy, ListPolicies};
-use crate::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
-use crate::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
+use crate::codec::Malformed;
+use crate::consumers::Refusal as GroupRefusal;
+use crate::consumers::table::{
+    CreateWithPolicy, DropDead, FetchRecords, GetGroup, JoinGroup, LeaveGroup, ListDead,
+    ListPolicies, RequeueDead, SettleRecords,
+};
+use crate::consumers::{DeadLetter, Delivered, GroupOptions, GroupPolicy};
+use crate::consumers::{GroupStatus, Settlement, Start, Verdict};
 use crate::control::MirrorAction;
+use crate::log::table::{ChangeGroups, QueryGroups};
 use crate::machine::key_scans::KeyScan;
 use crate::position::GroupPosition;
 
@@ -40,7 +46,7 @@ impl Queue {
         let group = g();
         let start = Start::First;
         let policy = ordered();
-        queue.send(CreateWithPolicy { group, start, options, policy }.request().unwrap());
+        queue.send(&CreateWithPolicy { group, start, options, policy }).unwrap();
         queue.join();
         queue
     }
@@ -54,29 +60,27 @@ impl Queue {
         queue
     }
 
-    fn send(&mut self, command: Bytes) -> GroupResponse {
-        let command = Command::Group { topic: name("t"), command };
-        let answer = self.world.apply_with(&command, &mut effects());
-        let Answer::Group(response) = answer else { panic!("{answer:?}") };
-        GroupResponse::decode(&response).unwrap()
+    fn send<R: Row<Error = Malformed>>(
+        &mut self,
+        command: &R,
+    ) -> Result<R::Response, GroupRefusal> {
+        let command = ChangeGroups { topic: valid("t"), command: command.request().unwrap() };
+        group_response::<R>(&self.world.apply(&command))
     }
 
-    fn query(&self, query: Bytes) -> Bytes {
-        let answer = self.world.ask(&Query::Group { topic: name("t"), query });
-        let Answer::Group(response) = answer else { panic!("{answer:?}") };
-        response
+    fn query<R: Row<Error = Malformed>>(&self, query: &R) -> R::Response {
+        let query = QueryGroups { topic: valid("t"), query: query.request().unwrap() };
+        R::response(&self.world.ask(&query).unwrap()).unwrap()
     }
 
     fn status(&self) -> GroupStatus {
-        let response = self.query(GroupQuery::Status { group: g() }.encode());
-        let Ok(GroupResponse::Status(status)) = GroupResponse::decode(&response) else { panic!() };
-        *status
+        self.query(&GetGroup { group: g() })
     }
 
     /// Replaces the consumer, as after a crash.
     fn join(&mut self) {
         self.member = self.world.log.next;
-        self.send(GroupCommand::Join { group: g(), name: "w".to_owned() }.encode());
+        self.send(&JoinGroup { group: g(), name: "w".to_owned() }).unwrap();
         self.held.clear();
     }
 
@@ -87,7 +91,7 @@ impl Queue {
         };
         for keys in keys.chunks(500) {
             let append = append_records("t", 5, &Vec::from_iter(keys.iter().map(record)));
-            self.world.apply_with(&Command::Append(append), &mut effects());
+            self.world.apply(&append);
         }
         for key in keys {
             self.open.entry(*key).or_default().push_back(self.keys.len() as u64);
@@ -119,8 +123,8 @@ impl Queue {
 
     /// Fetches records, and checks that each is the oldest unfinished one of its key.
     fn fetch(&mut self, max: u32) -> Vec<u64> {
-        let fetch = GroupCommand::Fetch { group: g(), member: self.member, max };
-        let GroupResponse::Fetched(records) = self.send(fetch.encode()) else {
+        let fetch = FetchRecords { group: g(), member: self.member, max };
+        let Ok(records) = self.send(&fetch) else {
             self.join();
             return Vec::new();
         };
@@ -138,8 +142,8 @@ impl Queue {
         let of = |it: &Delivered| Settlement { offset: it.offset, delivery: it.delivery };
         let member = self.member;
         let deliveries = held.iter().map(of).collect();
-        let settle = GroupCommand::Settle { group: g(), member, verdict, deliveries };
-        let GroupResponse::Settled(outcomes) = self.send(settle.encode()) else { panic!() };
+        let settle = SettleRecords { group: g(), member, verdict, deliveries };
+        let outcomes = self.send(&settle).unwrap();
         for (record, outcome) in held.iter().zip(outcomes) {
             if verdict == Verdict::Ack && outcome == crate::consumers::Outcome::Done {
                 self.finish(record.offset);
@@ -148,20 +152,18 @@ impl Queue {
     }
 
     fn clear_dead(&mut self, requeue: bool) {
-        let response = self.query(GroupQuery::Dead { group: g(), from: 0, max: 1_024 }.encode());
-        let Ok(GroupResponse::Dead(dead)) = GroupResponse::decode(&response) else { panic!() };
+        let dead = self.query(&ListDead { group: g(), from: 0, max: 1_024 });
         let offsets = Vec::from_iter(dead.iter().map(|letter| letter.offset));
-        let command = if requeue {
-            GroupCommand::Requeue { group: g(), offsets }
+        if requeue {
+            self.send(&RequeueDead { group: g(), offsets }).unwrap();
         } else {
             offsets.iter().for_each(|offset| self.finish(*offset));
-            GroupCommand::Drop { group: g(), offsets }
-        };
-        self.send(command.encode());
+            self.send(&DropDead { group: g(), offsets }).unwrap();
+        }
     }
 
     fn trim(&mut self, before: u64) {
-        self.world.apply_with(&Command::Trim { topic: name("t"), before }, &mut effects());
+        self.world.apply(&TrimTopic { topic: valid("t"), before });
         self.open.values_mut().for_each(|open| open.retain(|offset| *offset >= before));
     }
 
@@ -204,7 +206,7 @@ fn appended_records_need_no_scan_and_an_idle_queue_needs_no_tick() {
     queue.settle(Verdict::Ack);
     assert_eq!(queue.fetch(9), [1]);
     queue.settle(Verdict::Ack);
-    queue.send(GroupCommand::Leave { group: g(), member: queue.member }.encode());
+    queue.send(&LeaveGroup { group: g(), member: queue.member }).unwrap();
     assert_eq!(queue.world.machine.next_timer(0), None);
 }
 
@@ -228,8 +230,7 @@ fn dead_letter_blocks_its_key_until_it_is_requeued_or_dropped() {
     for (requeue, next) in [(true, 0), (false, 1)] {
         queue.settle(Verdict::Bury);
         assert!(queue.fetch(9).is_empty());
-        let status =
-            ListPolicies::response(&queue.query(ListPolicies::OPCODE.into())).unwrap()[0].1;
+        let status = queue.query(&ListPolicies {})[0].1;
         assert_eq!((status.policy, status.blocked_keys, status.blocked_records), (ordered(), 1, 2));
         queue.clear_dead(requeue);
         assert_eq!(queue.fetch(9), [next]);
@@ -274,9 +275,9 @@ fn mirrored_dead_letter_still_blocks_its_key() {
         queue.world.apply_bytes(command, &mut effects())
     };
     queue.append(&[1, 2, 1, 2]);
-    let topic = name("t");
-    let cursor = Bytes::from_static(control::MARK);
-    queue.world.apply(&Command::SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
+    let topic = valid("t");
+    let cursor = Bytes::from_static(control::MARK).try_into().unwrap();
+    queue.world.apply(&SetCursor { topic, cursor, expected: Expected::Any, offset: 1 });
     let id = queue.world.view("t").id;
     let dead = vec![DeadLetter { offset: 0, tries: 1 }];
     let options = GroupOptions::default();
@@ -324,10 +325,11 @@ fn log_without_a_clock_refuses_a_policy_like_an_earlier_release() {
     let start = Start::First;
     let options = GroupOptions::default();
     let command = CreateWithPolicy { group: g(), start, options, policy: ordered() };
-    let answer =
-        world.apply(&Command::Group { topic: name("t"), command: command.request().unwrap() });
-    let malformed = GroupResponse::Refused(crate::consumers::Refusal::Malformed);
-    assert_eq!(answer, Answer::Group(malformed.encode()));
+    let command = ChangeGroups { topic: valid("t"), command: command.request().unwrap() };
+    assert_eq!(
+        group_response::<CreateWithPolicy>(&world.apply(&command)),
+        Err(GroupRefusal::Malformed)
+    );
     assert!(world.machine.is_empty());
 }
 

@@ -3,6 +3,7 @@
 use super::compacted::{EAGER, all, cleaner, step};
 use super::*;
 use crate::index::points::PAGE_POINTS;
+use crate::log::table::{MoveIndexPage, NextSweep};
 
 /// The most points that a topic keeps in memory, besides the summaries of its pages.
 const RESIDENT_MAX: usize = 3 * PAGE_POINTS;
@@ -12,15 +13,15 @@ fn due(world: &World) -> Vec<Bytes> {
     paging::commands(answer).collect()
 }
 
-fn apply(world: &mut World, command: Bytes) -> Answer {
-    world.apply_bytes(command, &mut effects())
+fn apply(world: &mut World, command: Bytes) -> Result<(), Refusal> {
+    response_to::<MoveIndexPage>(&world.apply_bytes(command, &mut effects())).unwrap()
 }
 
 /// Applies paging commands until none is due.
 fn page_all(world: &mut World) {
     while let commands @ [_, ..] = &due(world)[..] {
         for command in commands {
-            assert_eq!(apply(world, command.clone()), Answer::Done);
+            assert_eq!(apply(world, command.clone()), Ok(()));
         }
     }
 }
@@ -29,7 +30,7 @@ fn page_all(world: &mut World) {
 fn fill(world: &mut World, offsets: std::ops::Range<u64>) {
     for offset in offsets {
         let record = Record::with_key(format!("{:04}", offset % 1_700), format!("{offset:05}"));
-        let command = Command::Append(append_records("t", offset, &[record]));
+        let command = append_records("t", offset, &[record]);
         world.apply(&command);
         world.repeat(&command);
     }
@@ -38,7 +39,7 @@ fn fill(world: &mut World, offsets: std::ops::Range<u64>) {
 fn filled(options: TopicOptions, count: u64) -> World {
     let mut world = World::new();
     world.log.entries_per_read = 16;
-    world.apply(&Command::Create { topic: name("t"), options });
+    world.apply(&CreateTopic { topic: valid("t"), options });
     fill(&mut world, 0..count);
     world
 }
@@ -65,8 +66,8 @@ fn paged_topic_is_small_and_reads_as_before() {
     for offset in (0..4_000).step_by(73).chain([511, 512, 513, 1_023, 1_024, 1_025]) {
         world.log.reads.set(0);
         assert_eq!(world.page("t", offset, 1, 1).batches[0].base, offset);
-        let found = world.ask(&Query::Find { topic: name("t"), timestamp: offset });
-        assert_eq!(found, Answer::Offset(offset));
+        let found = world.ask(&FindOffset { topic: valid("t"), timestamp: offset });
+        assert_eq!(found, Ok(offset));
         assert!(world.log.reads.get() <= 6, "{} reads", world.log.reads.get());
     }
     assert_restores(&world);
@@ -89,7 +90,7 @@ fn retention_is_as_precise_as_without_paging() {
         assert!(resident(&paged) < resident(&plain));
     }
     for world in [&mut paged, &mut plain] {
-        world.apply(&Command::Trim { topic: name("t"), before: 4_400 });
+        world.apply(&TrimTopic { topic: valid("t"), before: 4_400 });
     }
     assert_eq!(all(&paged, "t", 9_000), all(&plain, "t", 9_000));
     page_all(&mut paged);
@@ -103,11 +104,11 @@ fn paged_topic_is_relocated() {
     let records = all(&world, "t", 9_000);
     let end = world.log.next;
     page_all(&mut world);
-    let sweep = Query::Sweep { topic: name("t"), id: world.view("t").id, until: u64::MAX };
+    let sweep = NextSweep { topic: valid("t"), id: world.view("t").id, until: u64::MAX };
     while world.machine.log_floor() < Some(end) {
-        let Answer::Spare(parts) = world.ask(&sweep) else { panic!("nothing to relocate") };
+        let parts = world.ask(&sweep).unwrap();
         assert!(!parts.is_empty());
-        world.apply(&Command::Carry(parts));
+        world.apply(&RelocateRecords { parts });
         page_all(&mut world);
         world.compact();
         assert!(resident(&world) < 2 * RESIDENT_MAX);
@@ -139,22 +140,22 @@ fn paged_topic_is_compacted() {
 fn repeated_altered_and_early_commands_change_nothing() {
     let mut world = filled(TopicOptions::default(), 1_100);
     for before in [0, 500] {
-        world.apply(&Command::Trim { topic: name("t"), before });
+        world.apply(&TrimTopic { topic: valid("t"), before });
         let command = due(&world).remove(0);
         let topics = world.machine.topics.clone();
         let early = world.apply_bytes(command.clone(), &mut super::before(Feature::IndexPaging));
-        assert!(matches!(early, Answer::Refused(_)), "{early:?}");
+        assert!(refusal_in(&early).is_some(), "{early:?}");
         for at in (0..60).chain([command.len() - 1]) {
             let mut altered = command.to_vec();
             altered[at] ^= 0x40;
-            assert!(matches!(apply(&mut world, altered.into()), Answer::Refused(_)), "byte {at}");
+            assert!(apply(&mut world, altered.into()).is_err(), "byte {at}");
             // Cut within the first point or the last: fewer whole points are a valid page.
             let cut = command.slice(..if at < 60 { at.min(50) } else { at });
-            assert!(matches!(apply(&mut world, cut), Answer::Refused(_)));
+            assert!(apply(&mut world, cut).is_err());
         }
         assert!(world.machine.topics == topics);
-        assert_eq!(apply(&mut world, command.clone()), Answer::Done);
-        assert_eq!(apply(&mut world, command), Answer::Refused(Refusal::Invalid));
+        assert_eq!(apply(&mut world, command.clone()), Ok(()));
+        assert_eq!(apply(&mut world, command), Err(Refusal::Invalid));
     }
 }
 
@@ -167,6 +168,6 @@ fn damaged_page_fails_only_the_reads_that_need_it() {
     damaged[100] ^= 1;
     world.log.entries.insert(entry, damaged.into());
     let read = Read { topic: name("t"), id: 0, from: 600, bytes_max: 1, records_max: 1 };
-    assert_eq!(world.ask(&Query::Read(read)), Answer::Refused(Refusal::Damaged));
+    assert_eq!(world.ask(&ReadRecords { read, headers: None }), Err(Refusal::Damaged));
     assert_eq!(world.page("t", 1_050, 1, 1).batches[0].base, 1_050);
 }

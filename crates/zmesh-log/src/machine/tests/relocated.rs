@@ -7,10 +7,10 @@ const SLACK: u64 = 600 * 1024;
 /// Appends `bytes` bytes to a topic with a small retention limit.
 fn churn(world: &mut World, bytes: usize) {
     let options = TopicOptions { bytes: Some(10_000), ..TopicOptions::default() };
-    world.apply(&Command::Create { topic: name("busy"), options });
+    world.apply(&CreateTopic { topic: valid("busy"), options });
     let value = "v".repeat(10_000);
     for _ in 0..bytes / value.len() {
-        world.apply(&Command::Append(append("busy", 1, &[&value])));
+        world.apply(&append("busy", 1, &[&value]));
     }
 }
 
@@ -33,7 +33,7 @@ fn idle_topics_do_not_pin_the_log() {
     let mut world = World::new();
     for number in 0..300 {
         let topic = format!("idle-{}", number % 100);
-        world.apply(&Command::Append(append(&topic, number, &["kept", "as", "well"])));
+        world.apply(&append(&topic, number, &["kept", "as", "well"]));
     }
     churn(&mut world, 3_000_000);
     world.compact();
@@ -46,12 +46,9 @@ fn idle_topics_do_not_pin_the_log() {
     assert!(log_bytes(&world) < 1_000_000, "{} bytes are retained", log_bytes(&world));
     let after: Vec<_> = (0..100).map(|at| world.page(&format!("idle-{at}"), 0, 999, 99)).collect();
     assert_eq!(after, before);
-    assert_eq!(
-        world.ask(&Query::Find { topic: name("idle-7"), timestamp: 150 }),
-        Answer::Offset(6)
-    );
+    assert_eq!(world.ask(&FindOffset { topic: valid("idle-7"), timestamp: 150 }), Ok(6));
     // Repeat, after appending to a relocated topic.
-    world.apply(&Command::Append(append("idle-7", 999, &["new"])));
+    world.apply(&append("idle-7", 999, &["new"]));
     churn(&mut world, 3_000_000);
     assert!(relocate_all(&mut world) > 0);
     world.compact();
@@ -66,7 +63,7 @@ fn large_topic_is_relocated_in_pieces() {
     let mut world = World::new();
     let value = "v".repeat(500);
     for _ in 0..2_000 {
-        world.apply(&Command::Append(append("large", 1, &[&value])));
+        world.apply(&append("large", 1, &[&value]));
     }
     churn(&mut world, 4_000_000);
     let times = relocate_all(&mut world);
@@ -88,10 +85,10 @@ fn large_topic_is_relocated_in_pieces() {
 fn log_with_little_garbage_is_not_rewritten() {
     let mut world = World::new();
     for _ in 0..100 {
-        world.apply(&Command::Append(append("a", 1, &["x"])));
+        world.apply(&append("a", 1, &["x"]));
     }
     assert_eq!(world.spare(SLACK), None);
-    world.apply(&Command::Trim { topic: name("a"), before: 100 });
+    world.apply(&TrimTopic { topic: valid("a"), before: 100 });
     assert_eq!(world.spare(0), None, "an empty topic pins nothing");
 }
 
@@ -99,9 +96,9 @@ fn log_with_little_garbage_is_not_rewritten() {
 #[test]
 fn forged_records_are_skipped() {
     let mut world = World::new();
-    world.apply(&Command::Append(append("a", 1, &["true"])));
+    world.apply(&append("a", 1, &["true"]));
     churn(&mut world, 1_000_000);
-    let Some(Command::Carry(parts)) = world.spare(0) else { panic!("nothing to relocate") };
+    let parts = world.spare(0).expect("something to relocate").parts;
     let at = parts.windows(4).position(|bytes| bytes == b"true").unwrap();
     let mut forged = parts.to_vec();
     forged[at..at + 4].copy_from_slice(b"fake");
@@ -110,12 +107,12 @@ fn forged_records_are_skipped() {
     redated[at - 6 - 16] ^= 1;
     let floor = world.machine.log_floor();
     for forged in [&forged, &redated] {
-        world.apply(&Command::Carry(forged.clone().into()));
+        world.apply(&RelocateRecords { parts: forged.clone().into() });
         assert_eq!(world.machine.log_floor(), floor);
         assert_eq!(records(&world.page("a", 0, 99, 9), 0), [(0, name("true"))]);
     }
     // Readers skip the same parts that were skipped on apply.
-    world.apply(&Command::Carry([forged, redated, parts.to_vec()].concat().into()));
+    world.apply(&RelocateRecords { parts: [forged, redated, parts.to_vec()].concat().into() });
     assert!(world.machine.log_floor() > floor);
     let page = world.page("a", 0, 99, 9);
     assert_eq!(records(&page, 0), [(0, name("true"))]);

@@ -33,13 +33,7 @@ impl World {
     fn try_schedule(&mut self, topic: &str, due: Due, values: &[&str]) -> Result<u64, Refusal> {
         let Append { count, records, .. } = append(topic, 0, values);
         let add = ScheduleRecords { topic: valid(topic), must_exist: false, due, count, records };
-        let response = self.submit_bytes(&add.request().unwrap());
-        ScheduleRecords::response(&response).map(|it| it.id).ok_or_else(|| {
-            let Ok(Answer::Refused(refusal)) = Answer::decode(&response) else {
-                panic!("{response:?}")
-            };
-            refusal
-        })
+        self.try_apply(&add).map(|first| first.id)
     }
 
     fn schedule(&mut self, topic: &str, delay: u64, values: &[&str]) -> u64 {
@@ -48,14 +42,13 @@ impl World {
 
     fn cancel(&mut self, topic: &str, id: u64) -> bool {
         let cancel = CancelScheduled { topic: valid(topic), mirror: 0, ids: vec![id] };
-        Answer::decode(&self.submit_bytes(&cancel.request().unwrap())) == Ok(Answer::Offset(1))
+        self.try_apply(&cancel) == Ok(1)
     }
 
     fn next_release(&self) -> Option<Bytes> {
         let query = NextRelease { turn: 0 }.request().unwrap();
-        let answer = Answer::decode(&self.machine.poll_query(&query, &self.log)?).unwrap();
-        let Answer::Spare(command) = answer else { panic!("{answer:?}") };
-        Some(command)
+        let response = self.machine.poll_query(&query, &self.log)?;
+        Some(NextRelease::response(&response).unwrap())
     }
 
     fn release_all(&mut self) {
@@ -72,10 +65,7 @@ impl World {
     /// Reads a topic with its headers.
     fn batches(&self, topic: &str) -> Vec<Batch> {
         let read = Read { topic: name(topic), id: 0, from: 0, bytes_max: 9_999, records_max: 99 };
-        let query = Query::Read(read).encode_with_headers().unwrap();
-        let answer = Answer::decode(&self.machine.query(&query, &self.log)).unwrap();
-        let Answer::Records(page) = answer else { panic!("{answer:?}") };
-        page.batches
+        self.ask(&ReadRecords { read, headers: Some(()) }).unwrap().batches
     }
 
     /// Replaces the state with its snapshot, which must be equal.
@@ -92,7 +82,7 @@ fn records_are_appended_once_in_due_order_and_never_early() {
     let mut world = World::with_clock();
     world.schedule("t", 200, &["late"]);
     let id = world.schedule("t", 100, &["a", "b"]);
-    world.apply(&Command::Append(append("t", 1, &["now"])));
+    world.apply(&append("t", 1, &["now"]));
     world.pass_to(START + 100);
     assert_eq!(world.next_release(), None, "the stamp may have been rounded down");
     world.pass_to(START + 101);
@@ -100,7 +90,7 @@ fn records_are_appended_once_in_due_order_and_never_early() {
     let release = world.next_release().unwrap();
     world.submit_bytes(&release);
     world.submit_bytes(&release);
-    world.apply(&Command::Append(append("t", 1, &["next"])));
+    world.apply(&append("t", 1, &["next"]));
     world.pass_to(START + 201);
     world.release_all();
     assert_eq!(world.values("t"), ["now", "a", "b", "next", "late"]);
@@ -145,9 +135,9 @@ fn distant_records_do_not_pin_the_log() {
     for batch in values.chunks(100) {
         world.schedule("t", 1_000, batch);
         for _ in 0..30 {
-            world.apply(&Command::Append(append("busy", 1, &[&filler])));
+            world.apply(&append("busy", 1, &[&filler]));
         }
-        world.apply(&Command::Trim { topic: name("busy"), before: u64::MAX });
+        world.apply(&TrimTopic { topic: valid("busy"), before: u64::MAX });
         let end = world.log.next;
         while let Some(carry) = world.spare(1 << 20) {
             world.apply(&carry);
@@ -169,9 +159,9 @@ fn relocation_ends_while_records_keep_arriving() {
     for _ in 0..3 {
         world.schedule("t", 1_000, &["old"]);
         for _ in 0..3 {
-            world.apply(&Command::Append(append("busy", 1, &[&filler])));
+            world.apply(&append("busy", 1, &[&filler]));
         }
-        world.apply(&Command::Trim { topic: name("busy"), before: u64::MAX });
+        world.apply(&TrimTopic { topic: valid("busy"), before: u64::MAX });
         let end = world.log.next;
         for _ in 0..4 {
             let Some(carry) = world.spare(1 << 20) else { break };
@@ -188,13 +178,13 @@ fn accepted_records_survive_trim_and_new_options_but_not_deletion() {
     let mut world = World::with_clock();
     world.schedule("t", 1, &["no key"]);
     let old = world.schedule("gone", 1, &["x"]);
-    world.apply(&Command::Trim { topic: name("t"), before: u64::MAX });
+    world.apply(&TrimTopic { topic: valid("t"), before: u64::MAX });
     let compaction = Some(Compaction::default());
     let options = TopicOptions { compaction, record_bytes_max: 1, ..TopicOptions::default() };
-    world.apply(&Command::Configure { topic: name("t"), options });
+    world.apply(&ConfigureTopic { topic: valid("t"), options });
 
     assert_eq!(world.try_schedule("t", Due::After(1), &["x"]), Err(Refusal::KeyMissing));
-    world.apply(&Command::Delete { topic: name("gone") });
+    world.apply(&DeleteTopic { topic: valid("gone") });
     world.schedule("gone", 1, &["new"]);
     assert!(!world.cancel("gone", old), "an id was used again");
     world.pass_to(START + 2);

@@ -11,6 +11,7 @@ use zmesh_base::limit::HTTP_WATCH_BYTES;
 
 use super::events::{self, EventSender, event, last_event_id};
 use crate::access::{Access, Verb};
+use crate::codec::Row;
 use crate::http::entries::change;
 use crate::http::feed::{WatcherHandle, current_revision, page};
 use crate::http::mesh::Mesh;
@@ -19,7 +20,8 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::Body;
 use crate::http::watchers::WatchedKeys;
-use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
+use crate::kv::table::GetEvents;
+use crate::kv::{Error, KeyRange, Kv, Position, Revision};
 use crate::port::credentials::Credentials;
 
 /// One client's watch.
@@ -54,7 +56,7 @@ pub(super) async fn watch(
     };
     let next = Position::after(after.number);
     // Reject overlong keys before they reach the shared feed.
-    Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
+    GetEvents { query: page(range.clone(), next, 0) }.request().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
     let catching_up = Arc::clone(&mesh.catching_up);
     let replies = mesh.replies.clone();

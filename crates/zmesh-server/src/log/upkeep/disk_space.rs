@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
-use super::{PAUSE, pager};
+use super::{PAUSE, accepted, pager};
 use crate::codec::{Encoding, Row};
-use crate::log::command::Command;
-use crate::log::command::answer::Answer;
-use crate::log::table::{DiskReport, GetDiskReport, NextRelocationBelow};
+use crate::log::table::{DiskReport, GetDiskReport, NextRelocationBelow, RelocateRecords};
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -93,14 +91,13 @@ async fn finish_snapshot(leader: &Leader) {
 pub(super) async fn relocate_below(leader: &Leader, end: u64) -> Result<bool, TaskError> {
     // A sweep stops at points that are paged out.
     pager::run(leader).await?;
-    let answer = Answer::decode(&leader.query(NextRelocationBelow { end }.request()?).await?)?;
-    let Answer::Spare(parts) = answer else {
-        return Err(format!("cannot read the records to relocate: {answer:?}").into());
-    };
+    let response = leader.query(NextRelocationBelow { end }.request()?).await?;
+    let parts = accepted::<NextRelocationBelow>(&response)
+        .map_err(|error| format!("cannot read the records to relocate: {error}"))?;
     if parts.is_empty() {
         return Ok(false);
     }
-    leader.propose(Command::Carry(parts).encode()?).await?;
+    leader.propose(RelocateRecords { parts }.request()?).await?;
     tokio::time::sleep(PAUSE).await;
     Ok(true)
 }

@@ -13,8 +13,7 @@ use zmesh_node::__private::{Leader, TaskError};
 use super::{ROUNDS_MAX, clean, disk_space, queues};
 use crate::codec::Row;
 use crate::log::Refusal;
-use crate::log::command::Command;
-use crate::log::table::{ErasureReport, GetErasure, PlaceBarrier};
+use crate::log::table::{ErasureReport, GetErasure, PlaceBarrier, RelocateRecords};
 
 /// How long a request waits for others, and a failed pass for its retry.
 const DELAY: Duration = Duration::from_secs(60);
@@ -49,7 +48,7 @@ impl Eraser {
             }
         } else if barrier == Some(applied) {
             // Replicas need a later entry for their second snapshot.
-            leader.propose(Command::Carry(Bytes::new()).encode()?).await?;
+            leader.propose(RelocateRecords { parts: Bytes::new() }.request()?).await?;
         } else if request.is_none() {
             self.wait = self.wait.max(DELAY);
         } else if let Some(covers) = request.filter(|_| self.wait.is_zero()) {

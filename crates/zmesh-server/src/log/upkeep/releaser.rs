@@ -4,9 +4,8 @@
 
 use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
+use super::accepted;
 use crate::codec::Row;
-use crate::log::command::answer::Answer;
-use crate::log::command::refusal::Refusal;
 use crate::log::table::NextRelease;
 
 /// A release appends only records that are still pending, so a step can be cancelled anywhere.
@@ -21,16 +20,11 @@ impl LeaderTask for Releaser {
     async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
         self.turn = self.turn.wrapping_add(1);
         let query = NextRelease { turn: self.turn }.request().expect("the query has no name");
-        let refusal = match Answer::decode(&leader.wait(query).await?) {
-            Ok(Answer::Spare(command)) => {
-                if !command.is_empty() {
-                    leader.propose(command).await?;
-                }
-                return Ok(());
-            }
-            Ok(Answer::Refused(refusal)) => refusal,
-            Ok(_) | Err(_) => Refusal::Invalid,
-        };
-        Err(format!("cannot read the scheduled records that are due: {refusal}").into())
+        let command = accepted::<NextRelease>(&leader.wait(query).await?)
+            .map_err(|error| format!("cannot read the scheduled records that are due: {error}"))?;
+        if !command.is_empty() {
+            leader.propose(command).await?;
+        }
+        Ok(())
     }
 }

@@ -3,8 +3,9 @@
 
 use super::*;
 use crate::KvMachine;
-use crate::kv::table::{CancelScript, FindScript, KillFoundScript};
-use crate::kv::{Command, Limits};
+use crate::codec::Row;
+use crate::kv::Limits;
+use crate::kv::table::{CancelScript, FindScript, KillFoundScript, SetLimits};
 use crate::redis::batch::RedisBatch;
 use crate::replica::{
     Attempt, Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Sessions, Stamp, image_bytes,
@@ -44,8 +45,8 @@ impl World {
     }
 
     fn limit(&mut self, bytes_max: u64) {
-        let limits = Command::Limits(Limits { bytes_max, ..Limits::default() });
-        self.apply(&Submission::Once { command: limits.encode().unwrap() }.encode());
+        let limits = SetLimits { limits: Limits { bytes_max, ..Limits::default() } };
+        self.apply(&Submission::Once { command: limits.request().unwrap() }.encode());
     }
 
     fn reply(&mut self, prepared: &Bytes) -> String {

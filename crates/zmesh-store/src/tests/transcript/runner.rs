@@ -9,8 +9,8 @@ use super::super::timed::Timed;
 use super::cases::{self, Line};
 use crate::codec::Row;
 use crate::draft::Counted;
-use crate::kv::command::{Command, Eviction, KeyRange, Limits};
-use crate::kv::table::SetEviction;
+use crate::kv::command::{Eviction, KeyRange, Limits};
+use crate::kv::table::{SetEviction, SetLimits};
 use crate::mvcc::KeyStore;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use crate::redis::scripts::needs_lua;
@@ -65,13 +65,14 @@ impl Runner {
             }
             ("history", count) => {
                 let history_changes_max = count.parse().unwrap();
-                world
-                    .command(&Command::Limits(Limits { history_changes_max, ..Limits::default() }));
+                world.command(&SetLimits {
+                    limits: Limits { history_changes_max, ..Limits::default() },
+                });
             }
             ("level", level) => world.level = level.parse().unwrap(),
             ("limit", bytes) => {
                 let bytes_max = bytes.parse().unwrap();
-                world.command(&Command::Limits(Limits { bytes_max, ..Limits::default() }));
+                world.command(&SetLimits { limits: Limits { bytes_max, ..Limits::default() } });
             }
             ("pass", millis) => world.pass(millis.parse().unwrap()),
             ("upgrade", "") => world.level = level,

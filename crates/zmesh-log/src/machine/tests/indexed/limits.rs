@@ -10,11 +10,7 @@ use crate::wal::{Disk, MemoryDisk};
 
 impl World {
     fn refusal(&mut self, row: &impl Row<Error = InvalidCommand>) -> Option<Refusal> {
-        let bytes = row.request().unwrap();
-        let index = self.put(bytes.clone());
-        let response = self.machine.apply(index, &bytes, &mut effects());
-        let Ok(Answer::Refused(refusal)) = Answer::decode(&response) else { return None };
-        Some(refusal)
+        self.try_apply(row).err()
     }
 
     fn add_group(&mut self, group: &str, set: impl FnOnce(&mut GroupDefinition)) {
@@ -53,9 +49,7 @@ impl World {
 
     fn release_due(&mut self) {
         self.pass(10);
-        let query = NextRelease { turn: 0 }.request().unwrap();
-        let answer = Answer::decode(&self.machine.query(&query, &self.log));
-        let Ok(Answer::Spare(release)) = answer else { panic!("{answer:?}") };
+        let release = self.get(NextRelease { turn: 0 });
         self.apply_bytes(release, &mut effects());
     }
 
@@ -170,7 +164,7 @@ fn empty_topic_in_use_gets_no_index_that_would_discard_its_work() {
         let start = Start::First;
         let (options, policy) = Default::default();
         let command = CreateWithPolicy { group, start, options, policy }.request().unwrap();
-        consumed.apply_with(&Command::Group { topic: name("t"), command }, &mut effects());
+        consumed.apply(&ChangeGroups { topic: valid("t"), command });
         assert_eq!(scheduled.schedule_soon(&["a", "b"]), None);
         let refusals = [consumed.redefine(change), scheduled.redefine(change)];
         assert_eq!(refusals, expected.map(|it| it.then_some(Refusal::NoSubjects)));

@@ -6,9 +6,11 @@ use zmesh::kv::KvMachine;
 use zmesh::replica::{Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Stamp};
 
 use super::*;
+use crate::codec::Row;
 use crate::document::patch::read;
+use crate::kv::table::{GetEvents, ListKeys, Transact};
 use crate::kv::{
-    Command, EventQuery, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Query, Response,
+    EventQuery, InvalidCommand, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Response,
     Selection, StepResult,
 };
 
@@ -21,7 +23,7 @@ struct Store {
 impl Store {
     fn apply(&mut self, transaction: Transaction) -> crate::kv::Settled {
         self.index += 1;
-        let command = Command::Transaction(transaction).encode().unwrap();
+        let command = Transact { transaction }.request().unwrap();
         let effects = &mut Effects::at_level(FEATURE_LEVEL);
         self.machine.advance(Stamp { time: 1, step: None }, effects);
         let response = self.machine.apply(self.index, &command, effects);
@@ -31,14 +33,14 @@ impl Store {
         settled
     }
 
-    fn run_query(&self, query: &Query) -> Response {
-        let answer = self.machine.query(&query.encode().unwrap(), &NoAppliedLog);
+    fn run_query(&self, query: &impl Row<Error = InvalidCommand>) -> Response {
+        let answer = self.machine.query(&query.request().unwrap(), &NoAppliedLog);
         Response::decode(&answer).unwrap()
     }
 
     fn entries(&self) -> Page {
         let selection = Selection::of(record::changes("plan"));
-        let Response::Page(page) = self.run_query(&Query::List(selection)) else {
+        let Response::Page(page) = self.run_query(&ListKeys { selection }) else {
             panic!("no page")
         };
         assert_eq!(page.next, None);
@@ -59,7 +61,7 @@ impl Store {
             bytes_max: PAGE_BYTES_MAX,
             wants_previous: false,
         };
-        let Response::Events(found) = self.run_query(&Query::Events(query)) else {
+        let Response::Events(found) = self.run_query(&GetEvents { query }) else {
             panic!("no events")
         };
         let mut revisions = found.events.chunk_by(|a, b| a.revision == b.revision).take(revisions);
