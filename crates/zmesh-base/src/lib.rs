@@ -12,6 +12,7 @@ pub mod limit;
 pub mod member;
 pub mod memory;
 mod mutant;
+#[cfg(feature = "origin")]
 pub mod origin;
 pub mod platform;
 pub mod polling;

@@ -4,6 +4,8 @@
 
 use std::str::FromStr;
 
+use url::{Position, Url};
+
 /// The first path segments of the gateway's own routes, which would make a prefix ambiguous.
 const RESERVED: [&str; 4] = ["livez", "metrics", "readyz", "v1"];
 
@@ -21,7 +23,7 @@ pub struct PublicUrl {
 }
 
 impl WebOrigin {
-    /// Returns the value of a browser's `WebOrigin` header.
+    /// Returns the value of a browser's `Origin` header.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -36,23 +38,11 @@ impl FromStr for WebOrigin {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not an origin (example: https://app.example:8443)");
-        let lower = text.trim().trim_end_matches('/').to_ascii_lowercase();
-        let (scheme, authority) = lower.split_once("://").ok_or_else(invalid)?;
-        // The web view of an app has a scheme of its own, such as `capacitor`.
-        let default_port = match scheme {
-            "http" => ":80",
-            "https" => ":443",
-            "" | "ws" | "wss" => return Err(invalid()),
-            _ if scheme.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-.".contains(&it)) => "",
-            _ => return Err(invalid()),
-        };
-        let authority = authority.strip_suffix(default_port).unwrap_or(authority);
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
-        if !authority.is_empty() && authority.bytes().all(is_valid) {
-            Ok(Self(format!("{scheme}://{authority}")))
-        } else {
-            Err(invalid())
+        match split(text) {
+            Some((origin, path)) if path.is_empty() => Ok(origin),
+            Some(_) | None => {
+                Err(format!("{text:?} is not an origin (example: https://app.example:8443)"))
+            }
         }
     }
 }
@@ -61,22 +51,34 @@ impl FromStr for PublicUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not a URL (example: https://ops.example/zmesh/)");
-        let url = text.trim().trim_end_matches('/');
-        let start = url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
-        let (origin, path) = url.split_at(start);
-        let origin = origin.parse::<WebOrigin>().ok();
-        let is_http = |it: &WebOrigin| it.0.starts_with("http:") || it.0.starts_with("https:");
-        let origin = origin.filter(is_http).ok_or_else(invalid)?;
-        if !path.is_empty() && !is_path_prefix(path) {
+        let is_http = |origin: &str| origin.starts_with("http:") || origin.starts_with("https:");
+        let Some((origin, path)) = split(text).filter(|(origin, _)| is_http(origin.as_str()))
+        else {
+            return Err(format!("{text:?} is not a URL (example: https://ops.example/zmesh/)"));
+        };
+        if !path.is_empty() && !is_path_prefix(&path) {
             return Err(format!(
                 "the path {path:?} must consist of letters, digits and - . _ ~, and must not \
                  start with {}",
                 RESERVED.map(|name| format!("/{name}")).join(", ")
             ));
         }
-        Ok(Self { origin, path: path.to_owned() })
+        Ok(Self { origin, path })
     }
+}
+
+/// Splits the URL of a page into its origin and the rest, without a trailing slash.
+fn split(text: &str) -> Option<(WebOrigin, String)> {
+    let url = Url::parse(text).ok()?;
+    let has_user = !url[Position::BeforeUsername..Position::BeforeHost].is_empty();
+    // No browser sends any of these, so the setting would silently allow nothing.
+    if has_user || url.host_str()?.contains('*') || matches!(url.scheme(), "ws" | "wss") {
+        return None;
+    }
+    // `Url::origin` is opaque for the scheme of an app's web view, such as `capacitor`.
+    let origin = WebOrigin(url[..Position::BeforePath].to_ascii_lowercase());
+    let rest = url[Position::BeforePath..].trim_end_matches('/');
+    Some((origin, rest.to_owned()))
 }
 
 /// Returns whether a gateway can be served below this path, which has no trailing slash.
@@ -106,7 +108,9 @@ mod tests {
         {
             text.parse::<PublicUrl>().unwrap_err();
         }
-        "https://a/path".parse::<WebOrigin>().unwrap_err();
+        for text in ["https://a/path", "https://a?b", "https://me@a", "wss://a", "localhost:3000"] {
+            text.parse::<WebOrigin>().unwrap_err();
+        }
         "capacitor://localhost".parse::<WebOrigin>().unwrap();
     }
 }
