@@ -1,4 +1,4 @@
-//! What each route accepts: its methods, query parameters, guard headers and body.
+//! What a route accepts: its methods, query parameters, guard headers and body.
 //!
 //! A client that sends a condition relies on it, so ignoring one loses data. Every request is
 //! checked here before it reaches a handler, and whatever its route does not declare is rejected.
@@ -16,7 +16,7 @@ use super::routes::HttpRoute;
 
 /// What one method of a route accepts.
 #[derive(Clone, Debug)]
-struct Contract {
+pub(super) struct Contract {
     /// `GET` includes `HEAD`.
     method: Method,
     /// `None` accepts any, for files and probes, to which tools append their own.
@@ -27,10 +27,6 @@ struct Contract {
     guards: &'static [&'static str],
     has_body: bool,
 }
-
-const IDEMPOTENT: &[&str] = &["idempotency-key"];
-const CONDITIONAL_READ: &[&str] = &["if-match", "if-none-match"];
-const CONDITIONAL_WRITE: &[&str] = &["idempotency-key", "if-match", "if-none-match"];
 
 /// Headers that restrict or change the meaning of a write, besides the families in [`is_guard`].
 const WRITE_GUARDS: &[&str] = &[
@@ -44,128 +40,30 @@ const WRITE_GUARDS: &[&str] = &[
     "range",
     "repr-digest",
 ];
-/// The parameters that create a consumer group.
-const GROUP_OPTIONS: &[&str] = &[
-    "from",
-    "timeout",
-    "tries",
-    "ordered_by_key",
-    "backoff",
-    "backoff_factor",
-    "backoff_max",
-    "backoff_jitter",
-];
 
-/// The parameters that change one.
-const GROUP_CHANGES: &[&str] = &[
-    "from",
-    "timeout",
-    "tries",
-    "paused",
-    "backoff",
-    "backoff_factor",
-    "backoff_max",
-    "backoff_jitter",
-];
+pub(super) fn get(parameters: &'static [&'static str]) -> Contract {
+    Contract::new(Method::GET, parameters)
+}
 
-const PERIODIC_OPTIONS: &[&str] = &["every", "cron", "zone", "skip_overlap", "key"];
-const QUEUE_OPTIONS: &[&str] = &["until_consumed", "rejects_when_full"];
+pub(super) fn put(parameters: &'static [&'static str]) -> Contract {
+    Contract::new(Method::PUT, parameters)
+}
 
-/// Returns the contract of each method of a route.
-#[expect(clippy::too_many_lines, reason = "a table with one row for each route")]
-fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
-    let [get, put, post, delete] =
-        [Method::GET, Method::PUT, Method::POST, Method::DELETE].map(|method| {
-            move |parameters: &'static [&'static str]| Contract::new(method.clone(), parameters)
-        });
-    match route {
-        HttpRoute::Console
-        | HttpRoute::ConsoleFile { .. }
-        | HttpRoute::Livez
-        | HttpRoute::Metrics
-        | HttpRoute::NatsHealth
-        | HttpRoute::NatsServer
-        | HttpRoute::NatsStreams
-        | HttpRoute::OpenApi
-        | HttpRoute::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
-        HttpRoute::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
-        HttpRoute::DeadLetters { .. } => {
-            vec![
-                get(&["from", "limit", "bytes"]),
-                post(&["offsets", "all"]),
-                delete(&["offsets", "all"]),
-            ]
-        }
-        HttpRoute::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
-        HttpRoute::Delivery { .. } => vec![post(&["verdict", "after", "error"])],
-        HttpRoute::Group { .. } => {
-            vec![get(&[]), put(GROUP_OPTIONS), post(GROUP_CHANGES), delete(&[])]
-        }
-        HttpRoute::Feed { .. } => {
-            vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
-        }
-        HttpRoute::Access | HttpRoute::Feeds | HttpRoute::Mirrors | HttpRoute::Outbox => {
-            vec![get(&[])]
-        }
-        HttpRoute::Job { .. } => vec![get(&["wait"])],
-        HttpRoute::Jobs { .. } => vec![post(&["key", "keep_result"]).guards(IDEMPOTENT).body()],
-        HttpRoute::PeriodicJob { .. } => vec![get(&[]), put(PERIODIC_OPTIONS).body(), delete(&[])],
-        HttpRoute::PeriodicJobs { .. } => vec![get(&[])],
-        HttpRoute::Promotion => vec![post(&[])],
-        HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
-        HttpRoute::QueuedJob { .. } => vec![get(&["wait"]), post(&[]), delete(&[])],
-        HttpRoute::QueuedJobs { .. } => vec![
-            get(&["state", "from", "limit", "bytes"]),
-            post(&["key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
-        ],
-        HttpRoute::Queues => vec![get(&[])],
-        HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],
-        HttpRoute::MonitorNodes | HttpRoute::MonitorRules | HttpRoute::MonitorTopics => {
-            vec![get(&[])]
-        }
-        HttpRoute::Tree => vec![get(&["prefix", "from", "limit", "bytes"])],
-        HttpRoute::Whoami => vec![get(&["key", "topic"])],
-        HttpRoute::OutboxTopic { .. } => vec![get(&["limit"]), delete(&["through", "scheduled"])],
-        HttpRoute::Key { .. } => vec![
-            get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
-            put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),
-            delete(&[]).guards(CONDITIONAL_WRITE),
-        ],
-        HttpRoute::Keys => {
-            vec![get(&["prefix", "from", "at", "limit", "keys_only"]).stream(&["prefix", "after"])]
-        }
-        HttpRoute::Lease { .. } => {
-            vec![post(&[]).guards(IDEMPOTENT), delete(&[]).guards(IDEMPOTENT)]
-        }
-        HttpRoute::Leases => vec![post(&["ttl"]).guards(IDEMPOTENT)],
-        HttpRoute::Lock { .. } => vec![get(&[]), put(&["lease", "wait"]), delete(&["lease"])],
-        HttpRoute::Publications { .. } => {
-            vec![get(&["group", "topic", "from"]), post(&["topic"]).body()]
-        }
-        HttpRoute::Record { .. } | HttpRoute::Topic { .. } => vec![get(&[])],
-        HttpRoute::Records { .. } => vec![
-            get(&["from", "limit", "bytes"]).stream(&["from"]),
-            post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
-        ],
-        HttpRoute::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
-        HttpRoute::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
-        HttpRoute::Schedule { .. } => vec![get(&["after", "limit", "bytes", "records"])],
-        HttpRoute::Scheduled { .. } => vec![delete(&[])],
-        HttpRoute::Status => vec![get(&["all"])],
-        HttpRoute::Tick { .. } => vec![post(&["to", "any", "all"]).body()],
-        HttpRoute::Topics => vec![get(&["prefix", "after", "limit"])],
-        HttpRoute::Transactions => vec![post(&[]).guards(IDEMPOTENT).body()],
-        HttpRoute::Ttl { .. } => vec![
-            get(&[]).guards(CONDITIONAL_READ),
-            put(&["ttl"]).guards(CONDITIONAL_WRITE),
-            delete(&[]).guards(CONDITIONAL_WRITE),
-        ],
-    }
+pub(super) fn post(parameters: &'static [&'static str]) -> Contract {
+    Contract::new(Method::POST, parameters)
+}
+
+pub(super) fn delete(parameters: &'static [&'static str]) -> Contract {
+    Contract::new(Method::DELETE, parameters)
+}
+
+pub(super) fn get_with_any_parameters() -> Contract {
+    Contract { parameters: None, ..get(&[]) }
 }
 
 /// Rejects a request that has anything which the route's handler would ignore.
 pub(super) fn check(route: HttpRoute<'_>, request: &Request) -> Result<(), HttpProblem> {
-    let all = contracts(route);
+    let all = route.contracts();
     let method = if request.is_read() { &Method::GET } else { &request.method };
     let Some(mut contract) = all.iter().find(|it| it.method == *method).cloned() else {
         let name = |it: &Contract| match it.method {
@@ -209,15 +107,15 @@ impl Contract {
         Self { method, parameters, stream_parameters: None, guards: &[], has_body: false }
     }
 
-    fn body(self) -> Self {
+    pub(super) fn body(self) -> Self {
         Self { has_body: true, ..self }
     }
 
-    fn guards(self, guards: &'static [&'static str]) -> Self {
+    pub(super) fn guards(self, guards: &'static [&'static str]) -> Self {
         Self { guards, ..self }
     }
 
-    fn stream(self, parameters: &'static [&'static str]) -> Self {
+    pub(super) fn stream(self, parameters: &'static [&'static str]) -> Self {
         Self { stream_parameters: Some(parameters), ..self }
     }
 
@@ -300,7 +198,7 @@ mod tests {
         let owned =
             |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<BTreeSet<_>>();
         for (path, methods) in document["paths"].as_object().unwrap() {
-            for contract in contracts(HttpRoute::of(path).unwrap()) {
+            for contract in HttpRoute::of(path).unwrap().contracts() {
                 let operation = &methods[contract.method.as_str().to_lowercase()];
                 let parameters = [contract.parameters, contract.stream_parameters];
                 let parameters = parameters.map(Option::unwrap_or_default).concat();

@@ -1,202 +1,221 @@
-//! Maps request paths to routes.
+//! The table of routes: the path of each, and the [`Contract`] of each of its methods.
+//!
+//! To add a route, add its row. The compiler then asks for its handler in `api`, and a test for its
+//! description in `openapi.json`.
 //!
 //! Pure.
 
+use std::sync::LazyLock;
+
+use matchit::{Params, Router};
+
+use super::contract::{Contract, delete, get, get_with_any_parameters, post, put};
 use super::page;
 use super::problem::HttpProblem;
 
-/// A route. Its path parameters are still percent-encoded.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum HttpRoute<'a> {
-    Access,
-    Call { subject: &'a str },
-    DeadLetter { topic: &'a str, group: &'a str, offset: &'a str },
-    DeadLetters { topic: &'a str, group: &'a str },
-    Deliveries { topic: &'a str, group: &'a str },
-    Delivery { topic: &'a str, group: &'a str, delivery: &'a str },
-    Group { topic: &'a str, group: &'a str },
-    Feed { name: &'a str },
-    Feeds,
-    Job { topic: &'a str, id: &'a str },
-    Jobs { topic: &'a str },
-    Key { key: &'a str },
-    Keys,
-    Lease { lease: &'a str },
-    Leases,
-    Livez,
-    Lock { name: &'a str },
-    Metrics,
-    Mirrors,
-    MonitorHistory,
-    MonitorNodes,
-    MonitorRules,
-    MonitorTopics,
-    NatsHealth,
-    NatsServer,
-    NatsStreams,
-    OpenApi,
-    Outbox,
-    OutboxTopic { topic: &'a str },
-    Console,
-    ConsoleFile { path: &'static str },
-    PeriodicJob { topic: &'a str, name: &'a str },
-    PeriodicJobs { topic: &'a str },
-    Promotion,
-    Publications { subject: &'a str },
-    Queue { topic: &'a str },
-    QueuedJob { queue: &'a str, id: &'a str },
-    QueuedJobs { queue: &'a str },
-    Queues,
-    Readyz,
-    Record { topic: &'a str, offset: &'a str },
-    Records { topic: &'a str },
-    Request { subject: &'a str },
-    Schedule { topic: &'a str },
-    Scheduled { topic: &'a str, id: &'a str },
-    Status,
-    Tick { subject: &'a str },
-    Topic { topic: &'a str },
-    Topics,
-    Transactions,
-    Tree,
-    Ttl { key: &'a str },
-    Whoami,
+/// Declares [`HttpRoute`] from rows of `"pattern" => Name { parameters } [contracts]`.
+macro_rules! routes {
+    ($($pattern:literal => $name:ident $({ $($field:ident),+ })? [$($contract:expr),+ $(,)?])+) => {
+        /// A route. Its path parameters are still percent-encoded.
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        pub(super) enum HttpRoute<'a> {
+            $($name $({ $($field: &'a str),+ })?,)+
+            ConsoleFile { path: &'static str },
+        }
+
+        const ROUTES: &[(&str, RouteOfParameters)] = &[$(
+            ($pattern, |_found| HttpRoute::$name $({
+                $($field: _found.get(stringify!($field)).expect("it is in the pattern")),+
+            })?),
+        )+];
+
+        impl HttpRoute<'_> {
+            /// Returns the path template, with placeholders for the parameters.
+            pub(super) const fn pattern(self) -> &'static str {
+                match self {
+                    $(Self::$name { .. } => $pattern,)+
+                    Self::ConsoleFile { path } => path,
+                }
+            }
+
+            /// Returns the contract of each method.
+            pub(super) fn contracts(self) -> Vec<Contract> {
+                match self {
+                    $(Self::$name { .. } => vec![$($contract),+],)+
+                    Self::ConsoleFile { .. } => vec![get_with_any_parameters()],
+                }
+            }
+        }
+    };
 }
+
+routes! {
+    "/" => Console [get_with_any_parameters()]
+    "/healthz" => NatsHealth [get_with_any_parameters()]
+    "/jsz" => NatsStreams [get_with_any_parameters()]
+    "/livez" => Livez [get_with_any_parameters()]
+    "/metrics" => Metrics [get_with_any_parameters()]
+    "/openapi.json" => OpenApi [get_with_any_parameters()]
+    "/readyz" => Readyz [get_with_any_parameters()]
+    "/varz" => NatsServer [get_with_any_parameters()]
+    "/v1/access" => Access [get(&[])]
+    "/v1/calls/{subject}" => Call { subject } [post(&["idempotent", "timeout"]).body()]
+    "/v1/feeds" => Feeds [get(&[])]
+    "/v1/feeds/{name}" => Feed { name } [
+        get(&[]),
+        put(&["prefix", "topic", "current_keys"]),
+        delete(&[]),
+    ]
+    "/v1/keys" => Keys [
+        get(&["prefix", "from", "at", "limit", "keys_only"]).stream(&["prefix", "after"]),
+    ]
+    "/v1/keys/{key}" => Key { key } [
+        get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
+        put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),
+        delete(&[]).guards(CONDITIONAL_WRITE),
+    ]
+    "/v1/leases" => Leases [post(&["ttl"]).guards(IDEMPOTENT)]
+    "/v1/leases/{lease}" => Lease { lease } [
+        post(&[]).guards(IDEMPOTENT),
+        delete(&[]).guards(IDEMPOTENT),
+    ]
+    "/v1/locks/{name}" => Lock { name } [get(&[]), put(&["lease", "wait"]), delete(&["lease"])]
+    "/v1/mirrors" => Mirrors [get(&[])]
+    "/v1/mirrors/promotion" => Promotion [post(&[])]
+    "/v1/monitor/history" => MonitorHistory [get(&["node", "topic", "group"])]
+    "/v1/monitor/nodes" => MonitorNodes [get(&[])]
+    "/v1/monitor/rules" => MonitorRules [get(&[])]
+    "/v1/monitor/topics" => MonitorTopics [get(&[])]
+    "/v1/outbox" => Outbox [get(&[])]
+    "/v1/outbox/{topic}" => OutboxTopic { topic } [
+        get(&["limit"]),
+        delete(&["through", "scheduled"]),
+    ]
+    "/v1/publications/{subject}" => Publications { subject } [
+        get(&["group", "topic", "from"]),
+        post(&["topic"]).body(),
+    ]
+    "/v1/queues" => Queues [get(&[])]
+    "/v1/queues/{queue}/jobs" => QueuedJobs { queue } [
+        get(&["state", "from", "limit", "bytes"]),
+        post(&["key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
+    ]
+    "/v1/queues/{queue}/jobs/{id}" => QueuedJob { queue, id } [
+        get(&["wait"]),
+        post(&[]),
+        delete(&[]),
+    ]
+    "/v1/requests/{subject}" => Request { subject } [post(&["to", "any", "timeout"]).body()]
+    "/v1/status" => Status [get(&["all"])]
+    "/v1/ticks/{subject}" => Tick { subject } [post(&["to", "any", "all"]).body()]
+    "/v1/topics" => Topics [get(&["prefix", "after", "limit"])]
+    "/v1/topics/{topic}" => Topic { topic } [get(&[])]
+    "/v1/topics/{topic}/groups/{group}" => Group { topic, group } [
+        get(&[]),
+        put(GROUP_OPTIONS),
+        post(GROUP_CHANGES),
+        delete(&[]),
+    ]
+    "/v1/topics/{topic}/groups/{group}/dead" => DeadLetters { topic, group } [
+        get(&["from", "limit", "bytes"]),
+        post(&["offsets", "all"]),
+        delete(&["offsets", "all"]),
+    ]
+    "/v1/topics/{topic}/groups/{group}/dead/{offset}" => DeadLetter { topic, group, offset } [
+        get(&[]),
+        post(&[]),
+        delete(&[]),
+    ]
+    "/v1/topics/{topic}/groups/{group}/deliveries" => Deliveries { topic, group } [
+        post(&["member", "limit", "wait"]),
+    ]
+    "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}" =>
+    Delivery { topic, group, delivery } [
+        post(&["verdict", "after", "error"]),
+    ]
+    "/v1/topics/{topic}/jobs" => Jobs { topic } [
+        post(&["key", "keep_result"]).guards(IDEMPOTENT).body(),
+    ]
+    "/v1/topics/{topic}/jobs/{id}" => Job { topic, id } [get(&["wait"])]
+    "/v1/topics/{topic}/periodic" => PeriodicJobs { topic } [get(&[])]
+    "/v1/topics/{topic}/periodic/{name}" => PeriodicJob { topic, name } [
+        get(&[]),
+        put(PERIODIC_OPTIONS).body(),
+        delete(&[]),
+    ]
+    "/v1/topics/{topic}/queue" => Queue { topic } [get(&[]), put(QUEUE_OPTIONS), delete(&[])]
+    "/v1/topics/{topic}/records" => Records { topic } [
+        get(&["from", "limit", "bytes"]).stream(&["from"]),
+        post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
+    ]
+    "/v1/topics/{topic}/records/{offset}" => Record { topic, offset } [get(&[])]
+    "/v1/topics/{topic}/scheduled" => Schedule { topic } [
+        get(&["after", "limit", "bytes", "records"]),
+    ]
+    "/v1/topics/{topic}/scheduled/{id}" => Scheduled { topic, id } [delete(&[])]
+    "/v1/transactions" => Transactions [post(&[]).guards(IDEMPOTENT).body()]
+    "/v1/tree" => Tree [get(&["prefix", "from", "limit", "bytes"])]
+    "/v1/ttl/{key}" => Ttl { key } [
+        get(&[]).guards(CONDITIONAL_READ),
+        put(&["ttl"]).guards(CONDITIONAL_WRITE),
+        delete(&[]).guards(CONDITIONAL_WRITE),
+    ]
+    "/v1/whoami" => Whoami [get(&["key", "topic"])]
+}
+
+const IDEMPOTENT: &[&str] = &["idempotency-key"];
+const CONDITIONAL_READ: &[&str] = &["if-match", "if-none-match"];
+const CONDITIONAL_WRITE: &[&str] = &["idempotency-key", "if-match", "if-none-match"];
+
+/// The parameters that create a consumer group.
+const GROUP_OPTIONS: &[&str] = &[
+    "from",
+    "timeout",
+    "tries",
+    "ordered_by_key",
+    "backoff",
+    "backoff_factor",
+    "backoff_max",
+    "backoff_jitter",
+];
+
+/// The parameters that change one.
+const GROUP_CHANGES: &[&str] = &[
+    "from",
+    "timeout",
+    "tries",
+    "paused",
+    "backoff",
+    "backoff_factor",
+    "backoff_max",
+    "backoff_jitter",
+];
+
+const PERIODIC_OPTIONS: &[&str] = &["every", "cron", "zone", "skip_overlap", "key"];
+const QUEUE_OPTIONS: &[&str] = &["until_consumed", "rejects_when_full"];
+
+type RouteOfParameters = for<'a> fn(&Params<'_, 'a>) -> HttpRoute<'a>;
+
+static ROUTER: LazyLock<Router<RouteOfParameters>> = LazyLock::new(|| {
+    let mut router = Router::new();
+    for (pattern, route) in ROUTES {
+        // Keys and lock names may contain slashes, which need not be encoded.
+        let pattern = pattern.replace("{key}", "{*key}").replace("locks/{name}", "locks/{*name}");
+        router.insert(pattern, *route).expect("no two routes have the same path");
+    }
+    router
+});
 
 impl<'a> HttpRoute<'a> {
     /// Returns the route that matches `path`.
-    #[expect(clippy::too_many_lines, reason = "a table with one row for each route")]
     pub(super) fn of(path: &'a str) -> Result<Self, HttpProblem> {
-        // Keys and lock names may contain slashes, which need not be encoded.
-        if let Some(key) = path.strip_prefix("/v1/keys/").filter(|key| !key.is_empty()) {
-            return Ok(Self::Key { key });
+        // A trailing slash is part of a key, and means nothing elsewhere.
+        if let Ok(found) = ROUTER.at(path).or_else(|_| ROUTER.at(path.trim_end_matches('/'))) {
+            return Ok((found.value)(&found.params));
         }
-        if let Some(name) = path.strip_prefix("/v1/locks/").filter(|name| !name.is_empty()) {
-            return Ok(Self::Lock { name });
-        }
-        if let Some(key) = path.strip_prefix("/v1/ttl/").filter(|key| !key.is_empty()) {
-            return Ok(Self::Ttl { key });
-        }
-        let parts: Vec<_> = path.trim_matches('/').split('/').collect();
-        Ok(match *parts {
-            [""] => Self::Console,
-            ["healthz"] => Self::NatsHealth,
-            ["jsz"] => Self::NatsStreams,
-            ["livez"] => Self::Livez,
-            ["metrics"] => Self::Metrics,
-            ["openapi.json"] => Self::OpenApi,
-            ["readyz"] => Self::Readyz,
-            ["varz"] => Self::NatsServer,
-            ["v1", "access"] => Self::Access,
-            ["v1", "calls", subject] => Self::Call { subject },
-            ["v1", "feeds"] => Self::Feeds,
-            ["v1", "feeds", name] => Self::Feed { name },
-            ["v1", "keys"] => Self::Keys,
-            ["v1", "leases", lease] => Self::Lease { lease },
-            ["v1", "leases"] => Self::Leases,
-            ["v1", "mirrors"] => Self::Mirrors,
-            ["v1", "mirrors", "promotion"] => Self::Promotion,
-            ["v1", "monitor", "history"] => Self::MonitorHistory,
-            ["v1", "monitor", "nodes"] => Self::MonitorNodes,
-            ["v1", "monitor", "rules"] => Self::MonitorRules,
-            ["v1", "monitor", "topics"] => Self::MonitorTopics,
-            ["v1", "outbox"] => Self::Outbox,
-            ["v1", "outbox", topic] => Self::OutboxTopic { topic },
-            ["v1", "publications", subject] => Self::Publications { subject },
-            ["v1", "queues"] => Self::Queues,
-            ["v1", "queues", queue, "jobs"] => Self::QueuedJobs { queue },
-            ["v1", "queues", queue, "jobs", id] => Self::QueuedJob { queue, id },
-            ["v1", "requests", subject] => Self::Request { subject },
-            ["v1", "status"] => Self::Status,
-            ["v1", "ticks", subject] => Self::Tick { subject },
-            ["v1", "topics"] => Self::Topics,
-            ["v1", "topics", topic] => Self::Topic { topic },
-            ["v1", "topics", topic, "jobs", id] => Self::Job { topic, id },
-            ["v1", "topics", topic, "jobs"] => Self::Jobs { topic },
-            ["v1", "topics", topic, "periodic", name] => Self::PeriodicJob { topic, name },
-            ["v1", "topics", topic, "periodic"] => Self::PeriodicJobs { topic },
-            ["v1", "topics", topic, "queue"] => Self::Queue { topic },
-            ["v1", "topics", topic, "records"] => Self::Records { topic },
-            ["v1", "topics", topic, "records", offset] => Self::Record { topic, offset },
-            ["v1", "topics", topic, "scheduled"] => Self::Schedule { topic },
-            ["v1", "topics", topic, "scheduled", id] => Self::Scheduled { topic, id },
-            ["v1", "topics", topic, "groups", group, "dead"] => Self::DeadLetters { topic, group },
-            ["v1", "topics", topic, "groups", group, "dead", offset] => {
-                Self::DeadLetter { topic, group, offset }
-            }
-            ["v1", "topics", topic, "groups", group, "deliveries"] => {
-                Self::Deliveries { topic, group }
-            }
-            ["v1", "topics", topic, "groups", group, "deliveries", delivery] => {
-                Self::Delivery { topic, group, delivery }
-            }
-            ["v1", "topics", topic, "groups", group] => Self::Group { topic, group },
-            ["v1", "transactions"] => Self::Transactions,
-            ["v1", "tree"] => Self::Tree,
-            ["v1", "whoami"] => Self::Whoami,
-            _ => match page::file(path) {
-                Some((path, _)) => Self::ConsoleFile { path },
-                None => return Err(HttpProblem::no_such_path(path)),
-            },
-        })
-    }
-
-    /// Returns the path template, with placeholders for the parameters.
-    pub(super) const fn pattern(self) -> &'static str {
-        match self {
-            Self::Access => "/v1/access",
-            Self::Call { .. } => "/v1/calls/{subject}",
-            Self::DeadLetter { .. } => "/v1/topics/{topic}/groups/{group}/dead/{offset}",
-            Self::DeadLetters { .. } => "/v1/topics/{topic}/groups/{group}/dead",
-            Self::Deliveries { .. } => "/v1/topics/{topic}/groups/{group}/deliveries",
-            Self::Delivery { .. } => "/v1/topics/{topic}/groups/{group}/deliveries/{delivery}",
-            Self::Group { .. } => "/v1/topics/{topic}/groups/{group}",
-            Self::Feed { .. } => "/v1/feeds/{name}",
-            Self::Feeds => "/v1/feeds",
-            Self::Job { .. } => "/v1/topics/{topic}/jobs/{id}",
-            Self::Jobs { .. } => "/v1/topics/{topic}/jobs",
-            Self::Key { .. } => "/v1/keys/{key}",
-            Self::Keys => "/v1/keys",
-            Self::Lease { .. } => "/v1/leases/{lease}",
-            Self::Leases => "/v1/leases",
-            Self::Livez => "/livez",
-            Self::Lock { .. } => "/v1/locks/{name}",
-            Self::Metrics => "/metrics",
-            Self::Mirrors => "/v1/mirrors",
-            Self::PeriodicJob { .. } => "/v1/topics/{topic}/periodic/{name}",
-            Self::PeriodicJobs { .. } => "/v1/topics/{topic}/periodic",
-            Self::Promotion => "/v1/mirrors/promotion",
-            Self::Queue { .. } => "/v1/topics/{topic}/queue",
-            Self::QueuedJob { .. } => "/v1/queues/{queue}/jobs/{id}",
-            Self::QueuedJobs { .. } => "/v1/queues/{queue}/jobs",
-            Self::Queues => "/v1/queues",
-            Self::MonitorHistory => "/v1/monitor/history",
-            Self::MonitorNodes => "/v1/monitor/nodes",
-            Self::MonitorRules => "/v1/monitor/rules",
-            Self::MonitorTopics => "/v1/monitor/topics",
-            Self::NatsHealth => "/healthz",
-            Self::NatsServer => "/varz",
-            Self::NatsStreams => "/jsz",
-            Self::OpenApi => "/openapi.json",
-            Self::Outbox => "/v1/outbox",
-            Self::OutboxTopic { .. } => "/v1/outbox/{topic}",
-            Self::Console => "/",
-            Self::ConsoleFile { path } => path,
-            Self::Publications { .. } => "/v1/publications/{subject}",
-            Self::Readyz => "/readyz",
-            Self::Record { .. } => "/v1/topics/{topic}/records/{offset}",
-            Self::Records { .. } => "/v1/topics/{topic}/records",
-            Self::Request { .. } => "/v1/requests/{subject}",
-            Self::Schedule { .. } => "/v1/topics/{topic}/scheduled",
-            Self::Scheduled { .. } => "/v1/topics/{topic}/scheduled/{id}",
-            Self::Status => "/v1/status",
-            Self::Tick { .. } => "/v1/ticks/{subject}",
-            Self::Topic { .. } => "/v1/topics/{topic}",
-            Self::Topics => "/v1/topics",
-            Self::Transactions => "/v1/transactions",
-            Self::Tree => "/v1/tree",
-            Self::Ttl { .. } => "/v1/ttl/{key}",
-            Self::Whoami => "/v1/whoami",
+        match page::file(path) {
+            Some((path, _)) => Ok(Self::ConsoleFile { path }),
+            None => Err(HttpProblem::no_such_path(path)),
         }
     }
 
@@ -229,11 +248,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_pattern_leads_to_its_own_route() {
+        for (pattern, _) in ROUTES {
+            assert_eq!(HttpRoute::of(pattern).unwrap().pattern(), *pattern);
+        }
+    }
+
+    #[test]
     fn paths_map_to_routes() {
         for (path, route) in [
             ("/v1/keys/", HttpRoute::Keys),
             ("/v1/keys/a/b%2Fc/", HttpRoute::Key { key: "a/b%2Fc/" }),
             ("/v1/topics/t/records/7", HttpRoute::Record { topic: "t", offset: "7" }),
+            ("/v1/locks/a/b", HttpRoute::Lock { name: "a/b" }),
+            ("/v1/topics/t/", HttpRoute::Topic { topic: "t" }),
             ("/livez/", HttpRoute::Livez),
         ] {
             assert_eq!(HttpRoute::of(path), Ok(route), "{path}");
