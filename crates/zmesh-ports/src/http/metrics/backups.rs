@@ -15,7 +15,7 @@ pub(super) fn backups(node: &Node, text: &mut MetricsText) {
         return;
     };
     let now_ms = node.wall().unix_ms();
-    let help = "Time since the newest verified backup started; +Inf if there is none.";
+    let help = "Time since the newest verified backup started; infinite if there is none.";
     text.gauge("zmesh_backup_age_seconds", help)
         .value(state.age(now_ms).map_or(f64::INFINITY, |age| age.as_secs_f64()));
     text.gauge("zmesh_backup_interval_seconds", "The configured time between backups.")

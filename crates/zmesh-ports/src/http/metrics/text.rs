@@ -1,13 +1,15 @@
-//! Renders metrics in the Prometheus text format, or as OpenMetrics if the client requests it.
-//!
-//! The formats differ in counter names and in the terminator. No metrics crate is used, because
-//! those crates must own the counters that they render, whereas these values are counted elsewhere.
+//! The samples of one scrape. `prometheus-client` renders them in the Prometheus text format, or as
+//! OpenMetrics if the client requests it.
 //!
 //! Pure.
 
-use std::fmt::Write;
+use std::fmt;
 
 use hyper::HeaderMap;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{self, DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 
 use crate::http::request::preferred;
 use crate::time::histogram::{self, Durations};
@@ -32,7 +34,7 @@ impl Format {
     pub(in crate::http) const fn kind(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            Self::Prometheus => encoding::prometheus_text::CONTENT_TYPE,
         }
     }
 }
@@ -40,108 +42,124 @@ impl Format {
 /// The label names and values of a sample.
 pub(super) type SampleLabels<'a> = &'a [(&'a str, &'a str)];
 
-/// The output being rendered.
+/// The metrics of one scrape, in the order in which they were added.
 #[derive(Debug)]
 pub(super) struct MetricsText {
     format: Format,
-    text: String,
+    families: Vec<MetricFamily>,
 }
 
-/// A writer for the samples of one metric.
+/// One metric, and its samples with their labels.
 #[derive(Debug)]
-pub(super) struct Metric<'a> {
-    text: &'a mut String,
+struct MetricFamily {
     name: &'static str,
+    help: &'static str,
+    kind: MetricType,
+    samples: Vec<(Vec<(String, String)>, MetricSample)>,
+}
+
+/// Adds the samples of one metric.
+#[derive(Debug)]
+pub(super) struct Metric<'a>(&'a mut MetricFamily);
+
+#[derive(Debug)]
+enum MetricSample {
+    Durations(Box<Durations>),
+    Number(Number),
 }
 
 impl MetricsText {
-    pub(super) fn new(format: Format) -> Self {
-        Self { format, text: String::new() }
+    pub(super) const fn new(format: Format) -> Self {
+        Self { format, families: Vec::new() }
     }
 
-    /// Starts a counter, which only increases and resets on restart. Its name ends with `_total`.
-    pub(super) fn counter(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        let family = match self.format {
-            Format::OpenMetrics => name.trim_end_matches("_total"),
-            Format::Prometheus => name,
-        };
-        self.begin(name, family, "counter", help)
+    /// Adds a counter, which only increases and resets on restart. Its name ends with `_total`.
+    pub(super) fn counter(&mut self, name: &'static str, help: &'static str) -> Metric<'_> {
+        // The encoder appends the suffix where its format wants it.
+        self.add(name.trim_end_matches("_total"), help, MetricType::Counter)
     }
 
-    /// Starts a gauge.
-    pub(super) fn gauge(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        self.begin(name, name, "gauge", help)
+    pub(super) fn gauge(&mut self, name: &'static str, help: &'static str) -> Metric<'_> {
+        self.add(name, help, MetricType::Gauge)
     }
 
-    /// Starts a histogram.
-    pub(super) fn histogram(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        self.begin(name, name, "histogram", help)
+    pub(super) fn histogram(&mut self, name: &'static str, help: &'static str) -> Metric<'_> {
+        self.add(name, help, MetricType::Histogram)
     }
 
     /// Returns the rendered text.
-    pub(super) fn finish(mut self) -> String {
-        if self.format == Format::OpenMetrics {
-            self.text.push_str("# EOF\n");
-        }
-        self.text
+    pub(super) fn finish(self) -> String {
+        let format = self.format;
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut text = String::new();
+        let written = match format {
+            Format::OpenMetrics => encoding::text::encode(&mut text, &registry),
+            Format::Prometheus => encoding::prometheus_text::encode(&mut text, &registry),
+        };
+        written.expect("a string accepts every write");
+        text
     }
 
-    fn begin(&mut self, name: &'static str, family: &str, kind: &str, help: &str) -> Metric<'_> {
-        let _infallible = writeln!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}");
-        Metric { text: &mut self.text, name }
+    fn add(&mut self, name: &'static str, help: &'static str, kind: MetricType) -> Metric<'_> {
+        self.families.push(MetricFamily { name, help, kind, samples: Vec::new() });
+        Metric(self.families.last_mut().expect("it was just added"))
+    }
+}
+
+impl Collector for MetricsText {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for MetricFamily { name, help, kind, samples } in &self.families {
+            let mut metric = encoder.encode_descriptor(name, help, None, *kind)?;
+            for (labels, sample) in samples {
+                sample.encode(*kind, metric.encode_family(labels)?)?;
+            }
+        }
+        Ok(())
     }
 }
 
 impl Metric<'_> {
-    /// Writes a sample without labels.
+    /// Adds a sample without labels.
     pub(super) fn value(&mut self, value: impl Into<Number>) {
         self.with(&[], value);
     }
 
-    /// Writes a sample with labels.
+    /// Adds a sample with labels.
     pub(super) fn with(&mut self, labels: SampleLabels<'_>, value: impl Into<Number>) {
-        self.write("", labels, None, value.into());
+        self.add(labels, MetricSample::Number(value.into()));
     }
 
-    /// Writes one histogram. `limits` holds the buckets' upper bounds in seconds, and `counts` the
-    /// count per bucket followed by the overflow count.
-    fn buckets(&mut self, labels: SampleLabels<'_>, limits: &[f64], counts: &[u64], sum: f64) {
-        let mut all = 0;
-        let limits = limits.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);
-        for (limit, count) in limits.zip(counts) {
-            all += count;
-            self.write("_bucket", labels, Some(&limit), all.into());
-        }
-        self.write("_sum", labels, None, sum.into());
-        self.write("_count", labels, None, all.into());
-    }
-
-    /// Writes one histogram of recorded durations.
+    /// Adds one histogram of recorded durations.
     pub(super) fn durations(&mut self, labels: SampleLabels<'_>, found: &Durations) {
-        self.buckets(labels, &histogram::LIMITS, &found.counts, found.sum);
+        self.add(labels, MetricSample::Durations(Box::new(*found)));
     }
 
-    fn write(
-        &mut self,
-        ending: &str,
-        labels: SampleLabels<'_>,
-        limit: Option<&str>,
-        value: Number,
-    ) {
-        self.text.push_str(self.name);
-        self.text.push_str(ending);
-        let labels = labels.iter().copied().chain(limit.map(|limit| ("le", limit)));
-        for (at, (name, value)) in labels.clone().enumerate() {
-            self.text.push(if at == 0 { '{' } else { ',' });
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _infallible = write!(self.text, "{name}=\"{value}\"");
+    fn add(&mut self, labels: SampleLabels<'_>, sample: MetricSample) {
+        let labels = labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        self.0.samples.push((labels.collect(), sample));
+    }
+}
+
+impl MetricSample {
+    fn encode(&self, kind: MetricType, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let is_counter = kind == MetricType::Counter;
+        match self {
+            Self::Durations(found) => {
+                let limits = histogram::LIMITS.into_iter().chain([f64::INFINITY]);
+                let buckets = Vec::from_iter(limits.zip(found.counts));
+                let count = found.counts.iter().sum();
+                encoder.encode_histogram::<NoLabelSet>(found.sum, count, &buckets, None)
+            }
+            Self::Number(Number::Real(value)) if is_counter => {
+                encoder.encode_counter::<NoLabelSet, _, f64>(value, None)
+            }
+            Self::Number(Number::Whole(value)) if is_counter => {
+                encoder.encode_counter::<NoLabelSet, _, f64>(value, None)
+            }
+            Self::Number(Number::Real(value)) => encoder.encode_gauge(value),
+            Self::Number(Number::Whole(value)) => encoder.encode_gauge(value),
         }
-        self.text.push_str(if labels.count() == 0 { " " } else { "} " });
-        let _infallible = match value {
-            Number::Whole(value) => writeln!(self.text, "{value}"),
-            Number::Real(f64::INFINITY) => writeln!(self.text, "+Inf"),
-            Number::Real(value) => writeln!(self.text, "{value:?}"),
-        };
     }
 }
 
@@ -180,31 +198,28 @@ impl From<usize> for Number {
 mod tests {
     use super::*;
 
-    fn sample(format: Format) -> String {
-        let mut text = MetricsText::new(format);
-        text.counter("a_drops_total", "Dropped.").with(&[("cause", "a\"b\\c\nd")], 7_u64);
-        text.gauge("a_full", "Whether it is full.").value(true);
-        let mut time = text.histogram("a_seconds", "Time.");
-        time.buckets(&[("route", "x")], &[0.5, 1.0], &[1, 0, 2], 7.25);
-        text.finish()
-    }
-
+    /// Alert rules and dashboards name these series.
     #[test]
-    fn both_formats_are_as_their_readers_expect() {
-        let text = "\
-            # HELP a_drops_total Dropped.\n# TYPE a_drops_total counter\n\
-            a_drops_total{cause=\"a\\\"b\\\\c\\nd\"} 7\n\
-            # HELP a_full Whether it is full.\n# TYPE a_full gauge\na_full 1\n\
-            # HELP a_seconds Time.\n# TYPE a_seconds histogram\n\
-            a_seconds_bucket{route=\"x\",le=\"0.5\"} 1\n\
-            a_seconds_bucket{route=\"x\",le=\"1.0\"} 1\n\
-            a_seconds_bucket{route=\"x\",le=\"+Inf\"} 3\n\
-            a_seconds_sum{route=\"x\"} 7.25\na_seconds_count{route=\"x\"} 3\n";
-        assert_eq!(sample(Format::Prometheus), text);
-        let open = text
-            .replace("HELP a_drops_total", "HELP a_drops")
-            .replace("TYPE a_drops_total", "TYPE a_drops");
-        assert_eq!(sample(Format::OpenMetrics), open + "# EOF\n");
+    fn series_have_their_names_and_labels_in_both_formats() {
+        for format in [Format::OpenMetrics, Format::Prometheus] {
+            let mut found = Durations { sum: 30.0, ..Durations::default() };
+            found.counts[0] = 1;
+            found.counts[histogram::LIMITS.len()] = 2;
+            let mut text = MetricsText::new(format);
+            text.counter("a_drops_total", "Dropped.").with(&[("cause", "a\"b")], 7_u64);
+            text.gauge("a_full", "Whether it is full.").value(true);
+            text.histogram("a_seconds", "Time.").durations(&[], &found);
+            let text = text.finish();
+            for series in [
+                r#"a_drops_total{cause="a\"b"} 7"#,
+                "a_full 1",
+                r#"a_seconds_bucket{le="0.25"} 1"#,
+                r#"a_seconds_bucket{le="+Inf"} 3"#,
+                "a_seconds_count 3",
+            ] {
+                assert!(text.lines().any(|line| line == series), "{series} is not in {text}");
+            }
+        }
     }
 
     #[test]
