@@ -12,6 +12,9 @@ use crate::protocol::system::RefuseReason;
 use crate::time::Time;
 use crate::transport::Address;
 
+/// The target of the warnings. Commands filter by it, because they report missing links themselves.
+const TARGET: &str = "zmesh::missing_links";
+
 /// How long a link may be missing before a warning is logged. Nodes that start together have no
 /// peers at first, and the name of a killed node is free again after 1.5 ping intervals.
 const GRACE: Duration = Duration::from_secs(4);
@@ -46,7 +49,7 @@ impl MissingLinks {
             return None;
         }
         let unlinked = self.describe(address.clone());
-        tracing::warn!(%address, cause = unlinked.cause, "no link to this address");
+        tracing::warn!(target: TARGET, %address, cause = unlinked.cause, "no link to this address");
         Some(unlinked)
     }
 
@@ -63,7 +66,7 @@ impl MissingLinks {
             && self.refused_nodes.note(now, node, reason.to_string(), is_transient(reason))
         {
             let address = address.map(tracing::field::display);
-            tracing::warn!(%node, address, %reason, "refused a node");
+            tracing::warn!(target: TARGET, %node, address, %reason, "refused a node");
         }
     }
 
