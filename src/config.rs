@@ -67,10 +67,6 @@ pub struct Config {
     /// Warnings about settings that are valid but probably unintended.
     pub warnings: Vec<String>,
     settings: Settings,
-    memory: MemorySettings,
-    cpu: CpuSettings,
-    ports: PortsSettings,
-    backup: BackupSettings,
     origins: Origins,
 }
 
@@ -225,10 +221,6 @@ pub struct LogConfig {
 #[derive(Clone, Debug, Default)]
 pub struct Written {
     settings: Settings,
-    memory: MemorySettings,
-    cpu: CpuSettings,
-    ports: PortsSettings,
-    backup: BackupSettings,
     origins: Origins,
 }
 
@@ -243,10 +235,6 @@ impl Written {
         let command = clap::Command::new("zmesh");
         let command = <Settings as clap::Args>::augment_args(command);
         let command = <LogSettings as clap::Args>::augment_args(command);
-        let command = <MemorySettings as clap::Args>::augment_args(command);
-        let command = <CpuSettings as clap::Args>::augment_args(command);
-        let command = <PortsSettings as clap::Args>::augment_args(command);
-        let command = <BackupSettings as clap::Args>::augment_args(command);
         for (group, keys) in Settings::KEYS {
             for key in *keys {
                 let arg = command.get_arguments().find(|arg| arg.get_id() == key);
@@ -265,31 +253,7 @@ impl Written {
                 origins.set(format!("{group}.{key}"), origin);
             }
         }
-        Self { origins, ..Self::from(settings) }
-    }
-
-    /// Replaces the memory settings.
-    #[must_use]
-    pub fn with_memory(self, memory: MemorySettings) -> Self {
-        Self { memory, ..self }
-    }
-
-    /// Replaces the CPU settings.
-    #[must_use]
-    pub fn with_cpu(self, cpu: CpuSettings) -> Self {
-        Self { cpu, ..self }
-    }
-
-    /// Replaces the settings of the messaging ports.
-    #[must_use]
-    pub fn with_ports(self, ports: PortsSettings) -> Self {
-        Self { ports, ..self }
-    }
-
-    /// Replaces the settings of scheduled backups.
-    #[must_use]
-    pub fn with_backup(self, backup: BackupSettings) -> Self {
-        Self { backup, ..self }
+        Self { settings, origins }
     }
 
     /// The settings, for defaults that come from a join token or a data directory.
@@ -321,14 +285,7 @@ impl Written {
     pub fn or(self, other: Self) -> Self {
         let mut origins = other.origins;
         origins.0.extend(self.origins.0);
-        Self {
-            settings: self.settings.or(other.settings),
-            memory: self.memory.or(other.memory),
-            cpu: self.cpu.or(other.cpu),
-            ports: self.ports.or(other.ports),
-            backup: self.backup.or(other.backup),
-            origins,
-        }
+        Self { settings: self.settings.or(other.settings), origins }
     }
 
     /// Fills in defaults, and validates each value and the constraints between values.
@@ -344,7 +301,7 @@ impl Written {
 impl From<Settings> for Written {
     /// Wraps settings built in code. No origins are recorded.
     fn from(settings: Settings) -> Self {
-        Self { settings, ..Self::default() }
+        Self { settings, origins: Origins::default() }
     }
 }
 
@@ -358,26 +315,6 @@ impl Config {
     /// if the setting has no value or belongs to a feature that is disabled on this node.
     pub fn settings(&self) -> &Settings {
         &self.settings
-    }
-
-    /// Returns the memory settings. Without a maximum, the node uses what the system reports.
-    pub fn memory(&self) -> &MemorySettings {
-        &self.memory
-    }
-
-    /// Returns the CPU settings. Without a number of threads, the node uses one.
-    pub fn cpu(&self) -> &CpuSettings {
-        &self.cpu
-    }
-
-    /// Returns the settings of the messaging ports.
-    pub fn ports(&self) -> &PortsSettings {
-        &self.ports
-    }
-
-    /// Returns the settings of scheduled backups.
-    pub fn backup(&self) -> &BackupSettings {
-        &self.backup
     }
 
     /// Checks that the data directory is a directory or does not exist yet.
@@ -480,12 +417,12 @@ impl Origins {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file is binary or uses an unsupported encoding.
-    #[error("{}: not UTF-8 text (byte {offset})", path.display())]
+    #[error("{}: {reason}", path.display())]
     NotText {
         /// The file.
         path: PathBuf,
-        /// The offset of the first invalid byte, starting at 0.
-        offset: usize,
+        /// A description of the error.
+        reason: String,
     },
     /// The file cannot be opened or read.
     #[error("{}: cannot be read", path.display())]

@@ -11,10 +11,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
+use zmesh_base::text;
 
-use super::settings::Tables;
 use super::{ConfigError, Origin, Origins, Settings, Written};
-use crate::text::{self, NotText};
 
 /// Maximum size of a configuration file in bytes.
 pub const FILE_BYTES_MAX: u64 = zmesh_base::limit::CONFIG_FILE_BYTES;
@@ -37,24 +36,21 @@ pub(super) fn read(path: &Path) -> Result<Written, ConfigError> {
         return Err(too_large());
     }
     let text = text::decode(&bytes)
-        .map_err(|NotText { offset }| ConfigError::NotText { path: path.into(), offset })?;
+        .map_err(|error| ConfigError::NotText { path: path.into(), reason: error.to_string() })?;
     parse(path, &text)
 }
 
 /// Parses the text of the file at `path`.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
-    // Some editors prepend a byte order mark, which has no meaning in UTF-8.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let path: Arc<Path> = path.into();
     let file = ParsedFile { path: &path, text };
     let table = DeTable::parse(text).map_err(|error| file.refuse(&error, None))?;
     let mut origins = Origins::default();
     file.record_keys(table.get_ref(), &mut origins)?;
-    let tables = toml::Deserializer::parse(text)
-        .and_then(Tables::deserialize)
+    let settings = toml::Deserializer::parse(text)
+        .and_then(Settings::deserialize)
         .map_err(|error| file.refuse(&error, Some(table.get_ref())))?;
-    let (settings, memory, cpu, ports, backup) = tables.split();
-    Ok(Written { settings, memory, cpu, ports, backup, origins })
+    Ok(Written { settings, origins })
 }
 
 /// The file being parsed, for error messages.

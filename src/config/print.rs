@@ -15,9 +15,7 @@ pub(super) type PrintedSetting = (&'static str, Option<Value>);
 
 pub(super) fn toml(config: &Config) -> String {
     let mut text = String::new();
-    for (group, values) in
-        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
-    {
+    for (group, values) in config.settings.values() {
         if !text.is_empty() {
             text.push('\n');
         }
@@ -35,9 +33,7 @@ pub(super) fn toml(config: &Config) -> String {
 
 pub(super) fn json(config: &Config) -> Value {
     let mut object = Map::new();
-    for (group, values) in
-        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
-    {
+    for (group, values) in config.settings.values() {
         let values = values.into_iter().map(|(key, value)| {
             let origin = config.origins.of(&format!("{group}.{key}")).to_string();
             (key.to_owned(), json!({ "value": value, "origin": origin }))

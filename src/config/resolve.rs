@@ -25,37 +25,23 @@ const PINGS_PER_GHOST_TIMEOUT_MIN: u32 = 2;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 pub(super) fn resolve(written: Written) -> Result<Config> {
-    let Written { mut settings, mut memory, mut cpu, mut ports, mut backup, origins } = written;
+    let Written { mut settings, origins } = written;
     let mut resolver = Resolver { origins, warnings: Vec::new() };
     let node = resolver.node(&mut settings.node, settings.replica.data_dir.as_deref())?;
     let heartbeat = resolver.heartbeat(&mut settings.heartbeat)?;
     let limits = resolver.limits(&mut settings.limits)?;
-    memory.complete(&resolver.origins)?;
-    cpu.complete(&resolver.origins)?;
+    settings.memory.complete(&resolver.origins)?;
+    settings.cpu.complete(&resolver.origins)?;
     let replica = resolver.replica(&mut settings.replica, &node)?;
-    let gateway = resolver.gateway(&mut settings.gateway, &ports, &node)?;
-    resolver.tcp(&mut settings.tcp, &ports, &node)?;
-    resolver.ports(&mut ports, &settings, &node)?;
-    resolver.nats(&mut ports, &node, settings.limits.payload_max())?;
+    let gateway = resolver.gateway(&mut settings.gateway, &settings.ports, &node)?;
+    resolver.tcp(&mut settings.tcp, &settings.ports, &node)?;
+    resolver.ports(&mut settings.ports, &settings.tcp, &node)?;
+    resolver.nats(&mut settings.ports, &node, settings.limits.payload_max())?;
     settings.log.complete(&resolver.origins)?;
     let log = LogConfig { level: settings.log.level(), format: settings.log.format() };
-    resolver.backup(&mut backup, replica.is_some())?;
+    resolver.backup(&mut settings.backup, replica.is_some())?;
     let Resolver { origins, warnings } = resolver;
-    Ok(Config {
-        node,
-        heartbeat,
-        limits,
-        replica,
-        gateway,
-        log,
-        warnings,
-        settings,
-        memory,
-        cpu,
-        ports,
-        backup,
-        origins,
-    })
+    Ok(Config { node, heartbeat, limits, replica, gateway, log, warnings, settings, origins })
 }
 
 struct Resolver {

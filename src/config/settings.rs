@@ -31,8 +31,7 @@ pub use ports::PortsSettings;
 pub use replica::ReplicaSettings;
 pub use tcp::TcpSettings;
 
-/// All settings except [`BackupSettings`], [`CpuSettings`], [`MemorySettings`] and
-/// [`PortsSettings`], from one source or merged from several.
+/// All settings, in the groups of the configuration file, from one source or merged from several.
 ///
 /// # Examples
 ///
@@ -47,6 +46,7 @@ pub use tcp::TcpSettings;
 #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Settings {
     /// Node identity, addresses and peers.
     #[cfg_attr(feature = "cli", command(flatten))]
@@ -66,6 +66,18 @@ pub struct Settings {
     /// The Redis and plain TCP servers.
     #[cfg_attr(feature = "cli", command(flatten))]
     pub tcp: TcpSettings,
+    /// The memory of the process.
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub memory: MemorySettings,
+    /// The threads of the process.
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub cpu: CpuSettings,
+    /// The ports for messaging clients, and the security of all ports.
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub ports: PortsSettings,
+    /// Scheduled backups.
+    #[cfg_attr(feature = "cli", command(flatten))]
+    pub backup: BackupSettings,
     /// Log output. Skipped in per-command arguments because the binary defines these flags
     /// globally.
     #[cfg_attr(feature = "cli", arg(skip))]
@@ -97,74 +109,28 @@ impl Settings {
             replica: self.replica.or(other.replica),
             gateway: self.gateway.or(other.gateway),
             tcp: self.tcp.or(other.tcp),
+            memory: self.memory.or(other.memory),
+            cpu: self.cpu.or(other.cpu),
+            ports: self.ports.or(other.ports),
+            backup: self.backup.or(other.backup),
             log: self.log.or(other.log),
         }
     }
 
     /// The values of all settings, in the order of [`KEYS`](Self::KEYS).
-    pub(super) fn values(
-        &self,
-        memory: &MemorySettings,
-        cpu: &CpuSettings,
-        ports: &PortsSettings,
-        backup: &BackupSettings,
-    ) -> Vec<(&'static str, Vec<PrintedSetting>)> {
+    pub(super) fn values(&self) -> Vec<(&'static str, Vec<PrintedSetting>)> {
         vec![
             self.node.values(),
             self.heartbeat.values(),
             self.limits.values(),
-            memory.values(),
-            cpu.values(),
+            self.memory.values(),
+            self.cpu.values(),
             self.replica.values(),
-            backup.values(),
+            self.backup.values(),
             self.gateway.values(),
             self.tcp.values(),
-            ports.values(),
+            self.ports.values(),
             self.log.values(),
         ]
-    }
-}
-
-/// The tables of a configuration file. [`Settings`] is exhaustive, so it cannot get more groups.
-#[derive(Default, serde::Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Tables {
-    node: NodeSettings,
-    heartbeat: HeartbeatSettings,
-    limits: LimitsSettings,
-    memory: MemorySettings,
-    cpu: CpuSettings,
-    replica: ReplicaSettings,
-    backup: BackupSettings,
-    gateway: GatewaySettings,
-    tcp: TcpSettings,
-    ports: PortsSettings,
-    log: LogSettings,
-}
-
-impl Tables {
-    pub(super) fn split(
-        self,
-    ) -> (Settings, MemorySettings, CpuSettings, PortsSettings, BackupSettings) {
-        let Self {
-            node,
-            heartbeat,
-            limits,
-            memory,
-            cpu,
-            replica,
-            backup,
-            gateway,
-            tcp,
-            ports,
-            log,
-        } = self;
-        (
-            Settings { node, heartbeat, limits, replica, gateway, tcp, log },
-            memory,
-            cpu,
-            ports,
-            backup,
-        )
     }
 }

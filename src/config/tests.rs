@@ -32,16 +32,16 @@ fn empty_file_yields_the_defaults() {
 #[test]
 fn number_of_threads_is_read_printed_and_checked() {
     let config = resolve("[cpu]\nthreads = 3").unwrap();
-    assert_eq!(config.cpu().threads, Some(3));
-    assert_eq!(resolve(&config.to_toml()).unwrap().cpu(), config.cpu());
+    assert_eq!(config.settings().cpu.threads, Some(3));
+    assert_eq!(resolve(&config.to_toml()).unwrap().settings().cpu, config.settings().cpu);
     assert_eq!(error("[cpu]\nthreads = 0"), "cpu.threads (zmesh.toml:2): must not be 0");
 }
 
 #[test]
 fn memory_limit_is_read_printed_and_checked() {
     let config = resolve("[memory]\nmax = \"512MiB\"").unwrap();
-    assert_eq!(config.memory().max, Some(Size(512 << 20)));
-    assert_eq!(resolve(&config.to_toml()).unwrap().memory(), config.memory());
+    assert_eq!(config.settings().memory.max, Some(Size(512 << 20)));
+    assert_eq!(resolve(&config.to_toml()).unwrap().settings().memory, config.settings().memory);
     assert_eq!(
         error("[memory]\nmax = \"1MiB\""),
         "memory.max (zmesh.toml:2): must be at least 128MiB, not 1MiB"
@@ -280,14 +280,8 @@ fn first_source_wins_and_keeps_its_origin() {
 fn help_names_the_default_of_each_setting() {
     let command = <Settings as clap::Args>::augment_args(clap::Command::new("zmesh"));
     let command = <LogSettings as clap::Args>::augment_args(command);
-    let command = <MemorySettings as clap::Args>::augment_args(command);
-    let command = <CpuSettings as clap::Args>::augment_args(command);
-    let command = <PortsSettings as clap::Args>::augment_args(command);
-    let command = <BackupSettings as clap::Args>::augment_args(command);
     let config = resolve(&format!("{REPLICA}[gateway]\nhttp = \"127.0.0.1:1\"")).unwrap();
-    for (group, values) in
-        config.settings.values(&config.memory, &config.cpu, &config.ports, &config.backup)
-    {
+    for (group, values) in config.settings.values() {
         for (key, value) in values {
             let arg = command.get_arguments().find(|arg| arg.get_id() == key).unwrap();
             let help = arg.get_help().unwrap().to_string();
@@ -422,7 +416,8 @@ fn oversized_and_non_utf8_files_are_refused() {
         "a UTF-8 byte order mark is harmless"
     );
     let shown = path.display();
-    assert_eq!(read(b"\xff\xfe[").unwrap_err(), format!("{shown}: not UTF-8 text (byte 2)"));
+    let truncated = read(b"\xff\xfe[").unwrap_err();
+    assert_eq!(truncated, format!("{shown}: not UTF-16 text, despite its byte order mark"));
     assert_eq!(read(b"ok = 1\n\x80").unwrap_err(), format!("{shown}: not UTF-8 text (byte 7)"));
 
     let sparse = std::fs::File::create(&path).unwrap();

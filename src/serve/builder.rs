@@ -179,7 +179,7 @@ impl PreparedServer {
     /// Opens the backup target without contacting it, because its outage must not keep a member
     /// down. Also raises the limit of open files.
     fn check_environment(&self) -> Result<Option<BackupTarget>, Error> {
-        let settings = self.config.backup();
+        let settings = &self.config.settings().backup;
         let open = |target| open_backup_target(target, settings.timeout().0);
         let target = settings.target.as_deref().map(open).transpose()?;
         #[cfg(feature = "libzmq")]

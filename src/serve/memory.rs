@@ -27,7 +27,7 @@ pub(super) struct ProcessMemory {
 impl ProcessMemory {
     /// Returns `None` if the memory is neither configured nor known.
     pub(super) fn of(config: &Config) -> Option<Self> {
-        let configured = config.memory().max;
+        let configured = config.settings().memory.max;
         let system = available();
         let (total, source) = match (configured, system) {
             (Some(Size(bytes)), _) => (bytes, "memory.max"),
@@ -35,7 +35,7 @@ impl ProcessMemory {
             (None, Some(Available::Machine(bytes))) => (bytes, "machine"),
             (None, None) => return None,
         };
-        let messages = config.memory().messages.map(|size| size.0);
+        let messages = config.settings().memory.messages.map(|size| size.0);
         let plan = MemoryPlan::new(total, configured.is_some(), config.replica.is_some(), messages);
         if let Some(Available::Cgroup(bytes) | Available::Machine(bytes)) = system
             && bytes < plan.total
@@ -88,7 +88,7 @@ impl ProcessMemory {
 /// Gives a member's account its limits, and announces them to the other members.
 pub(super) fn plan_state(node: &Node, memory: Option<ProcessMemory>, config: &Config) {
     let account = zmesh_node::__private::state_account(node);
-    account.set_idempotency_ttl(config.memory().idempotency_ttl().0);
+    account.set_idempotency_ttl(config.settings().memory.idempotency_ttl().0);
     if let Some(plan) = memory.map(|memory| memory.plan.state()) {
         account.set_plan(plan);
         node.set_system_label(StatePlan::LABEL, Some(plan.label()));

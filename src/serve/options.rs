@@ -98,7 +98,7 @@ pub(super) fn replicas(replica: &ReplicaConfig) -> ReplicaSettings {
 
 /// Returns the schedule and the retention of backups.
 pub(super) fn backups(config: &Config) -> BackupOptions {
-    let settings = config.backup();
+    let settings = &config.settings().backup;
     BackupOptions {
         mesh: config.node.cluster.clone(),
         interval: settings.interval().0,

@@ -93,7 +93,9 @@ fn check_features(config: &Config) -> Result<(), Error> {
                 "build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log",
             ));
     }
-    if !cfg!(feature = "tcp") && (config.ports().zmq.is_some() || config.ports().nats.is_some()) {
+    if !cfg!(feature = "tcp")
+        && (config.settings().ports.zmq.is_some() || config.settings().ports.nats.is_some())
+    {
         return Err(Error::new(
             ErrorKind::Settings,
             "this zmesh was built without ZeroMQ and NATS ports",
@@ -130,7 +132,7 @@ fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> St
         data_dir: config.replica.as_ref().map(|replica| replica.data_dir.clone()),
         build: build.clone(),
     };
-    let settings = config.ports();
+    let settings = &config.settings().ports;
     let mut exposure = Exposure::default();
     exposure.requires_token = settings.require_tokens();
     exposure.public_url.clone_from(&settings.http_public_url);
@@ -170,14 +172,14 @@ mod tcp {
 
     /// Returns the security of the plain TCP ports.
     fn plain(config: &Config) -> Security {
-        let ports = config.ports();
+        let ports = &config.settings().ports;
         let mut security = Security::default();
         security.tls = ports.tcp_cert.clone().zip(ports.tcp_key.clone());
         security
     }
 
     pub(super) fn nats(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
-        let settings = config.ports().clone();
+        let settings = config.settings().ports.clone();
         let mut options = NatsOptions::default();
         options.requires_token = settings.require_tokens();
         options.token_file = settings.nats_token_file;
@@ -205,7 +207,7 @@ mod tcp {
 
     pub(super) fn redis(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
-        let ports = config.ports();
+        let ports = &config.settings().ports;
         let mut security = Security::default();
         security.token_file.clone_from(&settings.redis_password_file);
         security.requires_token = ports.require_tokens();
@@ -222,7 +224,7 @@ mod tcp {
     }
 
     pub(super) fn zeromq(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
-        start("--zmq", config.ports().zmq.as_deref(), |at| Server::zeromq(node, host, at))
+        start("--zmq", config.settings().ports.zmq.as_deref(), |at| Server::zeromq(node, host, at))
     }
 
     /// Starts a server at the address that `flag` has set, if any.

@@ -160,7 +160,7 @@ impl Startup {
 
     fn start_threads(&self, node: &Node) -> Result<RaftThreads, Error> {
         let log_groups = self.config.replica.as_ref().map(|replica| replica.log_groups);
-        RaftThreads::start(node, self.config.cpu().threads, log_groups).map_err(|error| {
+        RaftThreads::start(node, self.config.settings().cpu.threads, log_groups).map_err(|error| {
             Error::new(ErrorKind::Start, format!("cannot start a thread: {error}"))
                 .with_hint("lower --threads, or raise the limit on processes")
         })

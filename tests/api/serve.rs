@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use zmesh::access::Change;
-use zmesh::config::{MemorySettings, Settings, Written};
+use zmesh::config::{MemorySettings, Settings};
 use zmesh::host::HostError;
 use zmesh::keys::{KeyPair, Role, write_key_pair};
 use zmesh::kv::Limits;
@@ -32,9 +32,8 @@ async fn founder(dir: &Path) -> Server {
 async fn member_joins_with_a_token_and_lowers_the_store_to_its_memory() {
     let dir = tempfile::tempdir().unwrap();
     let first = founder(dir.path()).await;
-    let mut memory = MemorySettings::default();
-    memory.max = Some(MemorySettings::MIN);
-    let small = Written::from(member("b", dir.path())).with_memory(memory);
+    let mut small = member("b", dir.path());
+    small.memory.max = Some(MemorySettings::MIN);
     let token = first.first_token().unwrap().0.reveal();
     let second = Server::builder(small).join_token(token).start().await.unwrap();
     assert!(second.first_token().is_none());

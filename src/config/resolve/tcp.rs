@@ -4,7 +4,7 @@
 
 use super::{Resolver, Result};
 use crate::Address;
-use crate::config::{NodeConfig, PortsSettings, Settings, TcpSettings};
+use crate::config::{NodeConfig, PortsSettings, TcpSettings};
 
 /// The default ports of the key-value, log, Redis and ZeroMQ protocols.
 const KV_PORT: u16 = 6555;
@@ -86,7 +86,7 @@ impl Resolver {
     pub(super) fn ports(
         &self,
         given: &mut PortsSettings,
-        Settings { tcp, .. }: &Settings,
+        tcp: &TcpSettings,
         node: &NodeConfig,
     ) -> Result<()> {
         given.complete(&self.origins)?;

@@ -12,8 +12,7 @@ const SECOND: Period = Period(Duration::from_secs(1));
 const YEAR: Period = Period(Duration::from_secs(365 * 24 * 60 * 60));
 
 settings! {
-    /// Scheduled backups. This group is not a field of [`Settings`](super::Settings): see
-    /// [`Written::with_backup`](crate::config::Written::with_backup).
+    /// Scheduled backups.
     #[command(next_help_heading = "Backups")]
     #[non_exhaustive]
     backup: BackupSettings {

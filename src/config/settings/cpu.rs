@@ -4,8 +4,7 @@ use crate::config::declare::settings;
 use crate::config::rules::not_zero;
 
 settings! {
-    /// The threads of the process. This group is not a field of [`Settings`](super::Settings): see
-    /// [`Written::with_cpu`](crate::config::Written::with_cpu).
+    /// The threads of the process.
     #[command(next_help_heading = "CPU")]
     #[non_exhaustive]
     cpu: CpuSettings {

@@ -13,8 +13,7 @@ const SECOND: Period = Period(Duration::from_secs(1));
 const YEAR: Period = Period(Duration::from_secs(365 * 24 * 60 * 60));
 
 settings! {
-    /// The memory of the process. This group is not a field of [`Settings`](super::Settings): see
-    /// [`Written::with_memory`](crate::config::Written::with_memory).
+    /// The memory of the process.
     #[command(next_help_heading = "Memory")]
     #[non_exhaustive]
     memory: MemorySettings {

@@ -11,9 +11,7 @@ use crate::config::{Period, Size};
 const TLS_MODES: [&str; 3] = ["required", "first", "optional"];
 
 settings! {
-    /// The ports for messaging clients, and the security of all ports. This group is not a field of
-    /// [`Settings`](super::Settings): see
-    /// [`Written::with_ports`](crate::config::Written::with_ports).
+    /// The ports for messaging clients, and the security of all ports.
     #[command(next_help_heading = "Ports")]
     #[non_exhaustive]
     ports: PortsSettings {

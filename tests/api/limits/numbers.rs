@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use zmesh::Address;
-use zmesh::config::{Config, MemorySettings, Settings, Size, Written};
+use zmesh::config::{Config, Settings, Size, Written};
 use zmesh::kv::Usage;
 use zmesh::log::TopicOptions;
 use zmesh::log::groups::GroupOptions;
@@ -110,7 +110,7 @@ const FIXED: [Row; 13] = [
     ),
     (
         "Lifetime of an idempotency key",
-        |it| shown(LimitValue::Time(it.config.memory().idempotency_ttl().0)),
+        |it| shown(LimitValue::Time(it.config.settings().memory.idempotency_ttl().0)),
         "A later retry may be applied again. Raise `--idempotency-ttl`.",
     ),
     (
@@ -173,9 +173,7 @@ async fn measure(bytes: u64) -> Member {
     settings.node.bind = Some(Address::tcp("127.0.0.1", 0));
     settings.replica.data_dir = Some(dir.path().into());
     settings.replica.log_groups = Some(0);
-    let mut memory = MemorySettings::default();
-    memory.max = Some(Size(bytes));
-    let settings = Written::from(settings).with_memory(memory);
+    settings.memory.max = Some(Size(bytes));
     let server = Server::builder(settings).start().await.unwrap();
     let node = server.node();
     let kv = server.kv().with_timeout(DEADLINE);

@@ -3,9 +3,7 @@
 
 use std::path::PathBuf;
 
-use zmesh::config::{
-    BackupSettings, Config, CpuSettings, MemorySettings, PortsSettings, Settings, Size, Written,
-};
+use zmesh::config::{Config, Settings, Size, Written};
 use zmesh::serve::{PreparedServer, Server, ServerBuilder};
 
 use crate::cli::Context;
@@ -23,14 +21,6 @@ pub(crate) struct ConfigArgs {
     join: JoinArgs,
     #[command(flatten)]
     settings: Settings,
-    #[command(flatten)]
-    memory: MemorySettings,
-    #[command(flatten)]
-    cpu: CpuSettings,
-    #[command(flatten)]
-    ports: PortsSettings,
-    #[command(flatten)]
-    backup: BackupSettings,
 }
 
 #[derive(Debug, clap::Args)]
@@ -48,8 +38,6 @@ impl ConfigArgs {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
-        let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
-        let written = written.with_backup(self.backup.clone()).with_cpu(self.cpu.clone());
         let builder = Server::builder(match &self.config {
             Some(path) => written.or(Written::read(path)?),
             None => written,
