@@ -289,6 +289,13 @@ def test_model_arrives_unchanged(shop: zmesh.Node, model: pydantic.BaseModel) ->
     assert shop.call("echo", model, into=type(model)) == model
 
 
+@pytest.mark.parametrize("model", [RENAMED, Box[Union[Refunded, Created]](item=Created(1))])
+def test_pydantic_alone_would_change_a_model_silently(shop: zmesh.Node, model: pydantic.BaseModel) -> None:
+    """The reason why a payload is restored before pydantic validates it."""
+    assert model.model_validate(shop.call("echo", model)) != model
+    assert shop.call("echo", model, into=type(model)) == model
+
+
 def test_model_keeps_its_own_serialized_form(shop: zmesh.Node) -> None:
     custom = Custom.model_validate({"data": b"\xff", "day": "2026-01-02"})
     assert shop.call("echo", [Box[Custom](item=custom), Square(side=2), RENAMED]) == [

@@ -3,6 +3,8 @@
 pydantic does not accept all that it writes: it reads other aliases, may forbid its own computed fields,
 and in strict mode wants a `datetime` where a payload has text. So a payload is first restored to the
 arguments that would construct the model. pydantic then validates them, once and by the model's rules.
+Without that step, pydantic silently gives a renamed field its default, and takes the first member of a union
+that fits.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 //! `rmp` writes the bytes; this module decides what may be written. MessagePack has one `nil` where
 //! serde has several empty values, and serde cannot deserialize every number in a flattened field.
 //! A value that would not survive the round trip is rejected, so that the sender can fix its type.
+//! `rmp-serde` would send it changed, such as `Some(None)` as `None`, so it only decodes here.
 //!
 //! Pure. Invariant: the output is a single value within the limits of [`super::check`].
 

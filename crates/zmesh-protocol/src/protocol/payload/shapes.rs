@@ -403,6 +403,14 @@ fn a_some_without_content_is_refused_by_the_sender() {
     round_trip(&Some(Unit));
 }
 
+/// The reason for an encoder of our own. In an update, `Some(None)` clears a field and `None` keeps it.
+#[test]
+fn rmp_serde_would_change_a_some_without_content_silently() {
+    let clear_the_field = Some(None::<u8>);
+    let sent = rmp_serde::to_vec_named(&clear_the_field).unwrap();
+    assert_eq!(decode::<Option<Option<u8>>>(&sent), Ok(None));
+}
+
 /// serde buffers flattened fields before it knows their types, and that buffer cannot hold 128-bit
 /// numbers.
 #[test]
