@@ -13,7 +13,7 @@ use anstream::ColorChoice;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use zmesh::config::{LogFormat, LogSettings, Period};
 
-use arguments::{guesses, help, normalize};
+use arguments::{guesses, help, variables};
 use commands::copies::{backup, dump, import, mirror, restore};
 use commands::data::log::mistyped::with_topic_hint;
 use commands::data::{doc, job, kv, lock, log};
@@ -171,7 +171,7 @@ impl Context {
         // Suppress warnings about missing links, because the command reports unreachable nodes
         // itself.
         let level = self.log.level.as_deref();
-        let level = level.unwrap_or("warn,zmesh::node::core::state::missing_links=error");
+        let level = level.unwrap_or("warn,zmesh::missing_links=error");
         let format = self.log.format.unwrap_or(LogFormat::Text);
         logging::start(level, format, self.ansi(), None)
     }
@@ -185,9 +185,12 @@ impl Context {
 /// Runs the command line `args`, whose first element is the program name.
 pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
     let mut command = command();
-    let args = normalize::normalize(&command, args);
     // Usage errors occur before the flags are parsed, so detect `--json` by hand.
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
+    if let Err(failure) = variables::check(&command) {
+        failure.report(json, ColorChoice::Never);
+        return failure.exit_code();
+    }
     let parsed = command.try_get_matches_from_mut(&args).and_then(|matches| {
         let cli = Cli::from_arg_matches(&matches)?;
         Ok((cli, matches))

@@ -3,7 +3,7 @@
 pub(crate) mod guesses;
 pub(crate) mod headers;
 pub(crate) mod help;
-pub(crate) mod normalize;
 pub(crate) mod or_none;
 #[cfg(test)]
 mod reference;
+pub(crate) mod variables;

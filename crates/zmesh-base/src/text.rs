@@ -1,117 +1,84 @@
-//! Decodes text files: UTF-8 or UTF-16, with or without a byte order mark, and with Unix, Windows
-//! or classic Mac line endings.
+//! Decodes the text that people write: files, and standard input.
 //!
-//! All hand-written input to zmesh is read through this module, so that no file is rejected or
-//! misread because of how an editor saved it. Pure.
+//! Text is UTF-8, unless a byte order mark says that it is UTF-16, as in the files that PowerShell
+//! writes. Nothing is guessed. The standard library decodes both, where `encoding_rs` would add five
+//! crates to the light library.
+//!
+//! Pure. Intermediate copies are wiped, because a file may hold a secret.
 
 use zeroize::Zeroizing;
 
-/// A text encoding.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Encoding {
-    /// UTF-16, big endian.
-    Utf16Be,
-    /// UTF-16, little endian.
-    Utf16Le,
-    /// UTF-8.
-    Utf8,
-}
+/// The character with which some editors begin a file.
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// The bytes are not valid in any supported encoding.
+/// Why bytes are not text.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("not text in UTF-8 or UTF-16 (byte {offset})")]
-pub struct NotText {
-    /// The zero-based offset of the first invalid byte.
-    pub offset: usize,
+pub enum NotText {
+    /// They begin with a byte order mark of UTF-16, and the rest is something else.
+    #[error("not UTF-16 text, despite its byte order mark")]
+    Utf16,
+    /// They have no such mark, and are not UTF-8.
+    #[error("not UTF-8 text (byte {offset})")]
+    Utf8 {
+        /// The zero-based offset of the first invalid byte.
+        offset: usize,
+    },
 }
 
-impl Encoding {
-    /// The encoding indicated by a byte order mark, and the length of the mark.
-    pub const fn by_mark(bytes: &[u8]) -> Option<(Self, usize)> {
-        match bytes {
-            [0xEF, 0xBB, 0xBF, ..] => Some((Self::Utf8, 3)),
-            [0xFF, 0xFE, ..] => Some((Self::Utf16Le, 2)),
-            [0xFE, 0xFF, ..] => Some((Self::Utf16Be, 2)),
-            _ => None,
-        }
-    }
-
-    /// Infers the encoding of text that has no byte order mark and starts with an ASCII character.
-    const fn by_first_character(bytes: &[u8]) -> Self {
-        match bytes {
-            [first, 0, ..] if *first != 0 => Self::Utf16Le,
-            [0, second, ..] if *second != 0 => Self::Utf16Be,
-            _ => Self::Utf8,
-        }
-    }
-
-    /// Decodes `bytes` without normalizing line endings.
-    ///
-    /// # Errors
-    ///
-    /// [`NotText`].
-    pub fn decode(self, bytes: &[u8]) -> Result<String, NotText> {
-        let unit = match self {
-            Self::Utf16Be => u16::from_be_bytes,
-            Self::Utf16Le => u16::from_le_bytes,
-            Self::Utf8 => {
-                let text = std::str::from_utf8(bytes).map(str::to_owned);
-                return text.map_err(|error| NotText { offset: error.valid_up_to() });
-            }
-        };
-        let (units, rest) = bytes.as_chunks::<2>();
-        // Preallocate, so that no reallocation leaves a copy of a secret behind.
-        let mut text = String::with_capacity(units.len() * 3);
-        for character in char::decode_utf16(units.iter().map(|bytes| unit(*bytes))) {
-            let wrong = |_| NotText { offset: text.encode_utf16().count() * 2 };
-            let character = character.map_err(wrong)?;
-            text.push(character);
-        }
-        if rest.is_empty() { Ok(text) } else { Err(NotText { offset: bytes.len() - 1 }) }
-    }
-}
-
-/// Prepares the contents of a PEM file for a parser, which would not skip a byte order mark.
-pub fn pem(contents: Vec<u8>) -> Zeroizing<Vec<u8>> {
-    let mut pem = Zeroizing::new(contents);
-    pem.retain(|byte| matches!(byte, 1..=0x7F));
-    pem
-}
-
-/// Decodes a file that starts with an ASCII character, as all files that zmesh reads do. The result
-/// has `\n` line endings and no byte order mark.
+/// Decodes text. The result has no byte order mark, and `\n` in place of `\r\n`.
 ///
 /// # Errors
 ///
 /// [`NotText`].
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let by_first = || (Encoding::by_first_character(bytes), 0);
-    let (encoding, mark) = Encoding::by_mark(bytes).unwrap_or_else(by_first);
-    let wrong = |NotText { offset }| NotText { offset: offset + mark };
-    let text = encoding.decode(&bytes[mark..]).map_err(wrong)?;
-    Ok(if text.contains('\r') { with_unix_ends(&Zeroizing::new(text)) } else { text })
-}
-
-/// Like [`decode`], but falls back to Latin-1, the usual encoding before UTF-8. For files in which
-/// only comments may contain non-ASCII characters.
-pub fn decode_any(bytes: &[u8]) -> String {
-    decode(bytes).unwrap_or_else(|_| {
-        let mut text = Zeroizing::new(String::with_capacity(bytes.len() * 2));
-        text.extend(bytes.iter().map(|byte| char::from(*byte)));
-        with_unix_ends(&text)
-    })
-}
-
-fn with_unix_ends(text: &str) -> String {
-    let mut unix = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((line, behind)) = rest.split_once('\r') {
-        unix.push_str(line);
-        unix.push('\n');
-        rest = behind.strip_prefix('\n').unwrap_or(behind);
+    if let Some(units) = utf16_units(bytes) {
+        let text = String::from_utf16(&units).map_err(|_| NotText::Utf16)?;
+        return Ok(plain(&Zeroizing::new(text)));
     }
-    unix.push_str(rest);
-    unix
+    match str::from_utf8(bytes) {
+        Ok(text) => Ok(plain(text)),
+        Err(error) => Err(NotText::Utf8 { offset: error.valid_up_to() }),
+    }
+}
+
+/// Like [`decode`], but invalid bytes become U+FFFD. Only for formats whose parser refuses that
+/// character outside comments, and so reports the error itself.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    let text = match utf16_units(bytes) {
+        Some(units) => String::from_utf16_lossy(&units),
+        None => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    plain(&Zeroizing::new(text))
+}
+
+/// Returns the ASCII characters of a PEM file, which are all that its parser reads.
+pub fn pem(contents: Vec<u8>) -> Zeroizing<Vec<u8>> {
+    // A chain is concatenated from files, which may each have their own mark and encoding.
+    let mut pem = Zeroizing::new(contents);
+    pem.retain(|byte| matches!(byte, 1..=0x7F));
+    pem
+}
+
+/// Whether `bytes` begin with a byte order mark of UTF-16.
+pub const fn is_utf16(bytes: &[u8]) -> bool {
+    matches!(bytes, [0xFE, 0xFF, ..] | [0xFF, 0xFE, ..])
+}
+
+fn utf16_units(bytes: &[u8]) -> Option<Zeroizing<Vec<u16>>> {
+    /// Stands for an odd last byte, which is as invalid.
+    const LONE_SURROGATE: u16 = 0xD800;
+    if !is_utf16(bytes) {
+        return None;
+    }
+    let unit = if bytes[0] == 0xFE { u16::from_be_bytes } else { u16::from_le_bytes };
+    let units = bytes.chunks(2).map(|pair| <[u8; 2]>::try_from(pair).map_or(LONE_SURROGATE, unit));
+    Some(Zeroizing::new(units.collect()))
+}
+
+fn plain(text: &str) -> String {
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+    // Unlike `replace`, `join` allocates once, and so leaves no copy behind.
+    Vec::from_iter(text.split("\r\n")).join("\n")
 }
 
 #[cfg(test)]
@@ -122,43 +89,39 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// The same text as saved by Notepad, PowerShell, a spreadsheet and a classic Mac.
+    /// The same text as saved by Notepad, PowerShell and a spreadsheet.
     #[test]
-    fn text_is_the_same_however_it_was_saved() {
+    fn text_is_the_same_however_windows_saved_it() {
         let clean = "a = \"é 🦀\"\n\nb\n";
         let windows = clean.replace('\n', "\r\n");
         let marked = |text: &str| format!("\u{feff}{text}");
         for bytes in [
             clean.as_bytes().to_vec(),
             windows.as_bytes().to_vec(),
-            clean.replace('\n', "\r").into_bytes(),
             marked(clean).into_bytes(),
             marked(&windows).into_bytes(),
             utf16(&marked(&windows), u16::to_le_bytes),
             utf16(&marked(clean), u16::to_be_bytes),
-            utf16(clean, u16::to_le_bytes),
-            utf16(clean, u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(clean), "{bytes:?}");
-            assert_eq!(decode_any(&bytes), clean);
+            assert_eq!(decode_lossy(&bytes), clean);
         }
         for empty in [&b""[..], b"\xef\xbb\xbf", b"\xff\xfe"] {
             assert_eq!(decode(empty).as_deref(), Ok(""));
         }
     }
 
-    /// Rejecting a file is better than silently corrupting a name. In a comment, wrong characters
-    /// are harmless.
+    /// Refusing a file is better than silently corrupting a name.
     #[test]
-    fn invalid_bytes_are_rejected_with_their_offset() {
-        for (bytes, offset) in [
-            (&b"caf\xe9\n"[..], 3),
-            (b"\xef\xbb\xbfa\xff", 4),
-            (b"\xff\xfea\0\0\xd8b\0", 4),
-            (b"\xff\xfea\0b", 4),
+    fn other_bytes_are_refused_with_the_cause() {
+        for (bytes, cause) in [
+            (&b"caf\xe9\n"[..], NotText::Utf8 { offset: 3 }),
+            (b"\xef\xbb\xbfa\xff", NotText::Utf8 { offset: 4 }),
+            (b"\xff\xfea\0\0\xd8b\0", NotText::Utf16),
+            (b"\xff\xfea\0b", NotText::Utf16),
         ] {
-            assert_eq!(decode(bytes), Err(NotText { offset }), "{bytes:?}");
+            assert_eq!(decode(bytes), Err(cause), "{bytes:?}");
         }
-        assert_eq!(decode_any(b"# caf\xe9\r\n"), "# caf\u{e9}\n");
+        assert_eq!(decode_lossy(b"# caf\xe9\r\n"), "# caf\u{fffd}\n");
     }
 }

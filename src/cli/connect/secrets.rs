@@ -12,7 +12,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use zmesh::env::read_join_token;
 use zmesh::join::{InvalidToken, Token};
-use zmesh::keys::read_secret_text;
+use zmesh::keys::{KeyFileError, read_secret_text};
 use zmesh::serve::ServerBuilder;
 
 use crate::cli::output::failure::{Exit, Failure};
@@ -111,7 +111,8 @@ impl SecretArgs {
             (Ok(text), None) => Ok(server.cluster_secret(text.trim())),
             (Ok(_), Some(_)) => refuse("cannot be used with --cluster-secret-file"),
             (Err(VarError::NotPresent), Some(file)) => {
-                Ok(server.cluster_secret(&read_secret_text(file).map_err(|_| unreadable())?))
+                let secret = read_secret_text(file).map_err(unreadable)?;
+                Ok(server.cluster_secret(&secret))
             }
             (Err(VarError::NotPresent), None) => Ok(server),
             (Err(VarError::NotUnicode(_)), _) => refuse("is not valid UTF-8"),
@@ -120,7 +121,11 @@ impl SecretArgs {
 }
 
 /// The path is not shown, because it may be the secret itself, passed to the wrong flag.
-fn unreadable() -> Failure {
+fn unreadable(error: KeyFileError) -> Failure {
+    if let KeyFileError::Key { reason, .. } = error {
+        return Failure::new(Exit::Usage, format!("the file of --cluster-secret-file is {reason}"))
+            .next("save it as UTF-8");
+    }
     Failure::new(Exit::Usage, "the file of --cluster-secret-file cannot be read")
         .next("check that it exists, that this user may read it, and that it has only the secret")
 }

@@ -441,28 +441,28 @@ fn binary_keys_round_trip_through_the_output() {
     assert!(wrong.exit == 2 && wrong.stderr.contains("invalid base64"), "{wrong:?}");
 }
 
-/// Covers variables with Windows line endings, and hand-typed lists with stray separators.
+/// Files from Windows end each variable with a carriage return.
 #[test]
-fn lists_and_variables_are_parsed_leniently() {
-    let served = start();
-    let mut set = zmesh(served.dir());
-    set.env("ZMESH_CONNECT", "ipc://socket, ,\r")
-        .env("ZMESH_TIMEOUT", " 20s\r")
-        .args(["kv", "set", "k", "v"]);
-    assert_eq!(finish(&mut set).exit, 0);
-    let mut get = zmesh(served.dir());
-    get.args([
-        "kv",
-        "get",
-        "k",
-        "--connect",
-        " ipc://socket , ",
-        "--timeout",
-        "20S",
-        "--log-level",
-        "Warning",
-    ]);
-    assert_eq!(finish(&mut get), done("v"));
+fn padded_variable_is_refused_by_name() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, value) in [
+        ("ZMESH_CLUSTER", "zmesh\r"),
+        ("ZMESH_KEY_FILE", " "),
+        ("ZMESH_PEERS", "ipc://socket, ipc://other"),
+    ] {
+        let refused = finish(zmesh(dir.path()).env(name, value).args(["config", "check"]));
+        let message = format!("error: {name} has whitespace around a value\n");
+        assert!(refused.exit == 2 && refused.stderr.starts_with(&message), "{refused:?}");
+    }
+}
+
+/// If a template leaves the variable empty, the port must not open without a password.
+#[test]
+fn empty_variable_is_not_taken_for_unset() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut check = zmesh(dir.path());
+    let refused = finish(check.env("ZMESH_REDIS_PASSWORD_FILE", "").args(["config", "check"]));
+    assert!(refused.exit == 2 && refused.stderr.contains("--redis-password-file"), "{refused:?}");
 }
 
 /// An error names the cause and a next step.

@@ -77,7 +77,7 @@ fn read(path: &Path) -> Result<Vec<Zeroizing<Vec<u8>>>, io::Error> {
     if file.by_ref().take(TOKEN_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > TOKEN_FILE_BYTES {
         return Err(io::Error::other("too large for a token file"));
     }
-    let text = Zeroizing::new(crate::text::decode_any(&bytes));
+    let text = Zeroizing::new(crate::text::decode(&bytes).map_err(io::Error::other)?);
     let lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let tokens: Vec<_> = lines.map(|line| Zeroizing::new(line.as_bytes().to_vec())).collect();

@@ -28,7 +28,7 @@ pub fn read_key_pair(path: &Path) -> Result<KeyPair, KeyFileError> {
         return Err(KeyFileError::Open { path: path.to_owned(), mode });
     }
     let bytes = Zeroizing::new(read_bytes(&mut file, path, KEY_FILE_BYTES_MAX)?);
-    let text = Zeroizing::new(text::decode_any(&bytes));
+    let text = Zeroizing::new(text::decode_lossy(&bytes));
     parse_pair(&text).map_err(|reason| error(reason.to_owned()))
 }
 
@@ -36,11 +36,14 @@ pub fn read_key_pair(path: &Path) -> Result<KeyPair, KeyFileError> {
 ///
 /// # Errors
 ///
-/// [`KeyFileError`]: the file cannot be read.
+/// [`KeyFileError`]: the file cannot be read, or is not text.
 pub fn read_secret_text(path: &Path) -> Result<Zeroizing<String>, KeyFileError> {
     let mut file = File::open(path).map_err(|source| KeyFileError::io(path, source))?;
     let bytes = Zeroizing::new(read_bytes(&mut file, path, SECRET_FILE_BYTES_MAX)?);
-    Ok(Zeroizing::new(text::decode_any(&bytes)))
+    match text::decode(&bytes) {
+        Ok(text) => Ok(Zeroizing::new(text)),
+        Err(error) => Err(KeyFileError::Key { path: path.to_owned(), reason: error.to_string() }),
+    }
 }
 
 fn parse_pair(text: &str) -> Result<KeyPair, &'static str> {
@@ -92,7 +95,9 @@ pub fn read_sound_allow_list(
 
 pub(super) fn read_allow_list_text(path: &Path) -> Result<String, KeyFileError> {
     let mut file = File::open(path).map_err(|source| KeyFileError::io(path, source))?;
-    Ok(text::decode_any(&read_bytes(&mut file, path, ALLOW_LIST_BYTES_MAX as u64)?))
+    let bytes = read_bytes(&mut file, path, ALLOW_LIST_BYTES_MAX as u64)?;
+    // An invalid byte spoils only its line. Refusing the file would keep revoked keys valid.
+    Ok(text::decode_lossy(&bytes))
 }
 
 fn read_bytes(file: &mut File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, KeyFileError> {
@@ -127,7 +132,7 @@ pub enum KeyFileError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file contains no valid key pair.
+    /// The file contains no valid key pair or secret.
     #[error("{path}: {reason}", path = path.display())]
     Key {
         /// The file.

@@ -48,7 +48,7 @@ pub enum Unfit {
     },
 }
 
-/// Parses a document or patch from user input, in any Unicode encoding.
+/// Parses a document or patch from user input, in UTF-8, or in UTF-16 with a byte order mark.
 ///
 /// # Errors
 ///
@@ -236,7 +236,8 @@ mod tests {
         let plain = "{\r\n \"a\": \"ä\"\r\n}\r\n";
         assert_eq!(parse(plain.as_bytes()), Ok(wanted.clone()));
         assert_eq!(parse(format!("\u{feff}{plain}").as_bytes()), Ok(wanted.clone()));
-        let utf16: Vec<u8> = plain.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let marked = format!("\u{feff}{plain}");
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(parse(&utf16), Ok(wanted));
         let wrong = parse(b"{\"a\":}").unwrap_err().to_string();
         assert_eq!(wrong, "not JSON: expected value at line 1 column 6");

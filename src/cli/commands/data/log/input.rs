@@ -1,11 +1,10 @@
 //! Reads records from standard input: lines, delimited data, or JSON as written by
 //! `zmesh log read --json`.
 //!
-//! Each line is one record, verbatim, unless the first line shows that the input is a Windows text
-//! file. In that case the byte order mark and carriage returns are removed and the text is
-//! converted to UTF-8.
+//! Each line is one record, without its `\n` or `\r\n`. It need not be text. A byte order mark is
+//! removed, and input that it declares as UTF-16 is converted to UTF-8.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Cursor, Read};
 use std::str::FromStr;
 
 use serde::Deserialize;
@@ -13,7 +12,7 @@ use serde::de::IgnoredAny;
 use zmesh::Headers;
 use zmesh::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, WithHeaders};
 use zmesh::protocol::json::Coding;
-use zmesh::text::Encoding;
+use zmesh_base::text;
 
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -38,9 +37,8 @@ pub(super) struct InputFormat {
     /// and timestamps.
     #[arg(long, conflicts_with = "key")]
     json_lines: bool,
-    /// Preserve all bytes of each line. By default, a Windows text file (detected from its first
-    /// line) has its byte order mark and carriage returns removed, and UTF-16 is converted to
-    /// UTF-8.
+    /// Preserve all bytes of each line. By default, a byte order mark and the carriage return of
+    /// a Windows line ending are removed, and UTF-16 is converted to UTF-8.
     #[arg(long, conflicts_with = "json_lines")]
     raw: bool,
 }
@@ -95,9 +93,8 @@ pub(super) struct InputRecord {
 }
 
 /// Reads records sequentially.
-#[derive(Debug)]
-pub(super) struct InputReader<R> {
-    input: R,
+pub(super) struct InputReader {
+    input: Box<dyn BufRead>,
     format: InputFormat,
     /// The key of all records.
     key: Option<String>,
@@ -105,26 +102,18 @@ pub(super) struct InputReader<R> {
     headers: Headers,
     /// The record terminator.
     end: Vec<u8>,
-    /// Set if the first line shows that the input is UTF-16.
-    encoding: Option<Encoding>,
-    /// Whether to strip a trailing carriage return from each line. `None` means that carriage
-    /// returns are kept and the warning about them has already been logged.
-    returns: Option<bool>,
     line: u64,
 }
 
-impl<R: BufRead> InputReader<R> {
+impl InputReader {
     pub(super) fn new(
-        input: R,
+        input: impl BufRead + 'static,
         format: InputFormat,
         key: Option<String>,
         headers: Headers,
     ) -> Self {
         let end = format.delimiter.clone().map_or_else(|| vec![b'\n'], |Delimiter(end)| end);
-        let encoding = None;
-        let returns = Some(false);
-        let line = 0;
-        Self { input, format, key, headers, end, encoding, returns, line }
+        Self { input: Box::new(input), format, key, headers, end, line: 0 }
     }
 
     /// Returns the next record, or `None` at the end of the input.
@@ -164,97 +153,65 @@ impl<R: BufRead> InputReader<R> {
 
     /// Reads the bytes up to the next delimiter.
     fn piece(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let mut piece = Vec::new();
-        self.fill(&mut piece)?;
         let is_text = self.format.delimiter.is_none() && !self.format.raw;
-        let mark = Encoding::by_mark(&piece).filter(|_| is_text && self.line == 1);
-        if let Some((encoding @ (Encoding::Utf16Be | Encoding::Utf16Le), _)) = mark {
-            self.encoding = Some(encoding);
-            self.end = if encoding == Encoding::Utf16Be { vec![0, b'\n'] } else { vec![b'\n', 0] };
-            self.fill(&mut piece)?;
+        let mut piece = self.through_delimiter()?;
+        if is_text && self.line == 1 {
+            piece = self.without_byte_order_mark(piece)?;
         }
         if piece.is_empty() {
             return Ok(None);
         }
-        if self.is_whole(&piece) {
-            piece.truncate(piece.len() - self.end.len());
-        } else if is_text && self.line == 1 && !self.format.json_lines && piece.contains(&b'\r') {
-            tracing::warn!(
-                "the whole input is one record, because it has carriage returns but no \
-                 newlines; use --delimiter '\\r' to split it"
-            );
-        }
-        if let Some((_, length)) = mark {
-            piece.drain(..length);
-        }
-        if let Some(encoding) = self.encoding {
-            let text =
-                encoding.decode(&piece).map_err(|error| self.line_error(&error.to_string()))?;
-            piece = text.into_bytes();
-        }
-        if is_text && !self.format.json_lines && piece.ends_with(b"\r") {
-            self.strip_carriage_return(&mut piece);
+        let end: &[u8] = if is_text && piece.ends_with(b"\r\n") { b"\r\n" } else { &self.end };
+        if piece.ends_with(end) {
+            piece.truncate(piece.len() - end.len());
         }
         Ok(Some(piece))
     }
 
-    /// Strips a trailing carriage return, if the first line had one too.
-    fn strip_carriage_return(&mut self, line: &mut Vec<u8>) {
-        let is_text = || {
-            let text = std::str::from_utf8(line).ok().and_then(|line| line.strip_suffix('\r'));
-            text.is_some_and(|text| !text.contains(|it: char| it.is_control() && it != '\t'))
-        };
-        if self.line == 1 && is_text() {
-            self.returns = Some(true);
+    /// Applies the byte order mark of the first line, if it has one, and returns that line.
+    fn without_byte_order_mark(&mut self, mut first: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        if !text::is_utf16(&first) {
+            let mark = text::BYTE_ORDER_MARK.as_bytes();
+            return Ok(first.strip_prefix(mark).unwrap_or(&first).to_vec());
         }
-        match self.returns {
-            Some(true) => drop(line.pop()),
-            Some(false) if is_text() => {
-                tracing::warn!(
-                    line = self.line,
-                    "keeping the carriage return at the end of this and later lines as part of \
-                     the record, because the first line has none"
-                );
-                self.returns = None;
-            }
-            Some(false) | None => {}
-        }
+        // Only UTF-8 can be split into lines before it is decoded.
+        self.input.read_to_end(&mut first).map_err(unreadable)?;
+        let decoded = text::decode(&first).map_err(|error| {
+            Failure::new(Exit::Usage, format!("standard input is {error}"))
+                .next("pass --raw if it is binary")
+        })?;
+        self.input = Box::new(Cursor::new(decoded));
+        self.through_delimiter()
     }
 
-    /// Reads to the end of a record or of the input.
-    fn fill(&mut self, piece: &mut Vec<u8>) -> Result<(), Failure> {
-        let most = RECORD_BYTES_MAX + KEY_BYTES_MAX + self.end.len();
-        let most = match (self.format.json_lines, self.encoding) {
-            (true, _) => most * JSON_BYTES_PER_BYTE + JSON_OVERHEAD_BYTES,
-            (false, Some(_)) => most * 2,
-            (false, None) => most,
-        };
+    /// Reads to the end of a record, with its delimiter, or to the end of the input.
+    fn through_delimiter(&mut self) -> Result<Vec<u8>, Failure> {
+        let mut bytes_max = RECORD_BYTES_MAX + KEY_BYTES_MAX + self.end.len();
+        if self.format.json_lines {
+            bytes_max = bytes_max * JSON_BYTES_PER_BYTE + JSON_OVERHEAD_BYTES;
+        }
         let last = self.end.last().copied().unwrap_or(b'\n');
-        while !self.is_whole(piece) {
-            let remaining = u64::try_from(most.saturating_sub(piece.len())).unwrap_or(u64::MAX);
+        let mut piece = Vec::new();
+        while !piece.ends_with(&self.end) {
+            let remaining = bytes_max.saturating_sub(piece.len()) as u64;
             if remaining == 0 {
                 return Err(self.line_error(&format!("it is longer than {RECORD_BYTES_MAX} bytes")));
             }
-            let read = io::Read::take(&mut self.input, remaining).read_until(last, piece);
-            let read = read.map_err(|error| {
-                Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
-            })?;
-            if read == 0 {
-                return Ok(());
+            let mut limited = Read::take(&mut self.input, remaining);
+            if limited.read_until(last, &mut piece).map_err(unreadable)? == 0 {
+                break;
             }
         }
-        Ok(())
-    }
-
-    fn is_whole(&self, piece: &[u8]) -> bool {
-        // UTF-16 code units start at even offsets.
-        let is_even = self.encoding.is_none() || piece.len().is_multiple_of(2);
-        is_even && piece.ends_with(&self.end)
+        Ok(piece)
     }
 
     fn line_error(&self, reason: &str) -> Failure {
         Failure::new(Exit::Usage, format!("line {} of standard input: {reason}", self.line))
     }
+}
+
+fn unreadable(error: io::Error) -> Failure {
+    Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
 }
 
 /// A record as [`Stored::to_json`](zmesh::log::Stored::to_json) writes it.
@@ -300,6 +257,7 @@ mod tests {
     use super::*;
 
     fn all(input: &[u8], format: &InputFormat) -> Result<Vec<Record>, Failure> {
+        let input = Cursor::new(input.to_vec());
         let mut reader = InputReader::new(input, format.clone(), None, Headers::new());
         let found = std::iter::from_fn(|| reader.read().transpose());
         found.map(|found| Ok(found?.record.record)).collect()
@@ -337,8 +295,7 @@ mod tests {
     /// Bytes that only resemble line endings are preserved.
     #[test]
     fn other_bytes_are_kept() {
-        assert_eq!(values(b"\x01a\r\nb\r\n"), [b"\x01a\r", &b"b\r"[..]]);
-        assert_eq!(values(b"a\nb\r\n"), [b"a", &b"b\r"[..]]);
+        assert_eq!(values(b"\x01\ra\nb\r"), [b"\x01\ra", &b"b\r"[..]]);
         let raw = InputFormat { raw: true, ..InputFormat::default() };
         let kept = all(b"\xef\xbb\xbfa\r\n", &raw).unwrap();
         assert_eq!(kept, [Record::new(&b"\xef\xbb\xbfa\r"[..])]);

@@ -144,7 +144,8 @@ impl PolicyFile {
             fs::File::open(file).and_then(|mut file| file.read_to_end(&mut bytes))
         };
         read.map_err(|error| invalid(error.to_string()))?;
-        let text = plain_json(&zmesh::text::decode_any(&bytes));
+        let text = zmesh_base::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+        let text = plain_json(&text);
         let policy =
             Definition::decode(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
         let fields: Map<_, _> =
