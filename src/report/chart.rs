@@ -2,16 +2,31 @@
 //!
 //! Pure, and also used by the benchmarks in `benches`.
 
-use std::fmt::Write as _;
+use std::io;
+use std::ops::Range;
 
-const WIDTH: f64 = 960.0;
-const HEIGHT: f64 = 260.0;
-pub const LEFT: (f64, f64) = (70.0, 440.0);
-pub const RIGHT: (f64, f64) = (540.0, 930.0);
-pub const TOP: f64 = 40.0;
-pub const BOTTOM: f64 = 215.0;
-/// The CSS classes of a chart's lines, in order.
-const CLASSES: [&str; 4] = ["line", "second", "third", "fourth"];
+use plotters::coord::Shift;
+use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
+use plotters::prelude::{
+    BindKeyPoints, ChartBuilder, Color, DrawingArea, DrawingAreaErrorKind, FontStyle,
+    IntoDrawingArea, IntoFont, IntoLogRange, LineSeries, RGBColor, SVGBackend,
+};
+
+const WIDTH: u32 = 960;
+const ROW_HEIGHT: u32 = 280;
+const GREY: RGBColor = RGBColor(0x76, 0x80, 0x8a);
+/// The colours of a chart's lines, in order.
+const COLOURS: [RGBColor; 4] = [
+    RGBColor(0x09, 0x69, 0xda),
+    RGBColor(0xcf, 0x22, 0x2e),
+    RGBColor(0x1a, 0x7f, 0x37),
+    RGBColor(0xbf, 0x87, 0x00),
+];
+
+/// A part of the image.
+pub type ChartArea<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+/// The result of drawing.
+pub type Drawn = Result<(), DrawingAreaErrorKind<io::Error>>;
 
 /// Two charts over the same parameter.
 #[derive(Debug)]
@@ -23,7 +38,7 @@ pub struct Curve {
     pub right: Chart,
 }
 
-/// Lines over one parameter, with logarithmic axes.
+/// Lines over one parameter.
 #[derive(Debug)]
 pub struct Chart {
     /// Describes the lines, which are blue, red, green and yellow in that order.
@@ -34,107 +49,123 @@ pub struct Chart {
     pub lines: Vec<Vec<(f64, f64)>>,
 }
 
-/// Renders curves as an SVG image.
+/// Renders curves as an SVG image, with logarithmic axes.
 pub fn curves(curves: &[Curve]) -> String {
-    svg(curves.iter().map(|curve| |out: &mut String| curve.draw(out)))
+    let titles = Vec::from_iter(curves.iter().map(|curve| curve.title.as_str()));
+    svg(&titles, &|row, left, right| {
+        let curve = &curves[row];
+        curve.left.draw_logarithmic(left, &curve.name, |parameter| parameter.to_string())?;
+        curve.right.draw_logarithmic(right, &curve.name, |parameter| parameter.to_string())
+    })
 }
 
-/// Renders vertically stacked rows as an SVG image.
-pub fn svg(rows: impl ExactSizeIterator<Item = impl FnOnce(&mut String)>) -> String {
-    let height = HEIGHT * rows.len() as f64 + 10.0;
-    let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         font-family=\"sans-serif\" font-size=\"12\">\n<style>\
-         text{{fill:#57606a}}.axis{{stroke:#8c959f;fill:none}}.line{{stroke:#0969da;fill:none;\
-         stroke-width:2}}.second{{stroke:#cf222e;fill:none;stroke-width:2}}.third{{stroke:#1a7f37;fill:none;stroke-width:2}}.fourth{{stroke:#bf8700;\
-         fill:none;stroke-width:2}}.bar{{fill:#0969da}}.bad{{fill:#cf222e}}.title{{font-weight:bold}}\
-         @media(prefers-color-scheme:dark){{text{{fill:#adbac7}}}}</style>\n"
-    );
-    for (number, draw) in rows.enumerate() {
-        let _infallible =
-            writeln!(out, "<g transform=\"translate(0 {})\">", HEIGHT * number as f64);
-        draw(&mut out);
-        out.push_str("</g>\n");
-    }
-    out.push_str("</svg>\n");
-    out
-}
-
-impl Curve {
-    fn draw(&self, out: &mut String) {
-        frame(out, &self.title);
-        self.left.draw(out, LEFT.0, LEFT.1, &self.name);
-        self.right.draw(out, RIGHT.0, RIGHT.1, &self.name);
-    }
+/// Renders an SVG image with one row for each title. `draw` fills the two halves of a row.
+///
+/// # Panics
+///
+/// If `draw` fails, which drawing into memory does not.
+pub fn svg(
+    titles: &[&str],
+    draw: &dyn Fn(usize, &ChartArea<'_>, &ChartArea<'_>) -> Drawn,
+) -> String {
+    let mut text = String::new();
+    let mut render = || -> Drawn {
+        let height = titles.iter().map(|_| ROW_HEIGHT).sum();
+        let image = SVGBackend::with_string(&mut text, (WIDTH, height)).into_drawing_area();
+        let bold = ("sans-serif", 18).into_font().style(FontStyle::Bold).color(&GREY);
+        for (row, area) in image.split_evenly((titles.len(), 1)).iter().enumerate() {
+            let (left, right) =
+                area.titled(titles[row], bold.clone())?.split_horizontally(WIDTH / 2);
+            draw(row, &left, &right)?;
+        }
+        image.present()
+    };
+    render().expect("a string accepts every write");
+    text
 }
 
 impl Chart {
-    fn draw(&self, out: &mut String, from: f64, to: f64, name: &str) {
-        let points = || self.lines.iter().flatten();
-        let x_scale = Scale::of(points().map(|(parameter, _)| *parameter));
-        let y_scale = Scale::of(points().map(|(_, value)| *value));
-        let x = |parameter: f64| from + x_scale.share(parameter) * (to - from);
-        let y = |value: f64| BOTTOM - y_scale.share(value) * (BOTTOM - TOP);
-        for (line, class) in self.lines.iter().zip(CLASSES) {
-            let place =
-                |(parameter, value): &(f64, f64)| format!("{:.1},{:.1}", x(*parameter), y(*value));
-            let places = line.iter().map(place).collect::<Vec<_>>().join(" ");
-            let _infallible = writeln!(out, "<polyline class=\"{class}\" points=\"{places}\"/>");
+    /// Draws with logarithmic axes, and labels the parameters of the first line with `label`.
+    ///
+    /// # Errors
+    ///
+    /// Those of the area.
+    pub fn draw_logarithmic(
+        &self,
+        area: &ChartArea<'_>,
+        name: &str,
+        label: fn(f64) -> String,
+    ) -> Drawn {
+        // Zero has no logarithm.
+        let visible = |&(parameter, value): &(f64, f64)| (parameter.max(1.0), value.max(1.0));
+        let lines = self.lines.iter().map(|line| line.iter().map(visible).collect()).collect();
+        let chart = Self { legend: self.legend.clone(), unit: self.unit, lines };
+
+        let labelled = chart.lines.first().into_iter().flatten().map(|point| point.0).collect();
+        let parameters = chart.extent(|point| point.0);
+        let x_axis = parameters.start..parameters.end.max(parameters.start * 2.0);
+        let x_axis = x_axis.log_scale().with_key_points(labelled);
+
+        // Only powers of ten get a label, so the axis spans at least two of them.
+        let values = chart.extent(|point| point.1);
+        let bottom = 10_f64.powf(values.start.log10().floor());
+        let top = 10_f64.powf(values.end.log10().floor() + 1.0);
+        chart.draw(area, x_axis, (bottom..top).log_scale(), name, label)
+    }
+
+    /// Draws with linear axes that start at zero.
+    ///
+    /// # Errors
+    ///
+    /// Those of the area.
+    pub fn draw_linear(&self, area: &ChartArea<'_>, name: &str) -> Drawn {
+        let x_axis = 0.0..self.extent(|point| point.0).end;
+        let y_axis = 0.0..self.extent(|point| point.1).end;
+        self.draw(area, x_axis, y_axis, name, |parameter| format!("{parameter:.1}"))
+    }
+
+    fn draw<X, Y>(
+        &self,
+        area: &ChartArea<'_>,
+        x_axis: X,
+        y_axis: Y,
+        name: &str,
+        label: fn(f64) -> String,
+    ) -> Drawn
+    where
+        X: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+        Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+    {
+        let font = ("sans-serif", 15).into_font().color(&GREY);
+        let mut chart = ChartBuilder::on(area)
+            .caption(&self.legend, font.clone())
+            .margin(10)
+            .margin_right(25)
+            .x_label_area_size(35)
+            .y_label_area_size(75)
+            .build_cartesian_2d(x_axis, y_axis)?;
+        chart
+            .configure_mesh()
+            .disable_mesh()
+            .axis_style(GREY)
+            .label_style(font)
+            .x_desc(name)
+            .x_label_formatter(&|parameter| label(*parameter))
+            .y_labels(6)
+            .y_label_formatter(&|value| (self.unit)(*value))
+            .draw()?;
+        for (line, colour) in self.lines.iter().zip(COLOURS) {
+            chart.draw_series(LineSeries::new(line.iter().copied(), colour.stroke_width(2)))?;
         }
-        for (parameter, _) in self.lines.first().into_iter().flatten() {
-            text(out, (x(*parameter) - 6.0, BOTTOM + 16.0), "", &format!("{parameter}"));
-        }
-        y_scale.label(out, from - 62.0, self.unit);
-        text(out, (from + 8.0, TOP + 4.0), "", &escape(&self.legend));
-        text(out, (f64::midpoint(from, to), BOTTOM + 32.0), "", &escape(name));
-    }
-}
-
-/// A logarithmic scale between two powers of ten.
-#[derive(Debug)]
-pub struct Scale {
-    low: f64,
-    high: f64,
-}
-
-impl Scale {
-    pub fn of(values: impl Iterator<Item = f64>) -> Self {
-        let logs = values.map(|value| value.max(1.0).log10());
-        let (low, high) = logs.fold((f64::INFINITY, 0.0), |(low, high): (f64, f64), value| {
-            (low.min(value), high.max(value))
-        });
-        let low = if low.is_finite() { low.floor() } else { 0.0 };
-        Self { low, high: high.ceil().max(low + 1.0) }
+        Ok(())
     }
 
-    /// Returns the position of a value on the scale, from 0 to 1.
-    pub fn share(&self, value: f64) -> f64 {
-        (value.max(1.0).log10() - self.low) / (self.high - self.low)
+    /// Returns the lowest and the highest coordinate of all points. The highest is at least 1.
+    fn extent(&self, coordinate: fn(&(f64, f64)) -> f64) -> Range<f64> {
+        let coordinates = self.lines.iter().flatten().map(coordinate);
+        let highest = coordinates.clone().fold(1.0, f64::max);
+        coordinates.fold(highest, f64::min)..highest
     }
-
-    /// Draws the powers of ten as labels on the y axis.
-    pub fn label(&self, out: &mut String, x: f64, format: impl Fn(f64) -> String) {
-        let mut power = self.low;
-        while power <= self.high {
-            let value = 10_f64.powf(power);
-            let y = BOTTOM - self.share(value) * (BOTTOM - TOP) + 4.0;
-            text(out, (x, y), "", &format(value));
-            power += 1.0;
-        }
-    }
-}
-
-/// Draws the title and axes of one row of two charts.
-pub fn frame(out: &mut String, title: &str) {
-    text(out, (LEFT.0, 20.0), "title", &escape(title));
-    for (from, to) in [LEFT, RIGHT] {
-        let _infallible = writeln!(out, "<path class=\"axis\" d=\"M{from} {TOP}V{BOTTOM}H{to}\"/>");
-    }
-}
-
-pub fn text(out: &mut String, (x, y): (f64, f64), class: &str, text: &str) {
-    let _infallible =
-        writeln!(out, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>");
 }
 
 pub fn unit(us: f64) -> String {
@@ -143,8 +174,4 @@ pub fn unit(us: f64) -> String {
         us if us >= 1e3 => format!("{:.0} ms", us / 1e3),
         us => format!("{us:.0} us"),
     }
-}
-
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

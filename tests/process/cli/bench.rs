@@ -52,7 +52,7 @@ fn every_scenario_reports_its_measurements() {
     assert_eq!((&failover["lost"], &failover["rate"]), (&0.into(), &1_000.into()));
     assert!(number(failover, "longest_gap_ms") > 1.0, "{failover}");
     let svg = std::fs::read_to_string(dir.path().join("out.svg")).unwrap();
-    assert!(svg.ends_with("</svg>\n") && svg.matches("class=\"title\"").count() == 8);
+    assert!(svg.ends_with("</svg>\n") && svg.matches("\"bold\"").count() == 8);
     std::fs::remove_file(dir.path().join("out.svg")).unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "files were left behind");
 }
@@ -175,7 +175,7 @@ fn sweep_varies_a_parameter() {
     assert_eq!(outstanding, [Some(1), Some(8)]);
     assert!(lines.iter().all(|line| line["transport"] == "native" && line["rate"] == 500));
     let svg = std::fs::read_to_string(dir.path().join("out.svg")).unwrap();
-    assert_eq!(svg.matches("<polyline").count(), 3, "{svg}");
+    assert_eq!(svg.matches("stroke-width=\"2\"").count(), 3, "{svg}");
     for wrong in ["clients", "clients=0", "clients=x", "size=1"] {
         assert_eq!(bench(dir.path(), &["get", "--sweep", wrong]).exit, 2, "{wrong}");
     }

@@ -3,14 +3,13 @@
 //! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and
 //! throughput over time on the right, where a failover shows as a gap.
 
-use std::fmt::Write as _;
-
-use zmesh::report::chart::{BOTTOM, LEFT, RIGHT, Scale, TOP, frame, svg, text, unit};
+use zmesh::report::chart::{self, Chart};
 
 use super::recorder::Row;
 
 /// The quantiles of the latency chart.
-pub(super) const QUANTILES: [f64; 9] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999];
+pub(super) const QUANTILES: [f64; 6] = [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999];
+const ROWS_PER_SECOND: f64 = 10.0;
 
 /// The data to plot for one measurement.
 #[derive(Debug)]
@@ -24,95 +23,75 @@ pub(super) struct Panel {
 
 /// Renders results as an SVG image.
 pub(super) fn results(panels: &[Panel]) -> String {
-    svg(panels.iter().map(|panel| |out: &mut String| panel.draw(out)))
+    let titles = Vec::from_iter(panels.iter().map(|panel| panel.title.as_str()));
+    chart::svg(&titles, &|row, left, right| {
+        panels[row].latency().draw_logarithmic(left, "percentile", percentile)?;
+        panels[row].throughput().draw_linear(right, "seconds")
+    })
 }
 
 impl Panel {
-    fn draw(&self, out: &mut String) {
-        frame(out, &self.title);
-        self.draw_latencies(out);
-        self.draw_time(out);
+    /// The parameter is the number of operations of which one is that slow: 100 for the 99th
+    /// percentile. On a logarithmic axis, each further nine then gets the same width.
+    fn latency(&self) -> Chart {
+        let one_in = QUANTILES.map(|quantile| 1.0 / (1.0 - quantile));
+        let line = one_in.into_iter().zip(self.latencies.iter().copied()).collect();
+        Chart { legend: "latency".to_owned(), unit: chart::unit, lines: vec![line] }
     }
 
-    /// Draws latency by quantile on a logarithmic scale.
-    fn draw_latencies(&self, out: &mut String) {
-        let scale = Scale::of(self.latencies.iter().copied());
-        let y = |us: f64| BOTTOM - scale.share(us) * (BOTTOM - TOP);
-        let step = (LEFT.1 - LEFT.0) / (QUANTILES.len() - 1) as f64;
-        let points = self.latencies.iter().enumerate();
-        let points =
-            points.map(|(at, us)| format!("{:.1},{:.1}", LEFT.0 + at as f64 * step, y(*us)));
-        let points = points.collect::<Vec<_>>().join(" ");
-        let _infallible = writeln!(out, "<polyline class=\"line\" points=\"{points}\"/>");
-        for (at, quantile) in QUANTILES.iter().enumerate() {
-            let name = format!("p{}", (quantile * 1e4).round() / 100.0);
-            text(out, (LEFT.0 + at as f64 * step - 12.0, BOTTOM + 16.0), "", &name);
+    fn throughput(&self) -> Chart {
+        let mut done = Vec::new();
+        let mut failed = Vec::new();
+        for (index, row) in self.rows.iter().enumerate() {
+            let second = index as f64 / ROWS_PER_SECOND;
+            done.push((second, row.done as f64 * ROWS_PER_SECOND));
+            failed.push((second, row.errors as f64 * ROWS_PER_SECOND));
         }
-        scale.label(out, 8.0, unit);
+        Chart {
+            legend: "operations: succeeded blue, failed red".to_owned(),
+            unit: |rate| format!("{rate:.0}/s"),
+            lines: vec![done, failed],
+        }
     }
+}
 
-    /// Draws the operations in each tenth of a second, in red where some failed.
-    fn draw_time(&self, out: &mut String) {
-        let most = self.rows.iter().map(|row| row.done).max().unwrap_or(0).max(1);
-        let width = (RIGHT.1 - RIGHT.0) / self.rows.len().max(1) as f64;
-        for (at, row) in self.rows.iter().enumerate() {
-            let height = row.done as f64 / most as f64 * (BOTTOM - TOP);
-            let class = if row.errors > 0 { "bad" } else { "bar" };
-            let x = RIGHT.0 + at as f64 * width;
-            // An interval with errors and no successes is a thin line at the bottom.
-            let height = if row.errors > 0 { height.max(2.0) } else { height };
-            let _infallible = writeln!(
-                out,
-                "<rect class=\"{class}\" x=\"{x:.2}\" y=\"{:.2}\" width=\"{:.2}\" \
-                 height=\"{height:.2}\"/>",
-                BOTTOM - height,
-                (width * 0.9).max(0.2)
-            );
-        }
-        let per_second = format!("{} per second", most * 10);
-        text(out, (RIGHT.0, TOP - 6.0), "", &per_second);
-        let seconds = self.rows.len() as f64 / 10.0;
-        text(out, (RIGHT.1 - 30.0, BOTTOM + 16.0), "", &format!("{seconds:.1} s"));
-    }
+fn percentile(one_in: f64) -> String {
+    let hundredths = (10_000.0 - 10_000.0 / one_in).round();
+    format!("p{}", hundredths / 100.0)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use zmesh::report::chart::{Chart, Curve, curves};
+    use zmesh::report::chart::Curve;
 
     use super::*;
 
-    /// A single NaN makes an SVG viewer render nothing.
+    /// Zero has no logarithm, and an empty run has no range.
     #[test]
-    fn svg_has_only_finite_numbers() {
+    fn zeros_and_empty_results_are_drawn() {
         let row = Row { done: 5, longest: Duration::from_millis(3), errors: 1 };
         let full = Panel {
             title: "set <64> & more".to_owned(),
             latencies: vec![100.0; QUANTILES.len()],
             rows: vec![row, Row::default()],
         };
-        let empty = Panel { title: String::new(), latencies: vec![0.0; 9], rows: Vec::new() };
-        let chart = |lines| Chart { legend: "p50 & p99".to_owned(), unit, lines };
-        let curve = |lines: Vec<Vec<(f64, f64)>>| Curve {
+        let latencies = vec![0.0; QUANTILES.len()];
+        let empty = Panel { title: String::new(), latencies, rows: Vec::new() };
+        let svg = results(&[full, empty]);
+        for text in ["set &lt;64&gt; &amp; more", "p50", "p99.99", "100 us", "50/s"] {
+            assert!(svg.lines().any(|line| line == text), "{text} is not in {svg}");
+        }
+
+        let chart = |lines| Chart { legend: String::new(), unit: chart::unit, lines };
+        let sweep = Curve {
             title: "set".to_owned(),
             name: "clients".to_owned(),
-            left: chart(lines.clone()),
-            right: chart(lines),
+            left: chart(vec![vec![(0.0, 100.0), (64.0, 0.0)], vec![(1.0, 900.0)]]),
+            right: chart(Vec::new()),
         };
-        let full_curve = curve(vec![vec![(1.0, 100.0), (64.0, 0.0)], vec![(1.0, 900.0)]]);
-        let none = curve(Vec::new());
-        let svg = results(&[full, empty]) + &curves(&[full_curve, none]);
-        assert!(svg.contains("set &lt;64&gt; &amp; more"));
-        assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
-        for tag in ["g", "text", "svg", "style"] {
-            let opened = format!("<{tag}");
-            let closed = format!("</{tag}>");
-            let opened = svg.matches(&format!("{opened} ")).count()
-                + svg.matches(&format!("{opened}>")).count();
-            assert_eq!(opened, svg.matches(&closed).count(), "{tag}");
-        }
-        assert_eq!(svg.matches("class=\"bad\"").count(), 1);
+        let svg = chart::curves(&[sweep]);
+        assert!(svg.lines().any(|line| line == "64") && svg.ends_with("</svg>\n"), "{svg}");
     }
 }
