@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use zmesh::Address;
-use zmesh::config::{Config, Settings, Size, Written};
+use zmesh::config::{Config, Settings, Size};
 use zmesh::kv::Usage;
 use zmesh::log::TopicOptions;
 use zmesh::log::groups::GroupOptions;
