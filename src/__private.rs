@@ -15,7 +15,7 @@ pub use zmesh_node::__private::{
     first_policy, ghost_timeout, has_peers, health_of, job_lost, queue_options_to_change,
     recipients, split_job_payload, start_worker, timing, via_relay_if_needed, workers_of,
 };
-pub use zmesh_protocol::codec::Wire;
+pub use zmesh_protocol::codec::{Row, Wire};
 
 /// The failure detection that the environment selects, for the commands of the binary.
 ///

@@ -32,6 +32,7 @@ use process::interrupt::interrupted;
 mod arguments;
 mod commands;
 mod connect;
+mod input;
 mod output;
 mod process;
 

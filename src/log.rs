@@ -42,7 +42,7 @@
 //! other topics, it uses 40 bytes per batch.
 
 pub use zmesh_node::log::Batch;
-pub use zmesh_node::log::{Answer, Dirty, InvalidAnswer, Page, TopicView};
+pub use zmesh_node::log::{Dirty, Page, TopicView};
 /// Consumer groups: several consumers share the records of a topic.
 ///
 /// Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged
@@ -53,10 +53,9 @@ pub mod groups {
     pub use zmesh_node::log::groups::Group;
     pub use zmesh_node::log::groups::GroupError;
     pub use zmesh_node::log::groups::{
-        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
-        GroupQuery, GroupResponse, GroupStatus, InvalidGroupResponse, MEMBERS_MAX, MemberStatus,
-        Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX, TIMEOUT_MIN, Verdict,
-        WheelKind,
+        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupOptions, GroupStatus,
+        MEMBERS_MAX, MemberStatus, Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX,
+        TIMEOUT_MIN, Verdict, WheelKind,
     };
     pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
     pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder};
@@ -88,7 +87,7 @@ pub use zmesh_node::log::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, PagedList, ReadLimits, Records, Stored, Tail,
     Topic,
 };
-pub use zmesh_node::log::{Append, Command, Expected, InvalidCommand};
+pub use zmesh_node::log::{Append, Expected, InvalidCommand};
 pub use zmesh_node::log::{Appending, Scheduled, ScheduledRecord, Scheduling};
 pub use zmesh_node::log::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
@@ -98,7 +97,7 @@ pub use zmesh_node::log::{Bookmark, InvalidBookmark};
 pub use zmesh_node::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 pub use zmesh_node::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
 pub use zmesh_node::log::{NAME_BYTES_MAX, is_name};
-pub use zmesh_node::log::{PAGE_ROWS_MAX, Query, Read};
+pub use zmesh_node::log::{PAGE_ROWS_MAX, Read};
 pub use zmesh_node::log::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
 #[cfg(feature = "replica")]
 pub use zmesh_server::log::{

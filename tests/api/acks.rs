@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::consensus::Log;
-use zmesh::kv::{Command, Kv};
+use zmesh::kv::Kv;
 use zmesh::replica::{self, AckLevel, Acknowledged, Acks, Client, InSync, Progress, Store};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, consensus, wal};
+use zmesh_node::kv::table::SetKey;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::raw::Raw;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -38,7 +40,7 @@ async fn start() -> TestCluster {
 
 fn set(key: &str) -> Bytes {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    Command::Set { key, value: Bytes::from_static(b"v") }.encode().unwrap()
+    SetKey { key, value: Bytes::from_static(b"v") }.request().unwrap()
 }
 
 fn client(cluster: &TestCluster) -> Client {

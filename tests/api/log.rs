@@ -10,12 +10,14 @@ use futures_util::StreamExt;
 use zmesh::consensus::Role;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{
-    Answer, Append, Bookmark, Lag, Log, OnLag, Query, Read, ReadLimits, Record, Refusal, Start,
-    Stored, Topic, TopicOptions, Upkeep, group_of,
+    Append, Bookmark, Lag, Log, OnLag, Read, ReadLimits, Record, Refusal, Start, Stored, Topic,
+    TopicOptions, Upkeep, group_of,
 };
 use zmesh::replica::{self, AckLevel, Acks, Progress};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, Headers, Node};
+use zmesh_node::log::table::ReadRecords;
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;
@@ -102,10 +104,11 @@ async fn headers_stay_with_their_record() {
     let topic = "orders".into();
     let bytes_max = 9_999;
     let records_max = 99;
-    let read = Query::Read(Read { topic, id: 0, from: 0, bytes_max, records_max });
-    let client = replica::Client::new(cluster.client(), "log0").timeout(DEADLINE);
-    let (_, answer) = client.query(read.encode().unwrap()).await.unwrap();
-    let Ok(Answer::Records(page)) = Answer::decode(&answer.response) else { panic!("{answer:?}") };
+    let read =
+        ReadRecords { read: Read { topic, id: 0, from: 0, bytes_max, records_max }, headers: None };
+    let client = replica::Client::new(cluster.client(), "log0").with_timeout(DEADLINE);
+    let (_, answer) = client.query(read.request().unwrap()).await.unwrap();
+    let page = ReadRecords::response(&answer.response).unwrap();
     let plain = Append::new("orders", 0, &[record(1)]).unwrap();
     assert_eq!(page.batches[1].records, plain.records);
 }

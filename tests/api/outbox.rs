@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use zmesh::host::Host;
 use zmesh::kv::{Backlog, Condition, Error, Failure, Kv, Operation, OutboxTxn};
-use zmesh::log::groups::{Delivery, Group, GroupError, GroupOptions, GroupPolicy, Member};
+use zmesh::log::groups::{Consumer, Delivery, Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Log, ReadLimits, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Options;
@@ -115,12 +115,12 @@ fn compacted() -> TopicOptions {
     TopicOptions { compaction: Some(Compaction::default()), ..TopicOptions::default() }
 }
 
-async fn join(group: &Group, name: &str) -> Member {
-    group.member(name).join().await.unwrap()
+async fn join(group: &Group, name: &str) -> Consumer {
+    group.consumer(name).join().await.unwrap()
 }
 
 /// Returns two deliveries of the next record. Joining under the same name frees the first.
-async fn delivered_twice(group: &Group) -> (Delivery, Delivery, [Member; 2]) {
+async fn delivered_twice(group: &Group) -> (Delivery, Delivery, [Consumer; 2]) {
     let mut first = join(group, "ada").await;
     let stale = first.next().await.unwrap();
     let mut second = join(group, "ada").await;
@@ -212,7 +212,7 @@ async fn record_is_processed_once_whoever_holds_it() {
 async fn skipped_transaction_tells_which_of_its_jobs_was_processed() {
     let site = Site::start().await;
     let group = site.jobs(&["a", "b"]).await;
-    let mut member = group.member("ada").prefetch(2).join().await.unwrap();
+    let mut member = group.consumer("ada").prefetch(2).join().await.unwrap();
     let jobs = [member.next().await.unwrap(), member.next().await.unwrap()];
     let paths = jobs.each_ref().map(Delivery::path);
     let run = async |paths: &[String]| {

@@ -168,7 +168,7 @@ async fn dump(cluster: &TestCluster) -> Vec<u8> {
     let mut text = Vec::new();
     let export = Export::new(cluster.client(), "zmesh");
     let report = export.write_with_report(&mut text, &mut |_, _, _| {}).await.unwrap();
-    assert_eq!((report.renumbered_topics, report.removed_records), (0, 0));
+    assert_eq!(report.removed_records, 0);
     text
 }
 

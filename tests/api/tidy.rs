@@ -6,6 +6,7 @@
 
 mod declarations;
 mod documents;
+mod features;
 mod hidden;
 mod imports;
 
@@ -26,7 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["link"],
     &["mesh"],
     &["wal"],
-    &["client_error", "consensus"],
+    &["consensus"],
     &["client", "replica"],
     &["kv", "log", "publish", "restriction"],
     &["access"],

@@ -17,6 +17,7 @@ use zmesh::protocol::system::{
 use zmesh::replica::session::{Inquiry, Outcome, SessionError, Sessions, Submission};
 use zmesh::replica::{CommandId, Machine};
 use zmesh::{Effect, ErrorCode, Headers, Incarnation, NODE_ID_BYTES_MAX, NodeId, RequestId};
+use zmesh_protocol::codec::{Encoding, Row};
 
 mod groups;
 mod store;
@@ -367,12 +368,19 @@ fn table_of_names_has_the_bytes_of_the_code() {
     assert_eq!(examples, expected);
 }
 
+/// The encoded response to an `R`.
+fn reply<R: Row>(response: R::Response) -> Bytes {
+    R::Reply::encode(&response)
+}
+
 /// Checks each row of the log's tables: client requests, and the responses of replicas.
 #[test]
 fn tables_of_the_log_have_the_bytes_of_the_code() {
-    use zmesh::log::{Answer, Append, Command, Expected, Page, Query, Read, Record, TopicView};
-    let topic = Bytes::from_static(b"t");
-    let cursor = Bytes::from_static(b"c");
+    use zmesh::log::{Append, Expected, Page, Read, Record, TopicView};
+    use zmesh_node::log::command::answer::{AppendedRange, NamedPage};
+    use zmesh_node::log::table::*;
+    use zmesh_node::log::{NamePrefix, ValidName};
+    let name = |text: &'static str| <ValidName>::try_from(Bytes::from(text)).unwrap();
     let offset = 9;
     let opaque = Bytes::from_static(&[0xaa]);
     let options = zmesh::log::TopicOptions {
@@ -380,59 +388,57 @@ fn tables_of_the_log_have_the_bytes_of_the_code() {
         records: Some(10),
         ..Default::default()
     };
-    let append = Append::new(topic.clone(), 1_000, &[Record::with_key("k", "vx")]).unwrap();
-    let t = || topic.clone();
-    let c = || cursor.clone();
+    let append = Append::new("t", 1_000, &[Record::with_key("k", "vx")]).unwrap();
+    let t = || name("t");
+    let c = || name("c");
     let commands = [
-        Command::Append(Append { expected: Some(offset), ..append }),
-        Command::Create { topic: t(), options },
-        Command::Configure { topic: t(), options },
-        Command::Delete { topic: t() },
-        Command::Trim { topic: t(), before: offset },
-        Command::SetCursor { topic: t(), cursor: c(), expected: Expected::Offset(7), offset },
-        Command::ClearCursor { topic: t(), cursor: c() },
-        Command::Clock { seen: 7, step: 10 },
-        Command::Group { topic: t(), command: opaque.clone() },
-        Command::Carry(opaque.clone()),
-        Command::Compact(opaque.clone()),
+        Append { expected: Some(offset), ..append }.request(),
+        CreateTopic { topic: t(), options }.request(),
+        ConfigureTopic { topic: t(), options }.request(),
+        DeleteTopic { topic: t() }.request(),
+        TrimTopic { topic: t(), before: offset }.request(),
+        SetCursor { topic: t(), cursor: c(), expected: Expected::Offset(7), offset }.request(),
+        ClearCursor { topic: t(), cursor: c() }.request(),
+        AdvanceAge { seen: 7, step: 10 }.request(),
+        ChangeGroups { topic: t(), command: opaque.clone() }.request(),
+        RelocateRecords { parts: opaque.clone() }.request(),
+        CompactTopic { step: opaque.clone() }.request(),
     ];
-    check_rows("Commands of the log", commands.iter().map(|command| command.encode().unwrap()));
-    let after = Bytes::new();
+    check_rows("Commands of the log", commands.into_iter().map(Result::unwrap));
+    let prefix = Bytes::from("t").try_into().unwrap();
     let limit = 10;
-    let read = Read { topic: t(), id: 0, from: offset, bytes_max: 4_096, records_max: 100 };
+    let read = Read { topic: "t".into(), id: 0, from: offset, bytes_max: 4_096, records_max: 100 };
     let queries = [
-        Query::Read(read),
-        Query::Find { topic: t(), timestamp: 1_000 },
-        Query::Topic { topic: t() },
-        Query::Topics { prefix: t(), after: after.clone(), limit },
-        Query::Cursor { topic: t(), cursor: c() },
-        Query::Cursors { topic: t(), after: after.clone(), limit },
-        Query::Group { topic: t(), query: opaque.clone() },
-        Query::Spare { slack: 1 << 20 },
-        Query::Dirty { after },
-        Query::Sweep { topic: t(), id: 2, until: offset },
+        ReadRecords { read, headers: None }.request(),
+        FindOffset { topic: t(), timestamp: 1_000 }.request(),
+        GetTopic { topic: t() }.request(),
+        ListTopics { prefix, after: NamePrefix::EMPTY, limit }.request(),
+        GetCursor { topic: t(), cursor: c() }.request(),
+        ListCursors { topic: t(), after: NamePrefix::EMPTY, limit }.request(),
+        QueryGroups { topic: t(), query: opaque.clone() }.request(),
+        NextRelocation { slack: 1 << 20 }.request(),
+        NextDirty { after: NamePrefix::EMPTY }.request(),
+        NextSweep { topic: t(), id: 2, until: offset }.request(),
     ];
-    check_rows("Queries of the log", queries.iter().map(|query| query.encode().unwrap()));
+    check_rows("Queries of the log", queries.into_iter().map(Result::unwrap));
     let first = 0;
-    let next = offset;
-    let bytes = 120;
-    let timestamp = 0;
-    let view = TopicView { id: 2, options, first, next, bytes, timestamp, cursors: 1 };
+    let view =
+        TopicView { id: 2, options, first, next: offset, bytes: 120, timestamp: 0, cursors: 1 };
     let answers = [
-        Answer::Done,
-        Answer::Appended { id: 2, first: offset, next: offset + 1 },
-        Answer::Records(Page { id: 2, first, next: offset + 1, gaps: false, batches: vec![] }),
-        Answer::Offset(offset),
-        Answer::Topic(view),
-        Answer::Topics { topics: vec![], more: false },
-        Answer::Cursor(Some(offset)),
-        Answer::Cursors { cursors: vec![(c(), offset)], more: false },
-        Answer::Group(opaque),
-        Answer::Spare(Bytes::new()),
-        Answer::Dirty(None),
-        Answer::Refused(zmesh::log::Refusal::OffsetMismatch { current: 7 }),
+        reply::<DeleteTopic>(()),
+        reply::<Append>(AppendedRange { id: 2, first: offset, next: offset + 1 }),
+        reply::<ReadRecords>(Page { id: 2, first, next: offset + 1, gaps: false, batches: vec![] }),
+        reply::<FindOffset>(offset),
+        reply::<GetTopic>(view),
+        reply::<ListTopics>(NamedPage { more: false, rows: vec![] }),
+        reply::<GetCursor>(Some(offset)),
+        reply::<ListCursors>(NamedPage { more: false, rows: vec![("c".into(), offset)] }),
+        reply::<QueryGroups>(opaque),
+        reply::<NextRelocation>(Bytes::new()),
+        reply::<NextDirty>(None),
+        AsRefusal::encode(&zmesh::log::Refusal::OffsetMismatch { current: 7 }),
     ];
-    check_rows("Answers of the log", answers.iter().map(Answer::encode));
+    check_rows("Answers of the log", answers.into_iter());
 }
 
 /// Compares the last column of the first rows with the bytes.
@@ -448,21 +454,21 @@ fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
 /// Every refusal of the log has a row with the right error code and number.
 #[test]
 fn table_of_refusals_of_the_log_is_complete() {
-    use zmesh::log::Answer;
+    use zmesh_node::log::table::AsRefusal;
+    let decode =
+        |bytes: Vec<u8>| -> Option<zmesh::log::Refusal> { AsRefusal::decode(bytes.into()).ok() };
     let rows = table("Answers of the log");
     let refusals = &rows[rows.len() - 28..];
     for (number, row) in (1_u8..).zip(refusals) {
         assert_eq!(row[1], number.to_string());
         let mut bytes = vec![0xff, number];
         bytes.extend([0; 8].repeat(if number == 19 { 2 } else { 1 }));
-        let Ok(Answer::Refused(refusal)) = Answer::decode(&Bytes::from(bytes)) else {
-            panic!("{} is not a refusal", row[0])
-        };
+        let Some(refusal) = decode(bytes) else { panic!("{} is not a refusal", row[0]) };
         assert_eq!(row[2], refusal.code().name(), "{}", row[0]);
     }
     let mut beyond = vec![0xff, 29];
     beyond.extend([0; 8]);
-    assert!(Answer::decode(&Bytes::from(beyond)).is_err(), "a refusal has no row");
+    assert!(decode(beyond).is_none(), "a refusal has no row");
 }
 
 /// Clients in other languages must map a topic to the same Raft group.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::time::Instant;
-use zmesh::link::greeting::LeaveReason;
+use zmesh::link::handshake::LeaveReason;
 use zmesh::replica::Admin;
 use zmesh::route::Filter;
 use zmesh::{Event, Events, NodeId};

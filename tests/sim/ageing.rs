@@ -186,7 +186,7 @@ impl Year {
         let jobs = log.topic("jobs");
         let policy = GroupPolicy::default().ordered_by_key(true).backoff(Backoff::new(DAY));
         jobs.group("workers").create_with(Start::First, options, policy).await.unwrap();
-        let mut worker = jobs.group("workers").member(format!("w{day}")).join().await.unwrap();
+        let mut worker = jobs.group("workers").consumer(format!("w{day}")).join().await.unwrap();
         let job = |key: String| Record::with_key(key, Bytes::from(vec![0; 20_000]));
         jobs.append(job(format!("key-{day}"))).await.unwrap();
         worker.next().await.unwrap().ack().await.unwrap();
@@ -210,7 +210,7 @@ impl Year {
         jobs.delete_periodic(&day.wrapping_sub(1).to_string()).await.unwrap();
         let build =
             async |_, works: bool| works.then(|| "x".repeat(1_000)).ok_or_else(|| "no data".into());
-        let worker = jobs.worker("builders").serve(build).await.unwrap();
+        let worker = jobs.work(build).group("builders").start().await.unwrap();
         for works in [false, true] {
             let job = jobs.enqueue(&works).keep_result(half_day).await.unwrap();
             assert_eq!(job.result::<String>(half_day).await.is_ok(), works);
@@ -244,7 +244,7 @@ impl Year {
         let group = queue.group("workers");
         let kv = self.kv();
         group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
-        let mut worker = group.member(format!("w{day}")).join().await.unwrap();
+        let mut worker = group.consumer(format!("w{day}")).join().await.unwrap();
         if day == 1 {
             queue.append_batch(vec![Record::with_key("blocked", "x"); 2]).await.unwrap();
             worker.next().await.unwrap().bury().await.unwrap();
@@ -300,7 +300,7 @@ impl Year {
             stream.append(Record::with_key("fax", "x")).await.unwrap();
         }
         stream.append(Record::with_key(format!("mail.{day}"), vec![0; 30_000])).await.unwrap();
-        let mut worker = group.member(format!("w{day}")).join().await.unwrap();
+        let mut worker = group.consumer(format!("w{day}")).join().await.unwrap();
         worker.next().await.unwrap().ack().await.unwrap();
     }
 

@@ -284,8 +284,8 @@ pub async fn first_policy(node: &crate::node::Node, limit: std::time::Duration) 
 }
 
 /// Publishes through a peer while some subscriber can only be reached that way.
-pub fn via_legacy_relay(publish: Publish) -> Publish {
-    publish.via_legacy_relay()
+pub fn via_relay_if_needed(publish: Publish) -> Publish {
+    publish.via_relay_if_needed()
 }
 
 /// The cuts that a replica has pinned.

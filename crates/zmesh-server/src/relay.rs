@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
-use zmesh_base::feature::Feature;
 use zmesh_base::future::boxed;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
@@ -70,11 +69,8 @@ impl RelayClients {
     fn log_of(&self, topic: &[u8]) -> Option<&Client> {
         let groups = u16::try_from(self.log.len()).ok().filter(|groups| *groups > 0)?;
         let group = self.log.get(usize::from(group_of(&String::from_utf8_lossy(topic), groups)))?;
-        Some(if Feature::Outbox.is_enabled_at(group.local.agreed_level()) {
-            &group.local
-        } else {
-            &group.remote
-        })
+        // A replica that is still joining knows no leader to forward to.
+        Some(if group.local.cluster().is_some() { &group.local } else { &group.remote })
     }
 }
 

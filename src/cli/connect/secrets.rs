@@ -5,7 +5,6 @@
 
 use std::env::{self, VarError};
 use std::fmt;
-use std::io::{self, Read};
 use std::path::PathBuf;
 
 use clap::ArgMatches;
@@ -15,12 +14,11 @@ use zmesh::join::{InvalidToken, Token};
 use zmesh::keys::{KeyFileError, read_secret_text};
 use zmesh::serve::ServerBuilder;
 
+use crate::cli::input::standard_text;
 use crate::cli::output::failure::{Exit, Failure};
 
 pub(crate) const JOIN_TOKEN: &str = "ZMESH_JOIN_TOKEN";
 pub(crate) const CLUSTER_SECRET: &str = "ZMESH_CLUSTER_SECRET";
-/// Far more than the longest token.
-const INPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Text that `Debug` does not show.
 #[derive(Clone)]
@@ -32,10 +30,7 @@ impl Hidden {
         if self.0 != "-" {
             return Ok(self.0.trim().to_owned());
         }
-        let text = io::read_to_string(io::stdin().take(INPUT_BYTES_MAX)).map_err(|error| {
-            Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
-        })?;
-        Ok(text.trim().to_owned())
+        Ok(standard_text()?.trim().to_owned())
     }
 }
 

@@ -7,16 +7,22 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::kv::{Command, KvMachine, Query};
-use zmesh::link::greeting::Identity;
-use zmesh::log::groups::{GroupCommand, GroupQuery};
+use zmesh::kv::KvMachine;
+use zmesh::link::handshake::Identity;
 use zmesh::log::{Append, LogMachine, TopicOptions};
 use zmesh::protocol::envelope::{Format, Kind, Outgoing};
 use zmesh::protocol::system::{
     KnownPeer, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
 };
 use zmesh::replica::{Machine, Sessions, image_bytes, settle};
-use zmesh::{Incarnation, RequestId, Time, log};
+use zmesh::{Incarnation, RequestId, Time};
+use zmesh_node::kv::table::{
+    AtLeast, ClearKey, CompactHistory, GetEntry, GetValue, GrantLease, KeepLease, ListLeases,
+    RevokeLease, SetKey,
+};
+use zmesh_node::log::consumers::table::{FetchRecords, JoinGroup, ListGroups, RequeueDead};
+use zmesh_node::log::table::{ChangeGroups, ClearCursor, CreateTopic};
+use zmesh_protocol::codec::Row;
 use zmesh_testkit::fuzz::{effects, replica, started};
 
 #[test]
@@ -206,8 +212,8 @@ fn frames() -> Vec<Vec<u8>> {
         for (from, (core, store)) in (1..).zip(&mut replicas) {
             core.turn(now);
             if step % 10 == 0 {
-                let command = Command::Set { key: "k".into(), value: "v".into() };
-                core.propose(command.encode().unwrap(), now + Duration::from_secs(1), ());
+                let command = SetKey { key: "k".into(), value: "v".into() };
+                core.propose(command.request().unwrap(), now + Duration::from_secs(1), ());
             }
             drop(settle(core, store, &mut None, |to, frame| sent.push((from, to, frame))));
             sent.extend(core.take_frames().into_iter().map(|(to, frame)| (from, to, frame)));
@@ -264,14 +270,14 @@ fn kv_commands() -> Vec<Bytes> {
     let key = Bytes::from("key");
     let value = Bytes::from("value");
     let commands = [
-        Command::Set { key: key.clone(), value },
-        Command::Clear { key },
-        Command::Grant { ttl: Duration::from_secs(9) },
-        Command::Keep { lease: 3 },
-        Command::Revoke { lease: 3 },
-        Command::Compact { revision: 4 },
+        SetKey { key: key.clone(), value }.request(),
+        ClearKey { key }.request(),
+        GrantLease { ttl: Duration::from_secs(9) }.request(),
+        KeepLease { lease: 3 }.request(),
+        RevokeLease { lease: 3 }.request(),
+        CompactHistory { revision: 4 }.request(),
     ];
-    commands.iter().map(|command| command.encode().unwrap()).collect()
+    commands.map(Result::unwrap).into()
 }
 
 fn log_commands() -> Vec<Bytes> {
@@ -284,12 +290,13 @@ fn log_commands() -> Vec<Bytes> {
         // No key, no headers, then the payload: see `zmesh::log::Record`.
         records: Bytes::from_static(b"\0\0\0\0\0\0\0\0one"),
     };
-    let cursor = log::Command::ClearCursor { topic: "jobs".into(), cursor: "reader".into() };
-    let create = log::Command::Create { topic: "jobs".into(), options: TopicOptions::default() };
-    let join = GroupCommand::Join { group: "g".to_owned(), name: "m".to_owned() };
-    let join = log::Command::Group { topic: "jobs".into(), command: join.encode() };
-    let commands = [create, log::Command::Append(append), cursor, join];
-    commands.iter().map(|command| command.encode().unwrap()).collect()
+    let name = |text: &'static str| Bytes::from(text).try_into().unwrap();
+    let cursor = ClearCursor { topic: name("jobs"), cursor: name("reader") };
+    let create = CreateTopic { topic: name("jobs"), options: TopicOptions::default() };
+    let join = JoinGroup { group: "g".to_owned(), name: "m".to_owned() };
+    let join = ChangeGroups { topic: name("jobs"), command: join.request().unwrap() };
+    let commands = [create.request(), append.request(), cursor.request(), join.request()];
+    commands.map(Result::unwrap).into()
 }
 
 fn clients() -> Vec<Vec<u8>> {
@@ -300,12 +307,12 @@ fn clients() -> Vec<Vec<u8>> {
         add(4, &command);
     }
     for query in [
-        Query::Get { key: "key".into() },
-        Query::Entry { key: "key".into(), revision: 0 },
-        Query::AtLeast { revision: 2, query: Box::new(Query::Get { key: "key".into() }) },
-        Query::Leases { after: 0, limit: 9 },
+        GetValue { key: "key".into() }.request(),
+        GetEntry { key: "key".into(), revision: 0 }.request(),
+        AtLeast { revision: 2, query: GetValue { key: "key".into() }.request().unwrap() }.request(),
+        ListLeases { after: 0, limit: 9 }.request(),
     ] {
-        add(5, &query.encode().unwrap());
+        add(5, &query.unwrap());
     }
     for command in log_commands() {
         add(3, &command);
@@ -313,9 +320,9 @@ fn clients() -> Vec<Vec<u8>> {
     }
     let group = "g".to_owned();
     let member = 7;
-    add(8, &GroupCommand::Fetch { group: group.clone(), member, max: 9 }.encode());
-    add(8, &GroupCommand::Requeue { group, offsets: vec![1, 2] }.encode());
-    add(8, &GroupQuery::Groups { after: String::new(), max: 9 }.encode());
+    add(8, &FetchRecords { group: group.clone(), member, max: 9 }.request().unwrap());
+    add(8, &RequeueDead { group, offsets: vec![1, 2] }.request().unwrap());
+    add(8, &ListGroups { after: String::new(), max: 9 }.request().unwrap());
     inputs
 }
 

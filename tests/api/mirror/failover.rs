@@ -261,7 +261,7 @@ async fn promotion_stops_standbys_and_restarts_although_nothing_was_copied() {
         };
         until("the standby", has_standby).await;
         west.wait_for(&what, State::Following).await;
-        assert!(mirror::end(west.cluster.client(), &what).await.unwrap());
+        assert!(mirror::promote(west.cluster.client(), &what).await.unwrap().unwrap().is_new);
         for running in running.into_iter().chain([run(mirror.clone())]) {
             assert!(matches!(exit_of(running).await, MirrorError::Ended(_)), "{what}");
         }

@@ -154,9 +154,8 @@ async fn dump_reports_what_it_omits() {
     topic.trim(1).await.unwrap();
     let mut dump = Vec::new();
     let report = store.export().write_with_report(&mut dump, &mut |_, _, _| {}).await.unwrap();
-    let omitted =
-        [report.counts.leased, report.cursors, report.consumer_groups, report.renumbered_topics];
-    assert_eq!(omitted, [1, 0, 0, 0]);
+    let omitted = [report.counts.leased, report.cursors, report.consumer_groups];
+    assert_eq!(omitted, [1, 0, 0]);
     let cursor = r#"{"cursor":{"topic":"orders","name":"billing","offset":1}}"#;
     assert!(String::from_utf8_lossy(&dump).contains(cursor));
 }
@@ -186,7 +185,7 @@ async fn dump_has_the_records_that_are_removed_meanwhile() {
         topic.trim(7).await.unwrap();
     };
     let (report, dump) = dump_during(&store, overtake).await;
-    assert_eq!((report.removed_records, report.renumbered_topics), (0, 0));
+    assert_eq!(report.removed_records, 0);
     assert_eq!((report.counts.records, dump.matches(r#""old""#).count()), (5, 5));
 
     let delete = async {

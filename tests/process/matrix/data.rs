@@ -9,7 +9,7 @@ use zmesh::Headers;
 use zmesh::document::Documents;
 use zmesh::jobs::{Jobs, Timing};
 use zmesh::kv::{Backlog, Entry, KeyRange};
-use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
+use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh_node::log::consumers::table::ListDeleted;
@@ -358,12 +358,8 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     let group = topic.group(READER);
     let options = GroupOptions { tries_max: 7, ..GroupOptions::default() };
     let ordered = GroupPolicy::default().ordered_by_key(true);
-    match group.create_with(Start::First, options, ordered).await {
-        // The cluster is not upgraded yet.
-        Err(GroupError::NoPolicy) => group.create(Start::First, options).await?,
-        created => created?,
-    }
-    let mut consumer = group.member("ada").prefetch(1).join().await?;
+    group.create_with(Start::First, options, ordered).await?;
+    let mut consumer = group.consumer("ada").prefetch(1).join().await?;
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
     Ok(consumer.leave().await?)
@@ -412,7 +408,7 @@ async fn read_periodic(from: &Clients, name: &str) -> Option<String> {
 async fn write_result(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
     jobs.enqueue(&21).await?;
     let group = jobs.topic().group(READER);
-    let mut consumer = group.member("ada").join().await?;
+    let mut consumer = group.consumer("ada").join().await?;
     jobs.complete(consumer.next().await?, "42".into()).await?;
     until("the acknowledgement", async || group.status().await.ok().filter(|it| it.lag == 0)).await;
     Ok(consumer.leave().await?)

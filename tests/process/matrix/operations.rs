@@ -69,7 +69,6 @@ impl Evidence {
         let file = file.to_str().unwrap();
         let summary = site.zmesh(&[&["dump", file], flags].concat()).await.unwrap();
         assert_eq!(summary["omitted"]["cursors"], 0);
-        assert_eq!(summary["omitted"]["renumbered_topics"], 0);
         let leased = summary["omitted"]["leased_keys"].as_u64().unwrap();
         *self.reported.entry(Omission::LeasedKey).or_default() += leased;
         file.to_owned()
@@ -157,7 +156,7 @@ async fn catch_up() -> Evidence {
     };
     let wal = wal::Options { segment_bytes: 128 << 10, reserve_bytes: 0, ..Default::default() };
     let mut site = Site::of(TestCluster::builder(3).memory_disks().options(options).wal(wal)).await;
-    site.clients.kv.require_level().await.unwrap();
+    site.clients.kv.state().await.unwrap();
     site.wait_for_level(FEATURE_LEVEL).await;
     site.cluster.stop(ABSENT).await;
     let evidence = Evidence::begin(&mut site).await;
@@ -201,7 +200,7 @@ async fn truncate_logs(site: &Site, members: usize) {
 
 async fn recovery() -> Evidence {
     let mut site = Site::of(TestCluster::builder(1)).await;
-    site.clients.kv.require_level().await.unwrap();
+    site.clients.kv.state().await.unwrap();
     let evidence = Evidence::begin(&mut site).await;
     let before = site.cluster.replica(0).cluster();
     site.cluster.kill(0);

@@ -332,7 +332,7 @@ async fn write_some(node: &Node, name: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn standby_of_a_release_stays_usable_through_an_upgrade() {
-    understand_only(5);
+    understand_only(zmesh_base::feature::LEVEL_FLOOR);
     let mut story = Story::new(0, Trace::default());
     let mut mirror = story.mirror(false);
     let [source, standby] = mirror.nodes.clone();

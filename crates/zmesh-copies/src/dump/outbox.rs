@@ -9,7 +9,6 @@ use super::line::{
 };
 use crate::codec::{Row, Wire};
 use crate::feed_repair;
-use crate::kv::command::Response;
 use crate::kv::command::outbox::{Feed, Lane};
 use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
 use crate::kv::outbox::{SOURCE, entry_row, number};
@@ -173,10 +172,9 @@ impl OutboxPart {
             Self::Periodic(schedule) => {
                 let command = DeclareSchedule { source, is_restored: true, schedule: *schedule };
                 let (node, applied) = kv.client().command(command.request()?).await?;
-                // Only a failure has the form of a `Response`.
                 if DeclareSchedule::response(&applied.response).is_none() {
-                    let invalid = |_| ClientError::InvalidAnswer { node };
-                    Response::decode(&applied.response).map_err(invalid)?.accepted()?;
+                    let error = kv::error_in(&applied.response);
+                    return Err(error.unwrap_or_else(|| ClientError::InvalidAnswer { node }.into()));
                 }
             }
             Self::Queue(line) => restore_queue(log, line).await?,

@@ -46,14 +46,13 @@ pub struct Promotion {
     /// the mirror was run by a release that copies no collections and expiry times, or changes to a
     /// topic's scheduled records had not been copied.
     pub is_incomplete: bool,
-    /// The offset that a topic gives to its next record. It follows [`not_copied`](Self::not_copied)
-    /// unless a member runs a release that cannot skip offsets.
+    /// The offset that a topic gives to its next record. It follows [`not_copied`](Self::not_copied).
     pub next_offset: Option<u64>,
     /// The number of keys that had a lease in the source, and now expire after that lease's TTL.
     pub expiring_keys: u64,
     /// For each consumer group that will again receive records which it had acknowledged or dropped
-    /// in the source, an upper bound on their number. Only a source of an earlier release causes
-    /// that. A consumer group that a consumer has joined in the target is not listed.
+    /// in the source, an upper bound on their number. Only a copy that was made from a source
+    /// before 0.4.0 has such. A consumer group that a consumer has joined in the target is not listed.
     pub redelivered: BTreeMap<String, u64>,
     /// The number of records that waited in the source's outbox at the last contact, and so were not
     /// copied: those for the topic, or after a mirror of keys those for any topic.
@@ -147,19 +146,6 @@ pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, Mi
         promotion.expiring_keys = keys::promote(&store, prefix).await?;
     }
     Ok(Some(promotion))
-}
-
-/// Like [`promote`], but returns only whether the mirror existed.
-///
-/// # Errors
-///
-/// As [`promote`].
-///
-/// # Cancel safety
-///
-/// As [`promote`].
-pub async fn end(target: &Node, what: &What) -> Result<bool, MirrorError> {
-    Ok(promote(target, what).await?.is_some_and(|promotion| promotion.is_new))
 }
 
 /// Ends a mirror as [`promote`] does, and brings back the data that [`Mirror::replace`] set aside.
@@ -379,7 +365,7 @@ async fn make_writable(
         && record.tail.is_none()
     {
         let is_undo = record.is_undo;
-        *record = Promoted { is_undo, ..Promoted::at(what, MirrorCheckpoint::of(&last.value)) };
+        *record = Promoted { is_undo, ..Promoted::at(what, MirrorCheckpoint::of(last)?) };
     }
     if let Some((topic, view)) = marked {
         if record.tail.is_none() {
@@ -389,7 +375,9 @@ async fn make_writable(
             takeover::append_tail(store, topic, &view, record).await?;
         }
         store.set(record_key.clone(), record.to_bytes()).await?;
-        let copied = release(topic, &view, record.end).await?;
+        // This makes the topic writable, and returns the end of what was copied.
+        let action = MirrorAction::Promote { next: record.end };
+        let copied = target::count(topic, view.id, action).await?;
         if record.tail.is_none() {
             record.move_to(copied);
         }
@@ -409,15 +397,6 @@ async fn marked(topic: Option<&Topic>) -> Result<Option<(&Topic, TopicView)>, Mi
     // A restore uses the same mark, so the mark alone does not prove a mirror.
     let is_mirror = is_marked && !index_of(topic).await?.is_some_and(|it| it.is_restoring);
     Ok(is_mirror.then_some((topic, view)))
-}
-
-/// Makes a topic writable from the offset `next` on, and returns the end of what was copied.
-async fn release(topic: &Topic, view: &TopicView, next: u64) -> Result<u64, MirrorError> {
-    if target::has_controls(topic).await? {
-        return Ok(target::count(topic, view.id, MirrorAction::Promote { next }).await?);
-    }
-    target::mark(topic).clear().await?;
-    Ok(view.next)
 }
 
 /// Puts the promotion's record at the head of the lock's queue, by deleting all other entries.
@@ -463,14 +442,11 @@ pub(super) async fn admit(
     }
     let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
     check_start(mirror, &clusters).await?;
-    // When a whole cluster is mirrored, the keys have shown that the source is the right one, so an
-    // empty topic may replace a used one.
-    let is_vouched_for = mirror.cluster.is_some() && matches!(what, What::Topic(_));
-    if is_in_use && !is_vouched_for && !has_data(&mirror.source, what).await? {
+    if is_in_use && !has_data(&mirror.source, what).await? {
         return Err(MirrorError::SourceEmpty(what.clone()));
     }
     if let What::Topic(name) = what {
-        topic::check_can_begin(mirror, name, is_in_use).await?;
+        topic::check_can_begin(mirror, name).await?;
     }
     let is_same = Condition::revision(key.clone(), record.revision);
     match store.txn().when(is_same).then(Operation::clear(key)).await?.unmet {
@@ -496,8 +472,9 @@ pub(super) async fn wait(store: &Kv, what: &What) -> Result<Infallible, MirrorEr
     }
 }
 
-/// Writes the record of a promotion that was made by a release which leaves none. A newer release
-/// takes the lock away, so the fence makes this write fail after its promotions.
+/// Writes the record for a mirror that has ended because somebody deleted its checkpoint or its mark,
+/// so that no waiting process begins it again. A promotion takes the lock away, so the fence makes
+/// this write fail after one.
 pub(super) async fn record(store: &Kv, what: &What, fence: &Fence) -> Result<(), kv::Error> {
     let record = Operation::set(checkpoint::promoted_key(what), Promoted::default().to_bytes());
     let txn = store.txn().fenced_by(fence).when(Condition::absent(checkpoint::promoted_key(what)));

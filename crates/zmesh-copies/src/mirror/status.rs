@@ -14,8 +14,9 @@ use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
 use super::What;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::standby_groups::{StandbyGroups, list_positions, state_of};
-use crate::codec::Wire;
+use crate::codec::{Row, Wire};
 use crate::error::ErrorCode;
+use crate::kv::table::ListKeys;
 use crate::kv::{self, Entry, KeyRange, Kv};
 use crate::node::Node;
 use crate::replica::Replica;
@@ -198,10 +199,10 @@ pub async fn known_with_log(store: &Replica, log: &[Replica], now: u64) -> Vec<R
     }
     let mut entries = Vec::new();
     for prefix in checkpoint::PREFIXES.into_iter().chain([checkpoint::LOCKS]) {
-        let query = kv::Query::List(kv::Selection::of(KeyRange::prefix(prefix))).encode();
+        let query = ListKeys { selection: kv::Selection::of(KeyRange::prefix(prefix)) }.request();
         let Ok(query) = query else { continue };
         let Ok(answer) = store.read_stale(query).await else { continue };
-        if let Ok(kv::Response::Page(page)) = kv::Response::decode(&answer.response) {
+        if let Some(page) = ListKeys::response(&answer.response) {
             entries.extend(page.entries);
         }
     }

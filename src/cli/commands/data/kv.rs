@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh::config::Period;
-use zmesh::kv::{self, Error, Fence, Kind, Kv, LEASE_KEYS_MAX, LEASES_MAX, VALUE_BYTES_MAX};
+use zmesh::kv::{self, Error, Fence, Kind, Kv, LEASE_KEYS_MAX, VALUE_BYTES_MAX};
 use zmesh::log::Log;
 use zmesh::protocol::json::Coding;
 use zmesh::replica::ClientError;
@@ -45,9 +45,6 @@ const CHECK_FIRST: &str = "check with `zmesh kv get` before retrying";
 /// The suggested next step when the store is full.
 pub(crate) const WHEN_FULL: &str =
     "delete keys, or see `zmesh kv limits` to raise the limit or evict keys that have a TTL";
-/// The suggested next step when no more leases can be granted.
-pub(crate) const WHEN_OUT_OF_LEASES: &str =
-    "revoke unused leases (`zmesh kv lease list`), and give expiring keys a TTL instead of a lease";
 /// Maximum time to wait for a session to close; otherwise it expires.
 const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -365,8 +362,7 @@ fn next_step(failure: kv::Failure) -> Option<String> {
     }
     if failure == kv::Failure::LeaseFull {
         return Some(format!(
-            "the limits are {LEASE_KEYS_MAX} keys per lease and, until all members are upgraded, \
-             {LEASES_MAX} leases: {WHEN_OUT_OF_LEASES}"
+            "a lease has at most {LEASE_KEYS_MAX} keys: give expiring keys a TTL instead"
         ));
     }
     if failure == kv::Failure::Outdated {

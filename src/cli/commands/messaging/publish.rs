@@ -7,9 +7,10 @@ use zmesh::log::Log;
 use zmesh::publish::PublishError;
 use zmesh::{Effect, ErrorCode, NodeId};
 
-use super::request::{parse_json, standard_input};
+use super::request::parse_json;
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::connect::client::Client;
+use crate::cli::input::standard_input;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 

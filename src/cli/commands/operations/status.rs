@@ -180,22 +180,18 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     remarks.try_for_each(|remark| out.text(&remark))
 }
 
-/// Returns each node's revision of the access policy, the nodes that ignore it, and what expires.
+/// Returns each node's revision of the access policy, and what expires.
 fn policy_remarks(rows: &[Row]) -> Vec<String> {
-    use crate::cli::commands::security::access::status::{open_remark, outdated, remark};
+    use crate::cli::commands::security::access::status::{open_remark, remark};
     let newest = rows.iter().filter_map(|row| Some(row.policy?.revision)).max().unwrap_or(0);
     let each = rows.iter().filter_map(|row| remark(&row.status.node, row.policy?, newest));
     let open = rows.iter().find_map(|row| open_remark(&row.status, row.policy?));
-    let names = outdated(rows.iter().map(|row| (&row.status, &row.remote[..])));
-    let outdated = names.filter(|_| newest > 0).map(|names| {
-        format!("these nodes run an earlier release, and ignore the access policy: {names}")
-    });
     let expiring = rows.iter().map(|row| &row.expiring_credentials).max_by_key(|all| all.len());
     let expiring = expiring.into_iter().flatten().map(ToString::to_string);
     let stale = SmallSet::from_iter(rows.iter().flat_map(|row| &row.stale_tokens));
     let stale = stale.into_iter().map(ToString::to_string);
     let certificates = rows.iter().flat_map(certificate_remarks);
-    each.chain(open).chain(outdated).chain(expiring).chain(stale).chain(certificates).collect()
+    each.chain(open).chain(expiring).chain(stale).chain(certificates).collect()
 }
 
 fn certificate_remarks(row: &Row) -> impl Iterator<Item = String> {

@@ -21,7 +21,7 @@ use zmesh::kv::Kv;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Log, Start};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, Promotion, State};
-use zmesh::replica::{FEATURE_LEVEL, ReplicaSettings, understand_only};
+use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::wal::MemoryDisk;
@@ -359,8 +359,6 @@ impl Story {
 
 fn run(seed: u64, trace: Trace) -> Result<Moves, String> {
     fastrand::seed(seed);
-    // Below level 6, the parts of a cluster are mirrored separately.
-    understand_only(if seed % 2 == 1 { 5 } else { FEATURE_LEVEL });
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {

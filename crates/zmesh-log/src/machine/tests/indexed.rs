@@ -43,7 +43,7 @@ impl World {
         let bytes = row.request().unwrap();
         let index = self.put(bytes.clone());
         let response = self.machine.apply(index, &bytes, &mut effects());
-        R::response(&response).unwrap_or_else(|| panic!("{:?}", Answer::decode(&response)))
+        R::response(&response).unwrap_or_else(|| panic!("{:?}", refusal_in(&response)))
     }
 
     fn get<R: Row<Error = InvalidCommand>>(&self, row: R) -> R::Response {
@@ -141,12 +141,12 @@ impl World {
 
     fn run_round(&mut self, mut cleaner: Cleaner<RandomState>) {
         loop {
-            let answer = match cleaner.step() {
+            let answer = match cleaner.step().unwrap() {
                 CleanerStep::Over => return self.compact(),
-                CleanerStep::Propose(command) => self.apply(&command),
-                CleanerStep::Query(query) => self.ask(&query),
+                CleanerStep::Propose(command) => self.apply_bytes(command, &mut effects()),
+                CleanerStep::Query(query) => self.machine.query(&query, &self.log),
             };
-            cleaner.take(self.log.next - 1, answer).unwrap();
+            cleaner.take(self.log.next - 1, &answer).unwrap();
         }
     }
 }
@@ -496,7 +496,9 @@ proptest! {
                 assert_eq!(standby.digests(), world.digests());
             } else if matches!(step, IndexStep::Upkeep) {
                 world.thin();
-                world.spare(0).map(|carry| world.apply(&carry));
+                if let Some(carry) = world.spare(0) {
+                    world.apply(&carry);
+                }
                 world.compact();
                 world.reopen();
             }
@@ -564,8 +566,8 @@ fn claim_of_a_dead_caller_expires_after_its_deadline() {
         adopts: None,
         is_restore: false,
     };
-    let refused = world.apply_bytes(late.request().unwrap(), &mut effects());
-    assert_eq!(refused, Answer::Refused(Refusal::OptionsChanged));
+    let refused = world.try_apply(&late);
+    assert_eq!(refused, Err(Refusal::OptionsChanged));
     world.pass(2_000);
     assert!(world.run(claim("u", "*.b")).is_some());
 }

@@ -7,7 +7,8 @@ use zmesh_log::upkeep::{PAGING_QUERY, paging_commands};
 use zmesh_node::__private::Leader;
 
 use super::{PAUSE, ROUNDS_MAX};
-use crate::log::command::answer::Answer;
+use crate::codec::Row;
+use crate::log::table::MoveIndexPage;
 use crate::replica::ReplicaError;
 
 /// Pages index points in and out until nothing is due.
@@ -37,7 +38,7 @@ async fn propose_all(leader: &Leader, commands: Vec<Bytes>) -> Result<bool, Repl
                 Poll::Pending => place += 1,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(applied)) => {
-                    is_accepted |= Answer::decode(&applied.response) == Ok(Answer::Done);
+                    is_accepted |= MoveIndexPage::response(&applied.response).is_some();
                     drop(pending.remove(place));
                 }
             }

@@ -17,10 +17,10 @@ use crate::kv::command::outbox::{
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::command::replies::{Lookup, Pinned};
 use crate::kv::command::{
-    Annotation, Annotations, Command, Comparison, Condition, Entry, Event, EventQuery, Events,
-    Eviction, Failure, Field, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits,
-    LogTime, Operation, Page, Position, Query, Response, Selection, Settled, State, StepResult,
-    Transaction, Unmet, Usage, VALUE_BYTES_MAX, ValueWriter,
+    Annotation, Annotations, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction,
+    Failure, Field, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits, LogTime,
+    Operation, Page, Position, Response, Selection, Settled, State, StepResult, Transaction, Unmet,
+    Usage, VALUE_BYTES_MAX, ValueWriter,
 };
 use crate::kv::table::*;
 use crate::log::Record;
@@ -58,25 +58,24 @@ fn native_commands() -> Vec<Bytes> {
     ];
     let list = Operation::List { selection: Selection::first_page(KeyRange::key(K)) };
     let others = vec![Operation::add("n", -1), Operation::get(K), list];
-    let transaction = |conditions, then, otherwise| {
-        Command::Transaction(Transaction { conditions, then, otherwise })
+    let transaction = |conditions, then, otherwise| Transact {
+        transaction: Transaction { conditions, then, otherwise },
     };
-    let commands = [
-        Command::Grant { ttl: Duration::from_secs(9) },
-        Command::Set { key: K, value: V },
-        Command::Clear { key: "x".into() },
-        transaction(conditions, then, Vec::new()),
-        transaction(vec![Condition::absent(K)], Vec::new(), others),
-        transaction(vec![Condition::Held { key: K, token: 7 }], Vec::new(), Vec::new()),
-        Command::Keep { lease: 1 },
-        Command::Expire { lease: 1, kept: 2 },
-        Command::Revoke { lease: 2 },
-        Command::Compact { revision: 1 },
-        Command::Limits(Limits { history_changes_max: 9_000, ..Limits::default() }),
-        Command::Set { key: "_mirror/keys/m".into(), value: V },
-        Command::Set { key: "m1".into(), value: V },
-    ];
-    commands.map(|it| it.encode().unwrap()).into()
+    vec![
+        bytes(GrantLease { ttl: Duration::from_secs(9) }),
+        bytes(SetKey { key: K, value: V }),
+        bytes(ClearKey { key: "x".into() }),
+        bytes(transaction(conditions, then, Vec::new())),
+        bytes(transaction(vec![Condition::absent(K)], Vec::new(), others)),
+        bytes(transaction(vec![Condition::Held { key: K, token: 7 }], Vec::new(), Vec::new())),
+        bytes(KeepLease { lease: 1 }),
+        bytes(ExpireLease { lease: 1, kept: 2 }),
+        bytes(RevokeLease { lease: 2 }),
+        bytes(CompactHistory { revision: 1 }),
+        bytes(SetLimits { limits: Limits { history_changes_max: 9_000, ..Limits::default() } }),
+        bytes(SetKey { key: "_mirror/keys/m".into(), value: V }),
+        bytes(SetKey { key: "m1".into(), value: V }),
+    ]
 }
 
 fn edits() -> Vec<Bytes> {
@@ -255,17 +254,18 @@ pub(super) fn queries() -> Vec<Bytes> {
     let from = Position { revision: 2, ordinal: 0 };
     let events = EventQuery { range, from, limit: 3, bytes_max: 256, wants_previous: true };
     let range = KeyRange::between("a", "z");
-    let native = [
-        Query::Get { key: K },
-        Query::Entry { key: K, revision: 2 },
-        Query::List(Selection { limit: 2, is_reverse: true, ..Selection::first_page(range) }),
-        Query::History { key: K, after: 1, limit: 2 },
-        Query::Events(events.clone()),
-        Query::AtLeast { revision: 2, query: Box::new(Query::Get { key: K }) },
-        Query::Leases { after: 0, limit: 2 },
-        Query::State,
+    let mut all = vec![
+        bytes(GetValue { key: K }),
+        bytes(GetEntry { key: K, revision: 2 }),
+        bytes(ListKeys {
+            selection: Selection { limit: 2, is_reverse: true, ..Selection::first_page(range) },
+        }),
+        bytes(GetHistory { key: K, after: 1, limit: 2 }),
+        bytes(GetEvents { query: events.clone() }),
+        bytes(AtLeast { revision: 2, query: bytes(GetValue { key: K }) }),
+        bytes(ListLeases { after: 0, limit: 2 }),
+        bytes(GetState {}),
     ];
-    let mut all = Vec::from(native.map(|it| it.encode().unwrap()));
     all.extend(all.clone().into_iter().map(|query| bytes(Logical { as_of: 0, query })));
     all.extend([
         bytes(GetRowEvents { query: events }),

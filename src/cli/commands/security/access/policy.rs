@@ -6,14 +6,12 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use zmesh::access::{Change, Definition, Quota, Rejected, Verb};
-use zmesh::{ErrorCode, status};
+use zmesh::status;
 use zmesh_node::__private::stored_policy;
 use zmesh_protocol::access::amendment::Amendment;
 
 use super::rules::may_exist;
-use super::status::outdated;
 use super::{PolicySession, confirmation, failed, unread};
-use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Arguments of `zmesh access enforce`.
@@ -22,7 +20,7 @@ pub(crate) struct Enforce {
     /// Whether clients are limited to what the rules allow.
     #[arg(value_enum)]
     state: PolicyState,
-    /// Turn it on although nodes of an earlier release would not check anything.
+    /// Turn it on without the check that the mesh has keys.
     #[arg(long)]
     force: bool,
 }
@@ -50,8 +48,7 @@ pub(crate) struct Apply {
     /// Print what would change, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Apply its rules whatever its revision, and although it removes administrators or peers, or nodes
-    /// of an earlier release would not enforce it.
+    /// Apply its rules whatever its revision, and although it removes administrators or peers.
     #[arg(long)]
     force: bool,
 }
@@ -64,7 +61,7 @@ struct PolicyFile {
 
 pub(super) async fn enforce(args: &Enforce, session: &PolicySession<'_>) -> Result<(), Failure> {
     if args.state == PolicyState::On && !args.force {
-        require_current_nodes(session).await?;
+        warn_without_keys(session).await?;
     }
     session.change(vec![Change::Enforce(args.state == PolicyState::On)]).await
 }
@@ -114,7 +111,7 @@ pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(
     if !args.dry_run && !args.force {
         require_administrators(current, &next)?;
         if next.enforced && !current.enforced {
-            require_current_nodes(session).await?;
+            warn_without_keys(session).await?;
         }
     }
     let mut printed = json!({ "dry_run": true, "differences": differences });
@@ -244,21 +241,14 @@ fn require_administrators(current: &Definition, next: &Definition) -> Result<(),
     Ok(())
 }
 
-/// Fails if any node that the mesh knows of would ignore the policy.
-async fn require_current_nodes(session: &PolicySession<'_>) -> Result<(), Failure> {
+/// Warns if the policy cannot limit nodes, because they have no identities.
+async fn warn_without_keys(session: &PolicySession<'_>) -> Result<(), Failure> {
     let client = session.client;
     let first = status::overview(&client.node, &client.peer, client.time_left()).await?;
     if !first.status.encrypted {
         tracing::warn!("the mesh has no keys, so every node is a peer: only ports check clients");
     }
-    let listening = first.status.peers.iter().filter(|peer| peer.address.is_some());
-    let ids = Vec::from_iter(listening.map(|peer| peer.node.clone()));
-    let others = client::overviews(&client.node, ids, client.time_left() / 3).await;
-    let all = others.values().chain([&first]);
-    let Some(names) = outdated(all.map(|it| (&it.status, &it.remote[..]))) else { return Ok(()) };
-    let message = format!("these nodes run an earlier release, and would check nothing: {names}");
-    let failure = Failure::coded(Exit::Refused, ErrorCode::Outdated, message);
-    Err(failure.adding("nothing was changed").next("upgrade them, or pass --force"))
+    Ok(())
 }
 
 #[cfg(test)]

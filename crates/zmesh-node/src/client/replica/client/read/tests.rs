@@ -85,7 +85,7 @@ async fn real_replicas_confirm_a_parallel_read() {
     let kv = crate::kv::Kv::new(&node.start().unwrap()).with_timeout(LONG);
     kv.set("k", "v").await.unwrap();
     let client = kv.client();
-    let query = crate::kv::Query::State.encode().unwrap();
+    let query = crate::codec::Row::request(&crate::kv::table::GetState {}).unwrap();
     let deadline = client.clock.now() + LONG;
     loop {
         let route = client.route(deadline).await.unwrap();
