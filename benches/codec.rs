@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
-use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Outgoing};
-use zmesh::protocol::handlers::{Handlers, Pattern, Verb};
-use zmesh::protocol::payload;
-use zmesh::protocol::requests::Requests;
-use zmesh::transport::{LinkId, Route};
-use zmesh::{Incarnation, RequestId, Time};
+use zmesh::Incarnation;
+use zmesh::call::Format;
+use zmesh_base::{RequestId, Time};
+use zmesh_protocol::protocol::envelope::{Envelope, Kind, Limits, Outgoing};
+use zmesh_protocol::protocol::handlers::{Handlers, Pattern, Verb};
+use zmesh_protocol::protocol::payload;
+use zmesh_protocol::protocol::requests::Requests;
+use zmesh_transport::transport::{LinkId, Route};
 
 const PAYLOAD_BYTES: [usize; 4] = [0, 64, 1_024, 65_536];
 const ROUTE: Route = Route::Upstream(LinkId(1));

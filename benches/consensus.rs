@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Core, Store, settle};
-use zmesh::{Time, wal};
+use zmesh_base::Time;
 use zmesh_node::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
+use zmesh_replica::{Core, Store, settle};
+use zmesh_storage::wal;
 use zmesh_testkit::fresh;
 
 fn main() {

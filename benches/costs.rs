@@ -225,7 +225,9 @@ impl Bench {
         let service = match operation {
             Operation::Request => return 0,
             Operation::Get | Operation::Set => "kv",
-            Operation::Append => log::service(log::group_of("costs", GROUPS)),
+            Operation::Append => {
+                zmesh_commands::log::service(zmesh_commands::log::group_of("costs", GROUPS))
+            }
         };
         let role = format!("_{service}.role");
         let peers = self.node.peers();

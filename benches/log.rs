@@ -23,13 +23,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use zmesh::log::{
-    Append, Compaction, LogMachine, ReadLimits, Record, Start, Topic, TopicOptions, Upkeep, keep,
-};
+use zmesh::__private::report::usage::resident;
+use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh::replica::{Effects, Machine};
-use zmesh::report::usage::resident;
 use zmesh::testing::TestCluster;
+use zmesh_commands::log::Append;
+use zmesh_log::LogMachine;
 use zmesh_protocol::codec::Row;
+use zmesh_server::log::{Upkeep, keep};
 use zmesh_testkit::bench::rounds::{Sample, medians};
 use zmesh_testkit::bench::{self, rounds};
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::wal::{Disk, Entry, EntryKind, Identity, OpenMode, Options, RealDisk, Wal};
+use zmesh_storage::wal::{Disk, Entry, EntryKind, Identity, OpenMode, Options, RealDisk, Wal};
 use zmesh_testkit::bench;
 
 const ENTRY_BYTES: usize = 128;

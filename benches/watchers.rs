@@ -31,7 +31,7 @@ const VALUE: &[u8] = &[b'v'; 128];
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    zmesh::transport::libzmq::check_descriptors();
+    zmesh_transport::transport::libzmq::check_descriptors();
     let rounds = if bench::is_test() { 1 } else { 31 };
     let mut processes = Processes::describe(3, &[]);
     let mut gateways = Vec::new();

@@ -14,8 +14,7 @@
 
 use std::time::Duration;
 
-use zmesh::link::greeting::Heartbeat;
-use zmesh::{Address, Direction, Event, Events, Node};
+use zmesh::{Address, Direction, Event, Events, Heartbeat, Node};
 
 fn guest(id: &str, host: &Address) -> Node {
     Node::builder(id).label("role", "guest").connect(host).start().expect("valid settings")

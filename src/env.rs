@@ -23,12 +23,13 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use zmesh_base::NODE_ID_BYTES_MAX;
+use zmesh_node::node::route::ZONE_LABEL;
+
 use crate::join::Token;
 use crate::keys::{self, AllowList};
-use crate::link::greeting::Heartbeat;
-use crate::route::ZONE_LABEL;
 use crate::values::{Label, PeerAddress, Period, Preset, Size};
-use crate::{Address, Builder, NODE_ID_BYTES_MAX, Node, NodeId};
+use crate::{Address, Builder, Heartbeat, Node, NodeId};
 
 /// The allow-list's default file name, next to the key file.
 pub(crate) const ALLOW_LIST: &str = "node.allow";

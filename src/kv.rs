@@ -43,23 +43,13 @@
 //! Replicated durations are rounded down to milliseconds. Sizes are in bytes. Dropping a future
 //! never cancels a write. Dropping a lock future removes the caller from the lock's wait queue.
 
-pub use zmesh_node::kv::Error;
-#[doc(hidden)]
-pub use zmesh_node::kv::KeptLease;
 pub use zmesh_node::kv::{
-    Add, Clear, ClearMany, Fence, Get, GetMany, Guard, InvalidRevision, KeyRef, Kv, List,
-    PagedList, Pages, Revision, SERVICE, Set, SetMany, Stale, Txn, Watch, WatchFrom, Written,
-};
-pub use zmesh_node::kv::{
-    Attributes, Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
-    InvalidCommand, InvalidResponse, KEY_BYTES_MAX, KeyRange, Kind, Lease, Limits, OPERATIONS_MAX,
-    Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Response, Selection, Settled, State,
-    StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
-};
-pub use zmesh_node::kv::{
-    Backlog, Committed, CreateFeed, DeliveryTime, Feed, OutboxTxn, PendingRecord,
+    Add, Attributes, Backlog, Clear, ClearMany, Committed, Comparison, Condition, CreateFeed,
+    DeliveryTime, Entry, Error, Event, Eviction, Failure, Feed, Fence, Field, Get, GetMany, Guard,
+    InvalidCommand, InvalidRevision, KeyRange, KeyRef, Kind, Kv, Lease, Limits, List, Operation,
+    OutboxTxn, Page, PagedList, Pages, PendingRecord, Position, Revision, SERVICE, Selection, Set,
+    SetMany, Settled, Stale, State, StepResult, Transaction, Txn, Unmet, Usage, Watch, WatchFrom,
+    Written,
 };
 #[cfg(feature = "replica")]
-pub use zmesh_server::kv::{
-    KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, script,
-};
+pub use zmesh_server::kv::KvMachine;

@@ -67,8 +67,8 @@
 //! | manage identities and permissions | [`access::Access`], `zmesh access` |
 //! | back up and restore everything | [`dump`], `zmesh dump` |
 //! | mirror a topic or keys to another cluster | [`mirror`], `zmesh mirror` |
-//! | query another node's status | [`status::ask`] |
-//! | serve programs without a zmesh node | [`gateway`] over HTTP, [`tcp`] over Redis or plain TCP |
+//! | query another node's status | [`zmesh_node::status::ask`] |
+//! | serve programs without a zmesh node | [`gateway`](zmesh_ports::http) over HTTP, [`tcp`](zmesh_ports::tcp) over Redis or plain TCP |
 //! | test | [`testing::TestCluster`], [`transport::memory`] |
 //!
 //! The manual in the repository's `docs` folder has a guide to each feature. Internal layers, such
@@ -89,11 +89,37 @@
 
 #[doc(hidden)]
 pub mod __private;
+pub mod access;
+pub mod call;
 #[cfg(feature = "server")]
 pub mod config;
+#[cfg(feature = "document")]
+pub mod document;
+#[cfg(feature = "replica")]
+pub mod dump;
 pub mod env;
 #[cfg(doctest)]
 mod guide;
+#[cfg(feature = "replica")]
+pub mod host;
+pub mod jobs;
+pub mod join;
+pub mod keys;
+pub mod kv;
+pub mod log;
+#[cfg(feature = "replica")]
+pub mod mirror;
+pub mod publish;
+pub mod replica;
+pub mod route;
+#[cfg(feature = "server")]
+pub mod serve;
+pub mod site;
+#[cfg(feature = "testing")]
+pub mod testing;
+pub mod transport;
+mod values;
+
 /// Serde values in the store and in topics, which are stored as JSON.
 ///
 /// Pass the result of [`encode`](json::encode) to any call that takes a value. Entries, events,
@@ -102,53 +128,20 @@ pub mod json {
     pub use zmesh_protocol::protocol::payload::PayloadError;
     pub use zmesh_protocol::protocol::stored::{decode, encode};
 }
-pub mod kv;
-pub mod log;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod report;
-#[cfg(feature = "server")]
-pub mod serve;
-mod values;
 
-pub use zmesh_base::memory;
-pub use zmesh_base::{
-    Clock, Effect, ErrorCode, Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId,
-};
-#[cfg(feature = "replica")]
-pub use zmesh_copies::{dump, mirror};
-#[cfg(feature = "document")]
-pub use zmesh_node::document;
+pub use zmesh_base::{Effect, ErrorCode, Incarnation, InvalidNodeId, NodeId};
 pub use zmesh_node::node::{
     Any, BoxedOutcome, Builder, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, IntoAddress, InvalidLabels, InvalidMessage, Keep, Lagged, Middleware, Next, Node,
     NodeStatus, On, Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll,
     RequestError, Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked,
-    WaitError, route,
+    WaitError,
 };
-pub use zmesh_node::{access, call, jobs, join, publish, replica, site, status};
-#[cfg(feature = "http")]
-pub use zmesh_ports::http as gateway;
-#[cfg(feature = "tcp")]
-pub use zmesh_ports::tcp;
+pub use zmesh_protocol::link::dialer::DialerEvent;
+pub use zmesh_protocol::link::handshake::{Heartbeat, InvalidHeartbeat, LeaveReason, PeerInfo};
+pub use zmesh_protocol::link::listener::ListenerEvent;
+pub use zmesh_protocol::link::trust::NotDialed;
+pub use zmesh_protocol::protocol::handlers::InvalidPattern;
 pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};
-#[cfg(feature = "replica")]
-pub use zmesh_server::host;
-#[cfg(feature = "testing")]
-pub use zmesh_server::testing;
+pub use zmesh_protocol::protocol::system::Labels;
 pub use zmesh_transport::transport::{Address, InvalidAddress};
-pub use zmesh_transport::{keys, transport};
-
-// Internal layers. Earlier releases exported them, so they stay public, but users do not need them.
-#[doc(hidden)]
-pub use zmesh_base::{Time, Wall, earliest, text};
-#[doc(hidden)]
-pub use zmesh_node::node;
-#[cfg(any(feature = "http", feature = "tcp"))]
-#[doc(hidden)]
-pub use zmesh_ports::Listening;
-#[doc(hidden)]
-pub use zmesh_protocol::{link, protocol};
-#[cfg(feature = "replica")]
-#[doc(hidden)]
-pub use zmesh_storage::{consensus, wal};

@@ -41,67 +41,12 @@
 //! bytes of memory for every few KiB of a topic. If a topic's batches are interleaved with those of
 //! other topics, it uses 40 bytes per batch.
 
-pub use zmesh_node::log::Batch;
-pub use zmesh_node::log::{Dirty, Page, TopicView};
-/// Consumer groups: several consumers share the records of a topic.
-///
-/// Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged
-/// in time, or if its consumer leaves, times out or reports a failure. After too many attempts it
-/// becomes a dead letter. Delivery is at least once, so processing must be idempotent.
-pub mod groups {
-    pub use zmesh_node::log::groups::Delivery;
-    pub use zmesh_node::log::groups::Group;
-    pub use zmesh_node::log::groups::GroupError;
-    pub use zmesh_node::log::groups::{
-        BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupOptions, GroupStatus,
-        MEMBERS_MAX, MemberStatus, Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX,
-        TIMEOUT_MIN, Verdict, WheelKind,
-    };
-    pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
-    pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder};
-    pub use zmesh_node::log::groups::{DeadRecord, Job, JobError, Worker, WorkerBuilder};
-    pub use zmesh_node::log::groups::{GroupAges, JobFailure};
-    #[cfg(feature = "replica")]
-    pub use zmesh_server::log::groups::{AlarmChange, GroupAlarm, Groups};
-}
+pub mod groups;
+pub mod subjects;
 
-/// Topics with a subject index, which know each record by its key.
-///
-/// The key of a record is its *subject*: words separated by dots. Such a topic finds the last record of
-/// a subject, removes single records, and keeps its limits exactly. Its consumer groups can have
-/// filters. Start with [`Topic::configure_subjects`].
-pub mod subjects {
-    pub use zmesh_node::log::subjects::{
-        AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, RecordCause, Rollup, SubjectFilter,
-        SubjectOptions, SubjectRetention, SubjectStatus, TTL_HEADER,
-    };
-}
-
-#[doc(hidden)]
-pub use zmesh_node::log::Claim;
-pub use zmesh_node::log::Error;
-pub use zmesh_node::log::Refusal;
-pub use zmesh_node::log::Start;
-pub use zmesh_node::log::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
 pub use zmesh_node::log::{
-    Accepted, Appended, Cursor, Lag, Log, OnLag, PagedList, ReadLimits, Records, Stored, Tail,
-    Topic,
+    Accepted, Appended, Appending, Bookmark, Compaction, Cursor, Error, HolderKind,
+    InvalidBookmark, InvalidCommand, InvalidOptions, InvalidRecord, Lag, Log, OnLag, PagedList,
+    QueueHolder, QueueOptions, QueueStatus, ReadLimits, Record, Records, Refusal, Scheduled,
+    ScheduledRecord, Scheduling, Start, Stored, Tail, Topic, TopicOptions, TopicView, WithHeaders,
 };
-pub use zmesh_node::log::{Append, Expected, InvalidCommand};
-pub use zmesh_node::log::{Appending, Scheduled, ScheduledRecord, Scheduling};
-pub use zmesh_node::log::{
-    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
-    WithHeaders,
-};
-pub use zmesh_node::log::{Bookmark, InvalidBookmark};
-pub use zmesh_node::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
-pub use zmesh_node::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
-pub use zmesh_node::log::{NAME_BYTES_MAX, is_name};
-pub use zmesh_node::log::{PAGE_ROWS_MAX, Read};
-pub use zmesh_node::log::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
-#[cfg(feature = "replica")]
-pub use zmesh_server::log::{
-    CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX,
-};
-#[cfg(feature = "replica")]
-pub use zmesh_server::log::{Upkeep, keep, start, start_on, try_start_on};

@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::{
-    Condition, EventQuery, InvalidCommand, KeyRange, KvMachine, Operation, Position, Selection,
-    Transaction,
+    Condition, InvalidCommand, KeyRange, KvMachine, Operation, Position, Selection, Transaction,
 };
-use zmesh::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine};
+use zmesh::replica::{AppliedLog, Effects, Machine};
+use zmesh_commands::kv::EventQuery;
 use zmesh_node::kv::table::{
     GetEntry, GetEvents, ListKeys, SetKey, StoreCommand, StoreQuery, Transact,
 };
 use zmesh_protocol::codec::Row;
+use zmesh_replica::{AppliedCommands, AppliedLogError};
 use zmesh_testkit::bench::median;
 
 use super::Scale;

@@ -1,7 +1,7 @@
 //! The results, and their output as text, Markdown or JSON.
 
 use serde_json::json;
-use zmesh::report::usage::Machine;
+use zmesh::__private::report::usage::Machine;
 use zmesh::transport::Kind;
 use zmesh_testkit::bench::rounds::Sample;
 

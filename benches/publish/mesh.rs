@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use tokio::task::{JoinSet, spawn_blocking};
-use zmesh::publish::{OnSlow, SUBSCRIPTIONS_MAX};
+use zmesh::publish::OnSlow;
 use zmesh::route::Filter;
 use zmesh::{Address, Node};
+use zmesh_node::publish::SUBSCRIPTIONS_MAX;
 
 use super::{DEADLINE, PAYLOAD, SUBJECT, Subscribers, Work, block_on, spread};
 

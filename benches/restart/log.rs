@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::report::chart::{self, Chart, Curve};
-use zmesh::wal::{Disk, Entry, EntryKind, Identity, Options, RealDisk, Wal};
+use zmesh::__private::report::chart;
+use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh_storage::wal::{Disk, Entry, EntryKind, Identity, Options, RealDisk, Wal};
 use zmesh_testkit::bench::usage::memory;
 
 use super::MIB;

@@ -39,8 +39,8 @@ mod topic;
 
 use std::path::PathBuf;
 
+use zmesh::__private::report::chart;
 use zmesh::config::Size;
-use zmesh::report::chart;
 use zmesh_testkit::bench;
 
 const MIB: u64 = 1 << 20;

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use zmesh::consensus::Role;
 use zmesh::log::{Log, Record, Topic};
-use zmesh::status::{self, Status};
+use zmesh::replica::Role;
 use zmesh::{Node, NodeId};
+use zmesh_node::status;
+use zmesh_node::status::Status;
 use zmesh_testkit::bench::usage::memory;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::{Kv, Operation};
-use zmesh::status;
+use zmesh_node::status;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 const VALUE: Bytes = Bytes::from_static(&[0xA5; 128]);

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::Node;
-use zmesh::log::{Append, Log, ReadLimits, Record, Upkeep};
-use zmesh::replica::session::Submission;
-use zmesh::status::Running;
-use zmesh::wal::{Entry, EntryKind, HardState, Options, RealDisk, Wal};
+use zmesh::log::{Log, ReadLimits, Record};
+use zmesh_commands::log::Append;
+use zmesh_node::status::Running;
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::Submission;
+use zmesh_server::log::Upkeep;
+use zmesh_storage::wal::{Entry, EntryKind, HardState, Options, RealDisk, Wal};
 use zmesh_testkit::bench::usage::memory;
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::processes::{DEADLINE, Processes};

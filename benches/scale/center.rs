@@ -4,9 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use zmesh::link::greeting::Heartbeat;
 use zmesh::transport::Kind;
-use zmesh::{Builder, HandlerError, Node, Peer};
+use zmesh::{Builder, HandlerError, Heartbeat, Node, Peer};
 
 use super::Options;
 
@@ -22,7 +21,7 @@ pub(crate) fn describe(id: &str, kind: Kind) -> Builder {
 /// Runs the central node until standard input closes.
 pub(crate) async fn run(kind: Kind, dialed: usize) {
     let inherited = std::fs::read_dir("/proc/self/fd").unwrap().count();
-    zmesh::transport::libzmq::check_descriptors();
+    zmesh_transport::transport::libzmq::check_descriptors();
     let mut lines = BufReader::new(std::io::stdin()).lines();
     let mut builder = describe("center", kind).bind("tcp://127.0.0.1:0");
     for address in lines.by_ref().take(dialed) {

@@ -8,15 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use zmesh::link::handshake::LeaveReason;
+use zmesh::__private::report::chart;
+use zmesh::__private::report::chart::{Chart, Curve};
 use zmesh::publish::Subscription;
-use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::route::Filter;
 use zmesh::transport::memory::{MemoryTransport, Network};
-use zmesh::transport::{
-    self, BindError, Counters, DialError, LinkId, Route, RoutingId, SendError, Transport,
-};
-use zmesh::{Address, Event, HandlerError, Node, Peer};
+use zmesh::transport::{BindError, Counters, Transport};
+use zmesh::{Address, Event, HandlerError, LeaveReason, Node, Peer, transport};
+use zmesh_transport::transport::{DialError, LinkId, Route, RoutingId, SendError};
 
 use super::{Options, print};
 
@@ -158,7 +157,7 @@ impl Mesh {
             builder = builder.bind(address(number));
         }
         if let Some(network) = &self.network {
-            let transport = network.transport(transport::Options::default());
+            let transport = network.transport(zmesh_transport::transport::Options::default());
             builder = builder.transport(Metered(transport, Arc::clone(&self.bytes)));
         }
         let node = (0..SEEDS).map(address).fold(builder, |it, seed| it.connect(seed));
@@ -229,7 +228,7 @@ impl Transport for Metered {
         Ok(())
     }
 
-    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<transport::Event> {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<zmesh_transport::transport::Event> {
         self.0.poll_event(cx)
     }
 

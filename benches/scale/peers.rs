@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use zmesh::__private::report::chart;
+use zmesh::__private::report::chart::{Chart, Curve};
 use zmesh::Node;
-use zmesh::report::chart::{self, Chart, Curve};
 use zmesh::route::Filter;
 use zmesh_testkit::bench::usage::{Usage, memory};
 
@@ -25,7 +26,7 @@ enum Direction {
 }
 
 pub(crate) async fn run(options: &Options) {
-    zmesh::transport::libzmq::check_descriptors();
+    zmesh_transport::transport::libzmq::check_descriptors();
     let counts: &[usize] = if options.test { &[3] } else { &[10, 100, 300, 1_000] };
     let mut series = Vec::new();
     for direction in [Direction::Incoming, Direction::Outgoing] {

@@ -3,9 +3,9 @@
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::{PyErrArguments, intern};
-use zmesh::__private::KEY_NOT_ALLOWED;
-use zmesh::protocol::system::RefuseReason;
 use zmesh::{Effect, ErrorCode, RequestError, TickError};
+use zmesh_protocol::protocol::system::RefuseReason;
+use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 use crate::callback;
 

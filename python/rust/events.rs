@@ -6,8 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use pyo3::prelude::*;
-use zmesh::link::handshake::LeaveReason;
-use zmesh::{Direction, Event, Lagged, NodeId};
+use zmesh::{Direction, Event, Lagged, LeaveReason, NodeId};
 
 use crate::node::Node;
 use crate::source::{Items, Source};

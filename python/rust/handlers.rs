@@ -20,8 +20,8 @@ use pyo3::prelude::*;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use zmesh::call::{Answer, Context, Offer, OfferOptions, Sender};
-use zmesh::protocol::handlers::Pattern;
 use zmesh::{Call, ErrorCode, HandlerError, Outcome, RegisterError};
+use zmesh_protocol::protocol::handlers::Pattern;
 
 use crate::convert;
 use crate::engine::{Engine, Owned};

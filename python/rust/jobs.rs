@@ -3,10 +3,11 @@
 use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
-use zmesh::__private::{split_job_payload, workers_of};
 use zmesh::ErrorCode;
 use zmesh::jobs::{self, JobStatus, PeriodicStatus, Timing};
 use zmesh::log::groups::Group;
+use zmesh_commands::log::typed::split as split_job_payload;
+use zmesh_node::__private::workers_of;
 
 use crate::convert::{Once, Seconds, seconds};
 use crate::data::{Data, Unsigned};

@@ -73,7 +73,7 @@ impl Log {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        if !log::is_name(topic.as_bytes()) {
+        if !zmesh_commands::log::is_name(topic.as_bytes()) {
             return Err(Failure::from(log::Error::from(Refusal::Name)).into());
         }
         let node = self.node.get()?.clone();
@@ -207,7 +207,8 @@ impl Log {
         self.on_topic(topic, timeout, |topic| async move {
             let status = match options {
                 Some((until_consumed, rejects)) => {
-                    let mut options = zmesh::__private::queue_options_to_change(&topic).await?;
+                    let mut options =
+                        zmesh_node::__private::queue_options_to_change(&topic).await?;
                     options.until_consumed = until_consumed.unwrap_or(options.until_consumed);
                     options.rejects_when_full = rejects.unwrap_or(options.rejects_when_full);
                     topic.configure_queue(options).await?

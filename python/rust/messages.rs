@@ -1,9 +1,9 @@
 //! Shell: Sends requests and ticks to nodes that are chosen by id or by labels.
 
 use pyo3::prelude::*;
-use zmesh::__private::recipients;
 use zmesh::TickError;
 use zmesh::route::{Choice, Filter};
+use zmesh_node::__private::recipients;
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;

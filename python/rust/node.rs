@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::__private::{MirrorRequest, Turns, first_policy, ghost_timeout, timing};
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
+use zmesh_node::__private::{MirrorRequest, Turns, first_policy, ghost_timeout, timing};
 
 use crate::convert::{Pairs, Seconds};
 use crate::engine::{Engine, Owned};

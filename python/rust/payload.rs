@@ -15,11 +15,12 @@ use pyo3::types::{
 };
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::{Deserializer, Serialize, Serializer, ser};
-use zmesh::protocol::__private::{TypedText, find_typed_text};
-use zmesh::protocol::envelope::Format;
-use zmesh::protocol::payload::{self, DEPTH_MAX, PayloadError};
-use zmesh::protocol::value;
+use zmesh::call::Format;
+use zmesh::json::PayloadError;
 use zmesh::{Effect, ErrorCode};
+use zmesh_protocol::protocol::__private::{TypedText, find_typed_text};
+use zmesh_protocol::protocol::payload::DEPTH_MAX;
+use zmesh_protocol::protocol::{payload, value};
 
 use crate::callback;
 use crate::error::Failure;

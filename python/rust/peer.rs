@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use zmesh::route::{self, Candidate, InvalidFilter};
-use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError};
+use zmesh::route::InvalidFilter;
+use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError, route};
+use zmesh_node::node::route::Candidate;
 
 use crate::convert::Pairs;
 use crate::error::Failure;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tokio::time::Instant;
-use zmesh::__private::{has_peers, via_relay_if_needed};
 use zmesh::ErrorCode;
 use zmesh::publish::{Publish, PublishError};
 use zmesh::route::Filter;
+use zmesh_node::__private::{has_peers, via_relay_if_needed};
 
 use crate::convert::{Pairs, Seconds};
 use crate::error::Failure;

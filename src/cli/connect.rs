@@ -8,17 +8,18 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
+use development::{Development, is_own};
+use secrets::TokenArgs;
 use zmesh::__private::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, read_or_generate_keys};
 use zmesh::Address;
 use zmesh::config::Period;
 use zmesh::env::read_join_token;
-use zmesh::join::{Applicant, Token};
+use zmesh::join::Token;
 use zmesh::keys::{KeyPair, read_key_pair};
+use zmesh_node::join::Applicant;
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::period_above_zero;
-use development::{Development, is_own};
-use secrets::TokenArgs;
 
 pub(crate) mod client;
 pub(crate) mod cluster_file;

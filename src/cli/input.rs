@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use zmesh::text;
+use zmesh_base::text;
 
 use crate::cli::output::failure::{Exit, Failure};
 

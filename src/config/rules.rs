@@ -6,8 +6,9 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use zmesh_commands::log::{NAME_BYTES_MAX, is_name};
+
 use super::Period;
-use crate::log::{NAME_BYTES_MAX, is_name};
 
 pub(super) const ZERO: Period = Period(Duration::ZERO);
 pub(super) const DAY: Period = Period(Duration::from_secs(24 * 60 * 60));

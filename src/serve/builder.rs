@@ -183,7 +183,7 @@ impl PreparedServer {
         let open = |target| open_backup_target(target, settings.timeout().0);
         let target = settings.target.as_deref().map(open).transpose()?;
         #[cfg(feature = "libzmq")]
-        crate::transport::libzmq::check_descriptors();
+        zmesh_transport::transport::libzmq::check_descriptors();
         #[cfg(not(feature = "libzmq"))]
         zmesh_base::platform::process::raise_descriptor_limit();
         Ok(target)

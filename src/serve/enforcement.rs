@@ -10,10 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use zmesh_transport::keys::write_private;
+
 use super::error::Error;
 use crate::access::{self, Access, Change, Rejected};
 use crate::config::ReplicaConfig;
-use crate::keys::{KeyFileError, write_private};
+use crate::keys::KeyFileError;
 use crate::{Node, kv};
 
 /// The file in a data directory whose cluster may not have its first policy yet.

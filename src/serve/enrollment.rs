@@ -8,12 +8,16 @@ use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use zmesh_node::join::{Applicant, ApplyError};
+use zmesh_protocol::join::Contact;
+use zmesh_transport::keys::Secret;
+
 use super::error::{Error, ErrorKind};
 use super::files::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, RECORD_FILE, read_or_generate_keys};
 use crate::config::{Config, PeerAddress, Settings};
 use crate::env::read_join_token;
-use crate::join::{Applicant, ApplyError, Contact, InvalidToken, Token};
-use crate::keys::{KeyFileError, KeyPair, Role, Secret};
+use crate::join::{InvalidToken, Token};
+use crate::keys::{KeyFileError, KeyPair, Role};
 use crate::{Address, NodeId};
 
 mod keeper;

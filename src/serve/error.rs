@@ -1,15 +1,15 @@
 //! Why a server did not start, or stopped by itself.
 
 use std::error::Error as StdError;
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
+use zmesh_node::join::ApplyError;
+use zmesh_server::host::GroupsDisagree;
 use zmesh_transport::__private::bind_error_kind;
 
 use crate::config::ConfigError;
-use crate::host::{GroupsDisagree, HostError};
-use crate::join::ApplyError;
+use crate::host::HostError;
 use crate::keys::KeyFileError;
 use crate::replica::{StopCause, Stopped};
 use crate::{ErrorCode, StartError};

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use crate::keys::{KeyFileError, KeyPair, read_key_pair, write_key_pair};
+use zmesh_transport::keys::write_key_pair;
+
+use crate::keys::{KeyFileError, KeyPair, read_key_pair};
 
 /// The data directory of a node that founds or joins a cluster without naming one.
 pub const DEFAULT_DATA_DIR: &str = "zmesh-data";

@@ -4,13 +4,15 @@
 
 use std::time::Duration;
 
+use zmesh_base::Clock;
+
 use super::enrollment::RecordKeeper;
 use super::error::{Error, ErrorKind};
+use crate::Node;
 use crate::access::JoinToken;
 use crate::host::Host;
 use crate::join::{self, Terms, Token};
 use crate::keys::Role;
-use crate::{Clock, Node};
 
 /// The time that the new cluster has for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,14 +3,14 @@
 //! Pure.
 
 use zmesh_copies::backup::BackupOptions;
+use zmesh_node::access::POLICY_FILE;
+use zmesh_node::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
+use zmesh_node::status::Build;
+use zmesh_storage::{consensus, wal};
 
-use crate::access::POLICY_FILE;
 use crate::config::{Config, NodeConfig, ReplicaConfig, Sync};
-use crate::link::greeting::Heartbeat;
 use crate::replica::{ReplicaSettings, SyncMode};
-use crate::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
-use crate::status::Build;
-use crate::{Builder, Node, NodeId, consensus, wal};
+use crate::{Builder, Heartbeat, Node, NodeId};
 
 /// Returns a builder of the node, which still lacks its keys and its memory limit.
 pub(super) fn node(config: &Config, id: &NodeId) -> Builder {
@@ -110,7 +110,7 @@ pub(super) fn backups(config: &Config) -> BackupOptions {
 /// Returns the build information that the node reports in its status.
 pub(super) fn build(config: &Config) -> Build {
     #[cfg(feature = "libzmq")]
-    let (libzmq, curve) = crate::transport::libzmq::version();
+    let (libzmq, curve) = zmesh_transport::transport::libzmq::version();
     #[cfg(not(feature = "libzmq"))]
     let (libzmq, curve) = (String::new(), false);
     Build {

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use zmesh_base::SmallMap;
+use zmesh_node::status::Build;
+#[cfg(any(feature = "http", feature = "tcp"))]
+use zmesh_ports::Listening;
 
 use super::error::{Error, ErrorKind};
-#[cfg(any(feature = "http", feature = "tcp"))]
-use crate::Listening;
 use crate::Node;
 use crate::config::Config;
 use crate::host::Host;
-use crate::status::Build;
 
 /// Every port, by its name in the ready line. HTTP is last, because it exports the metrics of the
 /// ports before it.
@@ -122,7 +122,7 @@ fn not_started(
 
 #[cfg(feature = "http")]
 fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> Started {
-    use crate::gateway::{Exposure, Gateway, GatewayError, Options};
+    use zmesh_ports::http::{Exposure, Gateway, GatewayError, Options};
 
     let Some(http) = &config.gateway else { return Ok(None) };
     let options = Options {
@@ -147,11 +147,12 @@ fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> St
 
 #[cfg(feature = "tcp")]
 mod tcp {
+    use zmesh_ports::tcp::kv::Replies;
+    use zmesh_ports::tcp::log::Options;
+    use zmesh_ports::tcp::{NatsOptions, NatsTlsMode, RedisOptions, Security, Server, ServerError};
+
     use super::{Config, Error, ErrorKind, PortSetup, Started, not_started};
     use crate::Address;
-    use crate::tcp::kv::Replies;
-    use crate::tcp::log::Options;
-    use crate::tcp::{NatsOptions, NatsTlsMode, RedisOptions, Security, Server, ServerError};
 
     pub(super) fn kv(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;

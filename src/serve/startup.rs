@@ -7,6 +7,7 @@ use zmesh_base::future::boxed;
 use zmesh_base::platform::memory::cgroup_limit;
 use zmesh_copies::backup::{BackupTarget, Backups};
 use zmesh_node::kv::command::ceiling::Ceiling;
+use zmesh_node::status;
 use zmesh_server::serve::allow_list::AllowListFile;
 use zmesh_server::serve::store_ceiling;
 use zmesh_server::serve::threads::RaftThreads;
@@ -24,7 +25,7 @@ use crate::host::Host;
 use crate::join::Token;
 use crate::keys::{KeyPair, read_key_pair};
 use crate::replica::Admin;
-use crate::{Call, Node, NodeId, Outcome, RegisterError, status};
+use crate::{Call, Node, NodeId, Outcome, RegisterError};
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -206,7 +207,7 @@ impl Startup {
         let log = host.map(Host::log).unwrap_or_default();
         status::serve(node, store, log, options::build(&self.config)).map_err(taken)?;
         if host.is_some() {
-            crate::mirror::serve_requests(node).map_err(taken)?;
+            zmesh_copies::mirror::serve_requests(node).map_err(taken)?;
         }
         node.on(ECHO).concurrent(ECHOES_MAX).request_call(echo).map_err(taken)?;
         Ok(first_token)

@@ -1,6 +1,6 @@
 //! The named heartbeat settings.
 
-use crate::link::greeting::Heartbeat;
+use crate::Heartbeat;
 
 /// A preset for the ping interval, health check interval and ghost timeout.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Deserialize)]

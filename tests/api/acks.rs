@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::consensus::Log;
 use zmesh::kv::Kv;
-use zmesh::replica::{self, AckLevel, Acknowledged, Acks, Client, InSync, Progress, Store};
+use zmesh::replica::{AckLevel, Acknowledged, Acks, Client};
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode, consensus, wal};
+use zmesh::{Effect, ErrorCode, replica};
 use zmesh_node::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
+use zmesh_replica::{InSync, Progress, Store};
+use zmesh_storage::consensus::Log;
+use zmesh_storage::{consensus, wal};
 use zmesh_testkit::raw::Raw;
 
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use zmesh::kv::{
-    Condition, Entry, Error, Failure, InvalidCommand, KeyRange, Kv, Limits, PAGE_BYTES_MAX,
-    VALUE_BYTES_MAX,
-};
+use zmesh::kv::{Condition, Entry, Error, Failure, InvalidCommand, KeyRange, Kv, Limits};
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::replica::{AckLevel, Acks};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
+use zmesh_commands::kv::{PAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const LONG: Duration = Duration::from_secs(600);

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use zmesh::call::Subject;
-use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
-use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Builder, Effect, ErrorCode, HandlerError, HandlerId, Node, Peer, RequestError};
+use zmesh::{
+    Builder, Effect, ErrorCode, HandlerError, HandlerId, Heartbeat, Node, Peer, RequestError,
+};
 use zmesh_testkit::waiting::DEADLINE;
+use zmesh_transport::transport::Options;
 
 const HUB: &str = "inproc://hub";
 const SECOND: Duration = Duration::from_secs(1);

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use zmesh::log::groups::GroupOptions;
-use zmesh::log::{
-    Compaction, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions, Upkeep,
-};
+use zmesh::log::{Compaction, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions};
 use zmesh::replica;
 use zmesh::testing::TestCluster;
+use zmesh_server::log::Upkeep;
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -27,7 +26,7 @@ async fn cluster() -> TestCluster {
 
 fn keep(cluster: &TestCluster, node: usize) {
     let upkeep = Upkeep { every: Duration::from_millis(20), slack_bytes: 1 << 20 };
-    zmesh::log::keep(&cluster.log_replicas(node)[0], upkeep);
+    zmesh_server::log::keep(&cluster.log_replicas(node)[0], upkeep);
 }
 
 async fn topic(cluster: &TestCluster) -> Topic {

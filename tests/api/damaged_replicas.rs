@@ -10,10 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh::log::Record;
 use zmesh::replica::{
-    AppliedLog, Client, Effects, Image, InvalidSnapshot, Machine, Options, Progress, StopCause,
+    AppliedLog, Client, Effects, Image, InvalidSnapshot, Machine, Options, StopCause,
 };
 use zmesh::testing::TestCluster;
-use zmesh::wal;
+use zmesh_replica::Progress;
+use zmesh_storage::wal;
 use zmesh_testkit::waiting::{DEADLINE, status, until};
 
 /// Counts commands. A faulty counter miscounts after ten of them.

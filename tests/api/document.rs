@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 use zmesh::Effect;
-use zmesh::document::{CHANGES_KEPT, Change, Changes, DOCUMENTS_MAX, Documents, Error};
+use zmesh::document::{Change, Changes, Documents, Error};
 use zmesh::testing::TestCluster;
+use zmesh_node::document::{CHANGES_KEPT, DOCUMENTS_MAX};
 use zmesh_testkit::processes::DEADLINE;
 
 async fn next(changes: &mut Changes) -> Result<Change, Error> {

@@ -9,11 +9,14 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use zmesh::dump::{Export, ExportError, Import, ImportError, Reader};
-use zmesh::kv::{self, Failure, KeyRange, Operation, VALUE_BYTES_MAX};
-use zmesh::log::Start;
+use zmesh::kv;
+use zmesh::kv::{Failure, KeyRange, Operation};
 use zmesh::log::groups::GroupOptions;
-use zmesh::log::{Compaction, RECORD_BYTES_MAX, ReadLimits, Record, Topic, TopicOptions, Upkeep};
+use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh::testing::TestCluster;
+use zmesh_commands::kv::VALUE_BYTES_MAX;
+use zmesh_commands::log::RECORD_BYTES_MAX;
+use zmesh_server::log::Upkeep;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -269,7 +272,7 @@ async fn compacted(cluster: &TestCluster, records: std::ops::Range<u64>) -> Topi
 /// Waits until compaction has removed a record.
 async fn compact(cluster: &TestCluster, topic: &Topic) {
     let upkeep = Upkeep { every: Duration::from_millis(20), slack_bytes: 1 << 20 };
-    cluster.log_replicas(0).iter().for_each(|replica| zmesh::log::keep(replica, upkeep));
+    cluster.log_replicas(0).iter().for_each(|replica| zmesh_server::log::keep(replica, upkeep));
     let before = topic.view().await.unwrap().next;
     let is_less = async || ((read_all(topic).await.len() as u64) < before).then_some(());
     until("compacted", is_less).await;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use zmesh::env::InvalidVariable;
-use zmesh::keys::{KeyPair, write_key_pair};
+use zmesh::keys::KeyPair;
 use zmesh::route::Filter;
 use zmesh::{Builder, Node};
+use zmesh_transport::keys::write_key_pair;
 
 fn builder(variables: &[(&str, &str)]) -> Result<Builder, InvalidVariable> {
     let lookup = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.into());

@@ -14,12 +14,14 @@ use zmesh::host::Host;
 use zmesh::kv::{self, KeyRange, Kv};
 use zmesh::log::{Log, Record, Start};
 use zmesh::mirror::{Mirror, What};
-use zmesh::replica::{Admin, ReplicaSettings, until_caller_leaves};
-use zmesh::transport::Options;
+use zmesh::replica::{Admin, ReplicaSettings};
 use zmesh::transport::memory::{Network, Station};
-use zmesh::wal::MemoryDisk;
-use zmesh::{Address, Effect, ErrorCode, Node, NodeId, Wall};
+use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
+use zmesh_base::Wall;
+use zmesh_node::replica::until_caller_leaves;
+use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::transport::Options;
 
 /// What a client may need beyond the election.
 const MARGIN: Duration = Duration::from_millis(100);

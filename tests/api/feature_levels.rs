@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{FEATURE_LEVEL, Replica, ReplicaError, ReplicaSettings};
-use zmesh::transport::Options;
+use zmesh::replica::{Replica, ReplicaError, ReplicaSettings};
 use zmesh::transport::memory::Network;
-use zmesh::wal::MemoryDisk;
 use zmesh::{Address, Node};
 use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_protocol::replica::labels::{LEVEL_LABEL, raft_id_label};
+use zmesh_replica::FEATURE_LEVEL;
+use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::transport::Options;
 
 const SERVICE: &str = "service";
 

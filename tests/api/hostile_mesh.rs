@@ -16,18 +16,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use zmesh::link::handshake::Identity;
-use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Outgoing};
-use zmesh::protocol::frame::{Envelopes, SHARED_BYTES_MAX};
-use zmesh::protocol::system::{
-    Handshake, KnownPeer, KnownPeers, Labels, LabelsUpdate, Ping, RefuseReason, System,
-};
+use zmesh::call::Format;
 use zmesh::route::Filter;
-use zmesh::transport::RoutingId;
-use zmesh::{
-    Address, Builder, ErrorCode, HandlerError, Incarnation, Node, NodeId, Peer, RequestId,
+use zmesh::{Address, Builder, ErrorCode, HandlerError, Incarnation, Labels, Node, NodeId, Peer};
+use zmesh_base::RequestId;
+use zmesh_protocol::link::handshake::Identity;
+use zmesh_protocol::protocol::envelope::{Envelope, Kind, Limits, Outgoing};
+use zmesh_protocol::protocol::frame::{Envelopes, SHARED_BYTES_MAX};
+use zmesh_protocol::protocol::system::{
+    Handshake, KnownPeer, KnownPeers, LabelsUpdate, Ping, RefuseReason, System,
 };
 use zmesh_testkit::rerun_in_own_process;
+use zmesh_transport::transport::RoutingId;
 
 /// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use zmesh::transport::libzmq::{ZmqTransport, check_descriptors};
-use zmesh::transport::{Event, LinkId, Options, Route, RoutingId, Transport};
+use zmesh::transport::Transport;
 use zmesh::{Address, Incarnation};
 use zmesh_testkit::rerun_in_own_process;
+use zmesh_transport::transport::libzmq::{ZmqTransport, check_descriptors};
+use zmesh_transport::transport::{Event, LinkId, Options, Route, RoutingId};
 
 /// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(20);

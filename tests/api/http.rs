@@ -13,12 +13,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use zmesh::config::Written;
-use zmesh::gateway::{Gateway, Options};
 use zmesh::host::Host;
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
-use zmesh::status::Build;
 use zmesh::{HandlerError, Headers, Node, Peer};
+use zmesh_node::status::Build;
+use zmesh_ports::http::{Gateway, Options};
 use zmesh_testkit::rerun_in_own_process;
 
 mod calls;
@@ -484,7 +484,7 @@ async fn probes_are_answered_when_all_connections_are_taken() {
     }
     let served = serve(None).await;
     let connect = || TcpStream::connect(served.address).unwrap();
-    zmesh::transport::libzmq::check_descriptors();
+    zmesh_transport::transport::libzmq::check_descriptors();
     let mut silent: Vec<_> = (0..2_400).map(|_| connect()).collect();
     assert_eq!(get(&served, "/livez").await.status, 200);
     assert_eq!(get(&served, "/v1/keys").await.status, 200);
@@ -703,7 +703,7 @@ async fn mirrors_and_plain_tcp_are_among_the_metrics() {
     let anywhere = "tcp://127.0.0.1:0".parse().unwrap();
     let node = &served.nodes[0];
     let host = Some(&served.host);
-    let tcp = zmesh::tcp::Server::kv(node, host, &anywhere, Default::default()).unwrap();
+    let tcp = zmesh_ports::tcp::Server::kv(node, host, &anywhere, Default::default()).unwrap();
     served.gateway.measure(&tcp);
     let address = tcp.address();
     let ping = tokio::task::spawn_blocking(move || {

@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use zmesh::kv::{KvMachine, SERVICE};
 use zmesh::replica::{Replica, ReplicaSettings};
-use zmesh::status::{self, Build, Overview, Status};
 use zmesh::testing::TestCluster;
 use zmesh::{Node, transport};
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_node::status;
+use zmesh_node::status::{Build, Overview, Status};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// What the steps of a [`Probe`] do.

@@ -7,17 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use zmesh::consensus::Role;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{
-    Append, Bookmark, Lag, Log, OnLag, Read, ReadLimits, Record, Refusal, Start, Stored, Topic,
-    TopicOptions, Upkeep, group_of,
+    Bookmark, Lag, Log, OnLag, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions,
 };
-use zmesh::replica::{self, AckLevel, Acks, Progress};
+use zmesh::replica::{AckLevel, Acks, Role};
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode, Headers, Node};
+use zmesh::{Effect, ErrorCode, Headers, Node, replica};
+use zmesh_commands::log::{Append, Read, group_of};
 use zmesh_node::log::table::ReadRecords;
 use zmesh_protocol::codec::Row;
+use zmesh_replica::Progress;
+use zmesh_server::log::Upkeep;
 use zmesh_testkit::files::bytes_of;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;
@@ -500,7 +501,7 @@ async fn topic_is_read_through_its_paged_index() {
     let appends = futures_util::stream::iter(0..1_600).map(append).buffer_unordered(32);
     let appended: Vec<(u64, u64)> = appends.collect().await;
     let upkeep = Upkeep { every: Duration::from_millis(20), ..Upkeep::default() };
-    zmesh::log::keep(&cluster.log_replicas(0)[0], upkeep);
+    zmesh_server::log::keep(&cluster.log_replicas(0)[0], upkeep);
     until("no paging is due", async || {
         let due = cluster.log_replicas(0)[0].read_stale(vec![23].into()).await.ok()?;
         due.response.is_empty().then_some(())
@@ -524,7 +525,7 @@ async fn idle_topic_does_not_fill_the_disk() {
     let options = replica::Options { snapshot_bytes: 2 << 20, ..Default::default() };
     let cluster = TestCluster::builder(3).options(options).log_groups(1).start().await.unwrap();
     let upkeep = Upkeep { every: Duration::from_millis(20), slack_bytes: 1 << 20 };
-    (0..3).for_each(|node| zmesh::log::keep(&cluster.log_replicas(node)[0], upkeep));
+    (0..3).for_each(|node| zmesh_server::log::keep(&cluster.log_replicas(node)[0], upkeep));
     let log = log(&cluster);
     let idle = log.topic("idle");
     append_all(&idle, 100).await;

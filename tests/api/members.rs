@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zmesh::consensus::Role;
 use zmesh::kv::Kv;
-use zmesh::replica::{ClientError, Options, Replica, Status};
+use zmesh::replica::{ClientError, Options, Replica, Role};
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, NodeId};
 use zmesh_node::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
+use zmesh_replica::Status;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 /// A cluster that takes a snapshot every few entries, and sends it in many parts.

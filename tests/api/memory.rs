@@ -8,12 +8,12 @@ use futures_util::future::join_all;
 use tempfile::TempDir;
 use zmesh::host::Host;
 use zmesh::kv::{KeyRange, Kv};
-use zmesh::memory::Priority;
 use zmesh::publish::{Loss, OnSlow};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
+use zmesh_base::memory::Priority;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const MIB: usize = 1 << 20;

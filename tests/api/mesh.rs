@@ -13,14 +13,13 @@ use futures_util::StreamExt;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use zmesh::keys::{AllowList, KeyPair};
-use zmesh::link::handshake::{Heartbeat, LeaveReason};
-use zmesh::protocol::system::{Labels, RefuseReason};
 use zmesh::route::{Choice, Filter};
 use zmesh::{
     BoxedOutcome, Builder, Call, Direction, Effect, ErrorCode, Event, Events, HandlerError,
-    InvalidMessage, Keep, Middleware, Next, Node, Outcome, Peer, RegisterError, RequestError,
-    StartError, TickError, WaitError,
+    Heartbeat, InvalidMessage, Keep, Labels, LeaveReason, Middleware, Next, Node, Outcome, Peer,
+    RegisterError, RequestError, StartError, TickError, WaitError,
 };
+use zmesh_protocol::protocol::system::RefuseReason;
 
 mod drain;
 mod headers;

@@ -6,13 +6,14 @@ use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use zmesh::gateway::{Gateway, Options};
 use zmesh::jobs::Jobs;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
-use zmesh::status::{self, Build};
-use zmesh::tcp::{NatsOptions, Server};
 use zmesh::testing::TestCluster;
+use zmesh_node::status;
+use zmesh_node::status::Build;
+use zmesh_ports::http::{Gateway, Options};
+use zmesh_ports::tcp::{NatsOptions, Server};
 use zmesh_testkit::generated::assert_current;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

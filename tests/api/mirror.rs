@@ -148,7 +148,7 @@ async fn topic_keeps_its_offsets_across_failures() {
         "the gap must be visible in the target"
     );
 
-    let status = mirror::status(world.target.client()).await.unwrap();
+    let status = zmesh_copies::mirror::status(world.target.client()).await.unwrap();
     assert_eq!(status.len(), 1);
     assert!(status[0].what == what && status[0].position.is_some(), "{status:?}");
 
@@ -263,7 +263,7 @@ async fn keys_match_the_source_across_failures() {
     let running = world.run(&what);
     wait_for_same_keys(&source, &target).await;
 
-    let status = mirror::status(world.target.client()).await.unwrap();
+    let status = zmesh_copies::mirror::status(world.target.client()).await.unwrap();
     assert!(status[0].position.is_some(), "{status:?}");
     assert!(mirror::promote(world.target.client(), &what).await.unwrap().unwrap().is_new);
     assert_eq!(target.count(KeyRange::prefix("_mirror")).await.unwrap(), 0);
@@ -304,7 +304,7 @@ async fn replace_deletes_nothing_without_a_source_that_has_the_data() {
     assert_eq!(all(&topic).await.len(), 5);
     kv.set("users/2", "bob").await.unwrap();
     assert_eq!(keys(&kv).await.len(), 2);
-    assert_eq!(mirror::status(target).await.unwrap(), []);
+    assert_eq!(zmesh_copies::mirror::status(target).await.unwrap(), []);
 }
 
 /// Swapping the two clusters would replace the primary with its stale copy.

@@ -5,8 +5,8 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zmesh::tcp::{NatsOptions, Server};
 use zmesh::{Address, Builder, Node};
+use zmesh_ports::tcp::{NatsOptions, Server};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod calls;

@@ -13,11 +13,12 @@ use zmesh::kv::{Backlog, Condition, Error, Failure, Kv, Operation, OutboxTxn};
 use zmesh::log::groups::{Consumer, Delivery, Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Log, ReadLimits, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::replica::ReplicaSettings;
-use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
-use zmesh::wal::MemoryDisk;
-use zmesh::{Address, ErrorCode, Headers, Node, Wall};
+use zmesh::{Address, ErrorCode, Headers, Node};
+use zmesh_base::Wall;
+use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::transport::Options;
 
 /// The clients of a cluster.
 struct Site {
@@ -218,7 +219,7 @@ async fn skipped_transaction_tells_which_of_its_jobs_was_processed() {
     let run = async |paths: &[String]| {
         let acks = Vec::from_iter(paths.iter().map(|path| serde_json::json!({ "ack": path })));
         let json = serde_json::json!({ "then": acks }).to_string();
-        let script = zmesh::kv::script::Script::parse(json.as_bytes()).unwrap();
+        let script = zmesh_server::kv::script::Script::parse(json.as_bytes()).unwrap();
         let outcome = script.run(&site.kv, &site.log).await.unwrap();
         script.condense(&outcome, serde_json::json!({}))
     };

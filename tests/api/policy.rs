@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use zmesh::access::{AUDIT_TOPIC, Account, AuditEvent, Cause, Change, Denied, JoinToken, Verb};
+use zmesh::access::{Account, Cause, Change, Denied, JoinToken, Verb};
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
@@ -16,6 +16,8 @@ use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Builder, ErrorCode, Node};
+use zmesh_node::access::AuditEvent;
+use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn keys(number: u8) -> KeyPair {
@@ -183,7 +185,7 @@ async fn a_token_follows_the_clock_of_the_cluster_on_every_node_and_in_both_dire
     const DAY_MS: i64 = 86_400_000;
     let dir = tempfile::tempdir().unwrap();
     let start = Duration::from_secs(1 << 31);
-    let [wall, wrong] = [start, 2 * start].map(zmesh::Wall::set_by_hand);
+    let [wall, wrong] = [start, 2 * start].map(zmesh_base::Wall::set_by_hand);
     let member = listening("n1").wall(wall.clone()).start().unwrap();
     let settings = ReplicaSettings::new(dir.path(), vec![member.id().clone()]);
     let host = Host::start(&member, &settings, 1).unwrap();

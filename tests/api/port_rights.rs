@@ -10,14 +10,14 @@ use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use zmesh::access::{Account, Change, Token, TokenHash};
-use zmesh::gateway::{Exposure, Gateway, Options};
 use zmesh::host::Host;
 use zmesh::keys::{KeyPair, Role};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
-use zmesh::status::{Build, PolicyStatus};
-use zmesh::tcp::{NatsOptions, Security, Server};
 use zmesh::{Address, HandlerError, Node, Peer};
+use zmesh_node::status::{Build, PolicyStatus};
+use zmesh_ports::http::{Exposure, Gateway, Options};
+use zmesh_ports::tcp::{NatsOptions, Security, Server};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod attempts;
@@ -217,9 +217,9 @@ fn ports(
     security.token_file = Some(file);
     exposure.public_url = Some("https://ops.example/zmesh/".to_owned());
     exposure.origins = vec!["https://app.example".to_owned()];
-    let log = zmesh::tcp::log::Options { topic: PLAIN_TOPIC.to_owned(), redirect: false };
+    let log = zmesh_ports::tcp::log::Options { topic: PLAIN_TOPIC.to_owned(), redirect: false };
     let servers = [
-        ("kv", Server::kv(node, host, &address, zmesh::tcp::kv::Replies::Blog)),
+        ("kv", Server::kv(node, host, &address, zmesh_ports::tcp::kv::Replies::Blog)),
         ("log", Server::log(node, host, &address, log)),
         ("nats", Server::nats(node, &address, NatsOptions::default())),
         ("redis", Server::redis_with(node, host, &address, &security)),

@@ -9,12 +9,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zmesh::log::Record;
-use zmesh::memory::Priority;
 use zmesh::route::Filter;
-use zmesh::tcp::Server;
-use zmesh::tcp::kv::Replies;
 use zmesh::testing::TestCluster;
 use zmesh::{Address, Node};
+use zmesh_base::memory::Priority;
+use zmesh_ports::tcp::Server;
+use zmesh_ports::tcp::kv::Replies;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const MIB: usize = 1 << 20;

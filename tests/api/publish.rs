@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-use zmesh::link::greeting::Heartbeat;
-use zmesh::protocol::system::Labels;
 use zmesh::publish::{
     History, Loss, Message, OnSlow, PatternId, PublishError, SubscribeError, Subscription,
 };
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::transport::memory::{Faults, Network, Station};
-use zmesh::transport::{Address, Options};
-use zmesh::{Builder, Node};
+use zmesh::{Address, Builder, Heartbeat, Labels, Node};
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::transport::Options;
 
 fn listen(name: &str) -> Builder {
     zmesh_testkit::node(name).bind("tcp://127.0.0.1:0")

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::link::greeting::Heartbeat;
 use zmesh::publish::{Loss, OnSlow, SubscribeError, Subscription};
 use zmesh::route::Filter;
-use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Builder, Call, HandlerError, Next, Node};
+use zmesh::{Builder, Call, HandlerError, Heartbeat, Next, Node};
 use zmesh_testkit::waiting::DEADLINE;
+use zmesh_transport::transport::Options;
 
 const HUB: &str = "inproc://hub";
 const SECOND: Duration = Duration::from_secs(1);

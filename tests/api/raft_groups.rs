@@ -7,13 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::Node;
-use zmesh::consensus::Role;
 use zmesh::host::{Host, HostError};
-use zmesh::link::greeting::Heartbeat;
-use zmesh::log::{ReadLimits, Record, TopicOptions, group_of};
-use zmesh::replica::{Client, Options, ReplicaSettings};
+use zmesh::log::{ReadLimits, Record, TopicOptions};
+use zmesh::replica::{Client, Options, ReplicaSettings, Role};
 use zmesh::testing::TestCluster;
+use zmesh::{Heartbeat, Node};
+use zmesh_commands::log::group_of;
 use zmesh_testkit::journal::Journal;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 

@@ -5,10 +5,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zmesh::kv::Limits;
-use zmesh::tcp::{RedisOptions, Security, Server};
 use zmesh::testing::TestCluster;
-use zmesh::wal::Disk;
 use zmesh_base::feature::Feature;
+use zmesh_ports::tcp::{RedisOptions, Security, Server};
+use zmesh_storage::wal::Disk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod failover;

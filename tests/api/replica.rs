@@ -7,15 +7,16 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::consensus::Role;
-use zmesh::kv::{Error, KEY_BYTES_MAX, Kv, KvMachine, Response, SERVICE, VALUE_BYTES_MAX};
-use zmesh::replica::session::{self, SessionError};
-use zmesh::replica::{Progress, Replica, ReplicaError, ReplicaSettings, Status, SyncMode};
+use zmesh::kv::{Error, Kv, KvMachine, SERVICE};
+use zmesh::replica::{Replica, ReplicaError, ReplicaSettings, Role, SyncMode, session};
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
+use zmesh_commands::kv::{KEY_BYTES_MAX, Response, VALUE_BYTES_MAX};
 use zmesh_node::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::SessionError;
+use zmesh_replica::{Progress, Status};
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -644,13 +645,19 @@ async fn malformed_commands_are_refused_and_change_nothing() {
     ];
     for command in bad {
         match raw.request("_kv.command", command).await {
-            Ok(answer) => match session::Outcome::decode(&answer.slice(17..)).unwrap() {
-                session::Outcome::Done { response, .. } => {
-                    let response = Response::decode(&response).unwrap();
-                    assert!(matches!(response, Response::Refused(_)), "{command:?}");
+            Ok(answer) => {
+                match zmesh_protocol::replica::submission::Outcome::decode(&answer.slice(17..))
+                    .unwrap()
+                {
+                    zmesh_protocol::replica::submission::Outcome::Done { response, .. } => {
+                        let response = Response::decode(&response).unwrap();
+                        assert!(matches!(response, Response::Refused(_)), "{command:?}");
+                    }
+                    zmesh_protocol::replica::submission::Outcome::Refused(error) => {
+                        assert_eq!(error, SessionError::Malformed)
+                    }
                 }
-                session::Outcome::Refused(error) => assert_eq!(error, SessionError::Malformed),
-            },
+            }
             Err((code, message)) => {
                 assert_eq!(code, ErrorCode::InvalidPayload, "{command:?}: {message}");
             }

@@ -164,8 +164,9 @@ async fn promoted_mirror_has_the_pending_records_of_its_source() {
     assert!(topic.cancel_scheduled(distant.id).await.unwrap());
     until("the due records", async || (copy.end().await.ok()? == 10).then_some(())).await;
     has(599).await;
-    let is_current =
-        async || mirror::status(target.client()).await.ok()?.pop().filter(|it| it.lag == 0);
+    let is_current = async || {
+        zmesh_copies::mirror::status(target.client()).await.ok()?.pop().filter(|it| it.lag == 0)
+    };
     until("a lag of 0", is_current).await;
     let pending = topic.scheduled_with_records(0, 9).await.unwrap();
     source.kill(0);

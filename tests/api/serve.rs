@@ -7,12 +7,13 @@ use std::path::Path;
 use zmesh::access::Change;
 use zmesh::config::{MemorySettings, Settings};
 use zmesh::host::HostError;
-use zmesh::keys::{KeyPair, Role, write_key_pair};
+use zmesh::keys::{KeyPair, Role};
 use zmesh::kv::Limits;
 use zmesh::serve::{ErrorKind, Server};
 use zmesh::transport::Kind;
 use zmesh::{Address, ErrorCode};
 use zmesh_testkit::waiting::{DEADLINE, status, until};
+use zmesh_transport::keys::write_key_pair;
 
 /// The settings of a member on a free port, with its data in a subdirectory of `dir`.
 fn member(name: &str, dir: &Path) -> Settings {

@@ -11,16 +11,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::consensus::Role;
-use zmesh::replica::session::{IdempotencyKey, Inquiry, Submission};
+use zmesh::replica::session::{IdempotencyKey, Inquiry};
 use zmesh::replica::{
-    AppliedLog, Client, ClientError, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot,
-    Machine, Progress, Replica, ReplicaSettings,
+    AppliedLog, Client, ClientError, CommandId, Effects, Image, InvalidSnapshot, Machine, Replica,
+    ReplicaSettings, Role,
 };
 use zmesh::testing::TestCluster;
 use zmesh::transport::memory::Network;
-use zmesh::wal::{self, MemoryDisk};
 use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
+use zmesh_protocol::replica::submission::Submission;
+use zmesh_replica::{FEATURE_LEVEL, Progress};
+use zmesh_storage::wal;
+use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;

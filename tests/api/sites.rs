@@ -5,13 +5,13 @@ use std::time::Duration;
 use zmesh::keys::{KeyPair, Role};
 use zmesh::route::{Choice, Filter};
 use zmesh::site::Uplink;
-use zmesh::transport::Options;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::{
     Address, Builder, Effect, ErrorCode, HandlerError, Node, Peer, RequestError, TickError,
 };
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::transport::Options;
 
 fn listen(name: &str) -> Builder {
     Node::builder(name).bind("tcp://127.0.0.1:0")

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh::wal::{
+use zmesh_storage::wal::{
     Disk, Entry, EntryKind, Identity, MemoryDisk, Options, RealDisk, Recovered, Wal, WalError,
 };
 

@@ -12,11 +12,13 @@ use tokio::time::timeout;
 use zmesh::Headers;
 use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
-use zmesh::log::subjects::{AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, TTL_HEADER};
-use zmesh::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention};
+use zmesh::log::subjects::{
+    AppendOutcome, AppendTerms, PurgeRange, SubjectFilter, SubjectOptions, SubjectRetention,
+};
 use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
+use zmesh_commands::log::subjects::{ID_HEADER, TTL_HEADER};
 use zmesh_node::log::request;
 use zmesh_node::log::table::ListFiltered;
 use zmesh_testkit::waiting::{DEADLINE, until};
@@ -704,7 +706,7 @@ async fn only_a_standby_of_the_whole_cluster_copies_an_index() {
     fill(&source).await;
     purge(&early, "b").await;
     until("the removal", async || has(2).await).await;
-    let comparison = mirror::compare(from, to).await.unwrap();
+    let comparison = zmesh_copies::mirror::compare(from, to).await.unwrap();
     assert!(comparison.differing.is_empty(), "{comparison:?}");
     mirror::promote_all(to).await.unwrap();
     assert_eq!(offsets(&copy).await, [0, 2]);

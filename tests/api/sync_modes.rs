@@ -4,9 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use zmesh::replica::{AckLevel, Acks, Progress, Status, SyncMode};
+use zmesh::replica::{AckLevel, Acks, SyncMode};
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, replica};
+use zmesh_replica::{Progress, Status};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -133,7 +134,7 @@ async fn replica_rejoins_with_a_new_identity_after_power_loss() {
         cluster.wait_healthy(DEADLINE).await.unwrap();
         let disk = cluster.disk(down).unwrap().clone();
         until("the quarantined files are deleted", async || {
-            let files = zmesh::wal::Disk::list(&disk, cluster.data_dir(down)).unwrap();
+            let files = zmesh_storage::wal::Disk::list(&disk, cluster.data_dir(down)).unwrap();
             !files.iter().any(|file| {
                 let name = file.file_name().unwrap().to_string_lossy().into_owned();
                 name.ends_with(".aside") || name.starts_with("rejoin")
@@ -185,7 +186,7 @@ async fn cluster_wide_power_loss_leaves_replicas_in_doubt_and_unchanged() {
     assert!([ErrorCode::NoQuorum, ErrorCode::NoReplica].contains(&error.code()), "{error}");
     for number in 0..3 {
         let disk = cluster.disk(number).unwrap();
-        let files = zmesh::wal::Disk::list(disk, cluster.data_dir(number)).unwrap();
+        let files = zmesh_storage::wal::Disk::list(disk, cluster.data_dir(number)).unwrap();
         assert!(files.iter().all(|file| !file.to_string_lossy().ends_with("aside")), "{files:?}");
         assert!(matches!(cluster.replica(number).status().await, Progress::Doubtful));
     }
@@ -262,7 +263,7 @@ async fn repeated_power_loss_before_the_replacement_is_survived() {
         let disk = cluster.disk(down).unwrap().clone();
         let dir = cluster.data_dir(down);
         until("the rejoin starts", async || {
-            let files = zmesh::wal::Disk::list(&disk, dir).unwrap();
+            let files = zmesh_storage::wal::Disk::list(&disk, dir).unwrap();
             files.contains(&dir.join("rejoin")) && files.contains(&dir.join("unsynced"))
         })
         .await;

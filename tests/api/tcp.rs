@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zmesh::Address;
-use zmesh::tcp::Server;
-use zmesh::tcp::kv::Replies;
-use zmesh::tcp::log::{Code, Options};
 use zmesh::testing::TestCluster;
+use zmesh_ports::tcp::Server;
+use zmesh_ports::tcp::kv::Replies;
+use zmesh_ports::tcp::log::{Code, Options};
 use zmesh_testkit::rerun_in_own_process;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -177,7 +177,7 @@ async fn limits_are_reported() {
     let cluster = cluster(1).await;
     let server = serve_kv(&cluster, Replies::Blog);
     let mut client = TcpStream::connect(server.address()).await.unwrap();
-    let large = vec![7; zmesh::kv::VALUE_BYTES_MAX - 4_096];
+    let large = vec![7; zmesh_commands::kv::VALUE_BYTES_MAX - 4_096];
     // Retry, since a busy disk may exceed the server's timeout.
     let set = async { while ask(&mut client, SET, &[b"large", &large]).await.0 != b'0' {} };
     timeout(DEADLINE, set).await.expect("the largest value is accepted");

@@ -5,11 +5,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use zmesh::link::handshake::{Heartbeat, LeaveReason};
 use zmesh::route::Filter;
 use zmesh::transport::memory::Network;
 use zmesh::transport::{self, Kind};
-use zmesh::{Address, Builder, Event, HandlerError, Node, Peer, RequestError};
+use zmesh::{
+    Address, Builder, Event, HandlerError, Heartbeat, LeaveReason, Node, Peer, RequestError,
+};
 
 /// Upper bound for any wait; reaching it indicates a bug.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -54,7 +55,7 @@ async fn requests_are_answered_between_all_transports() {
 async fn large_messages_over_a_slow_link_count_as_activity() {
     let network = Network::new(1);
     let describe = |id: &str| {
-        let transport = network.transport(transport::Options::default());
+        let transport = network.transport(zmesh_transport::transport::Options::default());
         Node::builder(id).transport(transport).request_timeout(DEADLINE * 10)
     };
     let server = describe("server").bind("tcp://127.0.0.1:0").start().unwrap();

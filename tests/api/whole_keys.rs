@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zmesh::dump::Export;
 use zmesh::kv::{Error, KeyRange, Kind, Kv};
-use zmesh::replica::FEATURE_LEVEL;
-use zmesh::tcp::Server;
 use zmesh::testing::TestCluster;
+use zmesh_ports::tcp::Server;
+use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// Creates a key of every type under `app:`.

@@ -5,19 +5,27 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::protocol::envelope::{Envelope, EnvelopeError, Format, Kind, Limits, Subject};
-use zmesh::protocol::envelope::{HEADER_BYTES, SUBJECT_BYTES_MAX};
-use zmesh::protocol::frame::SHARED_BYTES_MAX;
-use zmesh::protocol::payload::{self, DEPTH_MAX, ELEMENTS_MAX, PayloadError};
-use zmesh::protocol::system::{
-    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, KNOWN_PEERS_MAX, KnownPeer, KnownPeers,
-    LABEL_BYTES_MAX, LABELS_MAX, Labels, LabelsUpdate, PROTOCOL_VERSION, Ping, Refusal,
-    RefuseReason, SYSTEM_PAYLOAD_BYTES_MAX, System,
-};
-use zmesh::replica::session::{Inquiry, Outcome, SessionError, Sessions, Submission};
+use zmesh::call::Format;
+use zmesh::json::PayloadError;
+use zmesh::replica::session::Inquiry;
 use zmesh::replica::{CommandId, Machine};
-use zmesh::{Effect, ErrorCode, Headers, Incarnation, NODE_ID_BYTES_MAX, NodeId, RequestId};
+use zmesh::{Effect, ErrorCode, Headers, Incarnation, Labels, NodeId};
+use zmesh_base::{NODE_ID_BYTES_MAX, RequestId};
 use zmesh_protocol::codec::{Encoding, Row};
+use zmesh_protocol::protocol::envelope::{
+    Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits, PROTOCOL_VERSION, SUBJECT_BYTES_MAX,
+    Subject,
+};
+use zmesh_protocol::protocol::frame::SHARED_BYTES_MAX;
+use zmesh_protocol::protocol::payload;
+use zmesh_protocol::protocol::payload::{DEPTH_MAX, ELEMENTS_MAX};
+use zmesh_protocol::protocol::system::{
+    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, KNOWN_PEERS_MAX, KnownPeer, KnownPeers,
+    LABEL_BYTES_MAX, LABELS_MAX, LabelsUpdate, Ping, Refusal, RefuseReason,
+    SYSTEM_PAYLOAD_BYTES_MAX, System,
+};
+use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
+use zmesh_replica::Sessions;
 
 mod groups;
 mod store;
@@ -376,7 +384,8 @@ fn reply<R: Row>(response: R::Response) -> Bytes {
 /// Checks each row of the log's tables: client requests, and the responses of replicas.
 #[test]
 fn tables_of_the_log_have_the_bytes_of_the_code() {
-    use zmesh::log::{Append, Expected, Page, Read, Record, TopicView};
+    use zmesh::log::{Record, TopicView};
+    use zmesh_commands::log::{Append, Expected, Page, Read};
     use zmesh_node::log::command::answer::{AppendedRange, NamedPage};
     use zmesh_node::log::table::*;
     use zmesh_node::log::{NamePrefix, ValidName};
@@ -478,7 +487,7 @@ fn table_of_topics_has_the_raft_groups_of_the_code() {
         let topic = row[0].as_str();
         assert_eq!(row[1], format!("{:08x}", crc32c::crc32c(topic.as_bytes())));
         for (groups, cell) in [1, 4, 7].into_iter().zip(&row[2..]) {
-            assert_eq!(*cell, zmesh::log::group_of(topic, groups).to_string(), "{topic}");
+            assert_eq!(*cell, zmesh_commands::log::group_of(topic, groups).to_string(), "{topic}");
         }
     }
 }

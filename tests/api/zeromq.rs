@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 use zmesh::route::Filter;
-use zmesh::tcp::Server;
 use zmesh::{Address, Builder, Node};
+use zmesh_ports::tcp::Server;
 use zmesh_testkit::waiting::DEADLINE;
 
 mod keys;

@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use zmesh::kv::Kv;
-use zmesh::replica::FEATURE_LEVEL;
 use zmesh::{Effect, ErrorCode};
+use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::shim::Shim;

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::time::Instant;
-use zmesh::link::handshake::LeaveReason;
 use zmesh::replica::Admin;
 use zmesh::route::Filter;
-use zmesh::{Event, Events, NodeId};
+use zmesh::{Event, Events, LeaveReason, NodeId};
 use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT};

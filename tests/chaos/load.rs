@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use zmesh::Node;
 use zmesh::kv::{Entry, KeyRange, Kv};
 use zmesh::log::Log;
 use zmesh::replica::AckLevel;
-use zmesh::{Clock, Node};
+use zmesh_base::Clock;
 use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::processes::Processes;

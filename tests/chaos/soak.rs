@@ -7,10 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use zmesh::link::greeting::Heartbeat;
-use zmesh::node::{Counters, Peer};
 use zmesh::route::Filter;
-use zmesh::{Address, Node};
+use zmesh::{Address, Counters, Heartbeat, Node, Peer};
 use zmesh_testkit::plan::ms;
 
 use crate::proxy::{Conditions, Proxy};

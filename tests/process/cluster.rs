@@ -13,9 +13,8 @@ use rustix::process::Signal;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use zmesh::kv::Kv;
-use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
-use zmesh::{Effect, Node};
+use zmesh::{Effect, Heartbeat, Node};
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
-use zmesh::link::greeting::Heartbeat;
-use zmesh::{Builder, Node};
+use zmesh::{Builder, Heartbeat, Node};
 use zmesh_testkit::publications::{Published, Seen, payload};
 use zmesh_testkit::waiting::{DEADLINE, until};
 

@@ -12,30 +12,28 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
-use zmesh::access::{AUDIT_TOPIC, Account, Change, JoinToken, Redemption};
-use zmesh::consensus;
+use zmesh::access::{Account, Change, JoinToken, Redemption};
 use zmesh::host::Host;
 use zmesh::jobs::{Jobs, Timing};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
-use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Job, Start};
-use zmesh::log::subjects::{
-    AppendTerms, ID_HEADER, SubjectFilter, SubjectOptions, SubjectRetention, TTL_HEADER,
-};
+use zmesh::log::subjects::{AppendTerms, SubjectFilter, SubjectOptions, SubjectRetention};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
-use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{Client, ClientError, Options, ReplicaSettings, StatePart};
-use zmesh::transport::Address;
+use zmesh::replica::{Client, ClientError, Options, ReplicaSettings};
 use zmesh::transport::memory::Network;
-use zmesh::wal::{self, Disk, MemoryDisk};
-use zmesh::{Headers, Node, NodeId, Wall};
-use zmesh_base::account::StatePlan;
+use zmesh::{Address, Builder, Headers, Heartbeat, Node, NodeId};
+use zmesh_base::Wall;
+use zmesh_base::account::{StatePart, StatePlan};
+use zmesh_commands::log::subjects::{ID_HEADER, TTL_HEADER};
 use zmesh_node::__private::state_account;
 use zmesh_node::log::subjects::{GroupDefinition, GroupStart};
 use zmesh_node::log::table::DefineGroup;
+use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_protocol::codec::Row;
+use zmesh_storage::wal::{Disk, MemoryDisk};
+use zmesh_storage::{consensus, wal};
 
 const DAY: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -79,7 +77,7 @@ fn node(name: &str, network: &Network, wall: &Wall) -> Builder {
         ghost_timeout: secs(120),
         handshake_timeout: secs(60),
     };
-    let transport = network.transport(zmesh::transport::Options::default());
+    let transport = network.transport(zmesh_transport::transport::Options::default());
     Node::builder(name).wall(wall.clone()).heartbeat(heartbeat).transport(transport)
 }
 
@@ -282,7 +280,7 @@ impl Year {
             ["bucket".to_owned(), format!("w{day}")].map(|it| Bytes::from(it).try_into().unwrap());
         let watch =
             DefineGroup { topic, group, start: GroupStart::LastOfEach, definition, replaces: None };
-        let client = Client::new(&self.client, zmesh::log::service(0));
+        let client = Client::new(&self.client, zmesh_commands::log::service(0));
         until_ok(async || client.command(watch.request().unwrap()).await).await;
     }
 

@@ -9,14 +9,16 @@ use tokio::time::{Instant, sleep};
 use zmesh::host::Host;
 use zmesh::kv::Kv;
 use zmesh::replica::ReplicaSettings;
-use zmesh::tcp::RedisStore;
 use zmesh::transport::memory::{Faults, Network};
-use zmesh::transport::{Address, Options};
-use zmesh::wal::{self, MemoryDisk};
-use zmesh::{Node, Wall};
+use zmesh::{Address, Node};
+use zmesh_base::Wall;
 use zmesh_base::account::StatePlan;
 use zmesh_node::__private::state_account;
+use zmesh_ports::tcp::RedisStore;
 use zmesh_server::kv::redis::batch::RedisBatch;
+use zmesh_storage::wal;
+use zmesh_storage::wal::MemoryDisk;
+use zmesh_transport::transport::Options;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
@@ -25,7 +27,7 @@ fn set_round_trip(network: &Network, round_trip: Duration) {
     network.set_faults(Faults { delay_min: delay, delay_max: delay, ..Faults::default() });
 }
 
-fn node(network: &Network, name: &str) -> zmesh::node::Builder {
+fn node(network: &Network, name: &str) -> zmesh::Builder {
     // The system's clock would fall behind virtual time, and the resulting steps postpone expiry.
     thread_local!(static WALL: Wall = Wall::set_by_hand(Duration::from_secs(1_800_000_000)));
     Node::builder(name)

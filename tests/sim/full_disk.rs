@@ -9,9 +9,10 @@ use zmesh::kv::{Kv, Operation};
 use zmesh::log::{Log, Record};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
-use zmesh::transport::{Address, Options};
-use zmesh::wal::{self, Disk, MemoryDisk, OpenMode};
-use zmesh::{ErrorCode, Node};
+use zmesh::{Address, ErrorCode, Node};
+use zmesh_storage::wal;
+use zmesh_storage::wal::{Disk, MemoryDisk, OpenMode};
+use zmesh_transport::transport::Options;
 
 /// Takes all free space, as another program would.
 fn fill(disk: &MemoryDisk) {

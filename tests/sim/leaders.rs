@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 use zmesh::host::Host;
 use zmesh::replica::{Replica, ReplicaSettings};
-use zmesh::transport::Address;
 use zmesh::transport::memory::Network;
-use zmesh::wal::{self, MemoryDisk};
-use zmesh::{Node, NodeId, Wall};
+use zmesh::{Address, Node, NodeId};
+use zmesh_base::Wall;
+use zmesh_storage::wal;
+use zmesh_storage::wal::MemoryDisk;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// More than the wait after a restart.
@@ -36,7 +37,8 @@ impl Members {
         let address = |number| Address::tcp("memory", 7_000 + u16::try_from(number).unwrap());
         let node = Node::builder(NAMES[number]).wall(self.wall.clone()).bind(address(number));
         let node = node.label("zone", self.zones[number]).label("leader-zone", "east");
-        let node = node.transport(self.network.transport(zmesh::transport::Options::default()));
+        let node =
+            node.transport(self.network.transport(zmesh_transport::transport::Options::default()));
         let others = (0..3).filter(|other| *other != number);
         let node = others.map(address).fold(node, |node, it| node.connect(it)).start().unwrap();
         let settings = ReplicaSettings {

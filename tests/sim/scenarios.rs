@@ -7,20 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::consensus::membership::Member;
-use zmesh::consensus::membership::{Bootstrap, Change};
-use zmesh::consensus::{self, Log, Persist, Refusal, Role};
-use zmesh::kv::{KvMachine, Response};
-use zmesh::replica::{
-    Acks, CommandId, Core, Done, Machine, MemberChange, Options, ReplicaError, Reply, Setup,
-    Status, Waiting,
-};
-use zmesh::replica::{Store, settle};
-use zmesh::wal::{Fault, MemoryDisk, Operation as DiskOperation};
-use zmesh::{Effect, Incarnation};
-use zmesh::{NodeId, Time, wal};
+use zmesh::kv::KvMachine;
+use zmesh::replica::{Acks, CommandId, Machine, Options, ReplicaError, Role};
+use zmesh::{Effect, Incarnation, NodeId};
+use zmesh_base::Time;
+use zmesh_commands::kv::Response;
 use zmesh_node::kv::table::{GetValue, SetKey};
 use zmesh_protocol::codec::Row;
+use zmesh_replica::{Core, Done, MemberChange, Reply, Setup, Status, Store, Waiting, settle};
+use zmesh_storage::consensus::membership::{Bootstrap, Change, Member};
+use zmesh_storage::consensus::{Log, Persist, Refusal};
+use zmesh_storage::wal::{Fault, MemoryDisk, Operation as DiskOperation};
+use zmesh_storage::{consensus, wal};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -217,7 +215,7 @@ impl<M: Machine> ClusterOf<M> {
             let levels = self
                 .nodes
                 .iter()
-                .map(|it| (it.core.raft_id(), zmesh::replica::FEATURE_LEVEL))
+                .map(|it| (it.core.raft_id(), zmesh_replica::FEATURE_LEVEL))
                 .collect();
             for node in &mut self.nodes {
                 if down.contains(&node.core.raft_id()) {
@@ -702,7 +700,7 @@ fn long_log_is_applied_in_steps() {
 #[test]
 fn consensus_can_be_sent_to_another_thread() {
     fn sendable<T: Send>() {}
-    sendable::<consensus::Consensus<zmesh::replica::SharedLog>>();
+    sendable::<consensus::Consensus<zmesh_replica::SharedLog>>();
     sendable::<Core<KvMachine, u64>>();
     sendable::<Store>();
 }

@@ -1,11 +1,6 @@
 //! The open format for exporting and importing everything that a cluster stores.
 //!
-//! A dump is text with one JSON object per line; see
-//! [docs/reference/dump.md](../../../docs/reference/dump.md). The last line holds counts and a
-//! checksum, so a truncated or modified dump is detected before any of it is used. [`Export`]
-//! writes a dump of a cluster, and [`Import`] restores one into another cluster.
-//!
-//! Pure: it uses only the reader or writer that it is given.
+//! The page of `zmesh::dump` describes it for users.
 
 use std::io;
 
@@ -33,12 +28,13 @@ mod selection;
 mod subjects;
 mod writer;
 
-pub use crate::policy_copy::RevivedCredentials;
 pub use export::{Export, ExportError, Progress, Report};
 pub use import::{Import, ImportError, ImportPlan, PlannedTopic};
 pub use reader::Reader;
 pub use selection::DumpSelection;
 pub use writer::Writer;
+
+pub use crate::policy_copy::RevivedCredentials;
 
 /// The format version of a dump that consists of [`Item`]s.
 pub const VERSION: u32 = 1;

@@ -1,7 +1,6 @@
 //! Identities and permissions: one policy for the mesh and every port.
 //!
-//! The store keeps the policy, and every node with keys or ports follows it. Administrators edit it
-//! through [`Access`].
+//! The page of `zmesh::access` describes it for users.
 
 // Shell: the handle talks to the store.
 
@@ -42,13 +41,13 @@ mod selector;
 
 pub use audit::AuditEvent;
 pub use error::Error;
+use follower::PolicyFollower;
 #[cfg(feature = "replica")]
 #[doc(hidden)]
 pub use member::Membership;
 
 pub use crate::guard::Denial;
 pub use crate::kv::command::policy::PolicyChange;
-use follower::PolicyFollower;
 
 /// The name of the copy of the policy in a data directory.
 #[doc(hidden)]

@@ -1,10 +1,6 @@
 //! An in-process cluster of real nodes, for testing programs that use this crate.
 //!
-//! Every node has its own runtime on a dedicated thread, as it would in its own process. It can
-//! therefore be killed in the middle of any operation, and none of its pending work runs
-//! afterwards. Sockets, disks and timers are real.
-//!
-//! Uses only the public API.
+//! The page of `zmesh::testing` describes it for users.
 
 // Shell: this module does I/O.
 
@@ -23,8 +19,7 @@ use crate::link::greeting::Heartbeat;
 use crate::log::Log;
 use crate::node::route::Filter;
 use crate::node::{Node, WaitError};
-use crate::replica::Role;
-use crate::replica::{self, Progress, Replica};
+use crate::replica::{self, Progress, Replica, Role};
 use crate::transport::Address;
 use crate::transport::memory::Network;
 use crate::{transport, wal};

@@ -50,8 +50,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use uuid::Uuid;
-
 pub use disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 pub use error::WalError;
 #[doc(hidden)]
@@ -65,6 +63,7 @@ pub use space::WalSpace;
 #[doc(hidden)]
 pub use sync::Unsynced;
 pub use uptime::Uptime;
+use uuid::Uuid;
 pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 
 use self::lock::DirectoryLock;
@@ -191,7 +190,7 @@ pub struct Recovered {
 /// ```
 /// use std::{path::Path, sync::Arc};
 /// # use zmesh_storage as zmesh;
-/// use zmesh::wal::{Entry, EntryKind, Identity, MemoryDisk, Options, Wal};
+/// use zmesh_storage::wal::{Entry, EntryKind, Identity, MemoryDisk, Options, Wal};
 ///
 /// let identity = Identity { cluster: uuid::Uuid::nil(), node: "alpha".parse()?, raft_id: 1 };
 /// let options = Options { segment_bytes: 4_096, reserve_bytes: 0, ..Options::default() };

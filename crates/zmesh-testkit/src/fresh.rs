@@ -3,10 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use zmesh::consensus::membership::{Bootstrap, Member};
-use zmesh::replica::{Core, Machine, Options, Setup, Store};
-use zmesh::wal::{self, MemoryDisk};
-use zmesh::{Incarnation, Time};
+use zmesh::Incarnation;
+use zmesh::replica::{Machine, Options};
+use zmesh_base::Time;
+use zmesh_replica::{Core, Setup, Store};
+use zmesh_storage::consensus::membership::{Bootstrap, Member};
+use zmesh_storage::wal;
+use zmesh_storage::wal::MemoryDisk;
 
 /// The initial members of a cluster, `n1` and so on, whose Raft ids equal their numbers.
 pub fn members(count: u64) -> Bootstrap {

@@ -10,26 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use zmesh::__private::Row;
 use zmesh::config::{PeerAddress, Period, Size, Written};
-use zmesh::consensus::Persist;
-use zmesh::consensus::membership::{Bootstrap, encode_level};
 use zmesh::keys::{AllowList, PublicKey};
 use zmesh::kv::{self, KvMachine};
-use zmesh::log::groups::Groups;
-use zmesh::log::{Append, LogMachine};
-use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
-use zmesh::protocol::frame::Envelopes;
-use zmesh::protocol::handlers::Pattern;
-use zmesh::protocol::system::System;
-use zmesh::protocol::{json, payload};
-use zmesh::replica::{
-    Core, Effects, Machine, NoAppliedLog, Sessions, Stamp, Store, image_bytes, settle,
-};
-use zmesh::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
-use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
-use zmesh::{Address, NodeId, Time};
+use zmesh::replica::{Effects, Machine};
+use zmesh::{Address, NodeId};
+use zmesh_base::Time;
 use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_commands::log::Append;
+use zmesh_log::{Groups, LogMachine};
 use zmesh_node::kv::table::{ClearKey, GetEntry, SetKey, StoreCommand, StoreQuery};
 use zmesh_node::log::consumers::table::{
     ConsumerCommand, ConsumerQuery, FetchRecords, JoinGroup, ListConsumers, ListDead, ListGroups,
@@ -39,6 +28,20 @@ use zmesh_node::log::table::{
     GetCursor, GetTopic, ListCursors, ListTopics, LogCommand, LogQuery, NextDirty, ReadRecords,
     response_to,
 };
+use zmesh_ports::tcp;
+use zmesh_ports::tcp::{Decode, Decoded, RedisDecoder, Scanned};
+use zmesh_protocol::codec::Row;
+use zmesh_protocol::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
+use zmesh_protocol::protocol::frame::Envelopes;
+use zmesh_protocol::protocol::handlers::Pattern;
+use zmesh_protocol::protocol::system::System;
+use zmesh_protocol::protocol::{json, payload};
+use zmesh_protocol::replica::stamp::Stamp;
+use zmesh_replica::{Core, NoAppliedLog, Sessions, Store, image_bytes, settle};
+use zmesh_storage::consensus::Persist;
+use zmesh_storage::consensus::membership::{Bootstrap, encode_level};
+use zmesh_storage::wal;
+use zmesh_storage::wal::{Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 
 use crate::fresh;
 
@@ -97,7 +100,7 @@ pub fn sequence(data: &[u8]) {
 
 /// Fuzzes the decoding of announcements, addressed calls and streams of replies.
 pub fn call(data: &[u8]) {
-    zmesh::call::fuzz(data);
+    zmesh_node::call::fuzz(data);
 }
 
 /// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.
@@ -173,7 +176,7 @@ pub fn json(data: &[u8]) {
 /// Fuzzes the HTTP port's parsers of paths, headers and bodies, with a tight and an ample budget.
 pub fn http(data: &[u8]) {
     for budget_bytes in [32 << 10, 16 << 20] {
-        zmesh::gateway::parse_request(data, budget_bytes);
+        zmesh_ports::http::parse_request(data, budget_bytes);
     }
 }
 
@@ -267,7 +270,7 @@ pub fn client(data: &[u8]) {
             }
         }
         6 => {
-            let _ = kv::Response::decode(&bytes);
+            let _ = zmesh_commands::kv::Response::decode(&bytes);
             let _ = response_to::<Append>(&bytes);
             let _ = GetCursor::response(&bytes);
             let _ = GetTopic::response(&bytes);
@@ -541,11 +544,12 @@ pub fn model(data: &[u8]) {
         drop(machine.apply(index, &command, &mut effects()));
         let query = GetEntry { key: key.clone().into(), revision: 0 };
         let query = query.request().expect("within the limits");
-        let found = match kv::Response::decode(&machine.query(&query, &NoAppliedLog)) {
-            Ok(kv::Response::Entry { entry, .. }) => Some(entry.value.to_vec()),
-            Ok(kv::Response::Absent { .. }) => None,
-            answer => panic!("{answer:?}"),
-        };
+        let found =
+            match zmesh_commands::kv::Response::decode(&machine.query(&query, &NoAppliedLog)) {
+                Ok(zmesh_commands::kv::Response::Entry { entry, .. }) => Some(entry.value.to_vec()),
+                Ok(zmesh_commands::kv::Response::Absent { .. }) => None,
+                answer => panic!("{answer:?}"),
+            };
         assert_eq!(found, plain.get(&key).cloned());
     }
 }

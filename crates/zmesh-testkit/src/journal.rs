@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use zmesh::replica::{AppliedLog, AppliedLogError, Effects, Image, InvalidSnapshot, Machine};
+use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine};
+use zmesh_replica::AppliedLogError;
 
 /// The command that releases all messages. Every other command is a message.
 pub const CLEAR: &[u8] = b"clear";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use zmesh::link::greeting::Heartbeat;
 use zmesh::replica::{self, SyncMode};
 use zmesh::transport::memory::Faults;
-use zmesh::wal;
+use zmesh_protocol::link::handshake::Heartbeat;
+use zmesh_storage::wal;
 
 /// A kind of fault. Each seed enables a random subset, so that faults are also tested in isolation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -235,7 +235,7 @@ impl Plan {
 fn options(rng: &mut fastrand::Rng) -> replica::Options {
     let election_timeout_min = ms(rng.u64(10..20) * 10);
     replica::Options {
-        consensus: zmesh::consensus::Options {
+        consensus: zmesh_storage::consensus::Options {
             tick_interval: ms(10),
             heartbeat_interval: ms(30),
             election_timeout_min,

@@ -12,10 +12,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use zmesh::access::{Change, Rule, Verb};
-use zmesh::keys::{Allowed, KeyPair, PublicKey, Role, put_in_allow_list, write_key_pair};
-use zmesh::link::greeting::Heartbeat;
+use zmesh::keys::{Allowed, KeyPair, PublicKey, Role};
 use zmesh::route::Filter;
 use zmesh::{Address, Builder, Node};
+use zmesh_protocol::link::handshake::Heartbeat;
+use zmesh_transport::keys::{put_in_allow_list, write_key_pair};
 
 use crate::isolation::{ReservedPort, async_command};
 use crate::waiting::until;
@@ -143,7 +144,7 @@ impl Processes {
         for member in &self.nodes {
             let member = member.id.parse().unwrap();
             until("the member has the policy", async || {
-                let overview = zmesh::status::overview(&node, &member, DEADLINE).await.ok()?;
+                let overview = zmesh_node::status::overview(&node, &member, DEADLINE).await.ok()?;
                 overview.policy.filter(|policy| policy.revision >= revision)
             })
             .await;

@@ -6,12 +6,16 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
-use zmesh::protocol::frame::Envelopes;
-use zmesh::protocol::system::{FEATURES, Handshake, Labels, PROTOCOL_VERSION, Ping, System};
-use zmesh::transport::libzmq::ZmqTransport;
-use zmesh::transport::{Event, LinkId, Options, Route, RoutingId, Transport};
-use zmesh::{Address, ErrorCode, Incarnation, RequestId};
+use zmesh::transport::Transport;
+use zmesh::{Address, ErrorCode, Incarnation};
+use zmesh_base::RequestId;
+use zmesh_protocol::protocol::envelope::{
+    Envelope, Format, Kind, Limits, PROTOCOL_VERSION, Subject,
+};
+use zmesh_protocol::protocol::frame::Envelopes;
+use zmesh_protocol::protocol::system::{FEATURES, Handshake, Labels, Ping, System};
+use zmesh_transport::transport::libzmq::ZmqTransport;
+use zmesh_transport::transport::{Event, LinkId, Options, Route, RoutingId};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const LINK: LinkId = LinkId(1);

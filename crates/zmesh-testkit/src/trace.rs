@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use zmesh::Time;
+use zmesh_base::Time;
 
 /// The number of lines kept. Older lines are only counted.
 const LINES_MAX: usize = 200_000;

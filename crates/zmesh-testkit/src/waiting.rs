@@ -4,7 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use zmesh::replica::{ClientError, Progress, Replica, Status};
+use zmesh::replica::{ClientError, Replica};
+use zmesh_replica::{Progress, Status};
 
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(60);

@@ -10,11 +10,13 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
-use zmesh::__private::fail_job;
 use zmesh::ErrorCode;
-use zmesh::jobs::ResultKey;
-use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
-use zmesh::log::{Claim, Stored};
+use zmesh::log::groups::GroupError;
+use zmesh::log::{Stored, groups};
+use zmesh_commands::log::consumers::TIMEOUT_MAX;
+use zmesh_node::__private::fail_job;
+use zmesh_node::jobs::ResultKey;
+use zmesh_node::log::Claim;
 
 use super::rows::{Record, record};
 use crate::convert::Seconds;

@@ -11,8 +11,9 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
-use zmesh::__private::{WorkerLane, fail_job, job_lost, start_worker};
 use zmesh::log::groups::{self, Group};
+use zmesh_node::__private::{fail_job, job_lost};
+use zmesh_node::log::{WorkerLane, start_worker};
 
 use super::job::{Delivery, Job, Membership};
 use super::supervisor::Supervision;
@@ -76,7 +77,7 @@ impl Lender {
         let Self { engine, node, .. } = self;
         let number = self.loans.fetch_add(1, Ordering::Relaxed);
         let (has_ended, mut left) = watch::channel(false);
-        let ack_timeout = groups::TIMEOUT_MAX;
+        let ack_timeout = zmesh_commands::log::consumers::TIMEOUT_MAX;
         let membership = Membership { node: node.clone(), ack_timeout, left: left.clone() };
         let lost = job_lost(&job);
         let job = Job::new(job.into_delivery(), None);

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::kv::{self, Guard, KeptLease, Kv};
+use zmesh::kv::{Guard, Kv};
 use zmesh::replica::ClientError;
-use zmesh::{Effect, ErrorCode};
+use zmesh::{Effect, ErrorCode, kv};
+use zmesh_node::kv::KeptLease;
 
 use crate::convert::Seconds;
 use crate::data::Key;

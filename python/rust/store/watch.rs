@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use zmesh::kv::{self, Event, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, Position, Revision};
+use zmesh::kv;
+use zmesh::kv::{Event, KeyRange, Kv, Position, Revision};
+use zmesh_commands::kv::{EventQuery, PAGE_BYTES_MAX};
 
 use super::entry::{Entry, cluster_of};
 use crate::data::Key;

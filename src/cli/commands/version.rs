@@ -3,7 +3,7 @@
 //! A build without the vendored libzmq may lack CURVE, so support is detected at run time.
 
 use serde::Serialize;
-use zmesh::transport::libzmq;
+use zmesh_transport::transport::libzmq;
 
 use crate::cli::Context;
 use crate::cli::output::failure::Failure;

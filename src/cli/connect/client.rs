@@ -4,22 +4,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use zmesh::__private::{KEY_NOT_ALLOWED, heartbeat_from_env};
-use zmesh::link::dialer::DialerEvent;
-use zmesh::link::greeting::Heartbeat;
-use zmesh::link::trust::{NotDialed, NotDialedReason};
-use zmesh::protocol::system::{Labels, RefuseReason};
-use zmesh::route::{Candidate, Filter};
-use zmesh::status::{AskError, Overview, Status};
+use zmesh::__private::heartbeat_from_env;
+use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh::{
-    Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, FarView, Node, NodeId,
-    RelayReason, RequestError, StartError, Time, status,
+    Address, Builder, DialerEvent, Direction, Effect, ErrorCode, Event, Events, FarView, Heartbeat,
+    Labels, Node, NodeId, NotDialed, RelayReason, RequestError, StartError,
 };
-use zmesh_base::erased;
 use zmesh_base::future::boxed;
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{Clock, SmallMap, SmallSet, Time, erased};
 use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
+use zmesh_node::node::route::Candidate;
+use zmesh_node::status;
+use zmesh_node::status::{AskError, Overview, Status};
+use zmesh_protocol::link::trust::NotDialedReason;
+use zmesh_protocol::protocol::system::RefuseReason;
+use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Connect};

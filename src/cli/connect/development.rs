@@ -16,8 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use zmesh::Address;
-use zmesh::protocol::system::Labels;
+use zmesh::{Address, Labels};
 
 use super::cluster_file::{ClusterFile, STATE_FILE, running_addresses};
 use crate::cli::output::failure::{Exit, Failure};

@@ -11,8 +11,9 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use zmesh::env::read_join_token;
 use zmesh::join::{InvalidToken, Token};
-use zmesh::keys::{KeyFileError, read_secret_text};
+use zmesh::keys::KeyFileError;
 use zmesh::serve::ServerBuilder;
+use zmesh_transport::keys::read_secret_text;
 
 use crate::cli::input::standard_text;
 use crate::cli::output::failure::{Exit, Failure};

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use zmesh::{Clock, Time};
+use zmesh_base::{Clock, Time};
 
 use super::{Output, terminal};
 

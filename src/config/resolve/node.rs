@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use zmesh_base::SmallSet;
+use zmesh_protocol::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
 
 use super::{Resolver, Result};
 use crate::Address;
 use crate::config::{KeysConfig, Label, NodeConfig, NodeSettings, PeerAddress, Period};
 use crate::env::ALLOW_LIST;
-use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
 use crate::transport::Kind;
 
 /// The key file's default name in the data directory.

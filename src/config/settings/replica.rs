@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use zmesh_commands::log::GROUPS_MAX;
+
 use crate::NodeId;
 use crate::config::declare::settings;
 use crate::config::rules::{DAY, ZERO, interval, not_zero, within};
 use crate::config::{Period, Size, Sync};
-use crate::log::GROUPS_MAX;
 use crate::replica::Options;
 
 settings! {

@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use zmesh_node::__private::{amend_policy, cluster_key};
 use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::join::Contact;
+use zmesh_transport::keys::write_private;
 
 use super::TokenSource;
 use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
-use crate::join::{self, Contact, Token};
-use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role, write_private};
-use crate::{Node, NodeId};
+use crate::join::Token;
+use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role};
+use crate::{Node, NodeId, join};
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -132,7 +134,7 @@ impl RecordKeeper {
     fn members(&self, node: &Node) -> Vec<Contact> {
         let policy = node.access().policy();
         let role = |it: &Contact| Some(policy.identify_key(&it.address.key()?)?.role());
-        let mut members = join::members(node);
+        let mut members = zmesh_node::join::members(node);
         members.retain(|it| it.node == *node.id() || role(it) == Some(Role::Peer));
         for earlier in &self.record.members {
             let is_linked = members.iter().any(|it| it.node == earlier.node);

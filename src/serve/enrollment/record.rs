@@ -6,10 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use zmesh_protocol::join::Contact;
+use zmesh_transport::keys::write_private;
 
 use crate::config::{Config, KEY_FILES, PeerAddress, Settings};
-use crate::join::Contact;
-use crate::keys::{KeyFileError, Role, write_private};
+use crate::keys::{KeyFileError, Role};
 use crate::serve::error::{Error, ErrorKind};
 use crate::{Address, NodeId};
 

@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rustix::time::{ClockId, clock_gettime};
 use zmesh::kv::KvMachine;
-use zmesh::log::LogMachine;
+use zmesh_log::LogMachine;
 use zmesh_testkit::fuzz::{Fuzzed, STEP_BYTES, Twins};
 use zmesh_testkit::scale;
 

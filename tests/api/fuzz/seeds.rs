@@ -7,15 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh::Incarnation;
+use zmesh::call::Format;
 use zmesh::kv::KvMachine;
-use zmesh::link::handshake::Identity;
-use zmesh::log::{Append, LogMachine, TopicOptions};
-use zmesh::protocol::envelope::{Format, Kind, Outgoing};
-use zmesh::protocol::system::{
-    KnownPeer, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
-};
-use zmesh::replica::{Machine, Sessions, image_bytes, settle};
-use zmesh::{Incarnation, RequestId, Time};
+use zmesh::log::TopicOptions;
+use zmesh::replica::Machine;
+use zmesh_base::{RequestId, Time};
+use zmesh_commands::log::Append;
+use zmesh_log::LogMachine;
 use zmesh_node::kv::table::{
     AtLeast, ClearKey, CompactHistory, GetEntry, GetValue, GrantLease, KeepLease, ListLeases,
     RevokeLease, SetKey,
@@ -23,6 +22,12 @@ use zmesh_node::kv::table::{
 use zmesh_node::log::consumers::table::{FetchRecords, JoinGroup, ListGroups, RequeueDead};
 use zmesh_node::log::table::{ChangeGroups, ClearCursor, CreateTopic};
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::link::handshake::Identity;
+use zmesh_protocol::protocol::envelope::{Kind, Outgoing};
+use zmesh_protocol::protocol::system::{
+    KnownPeer, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
+};
+use zmesh_replica::{Sessions, image_bytes, settle};
 use zmesh_testkit::fuzz::{effects, replica, started};
 
 #[test]

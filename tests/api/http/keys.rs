@@ -59,7 +59,7 @@ async fn exchange(address: SocketAddr, request: &'static str, end: &'static str)
 #[cfg(feature = "tcp")]
 #[tokio::test]
 async fn collection_is_one_typed_key() {
-    use zmesh::tcp::Server;
+    use zmesh_ports::tcp::Server;
 
     let served = serve(None).await;
     let node = &served.nodes[0];

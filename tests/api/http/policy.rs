@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::json;
 use zmesh::access::{Account, Change};
 use zmesh::keys::Role;
-use zmesh::replica::FEATURE_LEVEL;
+use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{get, request, serve};

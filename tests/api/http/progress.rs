@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use zmesh::kv::Kv;
 use zmesh::replica::Role;
-use zmesh::tcp::Server;
+use zmesh_ports::tcp::Server;
 use zmesh_testkit::waiting::{status, until};
 
 use super::*;

@@ -2,11 +2,10 @@
 
 use zmesh::document::Documents;
 use zmesh::kv::KeyRange;
-use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Compaction, Lag, OnLag, TopicOptions};
 use zmesh::publish::OnSlow;
-use zmesh::replica;
+use zmesh::{Heartbeat, replica};
 
 use super::*;
 
@@ -51,8 +50,8 @@ async fn messaging_accepts_no_limit() {
         client.tick_wait("server", "tick", &()).timeout(MAX);
         client.subscribe("other").timeout(MAX);
         client.publish("other", &());
-        zmesh::status::ask(&client, server.id(), MAX);
-        zmesh::status::overview(&client, server.id(), MAX);
+        zmesh_node::status::ask(&client, server.id(), MAX);
+        zmesh_node::status::overview(&client, server.id(), MAX);
     }
     assert_eq!(bounded(client.finish(MAX)).await, 0);
     assert_eq!(bounded(client.drain(MAX)).await, 0);

@@ -8,10 +8,11 @@ use zmesh::config::{Config, Settings, Size};
 use zmesh::kv::Usage;
 use zmesh::log::TopicOptions;
 use zmesh::log::groups::GroupOptions;
-use zmesh::memory::{Budget, Priority};
 use zmesh::serve::Server;
-use zmesh::status::{self, ResourceStatus};
 use zmesh_base::limit::{self, LimitValue};
+use zmesh_base::memory::{Budget, Priority};
+use zmesh_node::status;
+use zmesh_node::status::ResourceStatus;
 use zmesh_testkit::generated::assert_current;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

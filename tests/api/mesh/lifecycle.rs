@@ -1,8 +1,7 @@
 //! Nodes that join, leave, crash, stall and reuse each other's names.
 
 use tokio::runtime::Runtime;
-use zmesh::Address;
-use zmesh::link::dialer::DialerEvent;
+use zmesh::{Address, DialerEvent};
 
 use super::*;
 
@@ -343,7 +342,7 @@ async fn request_on_a_full_link_times_out_on_time() {
 #[tokio::test]
 async fn hundred_clients_are_served_while_one_stalls() {
     const CLIENTS: usize = 105;
-    zmesh::transport::libzmq::check_descriptors();
+    zmesh_transport::transport::libzmq::check_descriptors();
     // All nodes share one thread, so on a busy machine each waits many seconds for its turn.
     let patient = Heartbeat { ghost_timeout: DEADLINE * 4, ..Heartbeat::default() };
     let server = describe("server").heartbeat(patient).start().unwrap();

@@ -40,9 +40,9 @@ impl Site {
         mirror::promote(self.cluster.client(), what).await.unwrap().unwrap()
     }
 
-    async fn wait_for(&self, what: &What, state: State) -> mirror::Status {
+    async fn wait_for(&self, what: &What, state: State) -> zmesh_copies::mirror::Status {
         until("the mirror's state", async || {
-            let reports = mirror::reports(self.cluster.client()).await.ok()?;
+            let reports = zmesh_copies::mirror::reports(self.cluster.client()).await.ok()?;
             let found = reports.into_iter().find(|it| it.status.what == *what && it.state == state);
             found.map(|report| report.status)
         })
@@ -286,7 +286,7 @@ async fn undo_brings_back_what_was_replaced() {
     right.kv.set("users/2", "right").await.unwrap();
     let before = (all(&right.orders()).await, keys(&right.kv).await);
     for what in [orders(), users()] {
-        let undo = async || mirror::undo(right.cluster.client(), &what).await;
+        let undo = async || zmesh_copies::mirror::undo(right.cluster.client(), &what).await;
         assert!(matches!(undo().await, Err(MirrorError::NothingSetAside(_))), "{what}");
         let running = run(right.mirror_of(&wrong, &what).replace());
         right.wait_for(&what, State::Following).await;
@@ -377,7 +377,7 @@ async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
     append(&east.orders(), 0..2).await;
     west.kv.state().await.unwrap();
     let node = |name: &str, days: u64| {
-        let wall = zmesh::Wall::set_by_hand(Duration::from_secs(days * 24 * 3600));
+        let wall = zmesh_base::Wall::set_by_hand(Duration::from_secs(days * 24 * 3600));
         let address = west.cluster.node(0).address().unwrap();
         zmesh::Node::builder(name).wall(wall).connect(address).start().unwrap()
     };
@@ -385,7 +385,7 @@ async fn wrong_clocks_of_mirror_and_observer_do_not_distort_the_status() {
     let fast = node("fast", 90_000);
     let _running = run(Mirror::new(east.cluster.client(), &slow, orders()));
     until("a report of contact", async || {
-        let report = mirror::reports(&fast).await.ok()?.pop()?;
+        let report = zmesh_copies::mirror::reports(&fast).await.ok()?.pop()?;
         (report.state == State::Following && report.status.lag == 0).then_some(())
     })
     .await;
@@ -404,14 +404,14 @@ async fn undo_after_a_promotion_needs_force_and_reuses_no_offset() {
         east.wait_for(&what, State::Following).await;
         assert!(!east.promote(&what).await.is_incomplete, "{what}");
         exit_of(running).await;
-        let refused = mirror::undo(east.cluster.client(), &what).await;
+        let refused = zmesh_copies::mirror::undo(east.cluster.client(), &what).await;
         assert!(matches!(refused, Err(MirrorError::Promoted { .. })), "{refused:?}");
     }
     append(&east.orders(), 2..3).await;
     assert_eq!(keys(&east.kv).await[0].1, "new");
     assert!(east.kv.expire("users/2", Duration::from_secs(3_600)).await.unwrap());
     for what in [orders(), users()] {
-        mirror::force_undo(east.cluster.client(), &what).await.unwrap();
+        zmesh_copies::mirror::force_undo(east.cluster.client(), &what).await.unwrap();
     }
     append(&east.orders(), 3..4).await;
     assert_eq!(offsets(&east.orders()).await, [0, 3]);
@@ -431,7 +431,7 @@ async fn second_replacement_waits_for_a_decision_about_the_first() {
     release_locks(&target).await;
     let error = exit_of(run(target.mirror_of(&right, &users()).replace())).await;
     assert!(matches!(error, MirrorError::Unconfirmed(_)), "{error}");
-    mirror::undo(target.cluster.client(), &users()).await.unwrap();
+    zmesh_copies::mirror::undo(target.cluster.client(), &users()).await.unwrap();
     assert_eq!(keys(&target.kv).await[0].1, "mine");
 }
 

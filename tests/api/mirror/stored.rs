@@ -23,7 +23,7 @@ async fn copied_in_parts() -> (TestCluster, TestCluster) {
     });
     wait_for_same_records(&orders, &copy).await;
     until("the position of both mirrors", async || {
-        let mirrors = mirror::status(target.client()).await.ok()?;
+        let mirrors = zmesh_copies::mirror::status(target.client()).await.ok()?;
         let copied = mirrors.iter().filter(|status| status.position.is_some() && status.lag == 0);
         (copied.count() == 2).then_some(())
     })

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use zmesh::Node;
-use zmesh::tcp::NatsOptions;
+use zmesh_ports::tcp::NatsOptions;
 
 use super::{Port, no_responders};
 

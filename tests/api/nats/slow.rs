@@ -1,10 +1,8 @@
 //! Clients that read too slowly.
 
-use zmesh::Node;
-use zmesh::link::greeting::Heartbeat;
-use zmesh::memory::Priority;
-use zmesh::tcp::NatsOptions;
-
+use zmesh::{Heartbeat, Node};
+use zmesh_base::memory::Priority;
+use zmesh_ports::tcp::NatsOptions;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Client, Port};

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use zmesh::dump::{DumpSelection, Import, Reader};
+use zmesh::dump::{Import, Reader};
 use zmesh::kv::Error;
 use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Record, Start};
 use zmesh::mirror::{self, Mirror, State, What};
+use zmesh_copies::dump::DumpSelection;
 use zmesh_node::kv::command::outbox::GroupId;
 use zmesh_testkit::waiting::until;
 
@@ -139,7 +140,7 @@ async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records(
     };
     let running = Vec::from_iter(all.iter().map(run));
     until("the copies", async || {
-        let reports = mirror::reports(&target.node).await.unwrap();
+        let reports = zmesh_copies::mirror::reports(&target.node).await.unwrap();
         (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())
     })
     .await;

@@ -78,7 +78,7 @@ async fn collections_are_described() {
     let site = Site::start().await;
     site.feed().await;
     let address = "tcp://127.0.0.1:0".parse().unwrap();
-    let port = zmesh::tcp::Server::redis(&site.node, None, &address, None).unwrap();
+    let port = zmesh_ports::tcp::Server::redis(&site.node, None, &address, None).unwrap();
     for command in ["RPUSH a/l x y", "LPOP a/l", "SET a/l s", "DEL a/l", "SADD a/s m", "SPOP a/s"] {
         let mut stream = tokio::net::TcpStream::connect(port.address()).await.unwrap();
         stream.write_all(format!("{command}\r\nQUIT\r\n").as_bytes()).await.unwrap();

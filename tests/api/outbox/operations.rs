@@ -2,9 +2,10 @@
 
 use zmesh::dump::{Counts, Export, Import, Reader};
 use zmesh::kv::Operation;
-use zmesh::log::{Append, Record, TopicOptions};
+use zmesh::log::{Record, TopicOptions};
 use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
+use zmesh_commands::log::Append;
 use zmesh_node::log::request;
 use zmesh_node::log::table::RelayedAppend;
 use zmesh_testkit::waiting::{DEADLINE, until};

@@ -263,7 +263,9 @@ async fn failback_keeps_what_the_other_cluster_has_deleted_and_revoked() {
     assert_eq!(east.log.topic("jobs").view().await.unwrap_err().code(), ErrorCode::TopicUnknown);
     let policy = east.node.access().read().await.unwrap();
     assert_eq!(Vec::from_iter(policy.identities.keys().map(NodeId::as_str)), ["hired"]);
-    mirror::force_undo(&east.node, &mirror::What::Topic("jobs".to_owned())).await.unwrap();
+    zmesh_copies::mirror::force_undo(&east.node, &mirror::What::Topic("jobs".to_owned()))
+        .await
+        .unwrap();
     assert_eq!(east.values("jobs").await, ["a"]);
 }
 
@@ -285,7 +287,7 @@ async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records
     group.pause().await.unwrap();
     let running = mirror_all(ClusterMirror::new(&source.node, &target.node));
     until("the copies", async || {
-        let reports = mirror::reports(&target.node).await.unwrap();
+        let reports = zmesh_copies::mirror::reports(&target.node).await.unwrap();
         (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())
     })
     .await;

@@ -10,16 +10,17 @@ use zmesh::dump::Export;
 use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
 use zmesh::kv::{Condition, KeyRange, Kv, Limits, Operation, Selection};
-use zmesh::replica::session::{IdempotencyKey, Inquiry, Outcome, SessionError, Submission};
+use zmesh::replica::session::{IdempotencyKey, Inquiry};
 use zmesh::replica::{
-    Acks, AppliedLog, Client, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine,
-    ReplicaSettings, Sessions, image_bytes,
+    Acks, AppliedLog, Client, CommandId, Effects, Image, InvalidSnapshot, Machine, ReplicaSettings,
 };
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
 use zmesh_node::kv::table::{ClearKey, SetKey};
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
+use zmesh_replica::{FEATURE_LEVEL, Sessions, image_bytes};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, client, denied, redis};
@@ -377,7 +378,7 @@ async fn a_status_shows_only_the_subjects_that_its_reader_may_use() {
     for subject in ["blue.a", "red.a"] {
         server.on(subject).request_raw(|_| async { Ok(Bytes::new()) }).unwrap();
     }
-    let own = zmesh::status::overview(site.cluster.client(), server.id(), DEADLINE);
+    let own = zmesh_node::status::overview(site.cluster.client(), server.id(), DEADLINE);
     let all = own.await.unwrap();
     let rights = server.access().policy().rights(&client("red"));
     assert_eq!(all.served, ["blue.a", "red.a"]);

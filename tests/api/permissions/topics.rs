@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use zmesh::access::AUDIT_TOPIC;
 use zmesh::jobs::{JobState, Jobs};
 use zmesh::kv::Operation;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{ReadLimits, Record, Start, TopicOptions};
+use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_testkit::waiting::DEADLINE;
 
 use super::{Site, denied};

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 
-use zmesh::wal::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
+use zmesh_storage::wal::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 
 /// Clones share the frozen state.
 #[derive(Clone, Debug, Default)]

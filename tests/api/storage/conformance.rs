@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use zmesh::wal::{Fault, HardState, Keep, OpenMode, Operation, Point};
+use zmesh_storage::wal::{Fault, HardState, Keep, OpenMode, Operation, Point};
 
 use super::*;
 

@@ -5,7 +5,7 @@
 //! spurious, no gap. An operation that failed may or may not have taken effect.
 
 use proptest::prelude::*;
-use zmesh::wal::{Fault, HardState, Keep, Operation, Point};
+use zmesh_storage::wal::{Fault, HardState, Keep, Operation, Point};
 use zmesh_testkit::scale;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Externally corrupted files. The WAL either opens with all synced entries, or refuses and reports
 //! the location. A refusal modifies no file.
 
-use zmesh::wal::{HardState, LogReport, OpenMode, Verdict, verify};
+use zmesh_storage::wal::{HardState, LogReport, OpenMode, Verdict, verify};
 
 use super::*;
 
@@ -436,7 +436,7 @@ fn newer_format_is_reported() {
         wal_dir.damage(&meta, |bytes| {
             let length = usize::from(bytes[12]);
             // The format of a directory is the feature level of its cluster.
-            let next = zmesh::replica::FEATURE_LEVEL + 1;
+            let next = zmesh_replica::FEATURE_LEVEL + 1;
             set_version(bytes, (16, next), 8, |bytes| crc32c::crc32c(&bytes[12..length]));
         });
         match refusal(&wal_dir) {

@@ -1,6 +1,6 @@
 //! Every system call fails once, at every point of a history that covers all operations.
 
-use zmesh::wal::{Fault, HardState, Keep, Operation};
+use zmesh_storage::wal::{Fault, HardState, Keep, Operation};
 use zmesh_testkit::scale;
 
 use super::crashes::{History, Step};

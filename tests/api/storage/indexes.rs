@@ -1,7 +1,7 @@
 //! The index files of sealed segments: they spare a start the records, and are never trusted over
 //! their segment.
 
-use zmesh::wal::{Fault, Operation, SegmentScrub, Verdict, verify};
+use zmesh_storage::wal::{Fault, Operation, SegmentScrub, Verdict, verify};
 
 use super::*;
 

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use zmesh::dump::{Counts, Header, Import, ImportError, Item, Reader, Report, VERSION, Writer};
-use zmesh::kv::{KEY_BYTES_MAX, KeyRange, Limits};
+use zmesh::dump::{Counts, Header, Import, ImportError, Reader, Report};
+use zmesh::kv::{KeyRange, Limits};
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
 use zmesh::mirror::{self, Mirror, What};
+use zmesh_commands::kv::KEY_BYTES_MAX;
+use zmesh_copies::dump::{Item, VERSION, Writer};
 use zmesh_testkit::waiting::until;
 
 use super::{EVERY_TYPE, READ_EVERY_TYPE, Store, dumped};

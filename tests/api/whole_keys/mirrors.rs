@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zmesh::kv::{KEY_BYTES_MAX, KeyRange, Limits, Operation, Revision};
+use zmesh::kv::{KeyRange, Limits, Operation, Revision};
 use zmesh::mirror::{self, Mirror, MirrorError, What};
+use zmesh_commands::kv::KEY_BYTES_MAX;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{EVERY_TYPE, READ_EVERY_TYPE, Store};
@@ -166,7 +167,10 @@ async fn replaced_keys_are_kept_and_can_be_brought_back() {
     until("an expiry for the kept keys", async || manifest().await?.1.ttl).await;
     assert_eq!(target.kv.count(KeyRange::prefix("_mirror/was/")).await.unwrap(), 2 * 6);
 
-    assert_eq!(mirror::undo(target.cluster.client(), &what()).await.unwrap().restored, 6);
+    assert_eq!(
+        zmesh_copies::mirror::undo(target.cluster.client(), &what()).await.unwrap().restored,
+        6
+    );
     assert_eq!(target.content().await, before);
     assert_eq!(target.kv.count(KeyRange::prefix("_mirror/was/")).await.unwrap(), 0);
     running.abort();

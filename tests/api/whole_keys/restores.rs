@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use zmesh::dump::{DumpSelection, Import, ImportError, Reader};
+use zmesh::dump::{Import, ImportError, Reader};
 use zmesh::kv::KeyRange;
+use zmesh_copies::dump::DumpSelection;
 use zmesh_testkit::waiting::until;
 
 use super::{Store, dumped};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use zmesh::log::groups::{
-    DeadLetter, Delivered, GroupOptions, MemberStatus, Outcome as Settled, Refusal as GroupRefusal,
-    Settlement, Start, Verdict, WheelKind,
+    DeadLetter, GroupOptions, MemberStatus, Outcome as Settled, Refusal as GroupRefusal, Start,
 };
+use zmesh_commands::log::consumers::{Delivered, Settlement, Verdict, WheelKind};
 use zmesh_node::log::consumers::table::{
     AsGroupRefusal, CreateGroup, DeleteGroup, DropDead, FetchRecords, GetGroup, HasRecords,
     JoinGroup, KeepMember, LeaveGroup, ListConsumers, ListDead, ListGroups, RequeueDead,

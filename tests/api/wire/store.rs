@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::{
-    Comparison, Condition, Entry, Event, EventQuery, Events, Eviction, Failure, Field,
-    InvalidCommand, KeyRange, Kind, Lease, Limits, Operation, Page, Position, Response, Selection,
-    Settled, State, StepResult, Transaction, Unmet, Usage,
+    Comparison, Condition, Entry, Event, Eviction, Failure, Field, InvalidCommand, KeyRange, Kind,
+    Lease, Limits, Operation, Page, Position, Selection, Settled, State, StepResult, Transaction,
+    Unmet, Usage,
 };
+use zmesh_commands::kv::{EventQuery, Events, Response};
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use zmesh_node::kv::command::replies::{Lookup, Pinned};

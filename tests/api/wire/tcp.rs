@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use zmesh::log::Record;
-use zmesh::tcp::{Decode, Decoded, kv, log};
+use zmesh_ports::tcp::{Decode, Decoded, kv, log};
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/tcp.md");
 /// Number of test vectors in the document, all of which are checked below.

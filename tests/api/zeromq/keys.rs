@@ -1,8 +1,8 @@
 //! Who may connect: CURVE, the allow-list, and loopback.
 
 use zmesh::keys::{AllowList, Allowed, KeyPair, Role};
-use zmesh::tcp::Server;
 use zmesh::{Node, NodeId};
+use zmesh_ports::tcp::Server;
 use zmesh_testkit::waiting::until;
 
 use super::{Port, Socket};

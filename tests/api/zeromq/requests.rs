@@ -80,7 +80,7 @@ async fn oversized_request_is_answered_before_the_disconnect() {
     let reply = client.ask(&format!("math.sum|{}", "x".repeat(17 << 20)));
     assert_eq!(error(&reply), "PAYLOAD_TOO_LARGE none");
     let is_closed = || port.server.traffic().connections() == 0;
-    let is_free = || port.node.budget().usage(zmesh::memory::Priority::Request).used == 0;
+    let is_free = || port.node.budget().usage(zmesh_base::memory::Priority::Request).used == 0;
     drop(client);
     until("the memory is released", async || (is_closed() && is_free()).then_some(())).await;
 }

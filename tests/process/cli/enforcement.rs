@@ -23,7 +23,7 @@ impl Machines {
     }
 
     fn save(&self, file: &str, secret: &str) {
-        zmesh::keys::write_private(&self.dir.path().join(file), secret).unwrap();
+        zmesh_transport::keys::write_private(&self.dir.path().join(file), secret).unwrap();
     }
 
     fn token_id(&self, name: &str) -> String {

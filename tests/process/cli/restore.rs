@@ -32,7 +32,8 @@ fn resume_is_neither_accepted_nor_suggested_without_an_interrupted_restore() {
     let before =
         ["kv set a/1 v", "kv set voucher v", "log append t r", "dump d", "kv clear voucher"];
     let served = start(&before);
-    let too_long = format!("restore d --prefix a/ --as {}", "x".repeat(zmesh::kv::KEY_BYTES_MAX));
+    let too_long =
+        format!("restore d --prefix a/ --as {}", "x".repeat(zmesh_commands::kv::KEY_BYTES_MAX));
     for command in ["restore d", "restore d --add", "restore d --resume", &too_long] {
         let refused = run(&served, command);
         assert!(refused.exit != 0 && !refused.stderr.contains("--resume"), "{refused:?}");

@@ -91,7 +91,7 @@ impl Row {
     fn items(self) -> usize {
         match self {
             // A topic has no more.
-            Self::Cursors => zmesh::log::TOPIC_CURSORS_MAX,
+            Self::Cursors => zmesh_log::TOPIC_CURSORS_MAX,
             // The history holds no more.
             Self::History => scale(10_003, 90_000),
             _ => self.page().0 * scale(1, 10) + 3,

@@ -9,11 +9,13 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::runtime::Runtime;
 use zmesh::Node;
-use zmesh::keys::{KeyPair, write_key_pair};
-use zmesh::kv::{Kv, VALUE_BYTES_MAX};
+use zmesh::keys::KeyPair;
+use zmesh::kv::Kv;
 use zmesh::publish::Subscription;
+use zmesh_commands::kv::VALUE_BYTES_MAX;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::keys::write_key_pair;
 
 use super::connection::{Connection, Entry, Follower, Said, connect};
 use super::{Client, Outcome, Situation};

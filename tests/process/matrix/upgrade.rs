@@ -6,8 +6,9 @@
 use std::path::PathBuf;
 
 use zmesh::Node;
-use zmesh::replica::{Client, FEATURE_LEVEL};
+use zmesh::replica::Client;
 use zmesh::testing::TestCluster;
+use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

@@ -12,14 +12,14 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::Instant;
 use zmesh::keys::KeyPair;
 use zmesh::route::Filter;
-use zmesh::transport::libzmq::check_descriptors;
-use zmesh::transport::native::NativeTransport;
-use zmesh::transport::{Event, LinkId, Options, RoutingId, Transport};
+use zmesh::transport::Transport;
 use zmesh::{Address, Incarnation};
 use zmesh_testkit::processes::{DEADLINE, Processes};
+use zmesh_transport::transport::libzmq::check_descriptors;
+use zmesh_transport::transport::native::NativeTransport;
+use zmesh_transport::transport::{Event, LinkId, Options, RoutingId};
 
-use super::latency;
-use super::{assert_can_write, status_of};
+use super::{assert_can_write, latency, status_of};
 
 /// Covers 300 half-open connections and allocator overhead; far below what attackers claim or send.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use zmesh::Node;
 use zmesh::replica::{AckLevel, SyncMode};
 use zmesh::transport::memory::Station;
-use zmesh::{Node, Time, Wall};
+use zmesh_base::{Time, Wall};
 use zmesh_testkit::schema::CLIENTS;
 use zmesh_testkit::workload::Workload;
 

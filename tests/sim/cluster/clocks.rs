@@ -1,12 +1,13 @@
 //! Clients measure time with the clock of their node, wherever they are created. The simulation
 //! creates some outside its runtimes, where a slow machine's clock is ahead of virtual time.
 
+use zmesh::Node;
 use zmesh::kv::{self, Kv};
 use zmesh::replica::Admin;
-use zmesh::transport::Options;
 use zmesh::transport::memory::Network;
-use zmesh::{Node, Time};
+use zmesh_base::Time;
 use zmesh_testkit::plan::ms;
+use zmesh_transport::transport::Options;
 
 use crate::cluster::server::VirtualRuntime;
 

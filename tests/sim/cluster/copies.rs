@@ -8,8 +8,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use zmesh::replica::{may_rejoin, prepare_rejoin};
-use zmesh::wal::{Disk, MemoryDisk, OpenMode};
+use zmesh_replica::{may_rejoin, prepare_rejoin};
+use zmesh_storage::wal::{Disk, MemoryDisk, OpenMode};
 use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::Mutant;
 

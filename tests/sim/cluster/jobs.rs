@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh::dump::{Export, Import, Reader};
-use zmesh::jobs::{DUE_HEADER, Error, Jobs, MISSED_HEADER, PeriodicStatus, Timing};
+use zmesh::jobs::{Error, Jobs, PeriodicStatus, Timing};
 use zmesh::kv::{Kv, Operation};
 use zmesh::log::groups::{Group, GroupOptions, Job, JobError, Start};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror};
-use zmesh::{ErrorCode, HandlerError, Node, Peer, Wall};
+use zmesh::{ErrorCode, HandlerError, Node, Peer};
+use zmesh_base::Wall;
+use zmesh_commands::kv::command::schedules::{DUE_HEADER, MISSED_HEADER};
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 
@@ -122,7 +124,7 @@ async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dum
     let mirror = ClusterMirror::new(&source.node, &standby.node);
     let compare = async {
         sleep(SECOND * 5).await;
-        mirror::compare(&source.node, &standby.node).await.unwrap()
+        zmesh_copies::mirror::compare(&source.node, &standby.node).await.unwrap()
     };
     tokio::select! {
         error = mirror.run() => panic!("{error}"),

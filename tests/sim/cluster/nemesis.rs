@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use zmesh::NodeId;
 use zmesh::replica::{Admin, SyncMode};
 use zmesh::transport::memory::Faults;
-use zmesh::wal::{Disk, Fault, Keep, Operation};
-use zmesh::{NodeId, Time};
+use zmesh_base::Time;
+use zmesh_storage::wal::{Disk, Fault, Keep, Operation};
 use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::{Kind, ms};
 
@@ -240,7 +241,7 @@ fn damage_files(world: &mut World, one: usize, kind: Kind) {
     }
     world.computers[one].kill();
     if kind == Kind::Wiped {
-        world.computers[one].disk = zmesh::wal::MemoryDisk::new();
+        world.computers[one].disk = zmesh_storage::wal::MemoryDisk::new();
     } else {
         let files = files(world, one);
         let disk = &world.computers[one].disk;

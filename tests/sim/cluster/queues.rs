@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use zmesh::Node;
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs, StopReason, decode, encode};
 use zmesh::kv::Kv;
 use zmesh::log::groups::{GroupOptions, Job, JobError, Start, Worker};
 use zmesh::log::{Log, Record};
 use zmesh::mirror::{self, ClusterMirror};
-use zmesh::{Node, Wall};
+use zmesh_base::Wall;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 
@@ -318,7 +319,10 @@ async fn postponed_jobs_delay_no_other_and_every_state_reaches_the_copies() {
         ids.push(job.id());
     }
     sleep(SECOND * 5).await;
-    assert_eq!(mirror::compare(&source.node, &standby.node).await.unwrap().differing, [""; 0]);
+    assert_eq!(
+        zmesh_copies::mirror::compare(&source.node, &standby.node).await.unwrap().differing,
+        [""; 0]
+    );
     mirror.abort();
     sleep(SECOND * 10).await;
     mirror::promote_all(&standby.node).await.unwrap();

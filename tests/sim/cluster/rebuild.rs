@@ -9,9 +9,9 @@ use std::sync::Arc;
 use zmesh::Node;
 use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::kv::{self, Entry, KeyRange, Kv, KvMachine};
-use zmesh::log::LogMachine;
-use zmesh::replica::{Recovered, Sessions, recover, verify};
-use zmesh::wal::{Disk, MemoryDisk};
+use zmesh_log::LogMachine;
+use zmesh_replica::{Recovered, Sessions, recover, verify};
+use zmesh_storage::wal::{Disk, MemoryDisk};
 use zmesh_testkit::final_state::SERVICES;
 use zmesh_testkit::plan::{Rebuild, ms};
 

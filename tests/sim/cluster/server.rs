@@ -15,13 +15,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use zmesh::host::Host;
 use zmesh::kv::{self, Kv};
-use zmesh::node::Peer;
-use zmesh::replica::{
-    FEATURE_LEVEL, Leadership, ReplicaSettings, StopCause, Stopped, understand_only,
-};
+use zmesh::replica::{Leadership, ReplicaSettings, StopCause, Stopped};
 use zmesh::transport::memory::{Network, Station};
-use zmesh::wal::{Disk, Keep, MemoryDisk};
-use zmesh::{Address, Node, NodeId, Time, Wall, transport};
+use zmesh::{Address, Node, NodeId, Peer, transport};
+use zmesh_base::{Time, Wall};
+use zmesh_replica::{FEATURE_LEVEL, understand_only};
+use zmesh_storage::wal::{Disk, Keep, MemoryDisk};
 use zmesh_testkit::oracle::Oracle;
 use zmesh_testkit::plan::Plan;
 use zmesh_testkit::schema::{ECHO, NOTE};
@@ -330,7 +329,7 @@ impl Computer {
 /// Creates the transport of a node.
 pub(crate) fn wire(site: &Site, name: &str, rng: &mut fastrand::Rng) -> Wire {
     Wire {
-        inner: site.network.transport(transport::Options::default()),
+        inner: site.network.transport(zmesh_transport::transport::Options::default()),
         name: name.to_owned(),
         trace: site.trace.clone(),
         rng: rng.fork(),

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use zmesh::host::Host;
 use zmesh::replica::ReplicaSettings;
-use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::wal::{Disk, MemoryDisk};
-use zmesh::{Address, Node, NodeId, Wall, log};
+use zmesh::{Address, Node, NodeId, log};
+use zmesh_base::Wall;
+use zmesh_storage::wal::{Disk, MemoryDisk};
+use zmesh_transport::transport::Options;
 
 pub(super) const MEMBERS: usize = 3;
 
@@ -50,7 +51,7 @@ impl Site {
         site
     }
 
-    fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::node::Builder {
+    fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::Builder {
         let transport = self.network.transport(Options::default());
         self.stations.lock().insert(name.clone(), transport.station());
         self.apply_cuts();
@@ -101,7 +102,8 @@ impl Site {
     /// Whether a file of any member's log contains `text`.
     pub(super) fn stores(&self, text: &[u8]) -> bool {
         self.disks.iter().any(|disk| {
-            let folders = (0..self.groups).map(|it| Path::new("/data").join(log::service(it)));
+            let folders = (0..self.groups)
+                .map(|it| Path::new("/data").join(zmesh_commands::log::service(it)));
             let paths = folders.flat_map(|folder| disk.list(&folder).unwrap());
             let mut files = paths.filter_map(|path| disk.contents(&path));
             files.any(|bytes| bytes.windows(text.len()).any(|it| it == text))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
+use zmesh_storage::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 use zmesh_testkit::plan::Mutant;
 
 /// The sync latency, and the accumulated time for which the computer must freeze.

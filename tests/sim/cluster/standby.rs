@@ -22,12 +22,15 @@ use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::keys::Role;
 use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
 use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
-use zmesh::log::{self, Compaction, Log, LogMachine, Record, TopicOptions};
+use zmesh::log::{Compaction, Log, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, State, What};
+use zmesh::replica::Client;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{Client, FEATURE_LEVEL, understand_only};
 use zmesh::transport::memory::Faults;
-use zmesh::{Node, NodeId, Time, Wall};
+use zmesh::{Node, NodeId, log};
+use zmesh_base::{Time, Wall};
+use zmesh_log::LogMachine;
+use zmesh_replica::{FEATURE_LEVEL, understand_only};
 use zmesh_testkit::fuzz::Traffic;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
@@ -123,15 +126,17 @@ impl Story {
         let groups = self.sites[0].groups;
         tokio::spawn(async move {
             let store = Client::new(&node, kv::SERVICE);
-            let logs = Vec::from_iter((0..groups).map(|it| Client::new(&node, log::service(it))));
+            let logs = Vec::from_iter(
+                (0..groups).map(|it| Client::new(&node, zmesh_commands::log::service(it))),
+            );
             let mut keys = Traffic::<KvMachine>::without(omitted);
             let mut topics = Traffic::<LogMachine>::without(omitted);
             let mut indexed = Traffic::<LogMachine>::without(omitted);
-            let indexed_log = &logs[usize::from(log::group_of("s", groups))];
+            let indexed_log = &logs[usize::from(zmesh_commands::log::group_of("s", groups))];
             indexed.submit(indexed_log, "index_command", "s", rng.u64(..)).await;
             for text in ["second_command"].into_iter().chain(std::iter::repeat("command")) {
                 let topic = ["t", "t", "u", "v"][rng.usize(..4)];
-                let log = &logs[usize::from(log::group_of(topic, groups))];
+                let log = &logs[usize::from(zmesh_commands::log::group_of(topic, groups))];
                 let (of_keys, of_topics, of_index) = tokio::join!(
                     keys.submit(&store, text, topic, rng.u64(..)),
                     topics.submit(log, "command", topic, rng.u64(..)),
@@ -172,12 +177,12 @@ impl Story {
         let comparison = async {
             loop {
                 sleep(ms(250)).await;
-                let reports = mirror::reports(&standby).await.unwrap_or_default();
+                let reports = zmesh_copies::mirror::reports(&standby).await.unwrap_or_default();
                 let is_current = |it: &mirror::Report| {
                     it.state == State::Following && it.behind.is_some_and(|it| it < ms(2_000))
                 };
                 if reports.first().is_some_and(is_current)
-                    && let Ok(comparison) = mirror::compare(&source, &standby).await
+                    && let Ok(comparison) = zmesh_copies::mirror::compare(&source, &standby).await
                     && comparison.is_same_moment
                 {
                     return comparison;
@@ -379,7 +384,7 @@ async fn comparison_names_the_parts_that_differ() {
     topic.cursor("first").store(0).await.unwrap();
     Kv::new(&source).set("second", "value").await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    let comparison = mirror::compare(&source, &standby).await.unwrap();
+    let comparison = zmesh_copies::mirror::compare(&source, &standby).await.unwrap();
     assert_eq!(comparison.differing, ["keys", "topic orders: cursors"]);
     assert!(!comparison.is_same_moment);
 
@@ -424,7 +429,7 @@ async fn comparison_covers_every_earlier_write() {
     let account = Change::AddIdentity(NodeId::new("hired").unwrap(), Account::new(Role::Client));
     source.access().change([account]).await.unwrap();
     assert_eq!(
-        mirror::compare(&source, &standby).await.unwrap().differing,
+        zmesh_copies::mirror::compare(&source, &standby).await.unwrap().differing,
         ["keys", "credentials"]
     );
 }
@@ -440,7 +445,7 @@ async fn interrupted_comparison_does_not_block_an_erasure() {
     story.compare(&mut mirror).await.unwrap();
 
     // The comparison asks the mirror's member to keep its next cuts, and never uses them.
-    timeout(ms(300), mirror::compare(&source, &standby)).await.unwrap_err();
+    timeout(ms(300), zmesh_copies::mirror::compare(&source, &standby)).await.unwrap_err();
     write_some(&source, "kept").await;
     sleep(Duration::from_secs(3)).await;
     mirror.kill().await.unwrap();
@@ -497,7 +502,7 @@ async fn undo_brings_back_more_than_the_keys() {
     story.compare(&mut mirror).await.unwrap();
     mirror.kill().await.unwrap();
     for what in [What::Keys(String::new()), What::Topic("orders".to_owned())] {
-        mirror::undo(&own, &what).await.unwrap();
+        zmesh_copies::mirror::undo(&own, &what).await.unwrap();
         sleep(Duration::from_secs(20)).await;
     }
     pay().add("balance", 100).await.unwrap();
@@ -530,7 +535,7 @@ async fn records_that_fall_due_while_a_replacement_begins_survive_its_undo() {
     story.compare(&mut mirror).await.unwrap();
     mirror.kill().await.unwrap();
     for what in [What::Keys(String::new()), What::Topic("orders".to_owned())] {
-        mirror::undo(&own, &what).await.unwrap();
+        zmesh_copies::mirror::undo(&own, &what).await.unwrap();
         sleep(Duration::from_secs(20)).await;
     }
     assert_eq!(Log::new(&own).topic("orders").view().await.unwrap().next, 1 + RECORDS);

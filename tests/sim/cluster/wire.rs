@@ -11,10 +11,9 @@ use bytes::Bytes;
 use zmesh::Address;
 use zmesh::keys::AllowList;
 use zmesh::transport::memory::MemoryTransport;
-use zmesh::transport::{
-    BindError, Counters, DialError, Event, LinkId, Report, Route, RoutingId, SendError, Transport,
-};
+use zmesh::transport::{BindError, Counters, Transport};
 use zmesh_testkit::trace::Trace;
+use zmesh_transport::transport::{DialError, Event, LinkId, Report, Route, RoutingId, SendError};
 
 /// The subject suffix of consensus messages, and the magic prefix of every message.
 const CONSENSUS: &[u8] = b".raft";

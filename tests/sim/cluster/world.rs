@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zmesh::consensus::Role;
 use zmesh::kv::Kv;
-use zmesh::replica::{Admin, Client, FEATURE_LEVEL, StopCause, Stopped, SyncMode};
+use zmesh::replica::{Admin, Client, Role, StopCause, Stopped, SyncMode};
 use zmesh::transport::memory::{Faults, Network, Station};
-use zmesh::wal::{Keep, MemoryDisk};
-use zmesh::{Node, NodeId, Time};
+use zmesh::{Node, NodeId};
+use zmesh_base::Time;
 use zmesh_base::feature::LEVEL_FLOOR;
+use zmesh_replica::FEATURE_LEVEL;
+use zmesh_storage::wal::{Keep, MemoryDisk};
 use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, report};
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};

@@ -7,16 +7,15 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use zmesh::consensus::{self, Role};
 use zmesh::document::Documents;
 use zmesh::host::Host;
 use zmesh::kv::Kv;
-use zmesh::link::greeting::Heartbeat;
-use zmesh::replica::{self, ReplicaSettings};
+use zmesh::replica::{self, ReplicaSettings, Role};
 use zmesh::transport::memory::{Faults, Network};
-use zmesh::transport::{self, Address};
-use zmesh::wal::{self, Keep, MemoryDisk};
-use zmesh::{Node, NodeId, Time, Wall};
+use zmesh::{Address, Heartbeat, Node, NodeId, transport};
+use zmesh_base::{Time, Wall};
+use zmesh_storage::wal::{Keep, MemoryDisk};
+use zmesh_storage::{consensus, wal};
 
 use crate::document::editor::{DOCUMENT, Editor, mirror};
 use crate::document::foreign;
@@ -269,7 +268,7 @@ fn node(
     let others = members.iter().map(|member| &member.address).filter(|it| at.as_ref() != Some(it));
     let builder = others.fold(Node::builder(name), |node, other| node.connect(other.clone()));
     let builder = if let Some(at) = at { builder.bind(at) } else { builder };
-    let transport = network.transport(transport::Options::default());
+    let transport = network.transport(zmesh_transport::transport::Options::default());
     let wall = Wall::set_by_hand(Duration::from_secs(1_577_836_800));
     builder.heartbeat(HEARTBEAT).seed(rng.u64(..)).wall(wall).transport(transport).start().unwrap()
 }

@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
-use zmesh::Time;
-use zmesh::consensus::membership::Bootstrap;
-use zmesh::consensus::wire::{self, Envelope};
-use zmesh::consensus::{Log, Persist, Role};
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Core, Store, settle};
+use zmesh::replica::Role;
+use zmesh_base::Time;
 use zmesh_node::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
+use zmesh_replica::{Core, Store, settle};
+use zmesh_storage::consensus::membership::Bootstrap;
+use zmesh_storage::consensus::wire::Envelope;
+use zmesh_storage::consensus::{Log, Persist, wire};
 use zmesh_testkit::fresh;
 
 const STEP: Duration = Duration::from_millis(20);

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use zmesh::Effect;
-use zmesh::consensus::membership::Membership;
-use zmesh::kv::{Comparison, Condition, Field, Operation as Step, Response, Transaction};
-use zmesh::replica::session::Submission;
-use zmesh::replica::{Acks, Effects, Machine, ReplicaError, Reply};
-use zmesh::wal::{Entry, EntryKind, Point};
+use zmesh::kv::{Comparison, Condition, Field, Operation as Step, Transaction};
+use zmesh::replica::{Acks, Effects, Machine, ReplicaError};
+use zmesh_commands::kv::Response;
 use zmesh_node::kv::table::{SetKey, Transact};
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::Submission;
+use zmesh_replica::Reply;
+use zmesh_storage::consensus::membership::Membership;
+use zmesh_storage::wal::{Entry, EntryKind, Point};
 
 /// Records everything that was acknowledged. Its methods fail when an invariant is violated.
 #[derive(Default)]

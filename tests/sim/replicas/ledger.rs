@@ -6,8 +6,8 @@ use std::io::Read;
 
 use bytes::Bytes;
 use zmesh::kv::{KvMachine, Limits};
-use zmesh::replica::session::{SessionLimits, Sessions};
-use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine, image_bytes};
+use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine};
+use zmesh_replica::{SessionLimits, Sessions, image_bytes};
 use zmesh_testkit::journal::{CLEAR, Journal};
 
 /// The query that checks that the log has every entry the state machine refers to.

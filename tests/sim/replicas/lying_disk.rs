@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use zmesh::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
+use zmesh_storage::wal::{Disk, DiskFile, DiskLock, MemoryDisk, OpenMode};
 
 /// A disk that reports WAL entries as synced without syncing them. Everything else works correctly.
 #[derive(Debug)]

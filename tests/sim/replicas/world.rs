@@ -6,18 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::consensus::membership::{Bootstrap, Member, Membership};
-use zmesh::consensus::wire;
-use zmesh::consensus::{Log, Role};
-use zmesh::replica::session::Submission;
-use zmesh::replica::{
-    AckLevel, Acks, Applied, Core, Job, Machine, Options, Sessions, Setup, Snapshots, Store,
-    do_file_work, image_bytes,
-};
-use zmesh::wal::{self, Disk, HardState, Keep, MemoryDisk};
-use zmesh::{Incarnation, Time};
+use zmesh::Incarnation;
+use zmesh::replica::{AckLevel, Acks, Applied, Machine, Options, Role};
+use zmesh_base::Time;
 use zmesh_node::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::Submission;
+use zmesh_replica::{Core, Job, Sessions, Setup, Snapshots, Store, do_file_work, image_bytes};
+use zmesh_storage::consensus::membership::{Bootstrap, Member, Membership};
+use zmesh_storage::consensus::{Log, wire};
+use zmesh_storage::wal;
+use zmesh_storage::wal::{Disk, HardState, Keep, MemoryDisk};
 
 use crate::replicas::history::History;
 use crate::replicas::ledger::{Ledger, in_sessions};

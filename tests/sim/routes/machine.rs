@@ -12,9 +12,9 @@ use tokio::time::{Instant, Sleep, sleep};
 use zmesh::Address;
 use zmesh::keys::AllowList;
 use zmesh::transport::memory::{MemoryTransport, Network};
-use zmesh::transport::{
-    BindError, Counters, DialError, Event, LinkId, Options, Report, Route, RoutingId, SendError,
-    Transport,
+use zmesh::transport::{BindError, Counters, Transport};
+use zmesh_transport::transport::{
+    DialError, Event, LinkId, Options, Report, Route, RoutingId, SendError,
 };
 
 #[derive(Clone)]

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::link::greeting::Heartbeat;
 use zmesh::publish::{Loss, OnSlow, Subscription};
-use zmesh::{Builder, Node};
+use zmesh::{Builder, Heartbeat, Node};
 
 use super::machine::address;
 use super::world::{RouteKind, World};
@@ -305,8 +304,11 @@ async fn overlapping_publications_keep_their_order() {
         let mut tasks = tokio::task::JoinSet::new();
         for number in 0..5000 {
             let publish = script.publish("event", &number);
-            let publish =
-                if is_script { zmesh::__private::via_relay_if_needed(publish) } else { publish };
+            let publish = if is_script {
+                zmesh_node::__private::via_relay_if_needed(publish)
+            } else {
+                publish
+            };
             tasks.spawn(publish.into_future());
             if number % 2 == 0 {
                 sleep(SECOND / 1000).await;

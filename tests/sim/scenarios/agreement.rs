@@ -1,13 +1,13 @@
 //! Mixed-version clusters: which feature level is agreed, when, and what applies until then.
 
-use super::changes::done;
-use super::*;
-use zmesh::replica::Sessions;
-use zmesh::replica::session::{Outcome, Submission};
-use zmesh::replica::{FEATURE_LEVEL, MemberChange};
 use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_node::kv::table::PinState;
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::replica::submission::{Outcome, Submission};
+use zmesh_replica::{FEATURE_LEVEL, MemberChange, Sessions};
+
+use super::changes::done;
+use super::*;
 
 type Counted = ClusterOf<Sessions<KvMachine>>;
 
@@ -135,7 +135,7 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
         let open = |dir: &str| Store::open(Arc::clone(&shared), Path::new(dir), wal_options());
         former.insert(0, open(&from).unwrap().unwrap().identity().cluster);
         let dirs = (Path::new(&from), Path::new(to));
-        zmesh::replica::recover(&shared, dirs, wal_options(), 77, machine()).unwrap();
+        zmesh_replica::recover(&shared, dirs, wal_options(), 77, machine()).unwrap();
         let store = open(to).unwrap().unwrap();
         assert_eq!(store.bootstrap().former(), former);
         let mut node = open_with(machine(), store, disk.clone(), changes::options(), cluster.now);

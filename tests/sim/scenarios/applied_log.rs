@@ -1,7 +1,9 @@
 //! Tests of the applied log that a state machine can read.
 
+use zmesh::replica::AppliedLog;
+use zmesh_replica::{AppliedCommands, AppliedLogError};
+
 use super::*;
-use zmesh::replica::{AppliedCommands, AppliedLog, AppliedLogError};
 
 fn indexes(past: &AppliedCommands) -> Vec<u64> {
     past.commands.iter().map(|(index, _)| *index).collect()

@@ -1,10 +1,11 @@
 //! Tests of membership changes and snapshots, on in-memory disks.
 
-use super::*;
 use zmesh::ErrorCode;
-use zmesh::consensus::membership::Membership;
-use zmesh::replica::MemberChange;
-use zmesh::wal::{Disk as _, OpenMode, Point};
+use zmesh_replica::MemberChange;
+use zmesh_storage::consensus::membership::Membership;
+use zmesh_storage::wal::{Disk as _, OpenMode, Point};
+
+use super::*;
 
 pub(super) fn options() -> Options {
     Options { snapshot_entries: 10, snapshot_part_bytes: 64, ..Options::default() }
@@ -231,12 +232,12 @@ fn recovered_directory_is_another_cluster_with_the_same_state() {
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let recover = |to: &str| {
         let dirs = (Path::new("/data"), Path::new(to));
-        zmesh::replica::recover(&shared, dirs, wal_options(), 77, KvMachine::new())
+        zmesh_replica::recover(&shared, dirs, wal_options(), 77, KvMachine::new())
     };
     let recovered = recover("/new").unwrap();
     assert_eq!(recovered.index, last);
     assert_ne!(recovered.cluster, old);
-    assert!(matches!(recover("/new"), Err(zmesh::replica::RecoverError::NotEmpty { .. })));
+    assert!(matches!(recover("/new"), Err(zmesh_replica::RecoverError::NotEmpty { .. })));
 
     let store = Store::open(Arc::clone(&shared), Path::new("/new"), wal_options());
     let mut node = open(store.unwrap().unwrap(), disk.clone(), options(), cluster.now);

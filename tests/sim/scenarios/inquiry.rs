@@ -1,7 +1,8 @@
 //! Inquiries about the outcome of a command, on a single member.
 
-use zmesh::replica::Sessions;
-use zmesh::replica::session::{Inquiry, Outcome, Submission};
+use zmesh::replica::session::Inquiry;
+use zmesh_protocol::replica::submission::{Outcome, Submission};
+use zmesh_replica::Sessions;
 
 use super::*;
 

@@ -1,9 +1,11 @@
 //! Tests of acknowledgement levels under failures: what each level guarantees, and what it does
 //! not.
 
-use super::*;
 use zmesh::ErrorCode;
-use zmesh::replica::{AckLevel, InSync};
+use zmesh::replica::AckLevel;
+use zmesh_replica::InSync;
+
+use super::*;
 
 /// A lag limit that expires within a test, but exceeds a new leader's grace period.
 fn options() -> Options {

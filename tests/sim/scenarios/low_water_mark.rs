@@ -3,11 +3,12 @@
 
 use std::path::PathBuf;
 
+use zmesh_replica::{JobDone, MemberChange};
+use zmesh_storage::wal::{Disk as _, OpenMode};
+use zmesh_testkit::journal::{CLEAR, Journal};
+
 use super::changes::{done, options};
 use super::*;
-use zmesh::replica::{JobDone, MemberChange};
-use zmesh::wal::{Disk as _, OpenMode};
-use zmesh_testkit::journal::{CLEAR, Journal};
 
 const RETAINED: usize = 40;
 
@@ -193,7 +194,7 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let dirs = (Path::new("/data"), Path::new("/new"));
     let machine = Journal::new(RETAINED);
-    zmesh::replica::recover(&shared, dirs, wal_options(), 1, machine).unwrap();
+    zmesh_replica::recover(&shared, dirs, wal_options(), 1, machine).unwrap();
 
     let store = Store::open(shared, dirs.1, wal_options()).unwrap().unwrap();
     let members = store.bootstrap().clone();

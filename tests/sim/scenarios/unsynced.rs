@@ -1,9 +1,10 @@
 //! Tests of replicas that do not sync every write, under host crashes.
 
+use zmesh::replica::{AckLevel, SyncMode};
+use zmesh_replica::{Confidence, MemberChange};
+use zmesh_storage::wal::Keep;
+
 use super::*;
-use zmesh::replica::AckLevel;
-use zmesh::replica::{Confidence, MemberChange, SyncMode};
-use zmesh::wal::Keep;
 
 const DIR: &str = "/data";
 

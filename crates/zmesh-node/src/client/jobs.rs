@@ -1,24 +1,6 @@
 //! Background jobs: queues, workers, results, and periodic jobs.
 //!
-//! A [queue](Jobs::queue) needs only a name. Its jobs can be delayed and cancelled, are retried for
-//! hours, and have a [status](JobHandle::status) and a [result](JobHandle::result).
-//!
-//! ```no_run
-//! # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
-//! use std::time::Duration;
-//! use zmesh::jobs::{Jobs, Timing};
-//!
-//! let sums = Jobs::queue(&node, "sums");
-//! let worker = sums.work(async |_job, (a, b): (u32, u32)| Ok(a + b)).start().await?;
-//! let sum: u32 = sums.enqueue(&(2, 3)).await?.result(Duration::from_secs(10)).await?;
-//! sums.periodic("nightly", Timing::cron("0 3 * * *", "Europe/Berlin"), &(1, 1)).await?;
-//! worker.shutdown(Duration::from_secs(30)).await?;
-//! # Ok(()) }
-//! ```
-//!
-//! A queue is a topic, a job is one of its records, and the workers are a consumer group. A result is
-//! a key that expires, written in the transaction that acknowledges the job. A periodic job is a
-//! schedule in the store, whose leader appends its runs through the outbox.
+//! The page of `zmesh::jobs` describes it for users.
 
 mod enqueue;
 mod error;
@@ -31,8 +13,6 @@ mod serving;
 mod status;
 mod working;
 
-use zmesh_base::erased;
-
 pub(crate) use enqueue::CheckedQueues;
 pub use enqueue::Enqueue;
 pub use error::Error;
@@ -42,6 +22,7 @@ pub use results::{JobHandle, ResultKey};
 pub use status::{JobStatus, payload_to_json};
 pub use working::QueueWorker;
 pub(crate) use working::workers_of;
+use zmesh_base::erased;
 
 use crate::kv::Kv;
 pub use crate::kv::command::schedules::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing};

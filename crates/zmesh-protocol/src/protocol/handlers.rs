@@ -36,11 +36,11 @@ const REGEX_NEST_MAX: u32 = 50;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh::protocol::handlers::Pattern;
+/// use zmesh_protocol::protocol::handlers::Pattern;
 /// let pattern = Pattern::new("metrics.*.cpu")?;
 /// assert!(pattern.matches("metrics.alpha.cpu"));
 /// assert!(!pattern.matches("metrics.cpu"));
-/// # Ok::<(), zmesh::protocol::handlers::InvalidPattern>(())
+/// # Ok::<(), zmesh::InvalidPattern>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Pattern {

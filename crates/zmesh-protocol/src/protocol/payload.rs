@@ -18,9 +18,8 @@ pub(super) mod typed_text;
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use serde::{Deserialize, Serialize};
-
 use encoder::Encoder;
+use serde::{Deserialize, Serialize};
 
 /// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;
@@ -45,7 +44,7 @@ pub const ELEMENTS_MAX: u64 = zmesh_base::limit::PAYLOAD_ELEMENTS;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh::protocol::payload;
+/// use zmesh_protocol::protocol::payload;
 ///
 /// #[derive(serde::Serialize)]
 /// struct Sent { from: String, to: String }

@@ -23,7 +23,7 @@ use super::payload::{self, ELEMENTS_MAX, PayloadError};
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh::protocol::{envelope::Format, value};
+/// use zmesh_protocol::protocol::{envelope::Format, value};
 ///
 /// assert_eq!(value::decode::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
 /// ```

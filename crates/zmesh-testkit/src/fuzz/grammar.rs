@@ -28,8 +28,8 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use bytes::Bytes;
-use zmesh::__private::Wire;
-use zmesh::log::Batch;
+use zmesh_commands::log::Batch;
+use zmesh_protocol::codec::Wire;
 
 /// The name of a rule, a row or a table.
 pub(super) type Symbol = &'static str;

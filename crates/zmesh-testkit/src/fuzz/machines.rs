@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use zmesh::kv::{Failure, KvMachine, Response};
-use zmesh::log::LogMachine;
-use zmesh::replica::{
-    AppliedCommands, AppliedLog, AppliedLogError, Attempt, Machine, Sessions, Stage, Stamp,
-    image_bytes,
-};
+use zmesh::kv::{Failure, KvMachine};
+use zmesh::replica::{AppliedLog, Machine};
 use zmesh_base::feature::Feature;
+use zmesh_commands::kv::Response;
+use zmesh_log::LogMachine;
 use zmesh_node::kv::table::{StoreCommand, StoreQuery};
 use zmesh_node::log::consumers::table::{ConsumerCommand, ConsumerQuery};
 use zmesh_node::log::table::{LogCommand, LogQuery};
+use zmesh_protocol::replica::stamp::Stamp;
+use zmesh_replica::{AppliedCommands, AppliedLogError, Attempt, Sessions, Stage, image_bytes};
 use zmesh_server::kv::redis::batch::{BatchEnd, Outcome};
 use zmesh_server::kv::redis::commands;
 

@@ -9,13 +9,14 @@ use std::time::Duration;
 use serde::Serialize;
 use uuid::Uuid;
 use zmesh::__private::open_backup_target;
+use zmesh::Effect;
 use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
-use zmesh::status::Status;
-use zmesh::{Effect, Wall};
+use zmesh_base::Wall;
 use zmesh_copies::backup::{
     self, Backup, BackupListing, BackupName, BackupPhase, BackupState, BackupTarget, RestoreChoice,
 };
+use zmesh_node::status::Status;
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
 use crate::cli::connect::client::Client;

@@ -156,7 +156,11 @@ pub(crate) fn summarize(counts: &Counts) -> String {
 pub(crate) async fn has_log(client: &Client) -> bool {
     client.settle().await;
     let has_groups = |groups: &String| groups != "0";
-    client.node.peers().iter().any(|it| it.labels.get(log::GROUPS_LABEL).is_some_and(has_groups))
+    client
+        .node
+        .peers()
+        .iter()
+        .any(|it| it.labels.get(zmesh_commands::log::GROUPS_LABEL).is_some_and(has_groups))
 }
 
 /// Runs `work` until it completes, the command times out, or a signal interrupts it.

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use zmesh::mirror::{
-    self, ClusterComparison, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion,
-    Report, State, Status, Undone, What,
+    ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, What,
 };
-use zmesh::{Address, Effect, ErrorCode, Node};
+use zmesh::{Address, Effect, ErrorCode, Node, mirror};
 use zmesh_base::future::boxed;
+use zmesh_copies::mirror::{ClusterComparison, Status, Undone};
 use zmesh_copies::scope::replaced_name;
 
 use crate::cli::connect::client::{self, Client};
@@ -202,7 +202,7 @@ async fn copy(args: &Args) -> Result<(), Failure> {
 async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let source = start_source(&args.source, &args.connect)?;
-    let compared = mirror::compare(&source, &client.node).await;
+    let compared = zmesh_copies::mirror::compare(&source, &client.node).await;
     source.stop().await;
     client.close().await;
     let ClusterComparison { parts, differing, is_same_moment, .. } = compared?;
@@ -232,7 +232,7 @@ async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
 /// taken effect, so only this read fails with the certainty that nothing was changed.
 async fn connect_to_change(connect: &Connect) -> Result<(Client, Vec<Report>), Failure> {
     let client = Client::connect(connect).await?;
-    match mirror::reports(&client.node).await {
+    match zmesh_copies::mirror::reports(&client.node).await {
         Ok(reports) => {
             note_change();
             Ok((client, reports))
@@ -263,7 +263,7 @@ async fn promote_all(args: &NamedArgs, context: &Context) -> Result<(), Failure>
     let (client, reports) = connect_to_change(&args.connect).await?;
     let behind = reports.iter().find_map(|it| it.behind);
     let promoted = if args.force {
-        mirror::force_promote_all(&client.node).await
+        zmesh_copies::mirror::force_promote_all(&client.node).await
     } else {
         mirror::promote_all(&client.node).await
     };
@@ -391,9 +391,9 @@ async fn undo_parts(target: &Node, args: &UndoArgs, context: &Context) -> Result
     let mut has_undone = false;
     for what in parts {
         let undone = if args.force {
-            mirror::force_undo(target, &what).await
+            zmesh_copies::mirror::force_undo(target, &what).await
         } else {
-            mirror::undo(target, &what).await
+            zmesh_copies::mirror::undo(target, &what).await
         };
         match undone {
             Err(error @ MirrorError::NothingSetAside(_)) => nothing = Some(error),
@@ -421,7 +421,7 @@ fn print_undone(what: &What, undone: Undone, context: &Context) -> Result<(), Fa
 
 async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
-    let found = mirror::reports(&client.node).await;
+    let found = zmesh_copies::mirror::reports(&client.node).await;
     client.close().await;
     let found = found.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))?;
     if found.is_empty() && !context.out.is_json() {

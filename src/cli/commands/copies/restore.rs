@@ -10,11 +10,16 @@ mod source;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use errors::{RENAMED, again, failed};
+pub(crate) use holds::remarks;
+use parts::PartArgs;
 use serde_json::json;
-use zmesh::dump::{Counts, Import, ImportError, PlannedTopic, RevivedCredentials};
+use source::{DumpSource, refused};
+use zmesh::dump::{Counts, Import, ImportError};
 use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh::{Effect, kv};
 use zmesh_copies::backup::BackupName;
+use zmesh_copies::dump::{PlannedTopic, RevivedCredentials};
 
 use super::backup;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
@@ -24,10 +29,6 @@ use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
-use errors::{RENAMED, again, failed};
-pub(crate) use holds::remarks;
-use parts::PartArgs;
-use source::{DumpSource, refused};
 
 /// Arguments of `zmesh restore`.
 #[derive(Debug, clap::Args)]

@@ -14,11 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh::config::Period;
-use zmesh::kv::{self, Error, Fence, Kind, Kv, LEASE_KEYS_MAX, VALUE_BYTES_MAX};
+use zmesh::kv::{Error, Fence, Kind, Kv};
 use zmesh::log::Log;
-use zmesh::protocol::json::Coding;
 use zmesh::replica::ClientError;
-use zmesh::{Clock, Effect, ErrorCode, Time};
+use zmesh::{Effect, ErrorCode, kv};
+use zmesh_base::{Clock, Time};
+use zmesh_commands::kv::VALUE_BYTES_MAX;
+use zmesh_protocol::protocol::json::Coding;
+use zmesh_store::LEASE_KEYS_MAX;
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::{Exit, Failure, note_change};

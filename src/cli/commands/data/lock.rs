@@ -18,7 +18,8 @@ use rustix::process::Signal;
 use uuid::Uuid;
 use zmesh::config::Period;
 use zmesh::kv::{Error, Guard, Kv};
-use zmesh::{Address, Clock, ErrorCode};
+use zmesh::{Address, ErrorCode};
+use zmesh_base::Clock;
 
 use super::kv::{StoreSession, write_failed};
 use crate::cli::connect::secrets::JOIN_TOKEN;

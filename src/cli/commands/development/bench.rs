@@ -7,27 +7,29 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baseline::Baseline;
+use plot::Panel;
+use report::BenchReport;
+use schedule::BenchSchedule;
 use serde::Serialize;
+use work::{BenchPlan, RunningLoad, STAMP_BYTES};
+use zmesh::__private::report::usage;
+use zmesh::__private::report::usage::Machine;
 use zmesh::config::{Period, Preset, Size, Sync};
-use zmesh::keys::{KeyFileError, KeyPair, write_key_pair};
+use zmesh::keys::{KeyFileError, KeyPair};
 use zmesh::replica::Acks;
-use zmesh::report::usage::{self, Machine};
 use zmesh::transport::Kind;
-use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Node, NodeId};
+use zmesh_base::SmallMap;
 use zmesh_base::future::boxed;
+use zmesh_transport::keys::write_key_pair;
+use zmesh_transport::transport::libzmq::check_descriptors;
 
 use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{ClientAccess, Connect, Context, interrupted, period_above_zero};
-use baseline::Baseline;
-use plot::Panel;
-use report::BenchReport;
-use schedule::BenchSchedule;
-use work::{BenchPlan, RunningLoad, STAMP_BYTES};
-use zmesh_base::SmallMap;
 
 mod baseline;
 mod plot;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use zmesh::config::{Period, Preset};
-use zmesh::status::Status;
 use zmesh::transport::Kind;
 use zmesh::{Address, Node, NodeId};
 use zmesh_base::SmallMap;
 use zmesh_base::origin::WebOrigin;
+use zmesh_node::status::Status;
 
 use super::local::{ClusterPlan, LocalCluster, LocalError};
 use crate::cli::commands::node::serve;

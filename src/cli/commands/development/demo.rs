@@ -8,18 +8,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use load::Load;
+use report::{DemoSummary, Reporter, millis};
 use serde_json::json;
 use zmesh::config::Preset;
-use zmesh::status::Follower;
 use zmesh::transport::Kind;
-use zmesh::{Address, Clock, ErrorCode, Node, NodeId};
+use zmesh::{Address, ErrorCode, Node, NodeId};
+use zmesh_base::Clock;
+use zmesh_node::status::Follower;
 
 use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Context, interrupted};
-use load::Load;
-use report::{DemoSummary, Reporter, millis};
 
 mod load;
 mod report;

@@ -1,11 +1,11 @@
 //! `zmesh publish`: publishes one message to all subscribers of its subject.
 
 use serde_json::json;
-use zmesh::__private::via_relay_if_needed;
 use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::publish::PublishError;
 use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh_node::__private::via_relay_if_needed;
 
 use super::request::parse_json;
 use crate::cli::arguments::headers::HeaderArgs;

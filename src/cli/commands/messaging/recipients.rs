@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use zmesh::route::Filter;
-use zmesh::{ErrorCode, NodeId, RequestError, status};
+use zmesh::{ErrorCode, NodeId, RequestError};
 use zmesh_base::SmallMap;
+use zmesh_node::status;
 
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::{Exit, Failure};

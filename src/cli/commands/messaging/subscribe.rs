@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use zmesh::Effect;
+use zmesh::call::Format;
 use zmesh::config::Period;
 use zmesh::log::Log;
-use zmesh::protocol::envelope::Format;
-use zmesh::protocol::json::{to_json, try_to_json};
 use zmesh::publish::{History, Loss, Message, OnSlow, SubscribeError, Subscription};
+use zmesh_protocol::protocol::json::{to_json, try_to_json};
 
 use crate::cli::connect::client::{Client, VISITOR_LABEL};
 use crate::cli::output::Output;

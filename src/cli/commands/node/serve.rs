@@ -25,15 +25,16 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::SocketAddr;
 
+pub(crate) use founding::Founding;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use zmesh::config::Sync;
-use zmesh::protocol::handlers::Pattern;
 use zmesh::serve::{PreparedServer, Server};
 use zmesh::{Address, NodeId};
+use zmesh_protocol::protocol::handlers::Pattern;
 
 use super::config::{self, ConfigArgs};
 use crate::cli::commands::security::access;
@@ -42,7 +43,6 @@ use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::otlp::Exporter;
 use crate::cli::output::{Output, logging};
 use crate::cli::{Context, process};
-pub(crate) use founding::Founding;
 
 mod founding;
 mod print;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use serde::Serialize;
 use serde_json::json;
-use zmesh::consensus::FollowerState;
 use zmesh::replica::{Admin, ClientError, Roster, RosterMember};
 use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh_base::member::FollowerState;
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::TableRow;

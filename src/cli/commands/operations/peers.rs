@@ -2,8 +2,9 @@
 //! links.
 
 use serde::Serialize;
-use zmesh::status::{self, Overview, Peer, RemoteNode};
 use zmesh::{Direction, Incarnation, NodeId, RelayReason, Unlinked};
+use zmesh_node::status;
+use zmesh_node::status::{Overview, Peer, RemoteNode};
 
 use super::unlinked;
 use crate::cli::connect::client::Client;

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use serde::Serialize;
 use zmesh::config::{Period, Size};
-use zmesh::consensus::Role;
 use zmesh::log::Log;
-use zmesh::mirror;
 use zmesh::publish::Publications;
-use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
+use zmesh::replica::Role;
 use zmesh::site::Sites;
-use zmesh::status::{
-    self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
-};
-use zmesh::{NodeId, Unlinked};
+use zmesh::{NodeId, Unlinked, mirror};
 use zmesh_base::SmallSet;
+use zmesh_node::status;
+use zmesh_node::status::{
+    FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
+};
+use zmesh_protocol::replica::roster::Divergence;
+use zmesh_protocol::replica::stamp::CLOCK_SKEW_MAX;
 use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 
 use super::unlinked;
-use crate::cli::commands::copies::backup;
 use crate::cli::commands::copies::mirror::STANDBY_FULL;
-use crate::cli::commands::copies::restore;
+use crate::cli::commands::copies::{backup, restore};
 use crate::cli::commands::data::kv::WHEN_FULL;
 use crate::cli::commands::data::log::unattended_remarks;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
@@ -111,7 +111,10 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn mirror_reports(client: &Client) -> Option<Vec<mirror::Report>> {
-    tokio::time::timeout(MIRRORS_TIMEOUT, mirror::reports(&client.node)).await.ok()?.ok()
+    tokio::time::timeout(MIRRORS_TIMEOUT, zmesh_copies::mirror::reports(&client.node))
+        .await
+        .ok()?
+        .ok()
 }
 
 /// Says how far a standby is behind its source, and why it does not follow.
@@ -410,7 +413,7 @@ struct Row {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     expiring_credentials: Vec<zmesh::access::ExpiringCredential>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    stale_tokens: Vec<zmesh::access::StaleToken>,
+    stale_tokens: Vec<zmesh_protocol::join::addresses::StaleToken>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificates: Vec<status::CertificateStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

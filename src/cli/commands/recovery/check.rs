@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use zmesh::ErrorCode;
-use zmesh::replica::{Report, VerifyError, verify};
-use zmesh::wal::{Disk, FileKind, FileReport, RealDisk, Verdict};
+use zmesh_replica::{Report, VerifyError, verify};
+use zmesh_storage::wal::{Disk, FileKind, FileReport, RealDisk, Verdict};
 
 use super::{compare, credentials};
 use crate::cli::output::TableRow;

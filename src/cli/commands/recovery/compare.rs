@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
-use zmesh::replica::{Admin, HashAt};
+use zmesh::replica::Admin;
 use zmesh::{Effect, ErrorCode, NodeId};
 use zmesh_base::SmallMap;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_protocol::replica::roster::HashAt;
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::TableRow;

@@ -26,7 +26,7 @@ pub(super) fn verify(dir: &Path) -> Result<(), Failure> {
 /// Durably copies the files with which a node gets into its cluster, if a data directory has them,
 /// to the directory that replaces it. With a new key, the other members would reject the node.
 pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
-    let others = [zmesh::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
+    let others = [zmesh_node::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
     for name in zmesh::config::KEY_FILES.into_iter().chain(others) {
         let original = from.join(name);
         let copy = to.join(name);

@@ -11,14 +11,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::json;
-use zmesh::ErrorCode;
-use zmesh::host::{GROUPS_FILE, RECOVERY_DIR};
 use zmesh::kv::{self, KvMachine};
-use zmesh::log::{self, LogMachine};
-use zmesh::replica::{RecoverError, Recovered, Report, Sessions, new_raft_id, recover};
-use zmesh::wal::{self, Disk, OpenMode, RealDisk};
+use zmesh::{ErrorCode, log};
 use zmesh_base::SmallMap;
+use zmesh_log::LogMachine;
+use zmesh_node::replica::new_raft_id;
 use zmesh_node::service::Service;
+use zmesh_replica::{RecoverError, Recovered, Report, Sessions, recover};
+use zmesh_server::host::{GROUPS_FILE, RECOVERY_DIR};
+use zmesh_storage::wal;
+use zmesh_storage::wal::{Disk, OpenMode, RealDisk};
 
 use super::{check, credentials};
 use crate::cli::Context;
@@ -68,7 +70,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     // Print only at the end, so that a closed standard output cannot stop the recovery halfway.
     let written = write(&disk, &best.dir, &services, &args.to)?;
     crate::cli::process::ownership::give_to_owner_of(&best.dir, &args.to);
-    if best.dir.join(zmesh::access::POLICY_FILE).exists() {
+    if best.dir.join(zmesh_node::access::POLICY_FILE).exists() {
         tracing::warn!(
             "this member may have missed revocations: compare `zmesh access list` with your records"
         );
@@ -130,7 +132,7 @@ fn check_target(to: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
         Ok(mut entries) => entries.next().is_some(),
         Err(_) => path.symlink_metadata().is_ok(),
     };
-    let services = Service::all(log::GROUPS_MAX).map(Service::name);
+    let services = Service::all(zmesh_commands::log::GROUPS_MAX).map(Service::name);
     let mut names = services.chain([GROUPS_FILE, "meta"]);
     let used = names.find(|name| is_used(&to.join(name)));
     match used.or_else(|| to.join(RECOVERY_DIR).exists().then_some(RECOVERY_DIR)) {
@@ -195,8 +197,11 @@ fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 /// empty.
 fn empty_groups(best: &SurvivingDirectory) -> Vec<&'static str> {
     let groups = fs::read_to_string(best.dir.join(GROUPS_FILE)).unwrap_or_default();
-    let groups = groups.trim().parse::<u16>().unwrap_or(0).min(log::GROUPS_MAX);
-    (0..groups).map(log::service).filter(|it| !best.replicas.contains_key(*it)).collect()
+    let groups = groups.trim().parse::<u16>().unwrap_or(0).min(zmesh_commands::log::GROUPS_MAX);
+    (0..groups)
+        .map(zmesh_commands::log::service)
+        .filter(|it| !best.replicas.contains_key(*it))
+        .collect()
 }
 
 fn print_empty(service: &str, context: &Context) -> Result<(), Failure> {
@@ -239,7 +244,7 @@ fn single_replica(dir: &Path) -> Result<&'static str, Failure> {
         return Err(Failure::new(Exit::Usage, message)
             .next(format!("specify the node's data directory: {}", node.display())));
     }
-    if node.join(log::service(0)).exists() {
+    if node.join(zmesh_commands::log::service(0)).exists() {
         let dir = dir.display();
         let node = node.display();
         tracing::warn!("{dir} has only the keys: to recover the topics too, specify {node}");

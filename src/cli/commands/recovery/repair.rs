@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 use zmesh::ErrorCode;
-use zmesh::replica::{Action, RepairError, Report, apply_repair, plan_repair};
-use zmesh::wal::{Disk, RealDisk};
+use zmesh_replica::{Action, RepairError, Report, apply_repair, plan_repair};
+use zmesh_storage::wal::{Disk, RealDisk};
 
 use super::{check, credentials};
 use crate::cli::Context;

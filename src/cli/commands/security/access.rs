@@ -187,7 +187,7 @@ fn confirmation(revision: u64, is_enforced: bool) -> String {
 /// Names the join tokens that have the addresses of too few members.
 pub(crate) async fn warn_of_stale_tokens(client: &Client) {
     let overview =
-        zmesh::status::overview(&client.node, &client.peer, client.time_left() / 3).await;
+        zmesh_node::status::overview(&client.node, &client.peer, client.time_left() / 3).await;
     for token in overview.iter().flat_map(|it| &it.stale_tokens) {
         tracing::warn!("{token}");
     }

@@ -9,9 +9,9 @@ use std::time::SystemTime;
 use serde::Serialize;
 use zmesh::NodeId;
 use zmesh::keys::{
-    Allowed, KeyFileError, KeyPair, PublicKey, Role, put_in_allow_list, read_allow_list,
-    read_key_pair, read_sound_allow_list, write_key_pair,
+    Allowed, KeyFileError, KeyPair, PublicKey, Role, read_allow_list, read_key_pair,
 };
+use zmesh_transport::keys::{put_in_allow_list, read_sound_allow_list, write_key_pair};
 
 use crate::cli::Context;
 use crate::cli::output::TableRow;
@@ -90,7 +90,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             let pair = KeyPair::generate().map_err(KeyFileError::New)?;
             write_key_pair(&args.file, &pair)?;
             let dir = args.file.with_file_name(".");
-            if dir.join(zmesh::host::GROUPS_FILE).exists() {
+            if dir.join(zmesh_server::host::GROUPS_FILE).exists() {
                 give_to_owner_of(&dir, &args.file);
             }
             print(&pair, context)

@@ -20,7 +20,7 @@ async fn receiver_checks_the_owner_of_the_key_on_existing_links() {
     assert_denied(ask(&mole, "hub", "who.a").await, "mole may not call");
     assert_denied(mole.call::<_, String>("who.a", &()).await, "mole may not call");
     assert_denied(mole.request_raw("hub", "who.a", vec![0; 1 << 19]).await, "mole may not call");
-    assert!(zmesh::status::ask(&mole, mesh.hub.id(), DEADLINE).await.is_ok());
+    assert!(zmesh_node::status::ask(&mole, mesh.hub.id(), DEADLINE).await.is_ok());
 
     enforce(&mesh.hub, &[]);
     assert_denied(ask(&app, "hub", "who.a").await, "app may not call");

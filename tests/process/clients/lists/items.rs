@@ -135,7 +135,7 @@ async fn bury(Clients { group, .. }: &Clients, items: usize) -> Outcome<()> {
 
 /// The numbers of the items, in groups that one write can hold.
 fn batches(row: Row) -> Vec<Vec<usize>> {
-    let size = if row.page().1 < super::LARGE { zmesh::kv::OPERATIONS_MAX } else { 1 };
+    let size = if row.page().1 < super::LARGE { zmesh_commands::kv::OPERATIONS_MAX } else { 1 };
     Vec::from_iter(0..row.items()).chunks(size).map(<[usize]>::to_vec).collect()
 }
 

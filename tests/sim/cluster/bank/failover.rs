@@ -22,13 +22,14 @@ use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Log, Start};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, Promotion, State};
 use zmesh::replica::ReplicaSettings;
-use zmesh::transport::Options;
 use zmesh::transport::memory::{Faults, Network};
-use zmesh::wal::MemoryDisk;
-use zmesh::{Address, Node, Time, Wall};
+use zmesh::{Address, Node};
+use zmesh_base::{Time, Wall};
+use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
+use zmesh_transport::transport::Options;
 
 use super::books::{Bank, GROUP, RECEIPTS, REMINDERS, STATEMENTS, TRANSFERS};
 use crate::cluster::seeds::Simulation;
@@ -191,7 +192,7 @@ impl Story {
         self.mirrors.push(mirror);
         loop {
             sleep(ms(250)).await;
-            let reports = mirror::reports(&node).await.unwrap_or_default();
+            let reports = zmesh_copies::mirror::reports(&node).await.unwrap_or_default();
             let follows = |name| {
                 reports
                     .iter()

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh::kv::Kv;
-use zmesh::tcp::RedisStore;
 use zmesh::{Effect, ErrorCode};
+use zmesh_ports::tcp::RedisStore;
 use zmesh_server::kv::redis::batch::{BatchEnd, RedisBatch};
 use zmesh_server::kv::redis::reply::ErrorClass;
 use zmesh_testkit::plan::ms;

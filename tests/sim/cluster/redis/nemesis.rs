@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use zmesh::Time;
-use zmesh::wal::Keep;
+use zmesh_base::Time;
+use zmesh_storage::wal::Keep;
 use zmesh_testkit::plan::ms;
 
 use super::scenario::Fault;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use zmesh::link::greeting::Heartbeat;
+use zmesh::Heartbeat;
 use zmesh::replica::SyncMode;
 use zmesh_testkit::plan::{Plan, ms};
 

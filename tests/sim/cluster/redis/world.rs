@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zmesh::consensus::Role;
+use zmesh::Node;
 use zmesh::kv::{self, Kv};
-use zmesh::replica::FEATURE_LEVEL;
-use zmesh::tcp::RedisStore;
+use zmesh::replica::Role;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Node, Time, Wall};
+use zmesh_base::{Time, Wall};
+use zmesh_ports::tcp::RedisStore;
+use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::final_state::agree;
 use zmesh_testkit::oracle::Oracle;
 use zmesh_testkit::trace::Trace;

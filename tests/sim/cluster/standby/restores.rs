@@ -30,7 +30,7 @@ async fn topics(node: &Node) -> Result<Vec<Topic>, Failure> {
     let log = Log::new(node).with_timeout(TIMEOUT);
     let names = log.topics("", "", 100).await?.into_iter().map(|(name, _)| name);
     Ok(names
-        .filter(|it| !it.starts_with(zmesh::access::AUDIT_TOPIC))
+        .filter(|it| !it.starts_with(zmesh_protocol::access::AUDIT_TOPIC))
         .map(|it| log.topic(it))
         .collect())
 }

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
-use zmesh::dump::DumpSelection;
 use zmesh::jobs::Jobs;
 use zmesh::replica::Admin;
-use zmesh::wal::{Disk, MemoryDisk};
+use zmesh_copies::dump::DumpSelection;
+use zmesh_storage::wal::{Disk, MemoryDisk};
 
 use super::restores::{Parts, dump, parts};
 use super::*;
@@ -77,7 +77,7 @@ fn same(expected: &Parts, found: &Parts) -> Result<(), Failure> {
 }
 
 fn services(site: &Site) -> Vec<&'static str> {
-    [kv::SERVICE].into_iter().chain((0..site.groups).map(log::service)).collect()
+    [kv::SERVICE].into_iter().chain((0..site.groups).map(zmesh_commands::log::service)).collect()
 }
 
 /// Takes all free space, as another program would.
@@ -124,7 +124,10 @@ impl Cell {
         }
         let disk = &site.disks[self.member];
         match self.sickness {
-            Sickness::Damaged => damage(disk, log::service(log::group_of("events", site.groups)))?,
+            Sickness::Damaged => damage(
+                disk,
+                zmesh_commands::log::service(zmesh_commands::log::group_of("events", site.groups)),
+            )?,
             Sickness::Full => fill(disk)?,
             Sickness::Lagging => site.isolate(self.member, Isolation::FromMembers),
             Sickness::Paused => site.isolate(self.member, Isolation::FromAll),
@@ -335,10 +338,11 @@ async fn read_that_finds_damage_is_served_by_another_member() {
     cell.sicken(0).await.unwrap();
     same(&expected, &parts(&cell.clients[0]).await.unwrap()).unwrap();
     let site = &cell.story.sites[0];
-    let service = log::service(log::group_of("events", site.groups));
+    let service =
+        zmesh_commands::log::service(zmesh_commands::log::group_of("events", site.groups));
     let (_, replica) = site.members[0].1.replicas().find(|(name, _)| *name == service).unwrap();
-    let zmesh::replica::Progress::Running(status) = replica.status().await else { panic!() };
-    assert!(status.scrub.damage.is_some() && status.role != zmesh::consensus::Role::Leader);
+    let zmesh_replica::Progress::Running(status) = replica.status().await else { panic!() };
+    assert!(status.scrub.damage.is_some() && status.role != zmesh::replica::Role::Leader);
 }
 
 /// The source trims one topic, deletes a stream, and goes on writing.
@@ -355,7 +359,7 @@ async fn full_standby_follows_deletions_only_if_the_source_then_fits() {
     append_large(&source, "events", 500).await.unwrap();
     log.topic("events").trim(1).await.unwrap();
     sleep(Duration::from_secs(40)).await;
-    let report = mirror::reports(&standby).await.unwrap().remove(0);
+    let report = zmesh_copies::mirror::reports(&standby).await.unwrap().remove(0);
     assert!(report.lacks_space && report.state == State::Copying, "{report:?}");
     assert_eq!(Log::new(&standby).topic("events").view().await.unwrap().first, 0);
 
@@ -363,7 +367,7 @@ async fn full_standby_follows_deletions_only_if_the_source_then_fits() {
     log.topic("stream").delete().await.unwrap();
     append_large(&source, "events", 150).await.unwrap();
     story.compare(&mut mirror).await.unwrap();
-    assert!(!mirror::reports(&standby).await.unwrap()[0].lacks_space);
+    assert!(!zmesh_copies::mirror::reports(&standby).await.unwrap()[0].lacks_space);
 }
 
 #[tokio::test(start_paused = true)]
@@ -380,7 +384,7 @@ async fn failback_keeps_what_the_other_cluster_lacks_and_can_be_undone() {
     mirror.kill().await.unwrap();
     let topics = ["events", "orders", "stream"].map(|it| What::Topic(it.to_owned()));
     for what in [What::Keys(String::new())].iter().chain(&topics) {
-        mirror::undo(&old, what).await.unwrap();
+        zmesh_copies::mirror::undo(&old, what).await.unwrap();
     }
     assert_eq!(Log::new(&old).topic("orders").scheduled_count().await.unwrap(), 1);
     assert_eq!(Log::new(&old).topic("stream").view().await.unwrap().next, 2);
@@ -415,7 +419,7 @@ async fn standby_is_promoted_during_its_first_copy_only_by_force() {
     let mirror = story.mirror(false);
     // A copy takes no virtual time, so the standby is also polled while time stands still.
     for poll in 1_u64.. {
-        if !mirror::reports(&standby).await.unwrap().is_empty() {
+        if !zmesh_copies::mirror::reports(&standby).await.unwrap().is_empty() {
             break;
         }
         if poll.is_multiple_of(100) {
@@ -426,6 +430,6 @@ async fn standby_is_promoted_during_its_first_copy_only_by_force() {
     let refused = mirror::promote_all(&standby).await;
     assert!(matches!(refused, Err(MirrorError::Incomplete)), "{refused:?}");
     Kv::new(&standby).set("key", "value").await.unwrap_err();
-    assert!(!mirror::force_promote_all(&standby).await.unwrap().is_consistent());
+    assert!(!zmesh_copies::mirror::force_promote_all(&standby).await.unwrap().is_consistent());
     Kv::new(&standby).set("key", "value").await.unwrap();
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use zmesh::consensus::membership::Change;
-use zmesh::replica::MemberChange;
-use zmesh::wal::{Fault, Operation};
+use zmesh_replica::MemberChange;
+use zmesh_storage::consensus::membership::Change;
+use zmesh_storage::wal::{Fault, Operation};
 
 use super::{Checked, Net, World, member};
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use zmesh::consensus::{Log, Persist};
-use zmesh::replica::SharedLog;
-use zmesh::wal::HardState;
+use zmesh_replica::SharedLog;
+use zmesh_storage::consensus::{Log, Persist};
+use zmesh_storage::wal::HardState;
 
 use super::{Running, World, check, hash};
 

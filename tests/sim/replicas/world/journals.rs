@@ -1,7 +1,8 @@
 //! Checks that every replica's log retains the entries that its state machine refers to.
 
 use bytes::Bytes;
-use zmesh::consensus::{Log as _, Role};
+use zmesh::replica::Role;
+use zmesh_storage::consensus::Log as _;
 
 use super::{Checked, Running, World, check};
 use crate::replicas::ledger::READ_JOURNAL;

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
-use zmesh::consensus::wire::{self, Envelope};
-use zmesh::replica::{Machine, image_bytes};
-
-use zmesh::Time;
+use zmesh::replica::Machine;
+use zmesh_base::Time;
+use zmesh_replica::image_bytes;
+use zmesh_storage::consensus::wire;
+use zmesh_storage::consensus::wire::Envelope;
 
 use crate::replicas::ledger::{Ledger, in_sessions};
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::replica::session::{NUMBER_MAX, Outcome, SessionError, Submission};
-use zmesh::replica::{CommandId, FEATURE_LEVEL, Reply};
+use zmesh::replica::CommandId;
+use zmesh_protocol::replica::submission::{NUMBER_MAX, Outcome, SessionError, Submission};
+use zmesh_replica::{FEATURE_LEVEL, Reply};
 
 use super::{Checked, Event, Mutant, Running, World, check, set};
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh::replica::session::{Outcome, SessionError, Submission};
-use zmesh::replica::{CommandId, Reply};
+use zmesh::replica::CommandId;
+use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
+use zmesh_replica::Reply;
 
 use super::{Checked, Event, Mutant, World, check, set};
 

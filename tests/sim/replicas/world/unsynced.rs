@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use zmesh::replica::{Confidence, MemberChange, Store, SyncMode};
-use zmesh::wal::MemoryDisk;
+use zmesh::replica::SyncMode;
+use zmesh_replica::{Confidence, MemberChange, Store};
+use zmesh_storage::wal::MemoryDisk;
 
 use super::{Checked, Mutant, Node, World, member};
 

@@ -1,10 +1,6 @@
 //! Peer selection: filters and load-balancing strategies.
 //!
-//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of the matching peers,
-//! using the strategy that a [`Choice`] names. Filters and choosers see a peer only as a
-//! [`Candidate`].
-//!
-//! Pure: randomness is passed in, and equal inputs give equal choices.
+//! The page of `zmesh::route` describes it for users.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -67,11 +63,11 @@ pub struct Candidate<'a> {
 /// # Examples
 ///
 /// ```
-/// use zmesh::node::route::Filter;
+/// use zmesh::route::Filter;
 /// let written = Filter::label("role", "math").and(Filter::gte("cores", "4")).down();
 /// let read: Filter = "role=math,cores>=4,@down".parse()?;
 /// assert_eq!(written.to_string(), read.to_string());
-/// # Ok::<(), zmesh::node::route::InvalidFilter>(())
+/// # Ok::<(), zmesh::route::InvalidFilter>(())
 /// ```
 #[derive(Clone)]
 pub struct Filter(Arc<Expression>);

@@ -1,7 +1,7 @@
 //! The parts of a dump that `zmesh restore` selects, and what it says about them beforehand.
 
-use zmesh::dump::{DumpSelection, ImportPlan, PlannedTopic};
-use zmesh::log::is_name;
+use zmesh_commands::log::is_name;
+use zmesh_copies::dump::{DumpSelection, ImportPlan, PlannedTopic};
 
 use crate::cli::output::failure::{Exit, Failure};
 

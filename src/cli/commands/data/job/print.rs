@@ -1,7 +1,8 @@
 //! Prints queues and jobs.
 
 use serde::Serialize;
-use zmesh::jobs::{JobState, JobStatus, QueueSummary, payload_to_json};
+use zmesh::jobs::{JobState, JobStatus, QueueSummary};
+use zmesh_node::jobs::payload_to_json;
 
 use crate::cli::commands::data::log::print::{stop_remarks, time};
 use crate::cli::output::failure::Failure;

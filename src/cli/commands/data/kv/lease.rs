@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::kv::{self, LEASE_TTL_MAX, LEASE_TTL_MIN, Lease};
+use zmesh::kv;
+use zmesh::kv::Lease;
+use zmesh_store::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use super::StoreSession;
 use super::review::preview;

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde_json::json;
 use zmesh::ErrorCode;
-use zmesh::kv::{KeyRange, PAGE_BYTES_MAX, StepResult};
+use zmesh::kv::{KeyRange, StepResult};
 use zmesh::replica::Acks;
+use zmesh_commands::kv::PAGE_BYTES_MAX;
 use zmesh_server::kv::mirror::{MARKS, is_of_system};
 
 use super::review::{Review, preview};

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use zmesh::ErrorCode;
-use zmesh::kv::script::Script;
 use zmesh::kv::{KeyRange, Operation, Settled, StepResult};
+use zmesh_server::kv::script::Script;
 
 use super::{Fenced, StoreSession, prefix, print, review, stdin, typed};
 use crate::cli::output::failure::{Exit, Failure};

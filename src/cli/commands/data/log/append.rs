@@ -8,11 +8,9 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use zmesh::Headers;
-use zmesh::log::{
-    Accepted, Error, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, Refusal, Scheduling,
-    Topic, WithHeaders,
-};
+use zmesh::log::{Accepted, Error, InvalidRecord, Record, Refusal, Scheduling, Topic, WithHeaders};
 use zmesh::replica::Acks;
+use zmesh_commands::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 
 use super::input::{InputFormat, InputReader, InputRecord};
 use super::scheduled::{self, DueArgs};

@@ -17,10 +17,11 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use zmesh::ErrorCode;
 use zmesh::config::Period;
-use zmesh::jobs::{Jobs, ResultKey};
+use zmesh::jobs::Jobs;
 use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
+use zmesh_node::jobs::ResultKey;
 
 use super::{Effect, LogFailure, LogSession, mistyped, print};
 use crate::cli::connect::development::Development;
@@ -341,7 +342,10 @@ async fn finish(mut child: Child, delivery: &Delivery) -> CommandOutcome {
         let Some(mut output) = output else { return Ok(None) };
         let mut result = Vec::new();
         // The store refuses a result that is cut off here.
-        (&mut output).take(zmesh::kv::VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut result).await?;
+        (&mut output)
+            .take(zmesh_commands::kv::VALUE_BYTES_MAX as u64 + 1)
+            .read_to_end(&mut result)
+            .await?;
         tokio::io::copy(&mut output, &mut tokio::io::sink()).await.map(|_| Some(result))
     };
     let (status, (), result) = tokio::join!(child.wait(), feeding, reading);

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use serde_json::json;
-use zmesh::__private::{Discarding, discarding};
 use zmesh::ErrorCode;
 use zmesh::config::{Period, Size};
 use zmesh::jobs::Jobs;
 use zmesh::kv::Kv;
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
+use zmesh_node::log::{Discarding, discarding};
 
 use super::unprocessed::{self, Consent};
 use super::{LogSession, topics};

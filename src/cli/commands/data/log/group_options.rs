@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use zmesh::config::Period;
-use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, PENDING_MAX};
+use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy};
+use zmesh_commands::log::consumers::PENDING_MAX;
 use zmesh_node::log::subjects::{GroupDefinition, GroupStart, GroupVerdict};
 use zmesh_node::log::table::{DefineGroup, ListFiltered};
 use zmesh_node::log::{Error, Refusal, ValidName, request};

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use zmesh::__private::{Discarding, discarding};
 use zmesh::config::Period;
 use zmesh::log::Topic;
-use zmesh::log::groups::{Backoff, Bounds, Group, GroupPolicy, PolicyStatus, Start};
-use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus};
+use zmesh::log::groups::{
+    Backoff, Bounds, Group, GroupError, GroupOptions, GroupPolicy, GroupStatus, MemberStatus,
+    PolicyStatus, Start,
+};
 use zmesh::log::subjects::SubjectFilter;
+use zmesh_node::log::{Discarding, discarding};
 
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;

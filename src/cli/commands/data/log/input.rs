@@ -10,9 +10,10 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use zmesh::Headers;
-use zmesh::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, WithHeaders};
-use zmesh::protocol::json::Coding;
+use zmesh::log::{Record, WithHeaders};
 use zmesh_base::text;
+use zmesh_commands::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
+use zmesh_protocol::protocol::json::Coding;
 
 use crate::cli::output::failure::{Exit, Failure};
 

@@ -2,7 +2,8 @@
 
 use clap::FromArgMatches;
 use zmesh::ErrorCode;
-use zmesh::log::{Error, Log, PAGE_ROWS_MAX};
+use zmesh::log::{Error, Log};
+use zmesh_commands::log::PAGE_ROWS_MAX;
 
 use super::LogSession;
 use crate::cli::output::failure::Failure;

@@ -1,9 +1,10 @@
 //! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
 
 use serde_json::json;
-use zmesh::__private::{Discarding, discarding, queue_options_to_change};
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Error, HolderKind, QueueOptions, QueueStatus, Refusal, Topic};
+use zmesh_node::__private::queue_options_to_change;
+use zmesh_node::log::{Discarding, discarding};
 
 use super::LogSession;
 use super::unprocessed::{self, Consent};

@@ -5,9 +5,12 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::{Period, Size};
-use zmesh::log::subjects::{AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, TTL_HEADER};
-use zmesh::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
+use zmesh::log::subjects::{
+    AppendOutcome, AppendTerms, PurgeRange, SubjectFilter, SubjectOptions, SubjectRetention,
+    SubjectStatus,
+};
 use zmesh::log::{Error, Record, Refusal, Topic};
+use zmesh_commands::log::subjects::{ID_HEADER, TTL_HEADER};
 
 use super::unprocessed::{Consent, counted};
 use super::{ErrorCode, LogSession, print};

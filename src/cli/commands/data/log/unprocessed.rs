@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use zmesh::__private::{Discarding, discarded_by, health_of};
 use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::subjects::SubjectStatus;
-use zmesh::log::{Error, Log, PAGE_ROWS_MAX, Topic};
+use zmesh::log::{Error, Log, Topic};
+use zmesh_commands::log::PAGE_ROWS_MAX;
+use zmesh_node::__private::health_of;
+use zmesh_node::log::{Discarding, discarded_by};
 
 use super::LogSession;
 use super::print::stop_remarks;

@@ -10,8 +10,8 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use serde::Serialize;
-use zmesh::Clock;
-use zmesh::report::usage;
+use zmesh::__private::report::usage;
+use zmesh_base::Clock;
 
 /// Number of round trips from which the median is taken.
 const ROUND_TRIPS: usize = 400;

@@ -3,7 +3,8 @@
 //! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and
 //! throughput over time on the right, where a failover shows as a gap.
 
-use zmesh::report::chart::{self, Chart};
+use zmesh::__private::report::chart;
+use zmesh::__private::report::chart::Chart;
 
 use super::recorder::Row;
 
@@ -64,7 +65,7 @@ fn percentile(one_in: f64) -> String {
 mod tests {
     use std::time::Duration;
 
-    use zmesh::report::chart::Curve;
+    use zmesh::__private::report::chart::Curve;
 
     use super::*;
 

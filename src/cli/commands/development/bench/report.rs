@@ -1,8 +1,9 @@
 //! Benchmark output: a table, JSON lines and plots.
 
 use serde::Serialize;
-use zmesh::report::chart::{self, Chart, Curve};
-use zmesh::report::usage::Machine;
+use zmesh::__private::report::chart;
+use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh::__private::report::usage::Machine;
 use zmesh::transport::Kind;
 use zmesh_base::SmallMap;
 

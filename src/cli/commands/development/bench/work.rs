@@ -14,7 +14,8 @@ use zmesh::kv::{KeyRange, Kv, Operation, StepResult};
 use zmesh::log::{Log, Record, Start, Tail, Topic, TopicOptions};
 use zmesh::replica::Acks;
 use zmesh::transport::Kind;
-use zmesh::{Call, Clock, Node, NodeId, Time};
+use zmesh::{Call, Node, NodeId};
+use zmesh_base::{Clock, Time};
 
 use super::recorder::LatencyRecorder;
 use super::schedule::BenchSchedule;

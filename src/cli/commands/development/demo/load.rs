@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use zmesh::kv::Kv;
-use zmesh::{Clock, Effect, Node, Time};
+use zmesh::{Effect, Node};
+use zmesh_base::{Clock, Time};
 
 /// Timeout of one write attempt before it is retried. Longer than any failover should take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use zmesh::{Clock, Time};
+use zmesh_base::{Clock, Time};
 
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;

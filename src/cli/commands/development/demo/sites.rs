@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use zmesh::config::Preset;
 use zmesh::kv::Kv;
 use zmesh::publish::{Loss, Subscription};
-use zmesh::{Address, Clock, HandlerError, Node, Peer, RequestError};
+use zmesh::{Address, HandlerError, Node, Peer, RequestError};
+use zmesh_base::Clock;
 use zmesh_base::future::boxed;
 
 use super::report::{Reporter, millis};

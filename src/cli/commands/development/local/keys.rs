@@ -4,9 +4,8 @@ use std::path::Path;
 
 use zmesh::NodeId;
 use zmesh::config::KEY_FILES;
-use zmesh::keys::{
-    Allowed, KeyFileError, KeyPair, PublicKey, Role, put_in_allow_list, write_key_pair,
-};
+use zmesh::keys::{Allowed, KeyFileError, KeyPair, PublicKey, Role};
+use zmesh_transport::keys::{put_in_allow_list, write_key_pair};
 
 use super::{LocalError, LocalNode};
 

@@ -9,8 +9,8 @@ use std::thread;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
-use zmesh::protocol::json::{to_json, try_to_json};
 use zmesh::{Call, HandlerError, Node, NodeId, RegisterError};
+use zmesh_protocol::protocol::json::{to_json, try_to_json};
 
 use crate::cli::output::Output;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use zmesh::NodeId;
 use zmesh::config::Size;
-use zmesh::status::ResourceStatus;
+use zmesh_node::status::ResourceStatus;
 
 const MIB: u64 = 1 << 20;
 

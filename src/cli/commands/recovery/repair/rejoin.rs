@@ -5,23 +5,21 @@
 //! form a new, empty cluster in it. A mount point cannot be renamed, so its replicas are
 //! quarantined within it.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use serde_json::json;
-use zmesh::host::GROUPS_FILE;
-use zmesh::replica::{
+use zmesh::{ErrorCode, NodeId};
+use zmesh_replica::{
     Report, VerifyError, count_voters, may_rejoin, name_aside, prepare_rejoin, require_join,
 };
-use zmesh::wal::{Disk, DiskLock};
-use zmesh::{ErrorCode, NodeId};
+use zmesh_server::host::GROUPS_FILE;
+use zmesh_storage::wal::{Disk, DiskLock};
 
 use crate::cli::Context;
-use crate::cli::commands::recovery::check;
-use crate::cli::commands::recovery::credentials;
+use crate::cli::commands::recovery::{check, credentials};
 use crate::cli::output::failure::{Exit, Failure};
 
 /// The remedy for the only voter of a cluster.
@@ -268,7 +266,7 @@ fn steps(node: Option<&NodeId>, groups: Option<&str>, dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use zmesh::wal::RealDisk;
+    use zmesh_storage::wal::RealDisk;
 
     use super::*;
 

@@ -4,8 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 use zmesh::Effect;
-use zmesh::access::{AUDIT_TOPIC, AuditEvent};
 use zmesh::log::{self, Log, Refusal, Start, Stored};
+use zmesh_node::access::AuditEvent;
+use zmesh_protocol::access::AUDIT_TOPIC;
 
 use super::{PolicySession, with_quorum_hint};
 use crate::cli::interrupted;

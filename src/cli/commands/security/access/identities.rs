@@ -4,8 +4,9 @@ use serde::Serialize;
 use zmesh::access::{Account, Change, Definition, Policy, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::transport::Kind;
-use zmesh::{NodeId, PeerView, status};
+use zmesh::{NodeId, PeerView};
 use zmesh_node::__private::stored_policy;
+use zmesh_node::status;
 
 use super::{ExpiryArgs, Force, Nothing, PolicySession, time, warn_of_stale_tokens};
 use crate::cli::output::TableRow;

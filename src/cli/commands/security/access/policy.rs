@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use zmesh::access::{Change, Definition, Quota, Rejected, Verb};
-use zmesh::status;
 use zmesh_node::__private::stored_policy;
+use zmesh_node::status;
 use zmesh_protocol::access::amendment::Amendment;
 
 use super::rules::may_exist;

@@ -5,15 +5,13 @@ use std::num::NonZeroU32;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::NodeId;
-use zmesh::access::{
-    Change, Decision, Definition, Identity, Policy, Quota, Rule, Scope, Verb, Who,
-};
+use zmesh::access::{Change, Definition, Identity, Policy, Quota, Rule, Scope, Verb, Who};
 use zmesh::config::Size;
 use zmesh::keys::Role;
-
-use crate::cli::arguments::or_none::OrNone;
+use zmesh_protocol::access::Decision;
 
 use super::{Force, PolicySession};
+use crate::cli::arguments::or_none::OrNone;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 

@@ -1,7 +1,7 @@
 //! What `zmesh status` says about the access policy.
 
 use zmesh::NodeId;
-use zmesh::status::{PolicyStatus, Status};
+use zmesh_node::status::{PolicyStatus, Status};
 
 /// Returns a node's policy as a remark, unless it has none.
 pub(crate) fn remark(node: &NodeId, policy: PolicyStatus, newest: u64) -> Option<String> {

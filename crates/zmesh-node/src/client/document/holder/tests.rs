@@ -3,7 +3,9 @@
 
 use serde_json::json;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Stamp};
+use zmesh::replica::{Effects, Machine};
+use zmesh_protocol::replica::stamp::Stamp;
+use zmesh_replica::{FEATURE_LEVEL, NoAppliedLog};
 
 use super::*;
 use crate::codec::Row;

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
-
-use crate::Clock;
+use zmesh_base::Clock;
 
 /// The size and number of the writes used to measure the disk.
 const DISK_BYTES: usize = 4_096;

@@ -1,0 +1,17 @@
+//! Replicas of a state machine, and their clients.
+//!
+//! [`Replica`] runs a [`Machine`] on a node, with Raft consensus, a WAL and snapshots. [`Client`] sends
+//! it commands and queries from any node, and [`Admin`] changes its members. The store and the log
+//! are such machines, which [`Host`](crate::host::Host) runs.
+
+pub mod session;
+
+pub use zmesh_node::replica::{
+    AckLevel, Acknowledged, Acks, Admin, Applied, Client, ClientError, CommandId, InvalidAcks,
+    ReplicaError, Role, Roster, RosterMember, StopCause, Stopped,
+};
+#[cfg(feature = "replica")]
+pub use zmesh_node::replica::{
+    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Leadership, Machine, Options, Replica,
+    ReplicaSettings, SyncMode, block_on,
+};
