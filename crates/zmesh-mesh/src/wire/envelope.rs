@@ -30,6 +30,7 @@ use crate::id::{Incarnation, RequestId};
 mod subject;
 
 pub use subject::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
+pub use crate::protocol::payload::Format;
 
 /// Size of the header that precedes the subject and payload.
 pub const HEADER_BYTES: usize = 52;
@@ -135,15 +136,7 @@ impl Kind {
     }
 }
 
-/// How the payload is encoded.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-pub enum Format {
-    /// One MessagePack value.
-    #[default]
-    MessagePack,
-    /// Bytes that only the application understands.
-    Raw,
-}
+
 
 /// A message between two nodes.
 #[derive(Clone, Debug, Eq, PartialEq)]

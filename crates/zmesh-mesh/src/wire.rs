@@ -5,7 +5,9 @@
 pub mod envelope;
 pub mod frame;
 pub mod handlers;
+pub mod handshake;
 pub mod headers;
+pub mod labels;
 pub mod json;
 #[doc(hidden)]
 pub mod part;

@@ -20,31 +20,31 @@ pub use super::envelope::PROTOCOL_VERSION;
 use super::payload::{self, PayloadError};
 use crate::id::{Incarnation, NodeId};
 use crate::transport::Address;
+pub use crate::protocol::labels::LABELS_MAX;
+pub use crate::protocol::labels::LABEL_BYTES_MAX;
+pub use crate::protocol::labels::Labels;
+pub use crate::protocol::handshake::CLUSTER_NAME_BYTES_MAX;
+pub use crate::protocol::handshake::FEATURES;
+pub use crate::protocol::handshake::HEADERS_FEATURE;
+pub use crate::protocol::handshake::DIGESTS_FEATURE;
+pub use crate::protocol::handshake::Handshake;
+pub use crate::protocol::handshake::RefuseReason;
+pub use crate::protocol::handshake::Refusal;
 
-/// Maximum number of labels that a node may announce.
-pub const LABELS_MAX: usize = 64;
-/// Maximum length of a label's name or value.
-pub const LABEL_BYTES_MAX: usize = 256;
-/// Maximum length of a cluster name.
-pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
+
+
+
 /// Maximum number of nodes in one gossip message.
 pub const KNOWN_PEERS_MAX: usize = 1_024;
 
 /// Maximum size of any system payload; larger than anything the other limits allow.
 pub const SYSTEM_PAYLOAD_BYTES_MAX: usize = 512 * 1024;
 
-/// Name-value pairs that a node announces about itself, such as `role` = `math`.
-///
-/// Names that start with `_` are reserved for the system.
-pub type Labels = BTreeMap<String, String>;
 
-/// The [feature bits](Handshake::features) of a zmesh node.
-pub const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
-/// The feature bit for envelopes with [headers](super::headers).
-#[doc(hidden)]
-pub const HEADERS_FEATURE: u64 = 1;
-/// The feature bit of a node that asks for gossip with a [`GossipDigest`].
-pub const DIGESTS_FEATURE: u64 = 2;
+
+
+
+
 
 /// A summary of the dialable nodes that one end of a link knows, besides the other end. It is sent
 /// as gossip with two empty lists, and asks for the receiver's list if that differs.
@@ -194,7 +194,7 @@ impl System {
     /// [`SystemError`] names the exceeded limit.
     pub fn check(&self) -> Result<(), SystemError> {
         match self {
-            Self::Hello(handshake) | Self::Welcome(handshake) => handshake.check(),
+            Self::Hello(handshake) | Self::Welcome(handshake) => check_handshake(handshake),
             Self::Labels(update) => check_labels(&update.labels),
             Self::Peers(known) if known.peers.len() > KNOWN_PEERS_MAX => {
                 Err(SystemError::Peers { count: known.peers.len() })
@@ -209,14 +209,12 @@ impl System {
     }
 }
 
-impl Handshake {
-    fn check(&self) -> Result<(), SystemError> {
-        if self.cluster.len() > CLUSTER_NAME_BYTES_MAX {
-            return Err(SystemError::ClusterName { bytes: self.cluster.len() });
+fn check_handshake(handshake: &Handshake) -> Result<(), SystemError> {
+        if handshake.cluster.len() > CLUSTER_NAME_BYTES_MAX {
+            return Err(SystemError::ClusterName { bytes: handshake.cluster.len() });
         }
-        check_incarnation(self.incarnation)?;
-        check_labels(&self.labels)
-    }
+        check_incarnation(handshake.incarnation)?;
+        check_labels(&handshake.labels)
 }
 
 /// Why a system message is rejected.
@@ -264,29 +262,7 @@ pub enum SystemError {
     },
 }
 
-/// What a node says about itself: the dialer in its `Hello`, and the listener in its `Welcome`.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Handshake {
-    /// The sender's protocol version.
-    pub version: u8,
-    /// The mesh the sender belongs to.
-    pub cluster: String,
-    /// The sender's name.
-    pub node: NodeId,
-    /// The sender's incarnation.
-    pub incarnation: Incarnation,
-    /// The sender's dialable address; `None` if it does not listen.
-    pub address: Option<Address>,
-    /// The sender's labels.
-    pub labels: Labels,
-    /// How many times the labels have changed in this incarnation [default: 0].
-    #[serde(default)]
-    pub revision: u64,
-    /// The optional parts of the protocol that the sender supports [default: none]. Unknown bits are
-    /// ignored.
-    #[serde(default)]
-    pub features: u64,
-}
+
 
 /// Labels that changed at run time. An update is stale if its revision is lower than the last one
 /// received.
@@ -332,52 +308,9 @@ pub struct Ping {
     pub ticks: u64,
 }
 
-/// Why a node may not join.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum RefuseReason {
-    /// The listener has reached its peer limit.
-    #[error("the node accepts no more peers")]
-    Capacity,
-    /// The nodes belong to different meshes.
-    #[error("the node belongs to another cluster")]
-    Cluster,
-    /// Another live node has this id.
-    #[error("another node with this id has joined")]
-    DuplicateId,
-    /// The node's name is not allowed for its key.
-    #[error("the key is not allowed under this name")]
-    Key,
-    /// The node dialed itself.
-    #[error("the node dialed itself")]
-    Itself,
-    /// The handshake message violates a protocol limit.
-    #[error("the handshake is malformed")]
-    Malformed,
-    /// A newer incarnation of the node has joined.
-    #[error("a newer incarnation of this node has joined")]
-    Stale,
-    /// The application rejected the peer.
-    #[error("the application refused")]
-    Application,
-    /// The nodes have no protocol version in common.
-    #[error("the node speaks another version of the protocol")]
-    Version,
-    /// The listener is stopping.
-    #[error("the node is stopping")]
-    Stopping,
-    /// The other node runs a release before 0.4.0. It is sent `Version`, a reason that it knows.
-    #[error("the node runs a release of zmesh before 0.4.0: upgrade it")]
-    #[serde(rename(serialize = "Version"), skip_deserializing)]
-    Outdated,
-}
 
-/// The body of a refusal.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Refusal {
-    /// Why the handshake was rejected.
-    pub reason: RefuseReason,
-}
+
+
 
 fn check_incarnation(incarnation: Incarnation) -> Result<(), SystemError> {
     match incarnation {

@@ -290,5 +290,17 @@ impl<'a> Scan<'a> {
 
 #[cfg(test)]
 mod shapes;
+
+use bytes::Buf;
+
+/// How the payload is encoded.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub enum Format {
+    /// One MessagePack value.
+    #[default]
+    MessagePack,
+    /// Bytes that only the application understands.
+    Raw,
+}
 #[cfg(test)]
 mod tests;
