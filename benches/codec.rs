@@ -8,10 +8,10 @@ use divan::{Bencher, black_box};
 use zmesh::Incarnation;
 use zmesh::call::Format;
 use zmesh_base::{RequestId, Time};
-use zmesh_protocol::protocol::envelope::{Envelope, Kind, Limits, Outgoing};
-use zmesh_protocol::protocol::handlers::{Handlers, Pattern, Verb};
-use zmesh_protocol::protocol::payload;
-use zmesh_protocol::protocol::requests::Requests;
+use zmesh_mesh::message::in_flight::deadlines::Requests;
+use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
+use zmesh_protocol::pattern::{Handlers, Pattern, Verb};
+use zmesh_protocol::payload;
 use zmesh_transport::transport::{LinkId, Route};
 
 const PAYLOAD_BYTES: [usize; 4] = [0, 64, 1_024, 65_536];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh::kv::KvMachine;
 use zmesh_base::Time;
-use zmesh_node::kv::table::SetKey;
+use zmesh_commands::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{Core, Store, settle};
 use zmesh_storage::wal;

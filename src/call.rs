@@ -32,7 +32,7 @@
 //! # Ok(()) }
 //! ```
 
-pub use zmesh_node::call::{
-    Answer, Calling, Context, Format, Offer, OfferOptions, Replies, Reply, Sender, StreamSubject,
-    Subject,
+pub use zmesh_mesh::call::{
+    Answer, Calling, Context, Offer, OfferOptions, Replies, Reply, Sender, StreamSubject, Subject,
 };
+pub use zmesh_protocol::payload::Format;

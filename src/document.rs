@@ -40,6 +40,6 @@
 //! # Ok(()) }
 //! ```
 
-pub use zmesh_node::document::{
+pub use zmesh_client::document::{
     Change, Changes, Conflict, Document, Documents, Edit, Error, Listed, Unfit, View, parse,
 };

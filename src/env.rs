@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use zmesh_base::NODE_ID_BYTES_MAX;
-use zmesh_node::node::route::ZONE_LABEL;
+use zmesh_mesh::message::peer_choice::ZONE_LABEL;
 
 use crate::join::Token;
 use crate::keys::{self, AllowList};
@@ -92,7 +92,7 @@ pub fn builder_from(
 /// Reads a join token from a file. The error never contains a token, even if the path is one.
 #[doc(hidden)]
 pub fn read_join_token(file: &Path) -> Result<Token, String> {
-    zmesh_node::__private::read_token_file(file)
+    zmesh_mesh::rights::credentials::read_token_file(file)
 }
 
 /// An environment variable with an unusable value.

@@ -20,7 +20,7 @@
 //! a key that expires, written in the transaction that acknowledges the job. A periodic job is a
 //! schedule in the store, whose leader appends its runs through the outbox.
 
-pub use zmesh_node::jobs::{
+pub use zmesh_client::jobs::{
     Enqueue, Error, JobHandle, JobPage, JobPages, JobState, JobStatus, Jobs, Periodic,
     PeriodicStatus, QueueStop, QueueSummary, QueueWorker, StopReason, Timing, decode, encode,
 };

@@ -125,23 +125,24 @@ mod values;
 /// Pass the result of [`encode`](json::encode) to any call that takes a value. Entries, events,
 /// records and deliveries have a `decode` method.
 pub mod json {
-    pub use zmesh_protocol::protocol::payload::PayloadError;
-    pub use zmesh_protocol::protocol::stored::{decode, encode};
+    pub use zmesh_protocol::payload::PayloadError;
+    pub use zmesh_protocol::stored::{decode, encode};
 }
 
 pub use zmesh_base::{Effect, ErrorCode, Incarnation, InvalidNodeId, NodeId};
-pub use zmesh_node::node::{
+pub use zmesh_mesh::link::dialer::DialerEvent;
+pub use zmesh_mesh::link::heartbeat::{Heartbeat, InvalidHeartbeat};
+pub use zmesh_mesh::link::identity::{LeaveReason, PeerInfo};
+pub use zmesh_mesh::link::listener::ListenerEvent;
+pub use zmesh_mesh::link::trust::NotDialed;
+pub use zmesh_mesh::{
     Any, BoxedOutcome, Builder, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, IntoAddress, InvalidLabels, InvalidMessage, Keep, Lagged, Middleware, Next, Node,
     NodeStatus, On, Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll,
     RequestError, Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked,
     WaitError,
 };
-pub use zmesh_protocol::link::dialer::DialerEvent;
-pub use zmesh_protocol::link::handshake::{Heartbeat, InvalidHeartbeat, LeaveReason, PeerInfo};
-pub use zmesh_protocol::link::listener::ListenerEvent;
-pub use zmesh_protocol::link::trust::NotDialed;
-pub use zmesh_protocol::protocol::handlers::InvalidPattern;
-pub use zmesh_protocol::protocol::headers::{Headers, InvalidHeader};
-pub use zmesh_protocol::protocol::system::Labels;
+pub use zmesh_protocol::headers::{Headers, InvalidHeader};
+pub use zmesh_protocol::labels::Labels;
+pub use zmesh_protocol::pattern::InvalidPattern;
 pub use zmesh_transport::transport::{Address, InvalidAddress};

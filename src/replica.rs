@@ -6,12 +6,15 @@
 
 pub mod session;
 
-pub use zmesh_node::replica::{
+pub use zmesh_base::member::Role;
+pub use zmesh_client::replica::{
     AckLevel, Acknowledged, Acks, Admin, Applied, Client, ClientError, CommandId, InvalidAcks,
-    ReplicaError, Role, Roster, RosterMember, StopCause, Stopped,
+    ReplicaError, Roster, RosterMember, StopCause, Stopped,
 };
 #[cfg(feature = "replica")]
-pub use zmesh_node::replica::{
-    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Leadership, Machine, Options, Replica,
-    ReplicaSettings, SyncMode, block_on,
+pub use zmesh_member::{Replica, block_on};
+#[cfg(feature = "replica")]
+pub use zmesh_replica::{
+    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Leadership, Machine, Options,
+    ReplicaSettings, SyncMode,
 };

@@ -6,4 +6,4 @@
 //!
 //! Pure: randomness is passed in, and equal inputs give equal choices.
 
-pub use zmesh_node::node::route::{Choice, Filter, InvalidFilter};
+pub use zmesh_mesh::message::peer_choice::{Choice, Filter, InvalidFilter};

@@ -45,4 +45,4 @@
 //! # Ok(()) }
 //! ```
 
-pub use zmesh_node::site::{Sites, Uplink};
+pub use zmesh_mesh::site::{Sites, Uplink};

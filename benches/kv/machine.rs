@@ -12,7 +12,7 @@ use zmesh::kv::{
 };
 use zmesh::replica::{AppliedLog, Effects, Machine};
 use zmesh_commands::kv::EventQuery;
-use zmesh_node::kv::table::{
+use zmesh_commands::kv::table::{
     GetEntry, GetEvents, ListKeys, SetKey, StoreCommand, StoreQuery, Transact,
 };
 use zmesh_protocol::codec::Row;

@@ -4,7 +4,7 @@ use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::{PyErrArguments, intern};
 use zmesh::{Effect, ErrorCode, RequestError, TickError};
-use zmesh_protocol::protocol::system::RefuseReason;
+use zmesh_mesh::wire::handshake::RefuseReason;
 use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 use crate::callback;

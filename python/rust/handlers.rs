@@ -21,7 +21,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use zmesh::call::{Answer, Context, Offer, OfferOptions, Sender};
 use zmesh::{Call, ErrorCode, HandlerError, Outcome, RegisterError};
-use zmesh_protocol::protocol::handlers::Pattern;
+use zmesh_protocol::pattern::Pattern;
 
 use crate::convert;
 use crate::engine::{Engine, Owned};

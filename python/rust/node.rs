@@ -9,7 +9,8 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
-use zmesh_node::__private::{MirrorRequest, Turns, first_policy, ghost_timeout, timing};
+use zmesh_client::mirror::MirrorRequest;
+use zmesh_node::__private::{Turns, first_policy, ghost_timeout, timing};
 
 use crate::convert::{Pairs, Seconds};
 use crate::engine::{Engine, Owned};

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 use zmesh::route::InvalidFilter;
 use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError, route};
-use zmesh_node::node::route::Candidate;
+use zmesh_mesh::message::peer_choice::Candidate;
 
 use crate::convert::Pairs;
 use crate::error::Failure;

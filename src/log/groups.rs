@@ -4,8 +4,10 @@
 //! in time, or if its consumer leaves, times out or reports a failure. After too many attempts it
 //! becomes a dead letter. Delivery is at least once, so processing must be idempotent.
 
-pub use zmesh_node::log::groups::{
+pub use zmesh_client::log::groups::{
     Backoff, Bounds, Consumer, ConsumerBuilder, Counts, DeadLetter, DeadRecord, Delivery, Group,
     GroupAges, GroupError, GroupOptions, GroupPolicy, GroupStatus, Job, JobError, JobFailure,
-    MemberStatus, Outcome, PolicyStatus, Refusal, Start, Worker, WorkerBuilder,
+    MemberStatus, Outcome, PolicyStatus, Refusal, Worker, WorkerBuilder,
 };
+
+pub use super::Start;

@@ -4,7 +4,7 @@
 //! a subject, removes single records, and keeps its limits exactly. Its consumer groups can have
 //! filters. Start with [`Topic::configure_subjects`].
 
-pub use zmesh_node::log::subjects::{
+pub use zmesh_commands::log::subjects::{
     AppendOutcome, AppendTerms, PurgeRange, RecordCause, Rollup, SubjectFilter, SubjectOptions,
     SubjectRetention, SubjectStatus,
 };

@@ -3,8 +3,8 @@
 //! Pure.
 
 use zmesh_copies::backup::BackupOptions;
+use zmesh_mesh::message::peer_choice::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use zmesh_node::access::POLICY_FILE;
-use zmesh_node::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use zmesh_node::status::Build;
 use zmesh_storage::{consensus, wal};
 

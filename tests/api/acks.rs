@@ -11,7 +11,7 @@ use zmesh::kv::Kv;
 use zmesh::replica::{AckLevel, Acknowledged, Acks, Client};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, replica};
-use zmesh_node::kv::table::SetKey;
+use zmesh_commands::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{InSync, Progress, Store};
 use zmesh_storage::consensus::Log;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use zmesh::Effect;
 use zmesh::document::{Change, Changes, Documents, Error};
 use zmesh::testing::TestCluster;
-use zmesh_node::document::{CHANGES_KEPT, DOCUMENTS_MAX};
+use zmesh_client::document::{CHANGES_KEPT, DOCUMENTS_MAX};
 use zmesh_testkit::processes::DEADLINE;
 
 async fn next(changes: &mut Changes) -> Result<Change, Error> {

@@ -18,7 +18,7 @@ use zmesh::replica::{Admin, ReplicaSettings};
 use zmesh::transport::memory::{Network, Station};
 use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
 use zmesh_base::Wall;
-use zmesh_node::replica::until_caller_leaves;
+use zmesh_client::replica::until_caller_leaves;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 use zmesh_transport::transport::Options;

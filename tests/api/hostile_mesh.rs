@@ -20,12 +20,11 @@ use zmesh::call::Format;
 use zmesh::route::Filter;
 use zmesh::{Address, Builder, ErrorCode, HandlerError, Incarnation, Labels, Node, NodeId, Peer};
 use zmesh_base::RequestId;
-use zmesh_protocol::link::handshake::Identity;
-use zmesh_protocol::protocol::envelope::{Envelope, Kind, Limits, Outgoing};
-use zmesh_protocol::protocol::frame::{Envelopes, SHARED_BYTES_MAX};
-use zmesh_protocol::protocol::system::{
-    Handshake, KnownPeer, KnownPeers, LabelsUpdate, Ping, RefuseReason, System,
-};
+use zmesh_mesh::link::identity::Identity;
+use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
+use zmesh_mesh::wire::frame::{Envelopes, SHARED_BYTES_MAX};
+use zmesh_mesh::wire::handshake::{Handshake, RefuseReason};
+use zmesh_mesh::wire::system::{KnownPeer, KnownPeers, LabelsUpdate, Ping, System};
 use zmesh_testkit::rerun_in_own_process;
 use zmesh_transport::transport::RoutingId;
 

@@ -9,7 +9,7 @@ use zmesh::kv::{KvMachine, SERVICE};
 use zmesh::replica::{Replica, ReplicaSettings};
 use zmesh::testing::TestCluster;
 use zmesh::{Node, transport};
-use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_node::status;
 use zmesh_node::status::{Build, Overview, Status};
 use zmesh_testkit::waiting::{DEADLINE, until};

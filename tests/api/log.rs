@@ -14,8 +14,8 @@ use zmesh::log::{
 use zmesh::replica::{AckLevel, Acks, Role};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode, Headers, Node, replica};
+use zmesh_commands::log::table::ReadRecords;
 use zmesh_commands::log::{Append, Read, group_of};
-use zmesh_node::log::table::ReadRecords;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::Progress;
 use zmesh_server::log::Upkeep;

@@ -13,7 +13,7 @@ use zmesh::kv::Kv;
 use zmesh::replica::{ClientError, Options, Replica, Role};
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, NodeId};
-use zmesh_node::kv::table::GetValue;
+use zmesh_commands::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::Status;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};

@@ -19,7 +19,7 @@ use zmesh::{
     Heartbeat, InvalidMessage, Keep, Labels, LeaveReason, Middleware, Next, Node, Outcome, Peer,
     RegisterError, RequestError, StartError, TickError, WaitError,
 };
-use zmesh_protocol::protocol::system::RefuseReason;
+use zmesh_mesh::wire::handshake::RefuseReason;
 
 mod drain;
 mod headers;

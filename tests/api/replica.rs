@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::kv::{Error, Kv, KvMachine, SERVICE};
-use zmesh::replica::{Replica, ReplicaError, ReplicaSettings, Role, SyncMode, session};
+use zmesh::replica::{Replica, ReplicaError, ReplicaSettings, Role, SyncMode};
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
+use zmesh_commands::kv::table::GetValue;
 use zmesh_commands::kv::{KEY_BYTES_MAX, Response, VALUE_BYTES_MAX};
-use zmesh_node::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::SessionError;
 use zmesh_replica::{Progress, Status};

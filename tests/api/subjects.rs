@@ -18,9 +18,9 @@ use zmesh::log::subjects::{
 use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
+use zmesh_client::log::request;
 use zmesh_commands::log::subjects::{ID_HEADER, TTL_HEADER};
-use zmesh_node::log::request;
-use zmesh_node::log::table::ListFiltered;
+use zmesh_commands::log::table::ListFiltered;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// The topics that [`fill`] creates.

@@ -11,20 +11,21 @@ use zmesh::replica::session::Inquiry;
 use zmesh::replica::{CommandId, Machine};
 use zmesh::{Effect, ErrorCode, Headers, Incarnation, Labels, NodeId};
 use zmesh_base::{NODE_ID_BYTES_MAX, RequestId};
-use zmesh_protocol::codec::{Encoding, Row};
-use zmesh_protocol::protocol::envelope::{
-    Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits, PROTOCOL_VERSION, SUBJECT_BYTES_MAX,
-    Subject,
+use zmesh_mesh::wire::envelope::{Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits};
+use zmesh_mesh::wire::frame::SHARED_BYTES_MAX;
+use zmesh_mesh::wire::handshake::{
+    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, Refusal, RefuseReason,
 };
-use zmesh_protocol::protocol::frame::SHARED_BYTES_MAX;
-use zmesh_protocol::protocol::payload;
-use zmesh_protocol::protocol::payload::{DEPTH_MAX, ELEMENTS_MAX};
-use zmesh_protocol::protocol::system::{
-    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, KNOWN_PEERS_MAX, KnownPeer, KnownPeers,
-    LABEL_BYTES_MAX, LABELS_MAX, LabelsUpdate, Ping, Refusal, RefuseReason,
+use zmesh_mesh::wire::system::{
+    KNOWN_PEERS_MAX, KnownPeer, KnownPeers, LabelsUpdate, PROTOCOL_VERSION, Ping,
     SYSTEM_PAYLOAD_BYTES_MAX, System,
 };
+use zmesh_protocol::codec::{Encoding, Row};
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
+use zmesh_protocol::payload;
+use zmesh_protocol::payload::{DEPTH_MAX, ELEMENTS_MAX};
 use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
+use zmesh_protocol::subject::{SUBJECT_BYTES_MAX, Subject};
 use zmesh_replica::Sessions;
 
 mod groups;
@@ -385,10 +386,9 @@ fn reply<R: Row>(response: R::Response) -> Bytes {
 #[test]
 fn tables_of_the_log_have_the_bytes_of_the_code() {
     use zmesh::log::{Record, TopicView};
-    use zmesh_commands::log::{Append, Expected, Page, Read};
-    use zmesh_node::log::command::answer::{AppendedRange, NamedPage};
-    use zmesh_node::log::table::*;
-    use zmesh_node::log::{NamePrefix, ValidName};
+    use zmesh_commands::log::command::answer::{AppendedRange, NamedPage};
+    use zmesh_commands::log::table::*;
+    use zmesh_commands::log::{Append, Expected, NamePrefix, Page, Read, ValidName};
     let name = |text: &'static str| <ValidName>::try_from(Bytes::from(text)).unwrap();
     let offset = 9;
     let opaque = Bytes::from_static(&[0xaa]);
@@ -463,7 +463,7 @@ fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
 /// Every refusal of the log has a row with the right error code and number.
 #[test]
 fn table_of_refusals_of_the_log_is_complete() {
-    use zmesh_node::log::table::AsRefusal;
+    use zmesh_commands::log::table::AsRefusal;
     let decode =
         |bytes: Vec<u8>| -> Option<zmesh::log::Refusal> { AsRefusal::decode(bytes.into()).ok() };
     let rows = table("Answers of the log");

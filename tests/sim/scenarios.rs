@@ -12,7 +12,7 @@ use zmesh::replica::{Acks, CommandId, Machine, Options, ReplicaError, Role};
 use zmesh::{Effect, Incarnation, NodeId};
 use zmesh_base::Time;
 use zmesh_commands::kv::Response;
-use zmesh_node::kv::table::{GetValue, SetKey};
+use zmesh_commands::kv::table::{GetValue, SetKey};
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{Core, Done, MemberChange, Reply, Setup, Status, Store, Waiting, settle};
 use zmesh_storage::consensus::membership::{Bootstrap, Change, Member};

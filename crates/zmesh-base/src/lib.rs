@@ -11,9 +11,10 @@ pub mod id;
 pub mod limit;
 pub mod member;
 pub mod memory;
-mod mutant;
+pub mod mutant;
 #[cfg(feature = "origin")]
 pub mod origin;
+pub mod pending;
 pub mod platform;
 pub mod polling;
 pub mod small;

@@ -12,7 +12,7 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Holds at most one future. A clone starts empty. The lock is never contended: it only makes the
 /// owner `Sync`.
-pub(crate) struct Pending<T>(Mutex<Option<Boxed<T>>>);
+pub struct Pending<T>(Mutex<Option<Boxed<T>>>);
 
 impl<T> Pending<T> {
     /// Polls the stored future, or creates one with `start` if there is none. The future is dropped

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::node::{HandlerError, Node, RegisterError, RequestError};
-use crate::protocol::system::{LABEL_BYTES_MAX, Labels};
+use zmesh_base::NodeId;
+use zmesh_mesh::{HandlerError, Node, RegisterError, RequestError};
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, Labels};
+use zmesh_transport::keys::Role;
 
 /// The label of a member that has a backup target.
 const LABEL: &str = "_backup";

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
+use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{HandlerError, Node, RegisterError, RequestError};
 use zmesh_protocol::access::{Rights, Verb};
-
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::log::GROUPS_LABEL;
-use crate::node::route::Filter;
-use crate::node::{HandlerError, Node, RegisterError, RequestError};
+use zmesh_transport::keys::Role;
 
 const SUBJECT: &str = "_copy";
 /// The most requests that a member answers at a time.

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::{HandlerError, Node};
+use zmesh_protocol::replica::ack::{AckLevel, Applied};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 
-use crate::error::ErrorCode;
 use crate::kv::Kv;
 use crate::log::Log;
-use crate::node::{HandlerError, Node};
-use crate::replica::{AckLevel, Applied, Client, LocalFuture, LocalReplica};
+use crate::replica::{Client, LocalFuture, LocalReplica};
 use crate::service::Service;
 
 /// A cut that some members hold.

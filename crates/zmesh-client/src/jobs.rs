@@ -13,24 +13,26 @@ mod serving;
 mod status;
 mod working;
 
-pub(crate) use enqueue::CheckedQueues;
-pub use enqueue::Enqueue;
+pub use enqueue::{CheckedQueues, Enqueue};
 pub use error::Error;
 pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
 pub use results::{JobHandle, ResultKey};
 pub use status::{JobStatus, payload_to_json};
-pub use working::QueueWorker;
-pub(crate) use working::workers_of;
+pub use working::{QueueWorker, workers_of};
 use zmesh_base::erased;
+pub use zmesh_commands::kv::command::schedules::{
+    DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing,
+};
+pub use zmesh_commands::log::jobs::{JobState, QueueStop, QueueSummary, StopReason};
+use zmesh_commands::log::table::OpenQueue;
+pub use zmesh_commands::log::typed::{decode, encode};
+use zmesh_commands::log::{QueueOptions, QueueStatus};
+use zmesh_mesh::Node;
 
 use crate::kv::Kv;
-pub use crate::kv::command::schedules::{DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing};
-pub use crate::log::jobs::{JobState, QueueStop, QueueSummary, StopReason};
-use crate::log::table::OpenQueue;
-pub use crate::log::typed::{decode, encode};
-use crate::log::{self, Log, QueueOptions, QueueStatus, Topic, request};
-use crate::node::Node;
+use crate::log;
+use crate::log::{Log, Topic, request};
 
 /// The jobs of one queue or topic. Cloning is cheap.
 #[derive(Clone, Debug)]

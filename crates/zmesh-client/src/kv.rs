@@ -3,7 +3,6 @@
 mod client;
 mod error;
 
-pub use super::paged::PagedList;
 pub use client::{
     Add, Backlog, Clear, ClearMany, Committed, CreateFeed, DeliveryTime, Fence, Get, GetMany,
     Guard, InvalidRevision, KeptLease, KeyRef, Kv, List, OutboxCommand, OutboxTxn, Pages,
@@ -12,3 +11,5 @@ pub use client::{
 };
 pub use error::{Error, error_in};
 pub use zmesh_commands::kv::*;
+
+pub use super::paged::PagedList;

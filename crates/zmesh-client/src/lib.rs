@@ -4,14 +4,14 @@
 //! `zmesh-commands`, and the state machines in `zmesh-store` and `zmesh-log`.
 
 pub mod backup;
-pub(crate) mod copy_request;
-pub(crate) mod cut_clients;
+pub mod copy_request;
+pub mod cut_clients;
 #[cfg(feature = "document")]
 pub mod document;
 pub mod jobs;
 pub mod kv;
 pub mod log;
-pub(crate) mod mirror;
+pub mod mirror;
 pub(crate) mod paged;
 pub mod replica;
 pub mod service;

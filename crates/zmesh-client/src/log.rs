@@ -8,6 +8,8 @@ pub mod request;
 
 /// The client side of consumer groups.
 pub mod groups {
+    pub use zmesh_commands::log::groups::*;
+
     pub use super::client::consumers::ages::GroupAges;
     pub use super::client::consumers::consumer::{Consumer, ConsumerBuilder};
     pub use super::client::consumers::dead_letters::DeadRecord;
@@ -18,21 +20,20 @@ pub mod groups {
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};
     pub use super::client::consumers::worker::{Worker, WorkerBuilder};
-    pub use zmesh_commands::log::groups::*;
 }
 
-pub use super::paged::PagedList;
 pub use bookmark::{Bookmark, InvalidBookmark};
 #[doc(hidden)]
 pub use client::consumers::claim::Claim;
 pub use client::consumers::worker::{JobHandler, WorkerLane, start_worker};
 pub use client::{
-    Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
+    Accepted, Appended, Appending, Cursor, Discarding, Lag, Log, OnLag, ReadLimits, Records,
+    ScheduleCommand, Scheduled, ScheduledRecord, Scheduling, Stored, Tail, Topic, define_subjects,
+    define_subjects_as, discarded_by, discarding, log_clients,
 };
-pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
-pub use client::{Discarding, discarded_by, discarding};
-pub use client::{ScheduleCommand, define_subjects, define_subjects_as, log_clients};
 pub use error::Error;
 #[doc(hidden)]
 pub use zmesh_commands::kv::command::outbox::{ClaimedJob, GroupId};
 pub use zmesh_commands::log::*;
+
+pub use super::paged::PagedList;

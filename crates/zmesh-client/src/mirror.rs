@@ -8,11 +8,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::keys::Role;
-use crate::log::GROUPS_LABEL;
-use crate::node::route::Filter;
-use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
+use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{Call, HandlerError, Node, RegisterError, RequestError};
+use zmesh_transport::keys::Role;
 
 /// What a member is asked.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

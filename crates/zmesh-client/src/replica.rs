@@ -12,42 +12,36 @@
 //!    acknowledgement;
 //! 4. sleep until [`Core::poll_timeout`] or the next input.
 //!
-//! [`Replica`] is such a driver, on a [`Node`](crate::node::Node) and a real disk.
+//! [`Replica`] is such a driver, on a [`Node`](zmesh_mesh::Node) and a real disk.
 //!
 //! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot
 //! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
 //! on another thread, and its result may be passed in with any later turn.
 
 mod admin;
-pub(crate) mod caller;
-mod client;
-mod error;
-#[cfg(feature = "replica")]
-mod local;
-mod locator;
-
-use zmesh_protocol::replica::{ack, labels, merged, operation, roster, submission};
+pub mod caller;
+pub mod client;
+pub mod error;
+pub mod locator;
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
 #[doc(hidden)]
 pub use caller::until_caller_leaves;
+pub(crate) use caller::{Departure, delegate};
 pub use client::Client;
+pub(crate) use client::Mergeable;
+pub(crate) use client::local::LocalFuture;
+pub use client::local::LocalReplica;
 pub use error::ClientError;
-#[cfg(feature = "replica")]
-pub use local::*;
+pub(crate) use error::ClientErrorExt;
+pub use labels::{agreed, understood};
+pub use locator::Locators;
 pub use roster::{Divergence, HashAt, HashReport, Roster, RosterMember, RosterProgress};
 pub use submission::CommandId;
 pub use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped};
 pub use zmesh_protocol::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
-
-pub use crate::member::{FollowerState, Role};
-pub(crate) use caller::{Departure, delegate};
-pub(crate) use client::Mergeable;
-pub(crate) use client::local::{LocalFuture, LocalReplica};
-pub(crate) use error::ClientErrorExt;
-pub(crate) use labels::{agreed, understood};
-pub(crate) use locator::Locators;
+use zmesh_protocol::replica::{ack, labels, operation, roster, submission};
 
 /// Client sessions, which make writes safe to retry: [submissions](session::Submission) and their
 /// outcomes.
@@ -55,6 +49,4 @@ pub mod session {
     pub use zmesh_protocol::replica::submission::{
         IDLE_MAX, IDLE_MIN, IdempotencyKey, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission,
     };
-    #[cfg(feature = "replica")]
-    pub use zmesh_replica::{SessionLimits, Sessions};
 }

@@ -12,4 +12,4 @@ pub mod log;
 pub mod restriction;
 
 use zmesh_base::error;
-use zmesh_protocol::{codec, protocol};
+use zmesh_protocol::codec;

@@ -34,4 +34,4 @@ pub use manifest::Backup;
 pub use name::BackupName;
 pub use service::{BackupOptions, Backups};
 pub use target::BackupTarget;
-pub use zmesh_node::backup::{BackupPhase, BackupState, request};
+pub use zmesh_client::backup::{BackupPhase, BackupState, request};

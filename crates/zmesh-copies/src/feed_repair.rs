@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use crate::kv::command::outbox::Lane;
 use crate::kv::outbox::entry_rows;
 use crate::kv::whole::{KeyRows, PinnedView, concurrently};
 use crate::kv::{Condition, Error, Feed, Kv, lane_entry};
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Topic};
-use crate::protocol::headers::Headers;
 
 /// The header by which the records of a feed are known.
 const CHANGE: &str = "zmesh-change";

@@ -19,9 +19,9 @@ mod subjects;
 pub use cuts::CopyService;
 pub use dump::import::unfinished_restores;
 use zmesh_base::{error, id};
+use zmesh_client::{replica, service};
 pub use zmesh_log::scope;
-use zmesh_node::{node, replica, service};
-use zmesh_protocol::{codec, protocol};
+use zmesh_protocol::codec;
 
 /// The error for a row of the store that cannot be decoded. A copy that omits data is worse than one
 /// that fails.

@@ -2,6 +2,7 @@
 
 pub(crate) mod positions;
 
-pub(crate) use zmesh_log::{CONSUMER_GROUPS_MAX, LogMachine};
-pub(crate) use zmesh_log::{changes, control, copy, position, scope};
-pub(crate) use zmesh_node::log::*;
+pub(crate) use zmesh_client::log::*;
+pub(crate) use zmesh_log::{
+    CONSUMER_GROUPS_MAX, LogMachine, changes, control, copy, position, scope,
+};

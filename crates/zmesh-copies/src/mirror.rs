@@ -11,12 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{self, Failure, Kv};
 use crate::log;
-use crate::log::scope::is_of_cluster;
-use crate::node::Node;
 
 mod aside;
 mod checkpoint;

@@ -30,9 +30,9 @@ pub use machine::{
 };
 pub use schedule::payloads;
 use zmesh_commands::log;
-use zmesh_protocol::{codec, protocol};
+use zmesh_protocol::codec;
 use zmesh_replica as replica;
-use zmesh_storage::{cow, wal};
+use zmesh_storage::wal;
 
 #[cfg(test)]
 mod golden;

@@ -8,19 +8,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_mesh::rights::guard::PolicyGuard;
+use zmesh_mesh::rights::permissions::Principal;
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_protocol::access::{Cause, Denied, Identity, Rights, Verb};
+use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::copy::CopyQuery;
-use zmesh_protocol::replica::owner;
+use zmesh_protocol::replica::operation::{OperationKind, split_followers};
+use zmesh_protocol::replica::submission::Outcome;
+use zmesh_protocol::replica::{ack, merged, owner, submission};
 use zmesh_replica::__private::{Enforcer, inspection};
 use zmesh_replica::{Checked, Inspection, Inspector};
-
-use crate::guard::PolicyGuard;
-use crate::keys::Role;
-use crate::node::{HandlerError, Node, Principal};
-use crate::replica::ack::{self, Applied};
-use crate::replica::merged;
-use crate::replica::operation::{OperationKind, split_followers};
-use crate::replica::submission::{self, Outcome};
+use zmesh_transport::keys::Role;
 
 /// The checks of one replicated service.
 pub(super) struct AccessCheck {

@@ -6,27 +6,26 @@
 //! announced as a label. Once every initial member has announced an id, each computes the same
 //! member list. A replica that starts later fetches this list from a running one. A replica whose
 //! new Raft id is not in the list must have lost its disk, and does not participate unless it
-//! [enrolls](crate::replica::Admin::enroll) as a new member.
+//! [enrolls](zmesh_client::replica::Admin::enroll) as a new member.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::error::StopCause;
+use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
+use zmesh_protocol::replica::operation::bootstrap_subject;
 use zmesh_replica::__private::{JOIN_MARK, Rejoin, ReplicaPhase, must_join, stop_cause};
 use zmesh_replica::{Confidence, ReplicaSettings, Store, StoreError};
+use zmesh_storage::consensus::membership::{Bootstrap, InvalidBootstrap, Member};
+use zmesh_storage::consensus::{Log, LogError};
+use zmesh_storage::wal::{Disk, OpenMode};
 
 use super::mesh::{announce, announce_former, announce_member};
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
-use crate::consensus::membership::{Bootstrap, InvalidBootstrap, Member};
-use crate::consensus::{Log, LogError};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::replica::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
-use crate::replica::operation::bootstrap_subject;
-use crate::wal::{Disk, OpenMode};
 
 /// The timeout for fetching the initial members from a peer, and the interval between searches for
 /// such a peer.

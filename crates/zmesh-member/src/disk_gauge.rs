@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-
-use crate::node::Node;
-use crate::wal::Disk;
+use zmesh_mesh::Node;
+use zmesh_storage::wal::Disk;
 
 /// The last measurement of the disk that holds a directory.
 #[derive(Debug)]

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::OwnedMutexGuard;
-
-use crate::node::HandlerError;
+use zmesh_mesh::HandlerError;
 
 /// A refusal, or a lock that is held until the command has its outcome.
-pub(crate) type Passage<'a> =
+pub type Passage<'a> =
     Pin<Box<dyn Future<Output = Result<Option<OwnedMutexGuard<()>>, HandlerError>> + Send + 'a>>;
 
-pub(crate) trait CommandGate: Send + Sync {
+pub trait CommandGate: Send + Sync {
     /// Whether a command has to pass. This is called for each, so it must be cheap.
     fn concerns(&self, command: &[u8]) -> bool;
 

@@ -8,10 +8,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use uuid::Uuid;
-use zmesh_base::watch;
+use zmesh_base::time::histogram::Durations;
+use zmesh_base::{NodeId, watch};
+use zmesh_client::replica::client::local::{LocalFuture, LocalReplica};
+use zmesh_mesh::{Node, RegisterError};
+use zmesh_protocol::replica::ack;
+use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
+use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
+use zmesh_protocol::replica::submission::{Outcome, Submission};
 use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
 use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply};
+use zmesh_storage::wal::{Disk, RealDisk};
 
 use super::admission::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
@@ -21,14 +29,6 @@ use super::state::ReplicaState;
 use super::successor::successor;
 use super::task_failures::{TaskFailure, TaskFailures};
 use super::{bootstrap, service};
-use crate::id::NodeId;
-use crate::node::{Node, RegisterError};
-use crate::replica::ack::{self, Acknowledged, Acks, Applied};
-use crate::replica::client::local::{LocalFuture, LocalReplica};
-use crate::replica::operation::{OperationKind, OperationResponse};
-use crate::replica::submission::{Outcome, Submission};
-use crate::time::histogram::Durations;
-use crate::wal::{Disk, RealDisk};
 
 /// A handle to a running replica. Clones are cheap and refer to the same replica.
 ///
@@ -295,7 +295,7 @@ impl Replica {
 
     /// Proposes a command on this replica, which must be the leader, and waits until it is applied.
     /// The command has no session, so proposing it again applies it again. See
-    /// [`Client`](crate::replica::Client).
+    /// [`Client`](zmesh_client::replica::Client).
     ///
     /// # Errors
     ///
@@ -431,7 +431,7 @@ impl Replica {
     }
 
     /// The agreed feature level as of this replica's applied index; see
-    /// [`FEATURE_LEVEL`](crate::replica::FEATURE_LEVEL). Zero before the cluster has formed.
+    /// [`FEATURE_LEVEL`](zmesh_replica::FEATURE_LEVEL). Zero before the cluster has formed.
     pub fn agreed_level(&self) -> u32 {
         self.handle.agreed_level()
     }
@@ -439,7 +439,7 @@ impl Replica {
     /// How far this node's wall clock is ahead of the cluster's time, which is the median of the
     /// voters' clocks, in milliseconds. A negative number means that it is behind. `None` if the
     /// service has no replicated clock, or too few voters have reported theirs. See
-    /// [`CLOCK_SKEW_MAX`](crate::replica::CLOCK_SKEW_MAX).
+    /// [`CLOCK_SKEW_MAX`](zmesh_protocol::replica::stamp::CLOCK_SKEW_MAX).
     pub fn clock_skew_ms(&self) -> Option<i64> {
         *self.handle.shared.driver.clock_skew.lock()
     }

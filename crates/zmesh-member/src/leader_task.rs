@@ -10,17 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::AbortHandle;
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_protocol::replica::error::ReplicaError;
-
 use zmesh_base::erased;
 use zmesh_base::future::BoxFuture;
+use zmesh_base::member::Role;
+use zmesh_mesh::lifecycle::catch_panic;
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_replica::__private::DiskShortage;
 
 use super::handle::{Replica, WeakReplica};
 use super::task_failures::TaskFailure;
-use crate::member::Role;
-use crate::node::lifecycle::catch_panic;
-use crate::replica::ack::Applied;
 
 /// The delay before a failed step is repeated.
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(100, 1_000);

@@ -5,19 +5,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
+use zmesh_client::replica::ClientError;
+use zmesh_client::replica::client::local::LocalReplica;
+use zmesh_client::replica::error::ClientErrorExt;
+use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 
 use super::handle::Replica;
-use crate::id::NodeId;
-use crate::replica::ack::Applied;
-use crate::replica::client::local::LocalReplica;
-use crate::replica::error::{ClientError, ClientErrorExt};
-use crate::replica::operation::{MemberVerb, OperationKind};
 
 impl Replica {
-    /// Adds a node as a learner. The node must run a [joining](crate::replica::ReplicaSettings::joining)
+    /// Adds a node as a learner. The node must run a [joining](zmesh_replica::ReplicaSettings::joining)
     /// replica and be connected to the leader. It receives all entries but does not vote until it
-    /// is [promoted](Self::promote). The leader's [`Status::followers`](crate::replica::Status::followers)
+    /// is [promoted](Self::promote). The leader's [`Status::followers`](zmesh_replica::Status::followers)
     /// shows its progress.
     ///
     /// Like all membership changes, this can be called on any replica, which forwards it to the
@@ -63,7 +64,7 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](crate::replica::Options::promote_lag_max) entries or 8 MiB behind, since the quorum would have to wait for it.
+    /// [`ClientError`]: `MEMBER_LAGS` if the learner is unresponsive or more than [`Options::promote_lag_max`](zmesh_replica::Options::promote_lag_max) entries or 8 MiB behind, since the quorum would have to wait for it.
     ///
     /// # Cancel safety
     ///

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
 use zmesh_base::account::StatePlan;
+use zmesh_base::feature::LEVEL_MIN;
+use zmesh_base::member::Role;
+use zmesh_mesh::Node;
+use zmesh_mesh::message::peer_choice::{LEADER_ZONE_LABEL, ZONE_LABEL};
+use zmesh_protocol::labels::LABELS_MAX;
+use zmesh_protocol::replica::labels::{
+    AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, MEMBERS_LABEL, cluster_label, former_label,
+    raft_id_label, raft_id_of, role_label, understood, with_name, with_number,
+};
+use zmesh_protocol::replica::operation::frames_subject;
 use zmesh_replica::__private::{
     AnnouncedReplica, LeaderCandidates, NodeAccess, Resources, own_level,
 };
 use zmesh_replica::Leadership;
+use zmesh_storage::consensus::membership::Bootstrap;
 
 use super::state::ReplicaState;
-use crate::consensus::membership::Bootstrap;
-use crate::feature::LEVEL_MIN;
-use crate::id::NodeId;
-use crate::member::Role;
-use crate::node::Node;
-use crate::node::route::{LEADER_ZONE_LABEL, ZONE_LABEL};
-use crate::protocol::system::LABELS_MAX;
-use crate::replica::labels::{
-    AGREED_LABEL, APPLIED_LABEL, LEVEL_LABEL, MEMBERS_LABEL, cluster_label, former_label,
-    raft_id_label, raft_id_of, role_label, understood, with_name, with_number,
-};
-use crate::replica::operation::frames_subject;
 
 /// The name of the store, and the start of the name of each Raft group of the log.
 const STORE: &str = "kv";

@@ -4,8 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use tokio::runtime;
-
-use crate::node::Node;
+use zmesh_mesh::Node;
 
 impl Node {
     /// Makes the replica with this name, when it is started, run on `runtime` instead of the node's.

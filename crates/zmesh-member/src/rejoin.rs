@@ -13,19 +13,19 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::NodeId;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::error::{StopCause, Stopped, stopped_by};
+use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
+use zmesh_protocol::replica::roster::{Roster, RosterMember};
+use zmesh_protocol::replica::{labels, operation};
 use zmesh_replica::__private::{ANY_RAFT_ID, Rejoin, ReplicaPhase};
 use zmesh_replica::ReplicaSettings;
+use zmesh_storage::wal::Disk;
 
 use super::service;
 use super::state::ReplicaState;
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::replica::labels;
-use crate::replica::operation::{self, MemberVerb, OperationKind};
-use crate::replica::roster::{Roster, RosterMember};
-use crate::wal::Disk;
 
 /// The timeout of one request, and the interval between retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

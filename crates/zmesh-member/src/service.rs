@@ -30,27 +30,27 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use large_replies::{encode_if_fits, encode_when_fits};
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, NodeId, Time};
+use zmesh_client::replica::caller::has_caller_left;
+use zmesh_client::replica::locator::{Locator, Locators, PROBE, kind_of};
+use zmesh_mesh::handler::shortcut::OfferedRequest;
+use zmesh_mesh::{Call, HandlerError, Node, RegisterError, RequestError};
+use zmesh_protocol::replica::ack;
+use zmesh_protocol::replica::ack::Acks;
 use zmesh_protocol::replica::error::ReplicaError;
-use zmesh_replica::__private::{DriverInput, ReplyTicket, hash_report, roster};
-use zmesh_replica::{Progress, Reply, Status};
-
-use super::admission::{Admitted, Asker, Purpose};
-use super::state::ReplicaState;
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::node::handler::shortcut::OfferedRequest;
-use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
-use crate::replica::ack::{self, Acks};
-use crate::replica::caller::has_caller_left;
-use crate::replica::locator::{Locator, Locators, PROBE, kind_of};
-use crate::replica::operation::{
+use zmesh_protocol::replica::operation::{
     MemberVerb, OperationKind, OperationResponse, bootstrap_subject, encode_term, frames_subject,
     hash_subject, list_subject, split_followers, stale_subject, term_subject,
 };
-use crate::replica::submission::CommandId;
-use crate::time::Time;
-use large_replies::{encode_if_fits, encode_when_fits};
+use zmesh_protocol::replica::submission::CommandId;
+use zmesh_replica::__private::{DriverInput, ReplyTicket, hash_report, roster};
+use zmesh_replica::{Progress, Reply, Status};
+use zmesh_transport::keys::Role;
+
+use super::admission::{Admitted, Asker, Purpose};
+use super::state::ReplicaState;
 
 mod fast_path;
 mod large_replies;
@@ -526,7 +526,7 @@ mod tests {
     use super::*;
 
     /// Parses the leader and its address from a `NOT_LEADER` message.
-    fn leader_in(message: &str) -> Option<(NodeId, crate::transport::Address)> {
+    fn leader_in(message: &str) -> Option<(NodeId, zmesh_transport::transport::Address)> {
         let (_, rest) = message.split_once("leader=")?;
         let (leader, address) = rest.split_once(" address=")?;
         Some((leader.parse().ok()?, address.parse().ok()?))

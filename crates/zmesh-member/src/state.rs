@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_client::replica::locator::Locator;
+use zmesh_mesh::trace::Span;
+use zmesh_protocol::replica::ack::Acks;
+use zmesh_protocol::replica::operation::OperationKind;
+use zmesh_protocol::replica::{ack, submission};
 use zmesh_replica::__private::{DriverHandle, DriverInput, PinnedCuts};
 use zmesh_replica::Reply;
 
 use super::admission::AccessCheck;
 use super::gate::CommandGate;
-use crate::node::trace::Span;
-use crate::replica::ack::{self, Acks};
-use crate::replica::locator::Locator;
-use crate::replica::operation::OperationKind;
-use crate::replica::submission;
-use crate::time::Time;
 
 /// Maximum total size of the client operations that a replica holds while waiting for a leader or
 /// its response. Further operations are rejected.
@@ -108,14 +108,15 @@ impl Drop for HeldBytes {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_base::Clock;
+
     use super::*;
-    use crate::time::Clock;
 
     /// Operations wait while there is no leader, so their total size is limited. A single operation
     /// always fits.
     #[tokio::test]
     async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
-        let guard = Arc::new(crate::guard::PolicyGuard::new(Clock::start()));
+        let guard = Arc::new(zmesh_mesh::rights::guard::PolicyGuard::new(Clock::start()));
         let admission = AccessCheck::new("s", guard, None);
         let shared =
             ReplicaState::new("s", DriverHandle::new(Clock::start(), Vec::new()), admission, None);

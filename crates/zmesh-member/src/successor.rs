@@ -6,10 +6,9 @@
 //! diverge from the new one, so it stops.
 
 use uuid::Uuid;
-
-use crate::node::{Event, Node};
-use crate::protocol::system::Labels;
-use crate::replica::labels::{cluster_label, clusters, former_label};
+use zmesh_mesh::{Event, Node};
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::replica::labels::{cluster_label, clusters, former_label};
 
 /// Waits until a peer announces that its cluster has superseded `cluster`, and returns the new
 /// cluster's id.

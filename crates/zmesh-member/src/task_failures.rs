@@ -6,9 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use zmesh_base::SmallMap;
-
-use crate::time::Time;
+use zmesh_base::{SmallMap, Time};
 
 /// The shortest time between two warnings about one task.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

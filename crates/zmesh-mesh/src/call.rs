@@ -7,6 +7,7 @@ mod calling;
 mod directory;
 mod inboxes;
 mod offer;
+mod primitives;
 mod replies;
 mod reply;
 mod sender;
@@ -24,14 +25,15 @@ pub use sender::Sender;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use service::Service;
-pub(crate) use service::start_service;
+pub use service::start_service;
 pub use subject::{StreamSubject, Subject};
 #[doc(hidden)]
 pub use wire::fuzz;
+pub use zmesh_protocol::payload::Format;
 
-pub use crate::node::context::Context;
-use crate::node::{MessageBody, Node};
-pub use crate::protocol::envelope::Format;
+pub use crate::handler::context::Context;
+use crate::mesh::Node;
+use crate::message::body::MessageBody;
 
 impl Node {
     /// Sends a request to one server of `subject`; await the result to get the reply. The
@@ -42,13 +44,13 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// - [`NotServed`](crate::node::RequestError::NotServed): nobody serves the subject.
-    /// - [`Expired`](crate::node::RequestError::Expired): the inherited deadline has passed.
+    /// - [`NotServed`](crate::error::RequestError::NotServed): nobody serves the subject.
+    /// - [`Expired`](crate::error::RequestError::Expired): the inherited deadline has passed.
     /// - Otherwise the error of a server, as for [`request`](Self::request).
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the reply. The handler [is notified](crate::node::Peer::cancelled)
+    /// Dropping the future drops the reply. The handler [is notified](crate::handler::Peer::cancelled)
     /// but not stopped.
     pub fn call<P, R>(&self, subject: &str, payload: &P) -> Calling<R>
     where

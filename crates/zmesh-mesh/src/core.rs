@@ -7,74 +7,55 @@
 //!
 //! Invariant: a peer is routable exactly while at least one of its links has joined and not left.
 
-mod admission;
-mod authorization;
-mod forwarding;
+pub(super) mod drop_log;
 mod gossip;
-mod handshake;
-mod incoming;
-mod loopback;
-mod message;
-mod names;
-mod outgoing;
-mod outside;
-mod recipients;
-mod refusal;
-mod relaying;
-mod routes;
-mod senders;
-mod silent_links;
-mod state;
+pub(super) mod outputs;
 mod timers;
-mod tunnels;
-mod unlinked;
-mod wiring;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_base::memory::Budget;
 use zmesh_protocol::access::{Denied, Policy};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::payload::Format;
+use zmesh_transport::keys::AllowList;
+use zmesh_transport::transport;
+use zmesh_transport::transport::{Address, LinkId, Route, RoutingId, SendError};
 
+use self::drop_log::DropLog;
 use self::gossip::Gossip;
-pub(crate) use self::message::{
-    CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, LOOPBACK, Message, Reply, ReplyTo,
-};
-use self::names::NameConflicts;
-pub(crate) use self::outside::for_other_sites;
-pub(crate) use self::recipients::DRAINING_LABEL;
-use self::silent_links::Silence;
-use self::state::authority::Authority;
-use self::state::barred::BarredNodes;
-use self::state::dialers::Dialers;
-use self::state::drop_log::DropLog;
-use self::state::isolation::Isolation;
-use self::state::links::Links;
-use self::state::missing_links::MissingLinks;
-use self::state::outputs::OutputQueue;
-use self::state::principals::Principals;
-use self::state::requests::RequestTable;
-use self::state::unreached::Unreached;
-use self::tunnels::{Tunnels, tunnel_of};
-use super::error::{HandlerError, RequestError};
-use super::event::{Event, Source};
-use super::peers::Peers;
-use super::route::Chooser;
-use super::status::Counters;
-use crate::keys::AllowList;
-use crate::link::dialer;
-use crate::link::discovery::{self, Discovery};
-use crate::link::handshake::{Heartbeat, Identity};
-use crate::link::listener::{self, Listener};
+use self::outputs::OutputQueue;
+use crate::discovery;
+use crate::discovery::Discovery;
+use crate::discovery::unreached::Unreached;
+use crate::error::{HandlerError, RequestError};
+use crate::event::{Event, Source};
+use crate::link::dialers::Dialers;
+use crate::link::heartbeat::Heartbeat;
+use crate::link::identity::Identity;
+use crate::link::listener::Listener;
+use crate::link::name_conflicts::NameConflicts;
 use crate::link::send_queue::{Outbound, QueueLimits, SendQueues};
+use crate::link::silence::Silence;
+use crate::link::table::Links;
 use crate::link::trust::{NotDialed, Trust};
-use crate::memory::Budget;
-use crate::protocol::envelope::Format;
-use crate::protocol::headers::Headers;
-use crate::protocol::system::Labels;
-use crate::time::Time;
-use crate::transport::{self, Address, LinkId, Route, RoutingId, SendError};
+use crate::link::unlinked::causes::MissingLinks;
+use crate::link::unlinked::isolation::Isolation;
+use crate::link::{dialer, listener};
+use crate::message::in_flight::RequestTable;
+use crate::message::peer_choice::Chooser;
+use crate::message::recipients::barred::BarredNodes;
+use crate::message::{Inbound, Message, Reply, ReplyTo};
+use crate::peers::Peers;
+use crate::relay::tunnels::{Tunnels, tunnel_of};
+use crate::rights::authority::Authority;
+use crate::rights::principals::Principals;
+use crate::status::Counters;
 
 /// The settings of a node, fixed before it starts.
 #[derive(Clone, Debug)]
@@ -101,7 +82,7 @@ pub(crate) enum Output<T> {
     /// Answer a forwarded request.
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
     /// Answer the lookups of join tokens with these keys of the cluster.
-    AnswerLookups(crate::id::NodeId, Vec<crate::keys::KeyPair>),
+    AnswerLookups(zmesh_base::NodeId, Vec<zmesh_transport::keys::KeyPair>),
     /// Dispatch a request or a tick to the handlers.
     Deliver(Inbound),
     /// Record that the policy did not allow a message of this node.
@@ -113,11 +94,11 @@ pub(crate) enum Output<T> {
     /// Close a link.
     HangUp(LinkId),
     /// Notify the participants that messages from these nodes may have been lost.
-    Interrupted(Vec<crate::id::NodeId>),
+    Interrupted(Vec<zmesh_base::NodeId>),
     /// Notify the participants that this node, which listens, can no longer reach another.
-    Lost { node: crate::id::NodeId, was_silent: bool },
+    Lost { node: zmesh_base::NodeId, was_silent: bool },
     /// Authenticate new connections with these keys.
-    ReplaceKeys(Box<crate::keys::KeyPair>),
+    ReplaceKeys(Box<zmesh_transport::keys::KeyPair>),
     /// Complete a request.
     Resolve(T, Result<Reply, RequestError>),
     /// Check again whatever outlasts a message, under this policy and the current allow-list.
@@ -132,8 +113,8 @@ pub(crate) fn system_bytes_max(payload_bytes_max: usize) -> usize {
     payload_bytes_max.max(SYSTEM_BYTES_MIN) + SYSTEM_BYTES_EXTRA
 }
 
-const SYSTEM_BYTES_MIN: usize = 4 * 1024 * 1024;
-const SYSTEM_BYTES_EXTRA: usize = 64 * 1024;
+pub(crate) const SYSTEM_BYTES_MIN: usize = 4 * 1024 * 1024;
+pub(crate) const SYSTEM_BYTES_EXTRA: usize = 64 * 1024;
 
 /// The I/O-free state machine of a node. Its [parts](state) own the state; its methods, which are
 /// grouped into files by what happens, pass values between them.

@@ -14,18 +14,19 @@
 //! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
 //! address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
+pub(super) mod unreached;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{NodeId, SmallMap, SmallSet, Time, earliest};
+use zmesh_transport::keys::PublicKey;
+use zmesh_transport::transport::Address;
 
-use super::handshake::PeerInfo;
-use super::trust::{NotDialed, Trust};
-use crate::id::NodeId;
-use crate::keys::PublicKey;
-use crate::protocol::system::{KNOWN_PEERS_MAX, KnownPeer, KnownPeers, RefuseReason};
-use crate::time::{Time, earliest};
-use crate::transport::Address;
+use crate::link::identity::PeerInfo;
+use crate::link::trust::{NotDialed, Trust};
+use crate::wire::handshake::RefuseReason;
+use crate::wire::system::{KNOWN_PEERS_MAX, KnownPeer, KnownPeers};
 
 /// Maximum number of addresses kept; only seeds may exceed it.
 pub const TARGETS_MAX: usize = 1_024;
@@ -605,7 +606,7 @@ pub enum Input {
         /// The peer.
         peer: PeerInfo,
     },
-    /// A link failed permanently: the dialer returned [`super::dialer::Output::GiveUp`], or the
+    /// A link failed permanently: the dialer returned [`crate::link::dialer::Output::GiveUp`], or the
     /// transport closed the link.
     GaveUp {
         /// The address that was dialed.

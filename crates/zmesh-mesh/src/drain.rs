@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::Node;
-use super::core::{Core, DRAINING_LABEL};
-use super::lifecycle::{Item, Phase, Stage};
-use super::shared::Shared;
+use crate::core::Core;
+use crate::lifecycle::{Item, Phase, Stage};
+use crate::mesh::Node;
+use crate::message::recipients::DRAINING_LABEL;
+use crate::shared::Shared;
 
 /// A subject that no node handles: the response proves that a peer has read all earlier messages.
 const BARRIER_SUBJECT: &str = "_drain";
@@ -33,14 +34,14 @@ impl Node {
     ///
     /// 1. Peers are notified, and choose other nodes for [`request_any`](Self::request_any) and for
     ///    queue groups. From then on, they see only this node's system labels. A request that still
-    ///    arrives is refused with [`SHUTTING_DOWN`](crate::error::ErrorCode::ShuttingDown) and has
+    ///    arrives is refused with [`SHUTTING_DOWN`](zmesh_base::error::ErrorCode::ShuttingDown) and has
     ///    no effect. Ticks are still handled.
     /// 2. Consumers stop fetching and return what they have prefetched. Handlers finish, and the
     ///    application processes the messages and deliveries that it has received.
     /// 3. Waits for locks fail. The application has up to 2 s to release the locks that it holds.
     /// 4. Pending writes, appends and publications complete. New writes fail without effect.
     /// 5. The remaining locks and elections are released, which their guards report as
-    ///    [lost](crate::kv::Guard::lost). Consumers leave their consumer groups.
+    ///    [lost](zmesh_client::kv::Guard::lost). Consumers leave their consumer groups.
     ///
     /// Returns the number of messages, deliveries and writes that were unfinished when `limit`
     /// expired, plus the locks and elections that the application did not release in step 3. With
@@ -150,7 +151,7 @@ impl Node {
         drop(finished.wait_for(|finished| *finished).await);
     }
 
-    /// Lets the participants [settle](super::lifecycle::Participant::settle), unless the node has
+    /// Lets the participants [settle](crate::lifecycle::Participant::settle), unless the node has
     /// stopped.
     async fn settle(&self, limit: Duration) {
         let mut tasks = JoinSet::new();

@@ -17,19 +17,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
-use zmesh_base::watch;
+use zmesh_base::{Time, watch};
+use zmesh_transport::transport;
+use zmesh_transport::transport::{Route, Transport};
 
 use self::busy_poll::BusyPoll;
 use self::closing::{Closing, Transit};
-use super::Node;
-use super::core::Output;
-use super::dispatch::Dispatcher;
-use super::event::Event;
-use super::lifecycle::pending_count::Counted;
-use super::shared::{Shared, Ticket};
+use crate::core::Output;
+use crate::event::Event;
+use crate::handler::dispatch::Dispatcher;
+use crate::lifecycle::pending_count::Counted;
 use crate::link::send_queue::QueueLimits;
-use crate::time::Time;
-use crate::transport::{self, Route, Transport};
+use crate::mesh::Node;
+use crate::shared::{Shared, Ticket};
 
 /// Transport events per turn. Kept small, so that the replies to the first events of a batch are
 /// sent while the next are handled.

@@ -6,15 +6,15 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, NodeId};
 use zmesh_protocol::access::Denied;
+use zmesh_protocol::headers::InvalidHeader;
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
+use zmesh_protocol::payload::PayloadError;
+use zmesh_transport::transport::{Address, BindError, InvalidAddress};
 
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
 use crate::link::trust::NotDialed;
-use crate::protocol::headers::InvalidHeader;
-use crate::protocol::payload::PayloadError;
-use crate::protocol::system::{LABEL_BYTES_MAX, LABELS_MAX};
-use crate::transport::{Address, BindError, InvalidAddress};
 
 /// Why a request failed.
 ///
@@ -83,13 +83,13 @@ pub enum RequestError {
         /// The timeout of the call.
         after: Duration,
     },
-    /// No reachable node serves the subject of a [call](super::Node::call). No handler has run.
+    /// No reachable node serves the subject of a [call](crate::mesh::Node::call). No handler has run.
     #[error("no reachable node serves {subject}")]
     NotServed {
         /// The subject.
         subject: String,
     },
-    /// The deadline that a [call](super::Node::call) inherits has passed. Nothing was sent.
+    /// The deadline that a [call](crate::mesh::Node::call) inherits has passed. Nothing was sent.
     #[error("the inherited deadline has passed, so the call was not sent")]
     Expired,
 }
@@ -252,7 +252,7 @@ impl HandlerError {
     }
 
     /// Leaves the request to another handler: this one changed nothing. A
-    /// [call](super::Node::call) or a request to any node then goes elsewhere.
+    /// [call](crate::mesh::Node::call) or a request to any node then goes elsewhere.
     pub fn declined(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::NoHandler, message)
     }

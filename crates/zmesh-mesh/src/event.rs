@@ -3,15 +3,16 @@
 pub(super) mod stream;
 pub(super) mod unlinked;
 
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::transport::Address;
+
 use self::unlinked::Unlinked;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId};
 pub use crate::link::Direction;
 use crate::link::dialer::DialerEvent;
-use crate::link::handshake::{LeaveReason, PeerInfo};
+use crate::link::identity::{LeaveReason, PeerInfo};
 use crate::link::listener::ListenerEvent;
-use crate::protocol::system::Labels;
-use crate::transport::Address;
 
 /// Which part of a node an event or an error comes from.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -117,7 +118,7 @@ pub enum Event {
     },
     /// A configured address has no link, and the failure has persisted or is not transient.
     /// Repeated once a minute, and when the cause changes.
-    /// [`Node::unlinked`](super::Node::unlinked) lists all such addresses.
+    /// [`Node::unlinked`](crate::mesh::Node::unlinked) lists all such addresses.
     Unlinked(Unlinked),
     /// A transport can send and receive.
     TransportReady(Source),

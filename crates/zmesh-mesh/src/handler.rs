@@ -1,13 +1,17 @@
 //! Shell: What a handler receives and returns, and how functions become handlers.
 
 pub(crate) mod context;
-pub(crate) mod journal;
+pub(crate) mod dispatch;
+pub mod journal;
+pub mod pattern_index;
 pub(super) mod queue;
 pub(super) mod register;
 pub(super) mod registry;
+#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
+mod replicas;
 pub(crate) mod served;
 #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas have shortcuts"))]
-pub(crate) mod shortcut;
+pub mod shortcut;
 pub(super) mod unfinished;
 
 use std::fmt;
@@ -21,24 +25,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, NodeId, RequestId, Time};
 use zmesh_protocol::access::{Identity, Rights};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::pattern::Verb;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
+use zmesh_protocol::{payload, value};
+use zmesh_transport::transport::Route;
 
 use self::context::Context;
-use super::core::{Inbound, LOOPBACK};
-use super::error::HandlerError;
-use super::permissions::Principal;
-use super::{Handle, Node};
-use crate::error::ErrorCode;
-use crate::id::{NodeId, RequestId};
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::handlers::Verb;
-use crate::protocol::headers::Headers;
-use crate::protocol::{payload, value};
-use crate::time::{Clock, Time};
-use crate::transport::Route;
+use crate::error::HandlerError;
+use crate::mesh::{Handle, Node};
+use crate::message::{Inbound, LOOPBACK};
+use crate::rights::permissions::Principal;
 
 /// A type-erased handler, which decodes its own payload.
-pub(crate) type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
+pub type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
 /// The future of a running handler.
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 /// An encoded reply.
@@ -122,7 +126,7 @@ impl Peer {
     }
 
     /// The headers of the message. To propagate them with everything that the handler sends, use
-    /// [`Node::with_headers`](crate::node::Node::with_headers).
+    /// [`Node::with_headers`](crate::mesh::Node::with_headers).
     ///
     /// ```
     /// use zmesh::{HandlerError, Peer};
@@ -332,7 +336,7 @@ where
 }
 
 /// Runs application code, and returns its panic instead of unwinding.
-pub(crate) async fn catch_panic<F: Future>(future: F) -> std::thread::Result<F::Output> {
+pub async fn catch_panic<F: Future>(future: F) -> std::thread::Result<F::Output> {
     let mut future = Box::pin(future);
     // A future that has panicked is never polled again.
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {

@@ -1,5 +1,5 @@
 //! Shell: The lifecycle of a node: the runtime of its tasks, its phase, and the handles that take
-//! part in a [drain](super::drain).
+//! part in a [drain](crate::drain).
 //!
 //! A handle that holds work registers a [`Participant`]. A drain runs the [`Stage`]s in order, and
 //! starts each one when all participants have completed the previous one. Short-lived items are too
@@ -7,7 +7,7 @@
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
-pub(super) mod pending_count;
+pub mod pending_count;
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -22,13 +22,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::task::JoinHandle;
-use zmesh_base::SmallMap;
 use zmesh_base::future::boxed;
-use zmesh_base::watch;
+use zmesh_base::{NodeId, SmallMap, watch};
 
 use self::pending_count::{Counted, Tally};
-use super::Node;
-use crate::id::NodeId;
+use crate::mesh::Node;
 
 tokio::task_local! {
     /// Set within [`Node::internal`].
@@ -36,7 +34,7 @@ tokio::task_local! {
 }
 
 /// A part of a node that holds work which a shutdown must not lose.
-pub(crate) trait Participant: Send + Sync + 'static {
+pub trait Participant: Send + Sync + 'static {
     /// Does this participant's share of `stage`; the drain waits for the returned future.
     ///
     /// The node is still linked. A stage may run more than once, and the future is dropped if the
@@ -70,10 +68,10 @@ pub(crate) trait Participant: Send + Sync + 'static {
 }
 
 /// The work of one participant in one stage.
-pub(crate) type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The recipient, system subject and payload of a tick that precedes the goodbye.
-pub(crate) type LastTick = (NodeId, &'static str, Bytes);
+pub type LastTick = (NodeId, &'static str, Bytes);
 
 /// The runtimes of the replicas that do not run on their node's, by name.
 pub(super) type ReplicaRuntimes = Mutex<SmallMap<&'static str, runtime::Handle>>;
@@ -81,7 +79,7 @@ pub(super) type ReplicaRuntimes = Mutex<SmallMap<&'static str, runtime::Handle>>
 /// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
 /// handlers between them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Stage {
+pub enum Stage {
     /// Stop attracting work, and receive what is already in transit.
     Intake,
     /// Wait until the application has processed what it received.
@@ -94,7 +92,7 @@ pub(crate) enum Stage {
 
 /// How far a shutdown has come. Each phase also refuses what the earlier ones refuse.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Phase {
+pub enum Phase {
     Running,
     /// Peers choose other nodes.
     Draining,
@@ -109,7 +107,7 @@ pub(crate) enum Phase {
 
 /// The items that a node counts until they are finished.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Item {
+pub enum Item {
     /// A record that the application has received, until the consumer group has its verdict.
     Delivery,
     /// A lock that the application holds or waits for.
@@ -168,14 +166,14 @@ impl Lifecycle {
 }
 
 /// The text of a panic that a task or a handler has caught.
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = || panic.downcast_ref::<String>().map(String::as_str);
     panic.downcast_ref::<&str>().copied().or_else(formatted).unwrap_or("no message")
 }
 
 /// A write that a drain waits for.
 #[derive(Debug, Default)]
-pub(crate) struct PendingWrite {
+pub struct PendingWrite {
     _counted: Option<Counted>,
 }
 
@@ -298,7 +296,7 @@ impl Node {
 }
 
 /// Runs `future`, and returns the message of its panic if it has one.
-pub(crate) async fn catch_panic<F: Future>(future: F) -> Result<F::Output, String> {
+pub async fn catch_panic<F: Future>(future: F) -> Result<F::Output, String> {
     let mut future = pin!(future);
     // The caller discards all that the future has borrowed mutably, so nothing sees a broken state.
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {

@@ -1,6 +1,6 @@
 //! Links between nodes: dialing, listening, failure detection and send queues.
 //!
-//! A node dials the addresses that [`discovery`] chooses, and is dialed by others. On either side a
+//! A node dials the addresses that [`discovery`](crate::discovery) chooses, and is dialed by others. On either side a
 //! link is up from the [handshake] until a goodbye, a heartbeat timeout, or a new
 //! incarnation of the peer.
 //!
@@ -9,23 +9,23 @@
 #[doc(hidden)]
 pub mod assembly;
 pub mod dialer;
-pub mod discovery;
-pub mod handshake;
-mod heartbeat;
+pub(super) mod dialers;
+mod handshake;
+pub mod heartbeat;
+pub(super) mod held_replies;
+pub mod identity;
 pub mod listener;
-#[doc(hidden)]
-pub mod rate;
+pub(crate) mod name_conflicts;
 mod route_map;
 #[doc(hidden)]
 pub mod send_queue;
+pub(crate) mod silence;
+pub(super) mod table;
 #[doc(hidden)]
 pub mod tick_count;
 pub mod trust;
-
-/// The path from which the examples of 0.4.0 import the heartbeat settings.
-pub mod greeting {
-    pub use super::heartbeat::Heartbeat;
-}
+pub(crate) mod unlinked;
+mod wiring;
 
 /// Which side of a link dialed.
 #[derive(

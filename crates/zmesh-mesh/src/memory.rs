@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-
 use zmesh_base::account::StateAccount;
+use zmesh_base::memory::{Budget, Exhausted, Priority, SMALL_BYTES_MAX};
 
 use crate::link::send_queue::QueueLimits;
-use crate::memory::{Budget, Exhausted, Priority, SMALL_BYTES_MAX};
 
 /// The total is divided into this many parts.
 const PARTS: usize = 64;

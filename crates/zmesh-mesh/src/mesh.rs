@@ -5,27 +5,6 @@
 //! `shared` puts behind a lock. A message leaves through `send`, `driver` moves it between the core
 //! and the transport, and `dispatch` passes it to its `handler`.
 
-mod builder;
-mod core;
-pub(crate) mod credentials;
-mod dispatch;
-mod drain;
-mod driver;
-mod error;
-mod event;
-pub(crate) mod handler;
-mod hooks;
-pub(crate) mod lifecycle;
-mod memory;
-mod peers;
-mod permissions;
-pub mod route;
-mod send;
-mod shared;
-mod status;
-#[doc(hidden)]
-pub mod trace;
-
 use std::any::Any as AnyType;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -33,59 +12,29 @@ use std::time::Duration;
 
 use tokio::sync::broadcast;
 use zmesh_base::account::StatePlan;
-use zmesh_base::watch;
+use zmesh_base::memory::Budget;
+use zmesh_base::time::histogram::Durations;
+use zmesh_base::{Clock, Incarnation, NodeId, Wall, watch};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
+use zmesh_transport::keys::{AllowList, KeyPair};
+use zmesh_transport::transport::Address;
 
-pub(crate) use self::builder::SiteSettings;
-pub use self::builder::{Builder, IntoAddress};
-pub(crate) use self::core::DRAINING_LABEL;
-pub(crate) use self::core::for_other_sites;
-pub use self::error::{
-    HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
-};
-pub use self::event::stream::{Events, Lagged};
-pub use self::event::unlinked::Unlinked;
-pub use self::event::{Direction, Event, Source};
-pub use self::handler::queue::Keep;
-pub use self::handler::register::{HandlerId, On, RegisterError};
-pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
-pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
-pub(crate) use self::handler::{catch_panic, context, journal, served};
-pub(crate) use self::hooks::{distance, stalls};
-pub(crate) use self::lifecycle::panic_message;
-pub(crate) use self::lifecycle::pending_count::Counted;
-pub use self::peers::{FarView, PeerView, RelayReason};
-pub(crate) use self::peers::{
-    HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, POLICY_LABEL, PUBLISH_LABEL,
-    REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
-    UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels,
-};
-pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
-pub use self::send::any_peer::Any;
-pub(crate) use self::send::body::{Encoded, MessageBody};
-pub(crate) use self::send::failover::may_fail_over;
-pub use self::send::flow_control::TickWait;
-pub use self::send::request::{Request, RequestAll, Response, Undecoded};
-pub(crate) use self::shared::InFlight;
-pub(crate) use self::shared::burst::Burst;
-pub(crate) use self::shared::request_mark;
-pub use self::status::{Counters, NodeStatus};
-
-use self::core::Message;
-use self::memory::Memory;
-use self::route::Filter;
-use self::shared::Shared;
-use crate::id::{Incarnation, NodeId};
-use crate::keys::{AllowList, KeyPair};
-use crate::link::handshake::labels_within_limits;
+use crate::error::{InvalidLabels, InvalidMessage, WaitError};
+use crate::event::Event;
+use crate::event::stream::{Events, Lagged};
+use crate::link::identity::labels_within_limits;
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
-use crate::memory::Budget;
-use crate::protocol::headers::Headers;
-use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{LABELS_MAX, Labels};
-use crate::time::histogram::Durations;
-use crate::time::{Clock, Wall};
-use crate::transport::Address;
+use crate::memory::Memory;
+use crate::message::Message;
+use crate::message::peer_choice::Filter;
+use crate::options::Builder;
+use crate::peers::{PUBLISH_LABEL, PeerView};
+use crate::rights::permissions::Behalf;
+use crate::shared::Shared;
+use crate::status::NodeStatus;
+use crate::wire::part::PARTS_LABEL;
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -126,14 +75,14 @@ pub struct Node {
     behalf: Option<Behalf>,
 }
 
-struct Handle {
+pub(crate) struct Handle {
     shared: Arc<Shared>,
     node: NodeId,
     incarnation: Incarnation,
     request_timeout: Duration,
     wall: Wall,
     memory: Arc<Memory>,
-    own_keys: Arc<credentials::OwnKeys>,
+    own_keys: Arc<crate::rights::credentials::OwnKeys>,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
     attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 8]>,
@@ -286,7 +235,7 @@ impl Node {
             let mut all = core.identity().labels.clone();
             all.retain(|name, _| of_system(name));
             all.extend(labels.into_iter().filter(|(name, _)| !of_system(name)));
-            all.insert(PUBLISH_LABEL.to_owned(), peers::publish_label(self.incarnation()));
+            all.insert(PUBLISH_LABEL.to_owned(), crate::peers::publish_label(self.incarnation()));
             // Drop the optional system labels to fit the limit. Without them the node has no
             // pub/sub, and receives large messages unsplit.
             drop_memory_plan_to_fit(&mut all);
@@ -472,7 +421,7 @@ impl Node {
     }
 
     /// The node's policy, and its accounts of denials and rates.
-    pub(crate) fn guard(&self) -> &Arc<crate::guard::PolicyGuard> {
+    pub(crate) fn guard(&self) -> &Arc<crate::rights::guard::PolicyGuard> {
         &self.handle.shared.guard
     }
 

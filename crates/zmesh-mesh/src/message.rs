@@ -1,14 +1,30 @@
 //! The messages that enter and leave the core, and the system subjects that it knows.
 
-use bytes::Bytes;
+pub(super) mod any_peer;
+pub mod body;
+pub mod burst;
+pub mod distance;
+pub(super) mod failover;
+pub(super) mod flow_control;
+pub mod in_flight;
+pub(crate) mod incoming;
+mod loopback;
+mod outgoing;
+pub mod peer_choice;
+pub mod recipients;
+pub(super) mod request;
+mod send;
+pub mod stalls;
 
-use crate::error::ErrorCode;
-use crate::id::{NodeId, RequestId};
-use crate::node::permissions::{BEHALF_HEADER, Behalf, Principal};
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::{LinkId, Route};
+use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, RequestId, Time};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
+use zmesh_transport::transport::{LinkId, Route};
+
+use crate::rights::permissions::{BEHALF_HEADER, Behalf, Principal};
 
 /// The route of a node's messages to itself; real links are numbered from 1.
 pub(crate) const LOOPBACK: Route = Route::Upstream(LinkId(0));

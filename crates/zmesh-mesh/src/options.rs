@@ -4,30 +4,31 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::watch;
+use zmesh_base::{Clock, Incarnation, NodeId, Wall, watch};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX, Labels};
+use zmesh_transport::keys::{AllowList, KeyPair};
+use zmesh_transport::transport;
+#[cfg(feature = "libzmq")]
+use zmesh_transport::transport::libzmq::ZmqTransport;
+use zmesh_transport::transport::native::NativeTransport;
+use zmesh_transport::transport::{Address, InvalidAddress, Transport};
 
-use super::core::{Core, Settings, system_bytes_max};
-use super::credentials::OwnKeys;
-use super::driver::Driver;
-use super::error::StartError;
-use super::memory::{Memory, QUEUED_MESSAGE_BYTES};
-use super::peers::{PUBLISH_LABEL, publish_label};
-use super::route::Filter;
-use super::shared::Shared;
-use super::{Handle, Node};
-use crate::id::{Incarnation, NodeId};
-use crate::keys::{AllowList, KeyPair};
-use crate::link::handshake::{Heartbeat, Identity};
+use crate::core::{Core, Settings, system_bytes_max};
+use crate::driver::Driver;
+use crate::error::StartError;
+use crate::link::heartbeat::Heartbeat;
+use crate::link::identity::Identity;
 use crate::link::send_queue::QueueLimits;
 use crate::link::trust::Trust;
-use crate::protocol::headers::Headers;
-use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, Labels};
-use crate::time::{Clock, Wall};
-#[cfg(feature = "libzmq")]
-use crate::transport::libzmq::ZmqTransport;
-use crate::transport::native::NativeTransport;
-use crate::transport::{self, Address, InvalidAddress, Transport};
+use crate::memory::{Memory, QUEUED_MESSAGE_BYTES};
+use crate::mesh::{Handle, Node};
+use crate::message::peer_choice::Filter;
+use crate::peers::{PUBLISH_LABEL, publish_label};
+use crate::rights::credentials::OwnKeys;
+use crate::shared::Shared;
+use crate::wire::handshake::CLUSTER_NAME_BYTES_MAX;
+use crate::wire::part::PARTS_LABEL;
 
 mod listen;
 mod token;
@@ -266,7 +267,7 @@ impl Builder {
     ///
     /// Large values that were read from the store or the log count for as long as the program
     /// holds them. When the budget is exhausted, reads of more fail with
-    /// [`ErrorCode::Busy`](crate::error::ErrorCode::Busy), and subscriptions treat their queues as
+    /// [`ErrorCode::Busy`](zmesh_base::error::ErrorCode::Busy), and subscriptions treat their queues as
     /// full. One that makes publishers wait instead queues a quarter of the subscriptions' budget
     /// for each.
     pub fn memory_max(mut self, bytes: usize) -> Self {
@@ -428,7 +429,7 @@ impl Builder {
         let node = Node { handle, headers: Headers::new(), behalf: None };
         // A relay that got this only after the handshake would first send no routes.
         if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
-            node.set_system_label(super::RELAYED_LABEL, Some("1".to_owned()));
+            node.set_system_label(crate::peers::RELAYED_LABEL, Some("1".to_owned()));
         }
         let driver = Driver::new(node.weak(), transport, self.queue, busy_poll, finish);
         Ok((node, driver))

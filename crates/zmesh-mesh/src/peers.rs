@@ -5,16 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::event::Direction;
-use super::route::{Candidate, Filter};
-use crate::id::{Incarnation, NodeId};
-use crate::link::handshake::PeerInfo;
-use crate::protocol::system::Labels;
-use crate::transport::{Address, LinkId, Route, RoutingId};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::transport::{Address, LinkId, Route, RoutingId};
+
+use crate::event::Direction;
+use crate::link::identity::PeerInfo;
+use crate::message::peer_choice::{Candidate, Filter};
 
 /// The label of a node that supports pub/sub. Its value starts with the node's incarnation, so that
 /// pub/sub messages cannot reach another incarnation. Keys of any role may announce it.
-pub(crate) const PUBLISH_LABEL: &str = "_publish";
+pub const PUBLISH_LABEL: &str = "_publish";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node supports calls.
 const CALLS_WORD: &str = "calls";
 /// The word that says that the node follows the access policy.
@@ -35,25 +36,25 @@ pub(crate) const RELAYS_LABEL: &str = "_site.relays";
 /// for a node that misses links.
 pub(crate) const LEADS_LABEL: &str = "_site.leads";
 /// The label of a relay with a subscriber to which it can offer no route.
-pub(crate) const UNROUTED_LABEL: &str = "_site.legacy";
+pub const UNROUTED_LABEL: &str = "_site.legacy";
 /// The label of a node whose allow-list has refused a route within its site.
-pub(crate) const REFUSES_LABEL: &str = "_publish.refuses";
+pub const REFUSES_LABEL: &str = "_publish.refuses";
 /// The label of a node that follows relays although it listens. Keys of any role may announce it.
 pub(crate) const RELAYED_LABEL: &str = "_publish.relayed";
 /// The label that a relay adds to such a route: the identity that it has verified, if any.
-pub(crate) const IDENTITY_LABEL: &str = "_site.identity";
+pub const IDENTITY_LABEL: &str = "_site.identity";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
-pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
+pub const UPLINK_LABEL: &str = "_site.uplink";
 /// The label in which members and gateways announce their access policy. Only a peer's key may set it.
-pub(crate) const POLICY_LABEL: &str = "_policy";
+pub const POLICY_LABEL: &str = "_policy";
 /// The label in which a hub announces its access policy. Only nodes that have dialed it read it.
-pub(crate) const HUB_POLICY_LABEL: &str = "_policy.hub";
+pub const HUB_POLICY_LABEL: &str = "_policy.hub";
 /// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other
 /// sites. Keys of any role may announce the label.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// The label of a node that has subscriptions. Publishers briefly wait for its list of
 /// subscriptions when it joins.
-pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
+pub const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
@@ -62,7 +63,7 @@ pub(super) fn publish_label(incarnation: Incarnation) -> String {
 
 /// Whether the node with these labels takes part in routing: it has tunnels, follows relays and
 /// answers the checks of silent links. Other programs that speak the wire protocol need not.
-pub(crate) fn has_tunnels(labels: &Labels) -> bool {
+pub fn has_tunnels(labels: &Labels) -> bool {
     has_word(labels, TUNNELS_WORD)
 }
 
@@ -126,7 +127,7 @@ pub(crate) enum RemoteChange {
 }
 
 /// A remote node, which is reached through another node. See
-/// [`Node::reachable`](super::Node::reachable).
+/// [`Node::reachable`](crate::mesh::Node::reachable).
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct FarView {
@@ -153,7 +154,7 @@ pub struct FarView {
 pub enum RelayReason {
     /// The node is in another site.
     OtherSite,
-    /// The node does not [listen](super::Builder::listen), and has not dialed this one.
+    /// The node does not [listen](crate::options::Builder::listen), and has not dialed this one.
     NotListening,
     /// The node listens, but its identity is not discoverable, so nobody learns its address.
     NotDiscoverable,
@@ -197,7 +198,7 @@ pub(crate) struct Peers {
 
 /// A label and value that a peer must announce in order to be sent a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct RequiredLabel {
+pub struct RequiredLabel {
     pub(crate) label: Arc<str>,
     pub(crate) value: Arc<str>,
 }

@@ -1,10 +1,7 @@
-//! Shell: The state shared by a node's handles and its [driver](super::driver): the core behind a
+//! Shell: The state shared by a node's handles and its [driver](crate::driver): the core behind a
 //! lock, and the driver's waker.
 
 pub(super) mod blocked_worker;
-pub(super) mod burst;
-pub(super) mod flow_window;
-pub(crate) mod request_mark;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -14,24 +11,23 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
-use zmesh_base::watch;
+use zmesh_base::time::histogram::Histogram;
+use zmesh_base::{Clock, NodeId, RequestId, Time, watch};
+use zmesh_protocol::pattern::Verb;
+use zmesh_transport::transport;
 
-use self::burst::{BURST_BYTES_MAX, Burst};
-use self::flow_window::Windows;
-use self::request_mark::RequestMark;
-use super::core::{Core, Message, Reply};
-use super::error::RequestError;
-use super::event::Event;
-use super::handler::registry::Registry;
-use super::handler::unfinished::Unfinished;
-use super::lifecycle::{Lifecycle, Phase};
-use super::route::{Choice, Filter};
-use crate::guard::PolicyGuard;
-use crate::id::{NodeId, RequestId};
-use crate::protocol::handlers::Verb;
-use crate::time::histogram::Histogram;
-use crate::time::{Clock, Time};
-use crate::transport;
+use crate::core::Core;
+use crate::error::RequestError;
+use crate::event::Event;
+use crate::handler::registry::Registry;
+use crate::handler::unfinished::Unfinished;
+use crate::lifecycle::{Lifecycle, Phase};
+use crate::message::burst::{BURST_BYTES_MAX, Burst};
+use crate::message::flow_control::window::Windows;
+use crate::message::peer_choice::{Choice, Filter};
+use crate::message::stalls::mark::RequestMark;
+use crate::message::{Message, Reply};
+use crate::rights::guard::PolicyGuard;
 
 /// The recipient of a request's result.
 #[derive(Debug)]
@@ -90,7 +86,7 @@ pub(super) struct State {
     pub(super) waker: Option<Waker>,
     /// When the driver's timer fires.
     pub(super) wakes_at: Option<Time>,
-    /// The pause set by [`Node::expect_pause`](super::Node::expect_pause), until the driver's next
+    /// The pause set by [`Node::expect_pause`](crate::mesh::Node::expect_pause), until the driver's next
     /// turn.
     pub(super) pause: Option<Duration>,
 }
@@ -227,7 +223,7 @@ impl Shared {
         }
     }
 
-    /// See [`Node::begin_burst`](super::Node::begin_burst).
+    /// See [`Node::begin_burst`](crate::mesh::Node::begin_burst).
     pub(super) fn begin_burst(&self, burst: Burst) -> bool {
         let mut state = self.lock();
         if !burst.fits(&state.core) {
@@ -242,7 +238,7 @@ impl Shared {
         true
     }
 
-    /// See [`Node::extend_burst`](super::Node::extend_burst).
+    /// See [`Node::extend_burst`](crate::mesh::Node::extend_burst).
     pub(super) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         let mut state = self.state.lock();
         let burst = state.burst.as_mut().filter(|it| it.tail.len() + bytes <= BURST_BYTES_MAX);

@@ -2,6 +2,7 @@
 //!
 //! The page of `zmesh::site` describes it for users.
 
+mod outside;
 mod relays;
 mod scope;
 mod service;
@@ -15,10 +16,13 @@ use std::sync::atomic::Ordering;
 
 use service::Service;
 pub use uplink::Uplink;
+use zmesh_transport::transport::Address;
 
-use crate::node::route::Filter;
-use crate::node::{Builder, IntoAddress, Node, RegisterError, SiteSettings, StartError};
-use crate::transport::Address;
+use crate::error::StartError;
+use crate::handler::register::RegisterError;
+use crate::mesh::Node;
+use crate::message::peer_choice::Filter;
+use crate::options::{Builder, IntoAddress, SiteSettings};
 
 impl Builder {
     /// Adds a hub: a node in another site that this node dials. Other sites reach this node and its
@@ -78,7 +82,7 @@ pub struct Sites {
 }
 
 /// Validates and returns the hub addresses of a node that is about to start.
-pub(crate) fn hubs(builder: &Builder, sites: &SiteSettings) -> Result<Vec<Address>, StartError> {
+pub fn hubs(builder: &Builder, sites: &SiteSettings) -> Result<Vec<Address>, StartError> {
     let hubs = sites.uplinks.iter().cloned().collect::<Result<Vec<_>, _>>()?;
     hubs.iter().try_for_each(|hub| builder.may_dial_outside(hub))?;
     Ok(hubs)
@@ -86,7 +90,7 @@ pub(crate) fn hubs(builder: &Builder, sites: &SiteSettings) -> Result<Vec<Addres
 
 /// Starts inter-site routing on a new node. Every node can be a hub, and learns routes from the
 /// other nodes of its site.
-pub(crate) fn start_service(
+pub fn start_service(
     node: &Node,
     hubs: Vec<Address>,
     sites: SiteSettings,

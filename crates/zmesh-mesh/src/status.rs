@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::peers::PeerView;
-use crate::id::{Incarnation, NodeId};
-use crate::protocol::system::Labels;
-use crate::transport::{self, Address};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::transport;
+use zmesh_transport::transport::Address;
+
+use crate::peers::PeerView;
 
 /// A node's counters since startup. Every dropped message is counted in exactly one field.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]

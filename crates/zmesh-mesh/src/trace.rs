@@ -15,10 +15,10 @@ use std::fmt::Display;
 
 use tracing::Instrument;
 use tracing::field::{Empty, display};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::pattern::Verb;
 
-use super::handler::{Call, HandlerFuture};
-use crate::protocol::handlers::Verb;
-use crate::protocol::headers::Headers;
+use crate::handler::{Call, HandlerFuture};
 
 /// The header that carries a message's trace context.
 const TRACEPARENT: &str = "traceparent";
@@ -232,8 +232,7 @@ mod context {
     use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
     use opentelemetry_sdk::propagation::TraceContextPropagator;
     use tracing_opentelemetry::OpenTelemetrySpanExt;
-
-    use crate::protocol::headers::Headers;
+    use zmesh_protocol::headers::Headers;
 
     pub(super) fn inject(span: &tracing::Span, headers: &mut Headers) {
         TraceContextPropagator::new().inject_context(&span.context(), &mut Into(headers));

@@ -1,44 +1,34 @@
 //! Internals that other crates of the workspace need. They are no API, and may change at any time.
 
 use zmesh_base::erased;
+use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
+use zmesh_commands::log::health::TopicHealth;
+use zmesh_mesh::Builder;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
-use zmesh_protocol::codec::Wire;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict};
 #[cfg(feature = "replica")]
-pub use zmesh_replica::__private::{Copying, PinnedCuts, PinnedState, pinned_bytes_max};
+use zmesh_replica::__private::PinnedCuts;
 
-use crate::access::{self, Access, Change};
-pub use crate::cut_clients::{CutSource, cut_clients};
+use crate::access;
+use crate::access::{Access, Change};
 pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
-use crate::log::groups::{Delivery, Group, GroupError, Job};
-use crate::log::health::TopicHealth;
-pub use crate::log::typed::split as split_job_payload;
-pub use crate::log::{Discarding, JobHandler, WorkerLane, discarded_by, discarding, start_worker};
-pub use crate::mirror::MirrorRequest;
 pub use crate::nats_streams::NatsStreamsRequest;
-use crate::node::Builder;
-pub use crate::node::credentials::read_token_file;
 pub use crate::publish::turns::Turns;
 use crate::publish::{PatternId, Publish, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;
-pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};
-#[cfg(feature = "replica")]
-pub use crate::replica::leader_task::{
-    Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task,
-};
 pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
 pub use crate::status::replicas::{backlogs, redis_limited};
 
 /// Whether a leader is in contact with the client's own replica, or else with the client.
-pub fn has_leader(client: &crate::replica::Client) -> bool {
+pub fn has_leader(client: &zmesh_client::replica::Client) -> bool {
     client.has_leader()
 }
 
 /// The replicas that claim leadership of the client's Raft group.
-pub fn claimed_leaders(client: &crate::replica::Client) -> Vec<zmesh_base::id::NodeId> {
+pub fn claimed_leaders(client: &zmesh_client::replica::Client) -> Vec<zmesh_base::id::NodeId> {
     client.claimed_leaders()
 }
 
@@ -48,27 +38,29 @@ pub fn claimed_leaders(client: &crate::replica::Client) -> Vec<zmesh_base::id::N
 ///
 /// The log is unreachable.
 #[erased]
-pub async fn health_of(topic: &crate::log::Topic) -> Result<TopicHealth, crate::log::Error> {
+pub async fn health_of(
+    topic: &zmesh_client::log::Topic,
+) -> Result<TopicHealth, zmesh_client::log::Error> {
     topic.health().await
 }
 
 /// Whether no rule of the policy applies to the node itself.
-pub fn is_unrestricted(node: &crate::node::Node) -> bool {
+pub fn is_unrestricted(node: &zmesh_mesh::Node) -> bool {
     node.own_rights().of(None).is_unrestricted()
 }
 
 /// Whether the disk or the thread of the client's own replica has been blocked for seconds.
-pub fn is_stalled(client: &crate::replica::Client) -> bool {
+pub fn is_stalled(client: &zmesh_client::replica::Client) -> bool {
     client.local_replica().is_some_and(|replica| replica.is_stalled())
 }
 
 /// Whether the client's own replica lags far behind its leader.
-pub fn is_catching_up(client: &crate::replica::Client) -> bool {
+pub fn is_catching_up(client: &zmesh_client::replica::Client) -> bool {
     client.local_replica().is_some_and(|replica| replica.is_catching_up())
 }
 
 /// The heartbeat settings and the request timeout that a builder has so far.
-pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time::Duration) {
+pub fn timing(builder: &Builder) -> (zmesh_mesh::link::heartbeat::Heartbeat, std::time::Duration) {
     builder.timing()
 }
 
@@ -95,21 +87,21 @@ pub async fn fail_job(
 ///
 /// # Errors
 ///
-/// As [`QueueWorker::start`](crate::jobs::QueueWorker::start).
+/// As [`QueueWorker::start`](zmesh_client::jobs::QueueWorker::start).
 pub async fn workers_of(
-    jobs: &crate::jobs::Jobs,
+    jobs: &zmesh_client::jobs::Jobs,
     name: Option<&str>,
-) -> Result<Group, crate::jobs::Error> {
-    crate::jobs::workers_of(jobs, name).await
+) -> Result<Group, zmesh_client::jobs::Error> {
+    zmesh_client::jobs::workers_of(jobs, name).await
 }
 
 /// The account of a node's replicated state.
-pub fn state_account(node: &crate::node::Node) -> &zmesh_base::account::StateAccount {
+pub fn state_account(node: &zmesh_mesh::Node) -> &zmesh_base::account::StateAccount {
     &node.memory().state
 }
 
 /// A handle whose edits may fill the store as far as a running cluster can.
-pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
+pub fn restoring(kv: &zmesh_client::kv::Kv) -> zmesh_client::kv::Kv {
     kv.restoring()
 }
 
@@ -119,14 +111,14 @@ pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
 ///
 /// As a transaction.
 pub async fn apply_large_edit(
-    kv: &crate::kv::Kv,
-    edit: crate::kv::command::edit::LargeEdit,
-) -> Result<crate::kv::Settled, crate::kv::Error> {
+    kv: &zmesh_client::kv::Kv,
+    edit: zmesh_commands::kv::command::edit::LargeEdit,
+) -> Result<zmesh_commands::kv::Settled, zmesh_client::kv::Error> {
     kv.apply_large_edit(edit).await
 }
 
 /// A handle whose first writes use a session too, so that other clients cannot evict their responses.
-pub fn always_in_session(kv: crate::kv::Kv) -> crate::kv::Kv {
+pub fn always_in_session(kv: zmesh_client::kv::Kv) -> zmesh_client::kv::Kv {
     kv.always_in_session()
 }
 
@@ -136,9 +128,9 @@ pub fn always_in_session(kv: crate::kv::Kv) -> crate::kv::Kv {
 ///
 /// They do not.
 pub async fn require(
-    kv: &crate::kv::Kv,
+    kv: &zmesh_client::kv::Kv,
     feature: zmesh_base::feature::Feature,
-) -> Result<(), crate::kv::Error> {
+) -> Result<(), zmesh_client::kv::Error> {
     kv.require(feature).await
 }
 
@@ -148,7 +140,7 @@ pub async fn require(
 ///
 /// As [`Access::read`].
 #[erased]
-pub async fn stored_policy(access: &Access) -> Result<StoredPolicy, crate::kv::Error> {
+pub async fn stored_policy(access: &Access) -> Result<StoredPolicy, zmesh_client::kv::Error> {
     access.read_stored().await
 }
 
@@ -172,7 +164,7 @@ pub async fn amend_policy(
 }
 
 /// The oldest key of the cluster, if the node is a member.
-pub fn cluster_key(node: &crate::node::Node) -> Option<crate::keys::PublicKey> {
+pub fn cluster_key(node: &zmesh_mesh::Node) -> Option<zmesh_transport::keys::PublicKey> {
     node.access().cluster_key()
 }
 
@@ -182,26 +174,26 @@ pub fn cluster_key(node: &crate::node::Node) -> Option<crate::keys::PublicKey> {
 ///
 /// As any read of the store.
 pub async fn row_events(
-    kv: &crate::kv::Kv,
-    query: crate::kv::EventQuery,
-) -> Result<crate::kv::Events, crate::kv::Error> {
+    kv: &zmesh_client::kv::Kv,
+    query: zmesh_commands::kv::EventQuery,
+) -> Result<zmesh_commands::kv::Events, zmesh_client::kv::Error> {
     kv.row_events(query).await
 }
 
-/// The answer to [`ListProcessed`](crate::kv::table::ListProcessed).
+/// The answer to [`ListProcessed`](zmesh_commands::kv::table::ListProcessed).
 ///
 /// # Errors
 ///
 /// As any read of the store.
 pub async fn processed_rows(
-    kv: &crate::kv::Kv,
+    kv: &zmesh_client::kv::Kv,
     revision: u64,
-) -> Result<(Vec<(bytes::Bytes, bytes::Bytes)>, bool), crate::kv::Error> {
+) -> Result<(Vec<(bytes::Bytes, bytes::Bytes)>, bool), zmesh_client::kv::Error> {
     kv.processed_rows(revision).await
 }
 
 /// Waits until a node that has just started has the links that it can expect.
-pub async fn linked(node: &crate::node::Node) {
+pub async fn linked(node: &zmesh_mesh::Node) {
     node.linked().await;
 }
 
@@ -237,12 +229,12 @@ pub async fn confirm(
 }
 
 /// The options of a server that may only listen, and never reply. Its equals are preferred.
-pub fn listening(options: crate::call::OfferOptions) -> crate::call::OfferOptions {
+pub fn listening(options: zmesh_mesh::call::OfferOptions) -> zmesh_mesh::call::OfferOptions {
     options.listening()
 }
 
 /// The silence after which the node gives up a peer.
-pub fn ghost_timeout(node: &crate::node::Node) -> std::time::Duration {
+pub fn ghost_timeout(node: &zmesh_mesh::Node) -> std::time::Duration {
     node.ghost_timeout()
 }
 
@@ -254,9 +246,10 @@ pub fn ghost_timeout(node: &crate::node::Node) -> std::time::Duration {
 /// The topic could not be read.
 #[erased]
 pub async fn queue_options_to_change(
-    topic: &crate::log::Topic,
-) -> Result<crate::log::QueueOptions, crate::log::Error> {
-    use crate::log::{Error, QueueOptions, Refusal};
+    topic: &zmesh_client::log::Topic,
+) -> Result<zmesh_commands::log::QueueOptions, zmesh_client::log::Error> {
+    use zmesh_client::log::Error;
+    use zmesh_commands::log::{QueueOptions, Refusal};
     let present = match topic.queue_status().await {
         Err(Error::Refused(Refusal::TopicUnknown)) => QueueOptions::default(),
         status => status?.options,
@@ -265,21 +258,21 @@ pub async fn queue_options_to_change(
 }
 
 /// Whether any peer has joined.
-pub fn has_peers(node: &crate::node::Node) -> bool {
+pub fn has_peers(node: &zmesh_mesh::Node) -> bool {
     node.has_peers()
 }
 
-/// The nodes that [`Node::request_all`](crate::node::Node::request_all) would ask.
+/// The nodes that [`Node::request_all`](zmesh_mesh::Node::request_all) would ask.
 pub fn recipients(
-    node: &crate::node::Node,
-    filter: &crate::node::route::Filter,
+    node: &zmesh_mesh::Node,
+    filter: &zmesh_mesh::message::peer_choice::Filter,
     subject: &str,
-) -> Vec<crate::id::NodeId> {
-    node.all(filter, crate::protocol::handlers::Verb::Request, subject)
+) -> Vec<zmesh_base::NodeId> {
+    node.all(filter, zmesh_protocol::pattern::Verb::Request, subject)
 }
 
 /// Waits for the node's first copy of the access policy, if one is on its way.
-pub async fn first_policy(node: &crate::node::Node, limit: std::time::Duration) {
+pub async fn first_policy(node: &zmesh_mesh::Node, limit: std::time::Duration) {
     node.guard().first_policy(limit).await;
 }
 
@@ -290,7 +283,7 @@ pub fn via_relay_if_needed(publish: Publish) -> Publish {
 
 /// The cuts that a replica has pinned.
 #[cfg(feature = "replica")]
-pub fn pinned_cuts(replica: &crate::replica::Replica) -> &PinnedCuts {
+pub fn pinned_cuts(replica: &zmesh_member::Replica) -> &PinnedCuts {
     replica.cuts()
 }
 
@@ -300,12 +293,12 @@ pub fn pinned_cuts(replica: &crate::replica::Replica) -> &PinnedCuts {
 ///
 /// The command may have taken effect, and can be repeated.
 pub async fn submit_copy(
-    client: &crate::replica::Client,
+    client: &zmesh_client::replica::Client,
     command: &CopyCommand,
-) -> Result<CopyVerdict, crate::replica::ClientError> {
+) -> Result<CopyVerdict, zmesh_client::replica::ClientError> {
     // A mirror must know immediately that its standby is full, since it may have to free the space.
     let is_staging = matches!(command, CopyCommand::Stage { .. });
-    let final_code = is_staging.then_some(crate::error::ErrorCode::NoSpace);
+    let final_code = is_staging.then_some(zmesh_base::error::ErrorCode::NoSpace);
     let response = client.submit_repeatable(command.to_bytes(), final_code).await?;
     // A verdict of a later release is a refusal.
     Ok(CopyVerdict::from_bytes(response).unwrap_or(CopyVerdict::Mismatch))
@@ -313,13 +306,13 @@ pub async fn submit_copy(
 
 /// The request with which a whole cluster is read from a member.
 pub mod copy_request {
-    pub use crate::copy_request::{members, send, serve};
+    pub use zmesh_client::copy_request::{members, send, serve};
 }
 
 /// Returns the payload of the kept publication in a record, if it has one.
 pub fn kept_payload(
     key: &[u8],
     value: &bytes::Bytes,
-) -> Option<(crate::protocol::envelope::Format, bytes::Bytes)> {
+) -> Option<(zmesh_protocol::payload::Format, bytes::Bytes)> {
     crate::publish::kept_payload(key, value)
 }

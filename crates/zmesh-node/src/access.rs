@@ -9,7 +9,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use zmesh_base::erased;
+use zmesh_base::feature::Feature;
+use zmesh_base::{NodeId, erased};
+use zmesh_client::kv;
+use zmesh_client::kv::Kv;
+use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
+use zmesh_mesh::{Builder, Node, RegisterError};
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -20,13 +25,7 @@ pub use zmesh_protocol::access::{
 };
 use zmesh_protocol::join::addresses::MemberAddress;
 pub use zmesh_protocol::join::addresses::StaleToken;
-
-use crate::codec::Feature;
-use crate::id::NodeId;
-use crate::keys::PublicKey;
-use crate::kv::command::policy::{PolicyCommand, PolicyTable};
-use crate::kv::{self, Kv};
-use crate::node::{Builder, Node, RegisterError};
+use zmesh_transport::keys::PublicKey;
 
 mod audit;
 mod clock;
@@ -45,9 +44,8 @@ use follower::PolicyFollower;
 #[cfg(feature = "replica")]
 #[doc(hidden)]
 pub use member::Membership;
-
-pub use crate::guard::Denial;
-pub use crate::kv::command::policy::PolicyChange;
+pub use zmesh_commands::kv::command::policy::PolicyChange;
+pub use zmesh_mesh::rights::guard::Denial;
 
 /// The name of the copy of the policy in a data directory.
 #[doc(hidden)]

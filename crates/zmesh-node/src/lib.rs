@@ -8,24 +8,9 @@
 
 pub mod __private;
 pub mod access;
-mod client;
 pub mod join;
-mod mesh;
 mod nats_streams;
-mod pending;
 pub mod publish;
 mod redis_clients;
 mod start;
 pub mod status;
-
-#[cfg(feature = "document")]
-pub use client::document;
-pub use client::{backup, jobs, kv, log, replica, service};
-pub(crate) use client::{copy_request, cut_clients, mirror};
-pub(crate) use mesh::guard;
-pub use mesh::{call, node, site};
-use zmesh_base::{error, feature, id, member, memory, time};
-use zmesh_protocol::{codec, link, protocol};
-#[cfg(feature = "replica")]
-use zmesh_storage::{consensus, wal};
-use zmesh_transport::{keys, transport};

@@ -38,9 +38,8 @@ use serde::Serialize;
 use service::Service;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
-
-use crate::id::NodeId;
-use crate::node::Node;
+use zmesh_base::NodeId;
+use zmesh_mesh::Node;
 
 impl Node {
     /// Sends a message to all subscribers of its subject. Await the result to get the number of

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::node::{Call, HandlerId, Node, RegisterError, RequestError};
+use zmesh_base::NodeId;
+use zmesh_mesh::{Call, HandlerId, Node, RegisterError, RequestError};
+use zmesh_transport::keys::Role;
 
 const SUBJECT: &str = "_redis.clients";
 

@@ -1,8 +1,10 @@
 //! Shell: Starts a node and its built-in services: calls, pub/sub, inter-site routing and status.
 
+use zmesh_client::replica;
+use zmesh_mesh::{Builder, Node, StartError, call, site};
+
 use crate::join::renewal::{HeldToken, KeyOrigin};
-use crate::node::{Builder, Node, StartError};
-use crate::{access, call, publish, replica, site, status};
+use crate::{access, publish, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -23,7 +25,7 @@ impl Builder {
         let policy_file = builder.policy_file.take();
         let token_file = builder.token_file.take();
         let (node, driver) = builder.build_node()?;
-        node.attach(std::sync::Arc::new(crate::jobs::CheckedQueues::default()));
+        node.attach(std::sync::Arc::new(zmesh_client::jobs::CheckedQueues::default()));
         replica::Locators::attach(&node);
         let handled = access::start_service(&node, policy_file)
             .and_then(|()| site::start_service(&node, hubs, sites))

@@ -11,16 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
+use zmesh_base::member::{FollowerState, Role};
+use zmesh_client::replica;
+use zmesh_client::service::Service;
+use zmesh_commands::kv::{Eviction, Usage};
+use zmesh_mesh::peers::UPLINK_LABEL;
+use zmesh_mesh::site::Sites;
+use zmesh_mesh::{Direction, Node, RequestError, Unlinked};
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::replica::error::Stopped;
+use zmesh_transport::transport::{Address, Kind};
 
-use crate::id::NodeId;
-use crate::kv::{Eviction, Usage};
-use crate::node::{Direction, Node, RequestError, UPLINK_LABEL, Unlinked};
-use crate::protocol::system::Labels;
 use crate::publish::Publications;
-use crate::replica::{self, FollowerState, Role, Stopped};
-use crate::service::Service;
-use crate::site::Sites;
-use crate::transport::{Address, Kind};
 
 mod answer;
 pub(crate) mod certificates;
@@ -96,8 +99,8 @@ pub struct Status {
     /// Envelopes passed to the transport.
     pub sent: u64,
     /// Everything that was dropped, refused or lost since the start, by reason. The reasons are the
-    /// fields of [`Counters`](crate::node::Counters) and of
-    /// [`transport::Counters`](crate::transport::Counters).
+    /// fields of [`Counters`](zmesh_mesh::Counters) and of
+    /// [`transport::Counters`](zmesh_transport::transport::Counters).
     pub drops: BTreeMap<String, u64>,
 }
 
@@ -203,13 +206,13 @@ pub struct RemoteNode {
     pub in_flight: usize,
     /// Why there is no direct link.
     #[serde(default)]
-    pub reason: Option<crate::node::RelayReason>,
+    pub reason: Option<zmesh_mesh::RelayReason>,
 }
 
 impl RemoteNode {
     /// Whether the node is behind a hub, and not behind a relay of this site.
     pub fn is_in_other_site(&self) -> bool {
-        !self.labels.contains_key(crate::node::IDENTITY_LABEL)
+        !self.labels.contains_key(zmesh_mesh::peers::IDENTITY_LABEL)
     }
 }
 
@@ -449,7 +452,7 @@ impl Status {
         self.replica.as_ref().and_then(ReplicaStatus::running)
     }
 
-    /// The newest [feature level](replica::FEATURE_LEVEL) that the node understands.
+    /// The newest [feature level](zmesh_replica::FEATURE_LEVEL) that the node understands.
     pub fn feature_level(&self) -> u32 {
         replica::understood(&self.labels)
     }
@@ -457,7 +460,7 @@ impl Status {
     /// The feature level that the members of the store have agreed on, according to this node.
     /// Every member supports that level.
     pub fn agreed_level(&self) -> u32 {
-        replica::agreed(&self.labels, crate::kv::SERVICE)
+        replica::agreed(&self.labels, zmesh_client::kv::SERVICE)
     }
 
     /// The term in which the node claims to be leader, or `None` if it is not leading. If several

@@ -6,14 +6,14 @@
 
 // Shell: this module does I/O.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fmt, io};
+
+use zmesh_mesh::Node;
 
 use crate::host::Host;
-use crate::node::Node;
 use crate::port::listen::{ListenError, Listening, host_and_port};
 use crate::port::security::Security;
 use crate::status::Build;
@@ -48,7 +48,6 @@ mod watchers;
 
 #[doc(hidden)]
 pub use fuzz::parse_request;
-
 use mesh::Mesh;
 use server::HttpServer;
 use site::PublicSite;

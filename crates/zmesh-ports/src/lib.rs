@@ -24,13 +24,17 @@ pub mod tcp;
 mod zeromq;
 
 pub use port::listen::Listening;
-
 use zmesh_base::{error, id, memory, text, time};
-#[cfg(feature = "tcp")]
-use zmesh_node::call;
-use zmesh_node::{access, node, publish, replica};
-use zmesh_protocol::{codec, protocol};
-use zmesh_server::{host, kv, log};
-use zmesh_transport::{keys, transport};
+use zmesh_client::replica;
 #[cfg(feature = "http")]
-use {zmesh_copies::mirror, zmesh_node::service, zmesh_node::status, zmesh_storage::wal};
+use zmesh_client::service;
+#[cfg(feature = "http")]
+use zmesh_copies::mirror;
+#[cfg(feature = "tcp")]
+use zmesh_mesh::call;
+#[cfg(feature = "http")]
+use zmesh_node::status;
+use zmesh_node::{access, publish};
+use zmesh_protocol::codec;
+use zmesh_server::{host, kv, log};
+use zmesh_transport::keys;

@@ -13,33 +13,32 @@
 
 // Shell: this module does I/O.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use zmesh_mesh::Node;
 
 use crate::host::Host;
+#[doc(hidden)]
+pub use crate::nats::fuzz as fuzz_nats;
 use crate::nats::{Nats, NatsSetup};
-use crate::node::Node;
+pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
 use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, bind, host_and_port};
 use crate::port::origins::AllowedOrigins;
-use crate::publish::Bridge;
-use crate::redis::Redis;
-use crate::simple::connection::Simple;
-use crate::transport::Address;
-use crate::zeromq::ZeroMq;
-
-#[doc(hidden)]
-pub use crate::nats::fuzz as fuzz_nats;
-pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
 pub use crate::port::security::Security;
 pub use crate::port::traffic::Traffic;
+use crate::publish::Bridge;
+use crate::redis::Redis;
 pub use crate::redis::RedisOptions;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
+use crate::simple::connection::Simple;
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
 pub use crate::simple::{kv, log};
+use crate::transport::Address;
+use crate::zeromq::ZeroMq;
 #[doc(hidden)]
 pub use crate::zeromq::fuzz as fuzz_zeromq;
 

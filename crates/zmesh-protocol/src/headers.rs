@@ -29,7 +29,7 @@ pub const HEADER_NAME_BYTES_MAX: usize = zmesh_base::limit::HEADER_NAME_BYTES;
 /// # Examples
 ///
 /// ```
-/// # use zmesh_protocol::protocol::headers as zmesh;
+/// # use zmesh_protocol::headers as zmesh;
 /// use zmesh::Headers;
 /// let headers = Headers::from_pairs([("Tenant", "a"), ("traceparent", "00-…-01")])?;
 /// assert_eq!(headers.get("tenant"), Some("a"));

@@ -8,10 +8,9 @@
 //! Pure.
 
 use serde::{Deserialize, Serialize};
-
-use crate::id::NodeId;
-use crate::keys::{AllowList, Allowed, Proof, PublicKey, Role};
-use crate::transport::Address;
+use zmesh_base::NodeId;
+use zmesh_transport::keys::{AllowList, Allowed, Proof, PublicKey, Role};
+use zmesh_transport::transport::Address;
 
 pub mod addresses;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //!
 //! Pure. Invariant: a value is converted exactly or refused; no part is rounded or dropped.
 
-pub(super) mod marks;
+pub mod marks;
 mod parse;
 mod render;
 mod shape;
@@ -15,17 +15,15 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
-
 #[doc(hidden)]
 pub use parse::{Checked, parse_with};
 pub use parse::{InvalidJson, parse};
 pub use render::NoJsonForm;
+use serde_json::{Value, json};
 #[doc(hidden)]
 pub use shape::Shape;
 
-use super::envelope::Format;
-use super::payload::ELEMENTS_MAX;
+use crate::payload::{ELEMENTS_MAX, Format};
 
 /// The maximum number of characters of a value that an error quotes.
 const EXCERPT_CHARS_MAX: usize = 80;
@@ -140,7 +138,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::payload;
+    use crate::payload;
 
     proptest! {
         /// The standard library writes and reads the text, so that it is an independent witness.

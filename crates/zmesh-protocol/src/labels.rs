@@ -2,7 +2,6 @@
 //!
 //! Pure.
 
-
 use std::collections::BTreeMap;
 
 /// Maximum number of labels that a node may announce.

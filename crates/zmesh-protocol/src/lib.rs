@@ -8,10 +8,14 @@ extern crate self as zmesh_protocol;
 pub mod access;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod codec;
+pub mod headers;
 pub mod join;
-pub mod link;
-pub mod protocol;
+pub mod json;
+pub mod labels;
+pub mod pattern;
+pub mod payload;
+pub mod rate;
 pub mod replica;
-
-use zmesh_base::{id, time};
-use zmesh_transport::{keys, transport};
+pub mod stored;
+pub mod subject;
+pub mod value;

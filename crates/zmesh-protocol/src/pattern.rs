@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use regex::{Regex, RegexBuilder};
 
-use super::envelope::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
+use crate::subject::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
 
 /// Maximum length of a regular expression.
 pub const REGEX_BYTES_MAX: usize = 1_024;
@@ -36,7 +36,7 @@ const REGEX_NEST_MAX: u32 = 50;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh_protocol::protocol::handlers::Pattern;
+/// use zmesh_protocol::pattern::Pattern;
 /// let pattern = Pattern::new("metrics.*.cpu")?;
 /// assert!(pattern.matches("metrics.alpha.cpu"));
 /// assert!(!pattern.matches("metrics.cpu"));

@@ -13,7 +13,7 @@
 //! Pure. Invariant: [`check`] accepts everything that [`encode`] returns.
 
 mod encoder;
-pub(super) mod typed_text;
+pub mod typed_text;
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -44,7 +44,7 @@ pub const ELEMENTS_MAX: u64 = zmesh_base::limit::PAYLOAD_ELEMENTS;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh_protocol::protocol::payload;
+/// use zmesh_protocol::payload;
 ///
 /// #[derive(serde::Serialize)]
 /// struct Sent { from: String, to: String }

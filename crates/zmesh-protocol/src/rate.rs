@@ -6,7 +6,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::time::Time;
+use zmesh_base::Time;
 
 /// The bucket's capacity, expressed as the time it takes to refill.
 const BURST: Duration = Duration::from_secs(1);

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::envelope::Format;
-use super::payload::{self, PayloadError};
-use super::{json, value};
+use crate::payload::{Format, PayloadError};
+use crate::{json, payload, value};
 
 /// Encodes a value as compact JSON, for any call that takes the value of a key or of a record.
 ///
@@ -25,7 +24,7 @@ use super::{json, value};
 /// # Examples
 ///
 /// ```
-/// # mod zmesh { pub use zmesh_protocol::protocol::stored as json; }
+/// # mod zmesh { pub use zmesh_protocol::stored as json; }
 /// let bytes = zmesh::json::encode(&("tea", 2)).unwrap();
 /// assert_eq!(bytes, r#"["tea",2]"#);
 /// assert_eq!(zmesh::json::decode(&bytes), Ok(("tea".to_owned(), 2)));

@@ -21,11 +21,11 @@ pub const SUBJECT_BYTES_MAX: usize = zmesh_base::limit::SUBJECT_BYTES;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh_protocol::protocol::envelope::Subject;
+/// use zmesh_protocol::subject::Subject;
 /// assert_eq!(Subject::new("math.sum")?.as_str(), "math.sum");
 /// assert!(Subject::new("math..sum").is_err());
 /// assert!(Subject::new("_zmesh.log")?.is_system());
-/// # Ok::<(), zmesh_protocol::protocol::envelope::InvalidSubject>(())
+/// # Ok::<(), zmesh_protocol::subject::InvalidSubject>(())
 /// ```
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Subject(Bytes);

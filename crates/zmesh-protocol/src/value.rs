@@ -9,9 +9,9 @@ use std::marker::PhantomData;
 
 use serde::de::{DeserializeOwned, DeserializeSeed};
 
-use super::envelope::Format;
-use super::json::{self, Shape};
-use super::payload::{self, ELEMENTS_MAX, PayloadError};
+use crate::json::Shape;
+use crate::payload::{ELEMENTS_MAX, Format, PayloadError};
+use crate::{json, payload};
 
 /// Decodes MessagePack, or raw bytes that are JSON. An empty raw payload is `null`.
 ///
@@ -23,7 +23,7 @@ use super::payload::{self, ELEMENTS_MAX, PayloadError};
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh_protocol::protocol::{envelope::Format, value};
+/// use zmesh_mesh::wire::{envelope::Format, value};
 ///
 /// assert_eq!(value::decode::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
 /// ```

@@ -12,8 +12,12 @@ use std::time::Duration;
 use zmesh_base::account::StatePlan;
 use zmesh_base::watch;
 use zmesh_copies::CopyService;
-use zmesh_node::__private::{spawn_leader_task, state_account};
+use zmesh_member::Replica;
+use zmesh_member::leader_task::spawn_leader_task;
+use zmesh_mesh::{Node, RegisterError};
+use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
+use zmesh_replica::{Progress, ReplicaSettings};
 use zmesh_storage::__private::ReservingDisk;
 use zmesh_store::HostedStore;
 
@@ -21,9 +25,8 @@ use crate::id::NodeId;
 use crate::kv::history_cutter::HistoryCutter;
 use crate::kv::{Kv, KvMachine};
 use crate::log::{self, GROUPS_LABEL, GROUPS_MAX, Log};
-use crate::node::{Node, RegisterError};
 use crate::relay::Relay;
-use crate::replica::{Progress, Replica, ReplicaSettings, StopCause, Stopped};
+use crate::replica::{StopCause, Stopped};
 use crate::service::Service;
 use crate::wal::{self, Disk, OpenMode, RealDisk};
 

@@ -4,8 +4,10 @@
 pub(crate) mod history_cutter;
 pub mod script;
 
-pub use zmesh_node::kv::*;
+pub use zmesh_client::kv::*;
 pub use zmesh_store::redis::{self, messages};
 pub use zmesh_store::rows::{layout, mirror};
-pub use zmesh_store::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
-pub use zmesh_store::{Rehearsal, due_times, notifications, rehearse};
+pub use zmesh_store::{
+    KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, Rehearsal, due_times,
+    notifications, rehearse,
+};

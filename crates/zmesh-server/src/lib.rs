@@ -13,8 +13,6 @@ pub mod serve;
 pub mod testing;
 
 use zmesh_base::{error, id, text};
-use zmesh_node::{node, replica, service};
-use zmesh_protocol::{codec, protocol};
+use zmesh_client::{replica, service};
+use zmesh_protocol::codec;
 use zmesh_storage::wal;
-#[cfg(feature = "testing")]
-use {zmesh_protocol::link, zmesh_transport::transport};

@@ -4,11 +4,11 @@
 mod upkeep;
 
 pub use upkeep::{Upkeep, keep, start, start_on, try_start_on};
+pub use zmesh_client::log::*;
 pub use zmesh_log::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPIC_CURSORS_MAX, TOPICS_MAX};
-pub use zmesh_node::log::*;
 
 /// Consumer groups: the replicated state and the client side.
 pub mod groups {
+    pub use zmesh_client::log::groups::*;
     pub use zmesh_log::{AlarmChange, GroupAlarm, Groups};
-    pub use zmesh_node::log::groups::*;
 }

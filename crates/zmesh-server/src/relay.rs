@@ -15,14 +15,15 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::future::boxed;
-use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_member::Replica;
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_mesh::Node;
 
 use crate::codec::Row;
 use crate::kv::command::outbox::{Backlog, BacklogList, Lane};
 use crate::kv::table::ListBacklogs;
 use crate::log::{group_of, service};
-use crate::node::Node;
-use crate::replica::{Client, Replica};
+use crate::replica::Client;
 
 /// The timeout of one operation on the log.
 const TIMEOUT: Duration = Duration::from_secs(5);

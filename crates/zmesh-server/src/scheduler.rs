@@ -13,14 +13,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use zmesh_base::time::{Clock, Time};
-use zmesh_node::__private::{Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task};
+use zmesh_member::Replica;
+use zmesh_member::leader_task::{
+    Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task,
+};
+use zmesh_mesh::Node;
 
 use crate::codec::Row;
 use crate::kv::command::schedules::{ScheduleId, SchedulePage};
 use crate::kv::table::{LastDeclaration, ListSchedules};
 use crate::log::Log;
-use crate::node::Node;
-use crate::replica::Replica;
 
 /// The runs that are proposed concurrently, and so share the Raft log with other commands.
 const CONCURRENT_RUNS: usize = 256;

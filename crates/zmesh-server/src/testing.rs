@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::time::Instant;
+use zmesh_base::member::Role;
+use zmesh_member::Replica;
+use zmesh_mesh::link::heartbeat::Heartbeat;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{Node, WaitError};
+use zmesh_replica::Progress;
 
 use crate::host::{Host, HostError};
 use crate::id::{InvalidNodeId, NodeId};
 use crate::kv::{Kv, SERVICE};
-use crate::link::greeting::Heartbeat;
 use crate::log::Log;
-use crate::node::route::Filter;
-use crate::node::{Node, WaitError};
-use crate::replica::{self, Progress, Replica, Role};
 use crate::transport::Address;
 use crate::transport::memory::Network;
-use crate::{transport, wal};
+use crate::{replica, transport, wal};
 
 mod health;
 mod levels;
@@ -91,9 +93,9 @@ pub struct TestClusterBuilder {
 #[derive(Clone, Debug)]
 struct SharedConfig {
     heartbeat: Heartbeat,
-    options: replica::Options,
+    options: zmesh_replica::Options,
     wal: wal::Options,
-    sync: replica::SyncMode,
+    sync: zmesh_replica::SyncMode,
     memory_disks: bool,
     network: Option<Network>,
     members: Vec<NodeId>,
@@ -125,7 +127,7 @@ struct TestMember {
 pub enum TestError {
     /// The trust rules do not allow dialing a node's address.
     #[error(transparent)]
-    Dial(#[from] crate::link::trust::NotDialed),
+    Dial(#[from] zmesh_mesh::link::trust::NotDialed),
     /// A name is not a valid node id.
     #[error(transparent)]
     Name(#[from] InvalidNodeId),
@@ -146,7 +148,7 @@ pub enum TestError {
         /// The node.
         node: NodeId,
         /// The cause.
-        source: crate::node::StartError,
+        source: zmesh_mesh::StartError,
     },
     /// A directory, a thread or a runtime could not be created.
     #[error(transparent)]
@@ -163,9 +165,9 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Sets the replicas' timeouts and limits [default: [`replica::Options::default`], with
+    /// Sets the replicas' timeouts and limits [default: [`zmesh_replica::Options::default`], with
     /// followers checked every 100 ms].
-    pub fn options(mut self, options: replica::Options) -> Self {
+    pub fn options(mut self, options: zmesh_replica::Options) -> Self {
         self.config.options = options;
         self
     }
@@ -191,7 +193,7 @@ impl TestClusterBuilder {
 
     /// Also runs a replica of a custom state machine on every node, as the service `name`. Its
     /// client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
-    pub fn service<M: replica::Machine + Send + 'static>(
+    pub fn service<M: zmesh_replica::Machine + Send + 'static>(
         mut self,
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
@@ -248,15 +250,15 @@ impl TestCluster {
                 ghost_timeout: ms(2_000),
                 handshake_timeout: ms(2_000),
             },
-            options: replica::Options { repair_interval: ms(100), ..Default::default() },
+            options: zmesh_replica::Options { repair_interval: ms(100), ..Default::default() },
             wal: wal::Options { segment_bytes: 4 << 20, reserve_bytes: 0, ..Default::default() },
-            sync: replica::SyncMode::Always,
+            sync: zmesh_replica::SyncMode::Always,
             memory_disks: false,
             network: None,
             members: Vec::new(),
             services: Vec::new(),
             log_groups: 0,
-            level: replica::FEATURE_LEVEL,
+            level: zmesh_replica::FEATURE_LEVEL,
         };
         TestClusterBuilder { nodes, config }
     }
@@ -552,7 +554,7 @@ impl SharedConfig {
         self.on_network(builder).start().map_err(|source| TestError::Start { node: id, source })
     }
 
-    fn on_network(&self, builder: crate::node::Builder) -> crate::node::Builder {
+    fn on_network(&self, builder: zmesh_mesh::Builder) -> zmesh_mesh::Builder {
         match &self.network {
             Some(network) => builder.transport(network.transport(transport::Options::default())),
             None => builder,

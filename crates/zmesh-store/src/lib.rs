@@ -23,7 +23,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_commands::restriction::Restriction;
 use zmesh_commands::{kv, log};
-use zmesh_protocol::{codec, protocol};
+use zmesh_protocol::codec;
 use zmesh_replica as replica;
 use zmesh_replica::__private::Copying;
 use zmesh_storage::cow;
@@ -38,7 +38,6 @@ use crate::kv::command::{
     is_internal,
 };
 use crate::kv::table::{StoreCommand, StoreQuery, TransactOutbox};
-
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
 use crate::replica::{
@@ -74,29 +73,28 @@ mod snapshot;
 mod timers;
 mod transactions;
 
-pub use capacity::restore_allowance;
-pub use copy::StoreBase;
-pub use hosted::HostedStore;
-pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
-pub use outbox::due_times;
-pub use redis::scripted::rehearsal::{Rehearsal, rehearse};
-
 use capacity::quotas::QuotaMeter;
+pub use capacity::restore_allowance;
 use capacity::{Gauge, SpacePriority};
 use clock::ClockReading;
+pub use copy::StoreBase;
 use copy::standby::StoreStandby;
 use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
 use history::revision_offsets::RevisionOffsets;
+pub use hosted::HostedStore;
 use index::StoreIndex;
 use keys::keyspace::Keyspace;
 use keys::view::KeyView;
 use leases::LeaseTable;
+pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 use mvcc::pins::Pins;
 use mvcc::{CommitMode, KeyStore, NewValue};
 use outbox::Outputs;
+pub use outbox::due_times;
 use queries::Unwrapped;
 use queries::watches::WatchedRanges;
+pub use redis::scripted::rehearsal::{Rehearsal, rehearse};
 use redis::spool::Spool;
 use rows::version::cost;
 use transactions::Transactor;

@@ -17,26 +17,28 @@ use zmesh::replica::{Effects, Machine};
 use zmesh::{Address, NodeId};
 use zmesh_base::Time;
 use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_commands::kv::table::{ClearKey, GetEntry, SetKey, StoreCommand, StoreQuery};
 use zmesh_commands::log::Append;
-use zmesh_log::{Groups, LogMachine};
-use zmesh_node::kv::table::{ClearKey, GetEntry, SetKey, StoreCommand, StoreQuery};
-use zmesh_node::log::consumers::table::{
+use zmesh_commands::log::consumers::table::{
     ConsumerCommand, ConsumerQuery, FetchRecords, JoinGroup, ListConsumers, ListDead, ListGroups,
     SettleRecords,
 };
-use zmesh_node::log::table::{
+use zmesh_commands::log::table::{
     GetCursor, GetTopic, ListCursors, ListTopics, LogCommand, LogQuery, NextDirty, ReadRecords,
     response_to,
 };
+use zmesh_log::{Groups, LogMachine};
+use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits};
+use zmesh_mesh::wire::frame::Envelopes;
+use zmesh_mesh::wire::system::System;
 use zmesh_ports::tcp;
 use zmesh_ports::tcp::{Decode, Decoded, RedisDecoder, Scanned};
 use zmesh_protocol::codec::Row;
-use zmesh_protocol::protocol::envelope::{Envelope, Format, Kind, Limits, Subject};
-use zmesh_protocol::protocol::frame::Envelopes;
-use zmesh_protocol::protocol::handlers::Pattern;
-use zmesh_protocol::protocol::system::System;
-use zmesh_protocol::protocol::{json, payload};
+use zmesh_protocol::pattern::Pattern;
+use zmesh_protocol::payload::Format;
 use zmesh_protocol::replica::stamp::Stamp;
+use zmesh_protocol::subject::Subject;
+use zmesh_protocol::{json, payload};
 use zmesh_replica::{Core, NoAppliedLog, Sessions, Store, image_bytes, settle};
 use zmesh_storage::consensus::Persist;
 use zmesh_storage::consensus::membership::{Bootstrap, encode_level};
@@ -100,7 +102,7 @@ pub fn sequence(data: &[u8]) {
 
 /// Fuzzes the decoding of announcements, addressed calls and streams of replies.
 pub fn call(data: &[u8]) {
-    zmesh_node::call::fuzz(data);
+    zmesh_mesh::call::fuzz(data);
 }
 
 /// Fuzzes the decoding of a frame of one or more envelopes, as received from a socket.

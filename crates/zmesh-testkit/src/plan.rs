@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use zmesh::replica::{self, SyncMode};
 use zmesh::transport::memory::Faults;
-use zmesh_protocol::link::handshake::Heartbeat;
+use zmesh_mesh::link::heartbeat::Heartbeat;
 use zmesh_storage::wal;
 
 /// A kind of fault. Each seed enables a random subset, so that faults are also tested in isolation.

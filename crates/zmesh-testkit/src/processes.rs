@@ -15,7 +15,7 @@ use zmesh::access::{Change, Rule, Verb};
 use zmesh::keys::{Allowed, KeyPair, PublicKey, Role};
 use zmesh::route::Filter;
 use zmesh::{Address, Builder, Node};
-use zmesh_protocol::link::handshake::Heartbeat;
+use zmesh_mesh::link::heartbeat::Heartbeat;
 use zmesh_transport::keys::{put_in_allow_list, write_key_pair};
 
 use crate::isolation::{ReservedPort, async_command};

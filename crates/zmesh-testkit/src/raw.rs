@@ -9,11 +9,13 @@ use bytes::Bytes;
 use zmesh::transport::Transport;
 use zmesh::{Address, ErrorCode, Incarnation};
 use zmesh_base::RequestId;
-use zmesh_protocol::protocol::envelope::{
-    Envelope, Format, Kind, Limits, PROTOCOL_VERSION, Subject,
-};
-use zmesh_protocol::protocol::frame::Envelopes;
-use zmesh_protocol::protocol::system::{FEATURES, Handshake, Labels, Ping, System};
+use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits};
+use zmesh_mesh::wire::frame::Envelopes;
+use zmesh_mesh::wire::handshake::{FEATURES, Handshake};
+use zmesh_mesh::wire::system::{PROTOCOL_VERSION, Ping, System};
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::libzmq::ZmqTransport;
 use zmesh_transport::transport::{Event, LinkId, Options, Route, RoutingId};
 

@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Stored, groups};
+use zmesh_client::jobs::ResultKey;
+use zmesh_client::log::Claim;
 use zmesh_commands::log::consumers::TIMEOUT_MAX;
 use zmesh_node::__private::fail_job;
-use zmesh_node::jobs::ResultKey;
-use zmesh_node::log::Claim;
 
 use super::rows::{Record, record};
 use crate::convert::Seconds;

@@ -12,8 +12,8 @@ use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use zmesh::log::groups::{self, Group};
+use zmesh_client::log::{WorkerLane, start_worker};
 use zmesh_node::__private::{fail_job, job_lost};
-use zmesh_node::log::{WorkerLane, start_worker};
 
 use super::job::{Delivery, Job, Membership};
 use super::supervisor::Supervision;

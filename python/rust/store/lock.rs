@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use zmesh::kv::{Guard, Kv};
 use zmesh::replica::ClientError;
 use zmesh::{Effect, ErrorCode, kv};
-use zmesh_node::kv::KeptLease;
+use zmesh_client::kv::KeptLease;
 
 use crate::convert::Seconds;
 use crate::data::Key;

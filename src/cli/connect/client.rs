@@ -13,12 +13,12 @@ use zmesh::{
 };
 use zmesh_base::future::boxed;
 use zmesh_base::{Clock, SmallMap, SmallSet, Time, erased};
+use zmesh_mesh::link::trust::NotDialedReason;
+use zmesh_mesh::message::peer_choice::Candidate;
+use zmesh_mesh::wire::handshake::RefuseReason;
 use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
-use zmesh_node::node::route::Candidate;
 use zmesh_node::status;
 use zmesh_node::status::{AskError, Overview, Status};
-use zmesh_protocol::link::trust::NotDialedReason;
-use zmesh_protocol::protocol::system::RefuseReason;
 use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 use crate::cli::output::failure::{Exit, Failure};

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use zmesh_base::SmallSet;
-use zmesh_protocol::protocol::system::{CLUSTER_NAME_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
+use zmesh_mesh::wire::handshake::CLUSTER_NAME_BYTES_MAX;
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
 
 use super::{Resolver, Result};
 use crate::Address;

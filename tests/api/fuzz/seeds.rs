@@ -13,20 +13,19 @@ use zmesh::kv::KvMachine;
 use zmesh::log::TopicOptions;
 use zmesh::replica::Machine;
 use zmesh_base::{RequestId, Time};
-use zmesh_commands::log::Append;
-use zmesh_log::LogMachine;
-use zmesh_node::kv::table::{
+use zmesh_commands::kv::table::{
     AtLeast, ClearKey, CompactHistory, GetEntry, GetValue, GrantLease, KeepLease, ListLeases,
     RevokeLease, SetKey,
 };
-use zmesh_node::log::consumers::table::{FetchRecords, JoinGroup, ListGroups, RequeueDead};
-use zmesh_node::log::table::{ChangeGroups, ClearCursor, CreateTopic};
+use zmesh_commands::log::Append;
+use zmesh_commands::log::consumers::table::{FetchRecords, JoinGroup, ListGroups, RequeueDead};
+use zmesh_commands::log::table::{ChangeGroups, ClearCursor, CreateTopic};
+use zmesh_log::LogMachine;
+use zmesh_mesh::link::identity::Identity;
+use zmesh_mesh::wire::envelope::{Kind, Outgoing};
+use zmesh_mesh::wire::handshake::{Refusal, RefuseReason};
+use zmesh_mesh::wire::system::{KnownPeer, KnownPeers, LabelsUpdate, Ping, System};
 use zmesh_protocol::codec::Row;
-use zmesh_protocol::link::handshake::Identity;
-use zmesh_protocol::protocol::envelope::{Kind, Outgoing};
-use zmesh_protocol::protocol::system::{
-    KnownPeer, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
-};
 use zmesh_replica::{Sessions, image_bytes, settle};
 use zmesh_testkit::fuzz::{effects, replica, started};
 

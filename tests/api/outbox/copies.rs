@@ -7,8 +7,8 @@ use zmesh::kv::Error;
 use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Record, Start};
 use zmesh::mirror::{self, Mirror, State, What};
+use zmesh_commands::kv::command::outbox::GroupId;
 use zmesh_copies::dump::DumpSelection;
-use zmesh_node::kv::command::outbox::GroupId;
 use zmesh_testkit::waiting::until;
 
 use super::operations::{dump, merge};

@@ -5,9 +5,9 @@ use zmesh::kv::Operation;
 use zmesh::log::{Record, TopicOptions};
 use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
+use zmesh_client::log::request;
 use zmesh_commands::log::Append;
-use zmesh_node::log::request;
-use zmesh_node::log::table::RelayedAppend;
+use zmesh_commands::log::table::RelayedAppend;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, join};

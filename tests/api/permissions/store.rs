@@ -17,7 +17,7 @@ use zmesh::replica::{
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
-use zmesh_node::kv::table::{ClearKey, SetKey};
+use zmesh_commands::kv::table::{ClearKey, SetKey};
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
 use zmesh_replica::{FEATURE_LEVEL, Sessions, image_bytes};

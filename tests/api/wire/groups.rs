@@ -5,12 +5,12 @@ use std::time::Duration;
 use zmesh::log::groups::{
     DeadLetter, GroupOptions, MemberStatus, Outcome as Settled, Refusal as GroupRefusal, Start,
 };
-use zmesh_commands::log::consumers::{Delivered, Settlement, Verdict, WheelKind};
-use zmesh_node::log::consumers::table::{
+use zmesh_commands::log::consumers::table::{
     AsGroupRefusal, CreateGroup, DeleteGroup, DropDead, FetchRecords, GetGroup, HasRecords,
     JoinGroup, KeepMember, LeaveGroup, ListConsumers, ListDead, ListGroups, RequeueDead,
     SettleRecords, TurnWheel,
 };
+use zmesh_commands::log::consumers::{Delivered, Settlement, Verdict, WheelKind};
 use zmesh_protocol::codec::{Encoding, Row};
 
 use super::{hex, reply, table};

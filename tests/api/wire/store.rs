@@ -8,17 +8,17 @@ use zmesh::kv::{
     Lease, Limits, Operation, Page, Position, Selection, Settled, State, StepResult, Transaction,
     Unmet, Usage,
 };
-use zmesh_commands::kv::{EventQuery, Events, Response};
-use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
-use zmesh_node::kv::command::replies::{Lookup, Pinned};
-use zmesh_node::kv::command::{Annotation, Annotations, LogTime};
-use zmesh_node::kv::table::{
+use zmesh_commands::kv::command::ceiling::Ceiling;
+use zmesh_commands::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
+use zmesh_commands::kv::command::replies::{Lookup, Pinned};
+use zmesh_commands::kv::command::{Annotation, Annotations, LogTime};
+use zmesh_commands::kv::table::{
     ApplyEdit, AtLeast, ClearKey, CompactHistory, ExpireLease, GetEntries, GetEntry, GetEvents,
     GetHistory, GetRowEvents, GetState, GetUsage, GetValue, GrantLease, KeepLease, ListKeys,
     ListLeases, Logical, PinState, RevokeLease, SetCeiling, SetEviction, SetKey, SetLimits,
     Transact, UnpinState,
 };
+use zmesh_commands::kv::{EventQuery, Events, Response};
 use zmesh_protocol::codec::{Row, Wire};
 
 use super::{hex, table};

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::feature::Feature;
-use zmesh_node::log::subjects::details::{DetailKey, IndexDetail};
-use zmesh_node::log::subjects::{
-    AckMode, AppendTerms, GroupDefinition, GroupStart, GroupTerms, OffsetVerdict, PurgeRange,
-    RecordDemand, RecordSearch, Rollup, SubjectFilter, SubjectOptions, SubjectRetention,
+use zmesh::log::Record;
+use zmesh::log::subjects::{
+    AppendTerms, PurgeRange, Rollup, SubjectFilter, SubjectOptions, SubjectRetention,
 };
-use zmesh_node::log::table::{self as rows, LogCommand, LogQuery};
-use zmesh_node::log::{Append, Record};
+use zmesh_base::feature::Feature;
+use zmesh_commands::log::subjects::details::{DetailKey, IndexDetail};
+use zmesh_commands::log::subjects::{
+    AckMode, GroupDefinition, GroupStart, GroupTerms, OffsetVerdict, RecordDemand, RecordSearch,
+};
+use zmesh_commands::log::table::{LogCommand, LogQuery};
+use zmesh_commands::log::{Append, table as rows};
 use zmesh_protocol::codec::{Row, Wire};
 
 use super::check_rows;

@@ -12,7 +12,7 @@ use raft::eraftpb::MessageType;
 use zmesh::kv::KvMachine;
 use zmesh::replica::Role;
 use zmesh_base::Time;
-use zmesh_node::kv::table::SetKey;
+use zmesh_commands::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{Core, Store, settle};
 use zmesh_storage::consensus::membership::Bootstrap;

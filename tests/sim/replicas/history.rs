@@ -7,7 +7,7 @@ use zmesh::Effect;
 use zmesh::kv::{Comparison, Condition, Field, Operation as Step, Transaction};
 use zmesh::replica::{Acks, Effects, Machine, ReplicaError};
 use zmesh_commands::kv::Response;
-use zmesh_node::kv::table::{SetKey, Transact};
+use zmesh_commands::kv::table::{SetKey, Transact};
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::Submission;
 use zmesh_replica::Reply;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use zmesh::Incarnation;
 use zmesh::replica::{AckLevel, Acks, Applied, Machine, Options, Role};
 use zmesh_base::Time;
-use zmesh_node::kv::table::GetValue;
+use zmesh_commands::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::Submission;
 use zmesh_replica::{Core, Job, Sessions, Setup, Snapshots, Store, do_file_work, image_bytes};

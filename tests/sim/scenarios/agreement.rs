@@ -1,7 +1,7 @@
 //! Mixed-version clusters: which feature level is agreed, when, and what applies until then.
 
 use zmesh_base::feature::LEVEL_FLOOR;
-use zmesh_node::kv::table::PinState;
+use zmesh_commands::kv::table::PinState;
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::{Outcome, Submission};
 use zmesh_replica::{FEATURE_LEVEL, MemberChange, Sessions};

@@ -1,8 +1,9 @@
 //! Tests of a disk filled by the replica's own WAL.
 
-use super::*;
 use zmesh::kv::Limits;
-use zmesh_node::kv::table::SetLimits;
+use zmesh_commands::kv::table::SetLimits;
+
+use super::*;
 
 const VALUE: usize = 100_000;
 const KEYS: u32 = 10;

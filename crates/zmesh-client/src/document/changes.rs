@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use zmesh_base::pending::Pending;
 use zmesh_base::watch;
+use zmesh_mesh::lifecycle::Phase;
 
 use super::error::Error;
 use super::follower::DocumentFollower;
 use super::holder::{Change, Holder};
-use crate::node::lifecycle::Phase;
-use crate::pending::Pending;
 
 /// The changes that others make to a document. Created by
 /// [`Document::changes`](super::Document::changes).
@@ -108,8 +108,9 @@ impl futures_core::Stream for Changes {
             return Poll::Ready(None);
         }
         let change = ready!(self.poll_change(cx));
-        self.has_ended =
-            change.as_ref().is_err_and(|error| error.code() == crate::error::ErrorCode::Refused);
+        self.has_ended = change
+            .as_ref()
+            .is_err_and(|error| error.code() == zmesh_base::error::ErrorCode::Refused);
         Poll::Ready(Some(change).filter(|change| *change != Err(Error::Stopped)))
     }
 }

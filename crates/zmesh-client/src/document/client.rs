@@ -9,18 +9,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use zmesh_commands::kv::{KeyRange, StepResult};
+use zmesh_commands::log::is_name;
+use zmesh_mesh::Node;
 
 use super::changes::Changes;
 use super::difference::edited;
 use super::error::Error;
 use super::follower::DocumentFollower;
 use super::holder::{Holder, View};
-use super::json;
 use super::patch::{read, replacing};
-use super::record;
-use crate::kv::{KeyRange, Kv, StepResult, Txn};
-use crate::log::is_name;
-use crate::node::Node;
+use super::{json, record};
+use crate::kv::{Kv, Txn};
 
 /// The maximum number of documents that one [`Documents`] and its clones may have open.
 pub const DOCUMENTS_MAX: usize = zmesh_base::limit::OPEN_DOCUMENTS;
@@ -68,7 +68,7 @@ pub struct Listed {
 ///   writer's change.
 /// - [`Error::Misfit`], [`Error::Invalid`], [`Error::Unfit`], [`Error::VersionUnknown`],
 ///   [`Error::Busy`]: the change was not applied.
-/// - [`Error::Store`]: with [`Effect::Unknown`](crate::error::Effect::Unknown), the change may have
+/// - [`Error::Store`]: with [`Effect::Unknown`](zmesh_base::Effect::Unknown), the change may have
 ///   been applied, or may still be. [`Document::refresh`] shows whether it was.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is changed unless it is awaited"]

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::HandlerError;
 
 use super::json::Unfit;
-use crate::error::{Effect, ErrorCode};
 use crate::kv;
-use crate::node::HandlerError;
 
 /// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
 /// been applied. Only some store errors leave the outcome unknown.

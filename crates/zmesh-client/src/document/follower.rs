@@ -11,16 +11,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::AbortHandle;
-use zmesh_base::erased;
-use zmesh_base::watch;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{erased, watch};
+use zmesh_commands::kv::StepResult;
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::Phase;
 
 use super::error::Error;
 use super::holder::{DraftChange, Gap, Holder};
 use super::record;
-use crate::error::ErrorCode;
-use crate::kv::{self, Kv, StepResult, Txn};
-use crate::node::Node;
-use crate::node::lifecycle::Phase;
+use crate::kv;
+use crate::kv::{Kv, Txn};
 use crate::replica::ClientError;
 
 /// The delay before retrying an unreachable store.

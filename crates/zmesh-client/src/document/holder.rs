@@ -16,6 +16,8 @@ use bytes::Bytes;
 use json_patch::Patch;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use zmesh_commands::kv::{Entry, Event, Page, Transaction};
+use zmesh_protocol::json::parse;
 
 use super::difference::decode;
 use super::error::{Conflict, Error};
@@ -23,8 +25,6 @@ use super::json::{self, DOCUMENT_BYTES_MAX, PATCH_NESTING_MAX};
 use super::patch::{Refusal, apply, replacement, replacing, to_json};
 use super::places::Places;
 use super::record::{self, ChangeRecord};
-use crate::kv::{Entry, Event, Page, Transaction};
-use crate::protocol::json::parse;
 
 /// The number of changes between snapshots. The store keeps the changes since the second-to-last
 /// snapshot.

@@ -9,9 +9,9 @@ use std::io;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{CompactFormatter, Formatter, Serializer};
+use zmesh_protocol::json;
 
 use super::numbers;
-use crate::protocol::json;
 
 /// The maximum size of a document or a patch, as compact JSON.
 pub const DOCUMENT_BYTES_MAX: usize = zmesh_base::limit::DOCUMENT_BYTES;

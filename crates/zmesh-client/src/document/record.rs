@@ -15,8 +15,7 @@ use bytes::Bytes;
 use json_patch::Patch;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-
-use crate::kv::{Condition, Entry, KeyRange, Operation, Selection, Transaction};
+use zmesh_commands::kv::{Condition, Entry, KeyRange, Operation, Selection, Transaction};
 
 /// The prefix of the head keys, which hold the latest versions.
 pub(super) const HEADS: &str = "_document/";

@@ -7,13 +7,15 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use zmesh_commands::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
+use zmesh_commands::log::schedule::Due;
+use zmesh_commands::log::{Record, Refusal, WithHeaders};
+use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::id::JobId;
 use super::{Error, JobHandle, Jobs, encode};
-use crate::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
-use crate::log::schedule::Due;
-use crate::log::{self, Record, Refusal, Scheduling, Topic, WithHeaders};
-use crate::replica::session::IdempotencyKey;
+use crate::log;
+use crate::log::{Scheduling, Topic};
 
 const KEEP_RESULT: Duration = Duration::from_secs(3_600);
 /// Further queues of one node are not checked.
@@ -21,7 +23,7 @@ const CHECKED_QUEUES_MAX: usize = 1_024;
 
 /// The queues whose options a node has looked at, so that it warns of each once.
 #[derive(Debug, Default)]
-pub(crate) struct CheckedQueues(Mutex<BTreeSet<String>>);
+pub struct CheckedQueues(Mutex<BTreeSet<String>>);
 
 /// Jobs that are appended when this is awaited. See [`Jobs::enqueue`] and [`Jobs::enqueue_many`].
 #[derive(Debug)]

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use crate::error::{Effect, ErrorCode};
-use crate::log::groups::{GroupError, JobFailure};
-use crate::node::HandlerError;
-use crate::protocol::payload::PayloadError;
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_commands::log::groups::JobFailure;
+use zmesh_mesh::HandlerError;
+use zmesh_protocol::payload::PayloadError;
+
+use crate::log::groups::GroupError;
 use crate::{kv, log};
 
 /// Why an operation of [`Jobs`](super::Jobs) has failed.

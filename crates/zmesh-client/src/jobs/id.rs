@@ -11,10 +11,12 @@
 use std::fmt;
 use std::str::FromStr;
 
+use zmesh_commands::log::SCHEDULED_HEADER;
+use zmesh_commands::log::jobs::{JobPlace, parse_token, wanted_result};
+use zmesh_protocol::headers::Headers;
+
 use super::Error;
-use crate::log::jobs::{JobPlace, parse_token, wanted_result};
-use crate::log::{Bookmark, SCHEDULED_HEADER};
-use crate::protocol::headers::Headers;
+use crate::log::Bookmark;
 
 /// It has a token or a place, or both.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

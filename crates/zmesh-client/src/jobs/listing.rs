@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::kv::{Entry, KeyRange};
+use zmesh_commands::log::jobs::{RESULT_PREFIX, parse_token};
+use zmesh_commands::log::table::{ListJobs, ListQueues};
+use zmesh_commands::log::{NamePrefix, PAGE_ROWS_MAX};
 
 use super::id::JobId;
 use super::results::{key_of, tries_key};
 use super::status::tries_of;
 use super::{Error, JobState, JobStatus, Jobs, QueueSummary};
-use crate::client::paged::page_size;
-use crate::kv::{Entry, KeyRange};
-use crate::log::jobs::{RESULT_PREFIX, parse_token};
-use crate::log::table::{ListJobs, ListQueues};
-use crate::log::{self, Log, NamePrefix, PAGE_ROWS_MAX, request};
+use crate::log;
+use crate::log::{Log, request};
+use crate::paged::page_size;
 
 /// Some jobs of a queue.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -1,11 +1,13 @@
 //! Shell: Moves a consumer group in the log, and then fences its earlier jobs in the store.
 
 use zmesh_base::erased;
+use zmesh_commands::kv::command::outbox::GroupId;
+use zmesh_commands::kv::table::FenceGroup;
+use zmesh_commands::log::Start;
 
 use super::Jobs;
-use crate::kv::table::FenceGroup;
-use crate::log::groups::{Group, GroupError, Start};
-use crate::log::{self, GroupId};
+use crate::log;
+use crate::log::groups::{Group, GroupError};
 use crate::replica::ClientError;
 
 impl Group {

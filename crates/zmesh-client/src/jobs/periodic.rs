@@ -5,14 +5,16 @@ use std::pin::Pin;
 use bytes::Bytes;
 use serde::Serialize;
 use zmesh_base::erased;
-
-use super::{Error, Jobs, Timing, encode};
-use crate::kv::command::schedules::{
+use zmesh_commands::kv::InvalidCommand;
+use zmesh_commands::kv::command::schedules::{
     InvalidRun, ListedSchedule, ScheduleId, ScheduleProgress, StoredSchedule,
 };
-use crate::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
-use crate::kv::{self, InvalidCommand, Kv};
-use crate::log::{self, Record, WithHeaders, is_name, record};
+use zmesh_commands::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
+use zmesh_commands::log::{Record, WithHeaders, is_name, record};
+
+use super::{Error, Jobs, Timing, encode};
+use crate::kv::Kv;
+use crate::{kv, log};
 
 /// A periodic job that is declared when it is awaited. See [`Jobs::periodic`].
 #[derive(Debug)]

@@ -11,17 +11,18 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_commands::kv::KeyRange;
+use zmesh_commands::log::consumers::failure::RecordState;
+use zmesh_commands::log::jobs::{JobReport, RESULT_PREFIX, wanted_result};
+use zmesh_commands::log::table::AwaitJob;
+use zmesh_protocol::codec::Row;
+use zmesh_protocol::headers::Headers;
 
 use super::id::JobId;
 use super::{Error, JobState, Jobs, decode};
-use crate::codec::Row;
-use crate::error::ErrorCode;
-use crate::kv::KeyRange;
-use crate::log::consumers::failure::RecordState;
-use crate::log::jobs::{JobReport, RESULT_PREFIX, wanted_result};
-use crate::log::table::AwaitJob;
-use crate::log::{self, request};
-use crate::protocol::headers::Headers;
+use crate::log;
+use crate::log::request;
 
 /// The longest time for which a replica holds the question whether a job is over.
 const AWAIT_MAX: Duration = Duration::from_secs(30);

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use zmesh_base::erased;
+use zmesh_base::{Effect, erased};
+use zmesh_commands::kv::{Condition, Operation};
 
 use super::results::{is_empty_result, tries_key};
 use super::{Error, Jobs, ResultKey, encode};
-use crate::error::Effect;
-use crate::kv::{Condition, Operation, OutboxTxn};
+use crate::kv::OutboxTxn;
 use crate::log::JobHandler;
 use crate::log::groups::{Delivery, Job, JobError};
 

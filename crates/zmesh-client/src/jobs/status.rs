@@ -6,16 +6,20 @@
 use bytes::Bytes;
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_commands::log::consumers::{Outcome, Refusal as GroupRefusal};
+use zmesh_commands::log::groups::JobFailure;
+use zmesh_commands::log::jobs::{JobPlace, JobReport};
+use zmesh_commands::log::table::{CancelJob, GetJob};
+use zmesh_commands::log::{Refusal, WithHeaders, typed};
+use zmesh_protocol::json;
+use zmesh_protocol::payload::Format;
 
 use super::id::JobId;
 use super::results::tries_key;
 use super::{Error, JobHandle, JobState};
-use crate::log::groups::{Delivery, JobFailure, Outcome, Refusal as GroupRefusal};
-use crate::log::jobs::{JobPlace, JobReport};
-use crate::log::table::{CancelJob, GetJob};
-use crate::log::{self, Refusal, WithHeaders, request, typed};
-use crate::protocol::envelope::Format;
-use crate::protocol::json;
+use crate::log;
+use crate::log::groups::Delivery;
+use crate::log::request;
 
 /// What a job is doing, or what has become of it. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -7,12 +7,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
 use zmesh_base::limit::JOB_ATTEMPTS;
+use zmesh_commands::log::Start;
+use zmesh_commands::log::consumers::{Backoff, GroupOptions, GroupPolicy, Refusal};
 
 use super::serving::typed;
 use super::{Error, Jobs};
-use crate::log::groups::{
-    Backoff, Group, GroupError, GroupOptions, GroupPolicy, Job, JobError, Refusal, Start, Worker,
-};
+use crate::log::groups::{Group, GroupError, Job, JobError, Worker};
 use crate::log::{JobHandler, WorkerLane, start_worker};
 
 /// The consumer group of a queue's workers.
@@ -160,7 +160,7 @@ impl fmt::Debug for QueueWorker {
 
 /// Creates a queue and the consumer group of its workers, as far as they are missing.
 #[erased]
-pub(crate) async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group, Error> {
+pub async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group, Error> {
     let queue = jobs.topic.name();
     jobs.warn_if_plain(&jobs.open().await?);
     let group = jobs.topic.group(name.unwrap_or(GROUP));

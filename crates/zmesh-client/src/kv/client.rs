@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_base::{NodeId, erased};
+use zmesh_mesh::Node;
 use zmesh_protocol::access::Identity;
+use zmesh_protocol::replica::ack::{AckLevel, Acks, Applied};
+use zmesh_protocol::replica::submission::{CommandId, IdempotencyKey, Inquiry};
 
 use super::command::edit::Expiry;
 use super::command::{Entry, Failure, KeyRange, Lease, Limits, PAGE_LIMIT_MAX, State};
@@ -17,11 +20,8 @@ use super::table::{
     CompactHistory, GetEntry, GetState, GrantLease, KeepLease, ListLeases, RevokeLease, SetLimits,
     StoreCommand, StoreQuery,
 };
-use crate::client::paged::{ListPart, PagedList, page_size};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::replica::session::{IdempotencyKey, Inquiry};
-use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId, LocalReplica};
+use crate::paged::{ListPart, PagedList, page_size};
+use crate::replica::{Client, ClientError, LocalReplica};
 
 mod capacity;
 mod get_many;
@@ -39,8 +39,6 @@ mod watch;
 mod write;
 mod write_many;
 
-use requests::Respondent;
-
 pub use get_many::GetMany;
 pub use key_ref::KeyRef;
 pub use lock::{Fence, Guard, KeptLease};
@@ -48,6 +46,7 @@ pub use outbox::{
     Backlog, Committed, CreateFeed, DeliveryTime, OutboxCommand, OutboxTxn, PendingRecord,
 };
 pub use read::{Get, List, Pages, Stale};
+use requests::Respondent;
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::StoreSnapshot;
 pub use watch::{Watch, WatchFrom};
@@ -129,7 +128,7 @@ impl Kv {
 
     /// Creates a handle for a node that runs a replica. Operations try that replica first.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replica: &crate::replica::Replica) -> Self {
+    pub fn local(node: &Node, replica: &zmesh_member::Replica) -> Self {
         Self::with_local_replica(node, Some(replica.as_local()))
     }
 

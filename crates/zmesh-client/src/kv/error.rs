@@ -1,12 +1,14 @@
 //! Errors of operations on the key-value store.
 
 use bytes::Bytes;
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::HandlerError;
+use zmesh_protocol::payload::PayloadError;
 
 use super::command::{Failure, InvalidCommand, Kind, Response};
-use crate::error::{Effect, ErrorCode};
-use crate::log::{self, groups::GroupError};
-use crate::node::HandlerError;
-use crate::protocol::payload::PayloadError;
+use crate::log;
+use crate::log::groups::GroupError;
 use crate::replica::ClientError;
 
 /// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.

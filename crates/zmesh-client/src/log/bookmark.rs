@@ -89,8 +89,9 @@ impl FromStr for Bookmark {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         /// A stored bookmark must parse back to the same value.

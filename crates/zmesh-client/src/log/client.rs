@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use zmesh_base::erased;
+use zmesh_base::{Effect, erased};
+use zmesh_commands::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
+use zmesh_mesh::Node;
+use zmesh_mesh::message::peer_choice::Filter;
 use zmesh_protocol::access::Identity;
+use zmesh_protocol::replica::ack::Acks;
 
 use super::command::answer::TopicView;
 use super::error::Error;
 use super::request;
 use super::table::ListTopics;
-use crate::client::paged::{ListPart, PagedList, page_size};
-use crate::error::Effect;
-use crate::log::placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
-use crate::node::Node;
-use crate::node::route::Filter;
-use crate::replica::ClientErrorExt;
-use crate::replica::{Acks, Client, ClientError, LocalReplica};
+use crate::paged::{ListPart, PagedList, page_size};
+use crate::replica::{Client, ClientError, ClientErrorExt, LocalReplica};
 
 mod appended;
 mod appending;
@@ -115,7 +114,7 @@ impl Log {
     /// Creates a handle for a node that runs a replica of every Raft group, given in group order.
     /// Operations try these replicas first, and tails are served without network I/O.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replicas: Vec<crate::replica::Replica>) -> Self {
+    pub fn local(node: &Node, replicas: Vec<zmesh_member::Replica>) -> Self {
         Self::with_local_replicas(node, replicas.iter().map(|replica| replica.as_local()).collect())
     }
 

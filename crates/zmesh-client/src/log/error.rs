@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::HandlerError;
+
 use super::command::InvalidCommand;
 use super::command::refusal::Refusal;
 use super::record::InvalidRecord;
-use crate::error::{Effect, ErrorCode};
-use crate::node::HandlerError;
 use crate::replica::ClientError;
 
 /// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
@@ -92,8 +94,9 @@ impl From<Error> for HandlerError {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_protocol::codec::Wire;
+
     use super::*;
-    use crate::codec::Wire;
 
     /// Callers can retry safely only if a refusal has no effect.
     #[test]

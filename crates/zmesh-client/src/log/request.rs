@@ -1,13 +1,14 @@
 //! Shell: Sends a row of the [table](super::table), and decodes its response.
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
+use zmesh_protocol::codec::{Encoding, Row};
+use zmesh_protocol::replica::ack::Applied;
 
 use super::command::InvalidCommand;
 use super::error::Error;
 use super::table::{AsRefusal, LogCommand, LogQuery};
-use crate::codec::{Encoding, Row};
-use crate::id::NodeId;
-use crate::replica::{Applied, Client, ClientError};
+use crate::replica::{Client, ClientError};
 
 /// Submits a command.
 ///

@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::SmallSet;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Effect, NodeId, SmallSet, erased};
+use zmesh_mesh::Node;
+use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_protocol::replica::submission::Submission;
 
 use super::ack::AckLevel;
 use super::client::{RetryState, TimeBudget};
@@ -18,13 +22,6 @@ use super::labels;
 use super::locator::Locators;
 use super::operation::{self, MemberVerb, OperationKind};
 use super::roster::{HashReport, Roster};
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::request_mark::Kind;
-use crate::replica::ack::Applied;
-use crate::replica::submission::Submission;
-use crate::time::Clock;
 
 mod enroll;
 
@@ -101,7 +98,7 @@ impl Admin {
         roster.ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// Like [`Replica::add_learner`](super::Replica::add_learner), but retries until the timeout.
+    /// Like [`Replica::add_learner`](zmesh_member::Replica::add_learner), but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -118,7 +115,7 @@ impl Admin {
         self.change(MemberVerb::Add, member, timeout).await
     }
 
-    /// Like [`Replica::promote`](super::Replica::promote), but retries until the timeout.
+    /// Like [`Replica::promote`](zmesh_member::Replica::promote), but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -135,7 +132,7 @@ impl Admin {
         self.change(MemberVerb::Promote, member, timeout).await
     }
 
-    /// Like [`Replica::remove`](super::Replica::remove), but retries until the timeout.
+    /// Like [`Replica::remove`](zmesh_member::Replica::remove), but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -167,7 +164,7 @@ impl Admin {
         }
     }
 
-    /// Like [`Replica::transfer`](super::Replica::transfer), but retries until the timeout.
+    /// Like [`Replica::transfer`](zmesh_member::Replica::transfer), but retries until the timeout.
     ///
     /// # Errors
     ///

@@ -18,23 +18,24 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use uuid::Uuid;
-use zmesh_base::erased;
+use zmesh_base::{Clock, NodeId, Time, erased};
+use zmesh_mesh::Node;
+use zmesh_mesh::message::stalls::mark::Kind;
 use zmesh_protocol::access::Identity;
+use zmesh_protocol::replica::operation::OperationKind;
+use zmesh_protocol::replica::submission;
+use zmesh_protocol::replica::submission::{
+    CommandId, IdempotencyKey, Inquiry, Outcome, Submission,
+};
 
 use super::ack::{self, Acknowledged, Acks, Applied};
 use super::error::{ClientError, ClientErrorExt};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::request_mark::Kind;
-use crate::replica::operation::OperationKind;
-use crate::replica::submission::{self, CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
-use crate::time::{Clock, Time};
 
 mod attempts;
 mod binding;
 mod identity;
 mod large_reads;
-pub(super) mod local;
+pub mod local;
 mod merging;
 mod parallel;
 mod read;
@@ -168,7 +169,7 @@ impl Client {
     /// Creates a client for a node that runs a replica itself. Operations are passed to that replica
     /// directly, which is faster than the requests that a [`new`](Self::new) client sends to it.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, name: &'static str, replica: &super::Replica) -> Self {
+    pub fn local(node: &Node, name: &'static str, replica: &zmesh_member::Replica) -> Self {
         Self::with_local_replica(node, name, Some(replica.as_local()))
     }
 
@@ -345,7 +346,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the command may
+    /// [`ClientError`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) the command may
     /// have been applied, or may still be.
     ///
     /// # Cancel safety
@@ -483,7 +484,7 @@ impl Client {
     }
 
     /// The agreed feature level as last seen by this node; see
-    /// [`FEATURE_LEVEL`](super::FEATURE_LEVEL). The level never decreases, so all replicas support
+    /// [`FEATURE_LEVEL`](zmesh_replica::FEATURE_LEVEL). The level never decreases, so all replicas support
     /// every feature up to it. A command of a higher level is refused as unknown.
     pub fn agreed_level(&self) -> u32 {
         if let Some(replica) = &self.local {
@@ -521,7 +522,7 @@ impl Client {
     pub(crate) async fn submit_repeatable(
         &self,
         bytes: Bytes,
-        final_code: Option<crate::error::ErrorCode>,
+        final_code: Option<zmesh_base::error::ErrorCode>,
     ) -> Result<Bytes, ClientError> {
         let deadline = self.clock.now() + self.timeout;
         let attempts = RetryState::numbered().of(self.cluster);

@@ -1,12 +1,11 @@
 //! The errors of clients, and what each implies about the outcome of the operation.
 
 use uuid::Uuid;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, NodeId};
+use zmesh_mesh::{HandlerError, Node, RequestError};
 use zmesh_protocol::replica::error::ReplicaError;
-
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::node::{HandlerError, Node, RequestError};
-use crate::replica::submission::{CommandId, SessionError, is_name};
+use zmesh_protocol::replica::submission::{CommandId, SessionError, is_name};
 
 /// The reason a `Client` operation, or a membership change through a
 /// `Replica`, failed. [`Self::effect`] reports whether it may have taken effect.
@@ -120,7 +119,7 @@ impl From<ReplicaError> for ClientError {
 }
 
 /// The methods of [`ClientError`] that are no API.
-pub(crate) trait ClientErrorExt: Sized {
+pub trait ClientErrorExt: Sized {
     /// Replaces [`ClientError::NoReplica`] with a permanent error if the members refuse `node`.
     fn or_shut_out(self, node: &Node) -> Self;
 

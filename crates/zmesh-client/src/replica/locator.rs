@@ -15,23 +15,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use selector::{PROBE_TIMEOUT, Probed, ReplicaSelector, STEP};
 use tokio::sync::Notify;
 use uuid::Uuid;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, SmallMap, Time};
+use zmesh_mesh::message::stalls::mark::{Kind, RequestMark};
+use zmesh_mesh::peers::RequiredLabel;
+use zmesh_mesh::{Node, RequestError, Response};
+use zmesh_protocol::labels::Labels;
 
-use super::labels;
 use super::operation::{self, OperationKind};
-use super::{ack, submission};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::request_mark::{Kind, RequestMark};
-use crate::node::{Node, RequestError, RequiredLabel, Response};
-use crate::protocol::system::Labels;
-use crate::time::Time;
-use selector::{PROBE_TIMEOUT, Probed, ReplicaSelector, STEP};
-use zmesh_base::SmallMap;
+use super::{ack, labels, submission};
 
 /// The payload of a probe: an inquiry about the command id zero, which no command has.
-pub(super) const PROBE: &[u8] = &[0; 16];
+pub const PROBE: &[u8] = &[0; 16];
 /// How long the task keeps running without finding a request in flight.
 const LINGER: Duration = Duration::from_secs(2);
 /// The longest timeout of one request, which is about what an envelope can carry.
@@ -42,14 +40,14 @@ type GroupKey = (Box<str>, Option<Uuid>);
 
 /// The locators of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Locators {
+pub struct Locators {
     all: Mutex<SmallMap<GroupKey, Arc<Locator>>>,
     created: AtomicU32,
 }
 
 /// Routes one node's requests to the replicas of one Raft group.
 #[derive(Debug)]
-pub(super) struct Locator {
+pub struct Locator {
     /// The number in the marks of its requests.
     watcher: u32,
     service: Box<str>,
@@ -254,7 +252,7 @@ impl Locator {
 }
 
 /// Whether a request with this payload may be abandoned and sent to another replica.
-pub(super) fn kind_of(operation: OperationKind, payload: &Bytes) -> Kind {
+pub fn kind_of(operation: OperationKind, payload: &Bytes) -> Kind {
     match operation {
         OperationKind::Command => match ack::split(payload.clone()) {
             Some((_, rest)) if submission::is_repeatable(&rest) => Kind::Repeatable,

@@ -5,13 +5,13 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use zmesh_protocol::headers::Headers;
 
 use super::batch::Batch;
 use super::consumers::failure::JobFailure;
 pub use super::consumers::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::consumers::fields::GroupText;
 use crate::codec::{Key, Name, Wire};
-use crate::protocol::headers::Headers;
 
 /// Holds a token in hexadecimal, a space, and the milliseconds for which the result is kept.
 pub const RESULT_HEADER: &str = "zmesh-result";

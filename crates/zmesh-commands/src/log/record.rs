@@ -5,7 +5,7 @@
 //! headers   bytes u16 | header...                               follows the value if bit 15 of key bytes is set
 //! ```
 //!
-//! [Headers](zmesh_protocol::protocol::headers) are encoded as in envelopes. Below feature
+//! [Headers](zmesh_protocol::headers) are encoded as in envelopes. Below feature
 //! level 3, bit 15 is read as part of the key length, so a record
 //! with headers is rejected for its key size.
 //!
@@ -16,8 +16,7 @@ use std::borrow::Borrow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use zmesh_base::feature::{Feature, LEVEL_MAX};
-
-use crate::protocol::headers::Headers;
+use zmesh_protocol::headers::Headers;
 
 /// Maximum key size in bytes. A key, if present, must not be empty.
 pub const KEY_BYTES_MAX: usize = zmesh_base::limit::RECORD_KEY_BYTES;
@@ -95,7 +94,7 @@ impl Record {
     /// Adds headers.
     ///
     /// ```
-    /// # mod zmesh { pub use {zmesh_commands::log, zmesh_protocol::protocol::headers::Headers}; }
+    /// # mod zmesh { pub use {zmesh_commands::log, zmesh::Headers}; }
     /// use zmesh::{Headers, log::Record};
     /// let headers = Headers::from_pairs([("tenant", "a")])?;
     /// let order = Record::new("two apples").with_headers(headers);
@@ -296,8 +295,9 @@ pub fn walk(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn some_record() -> impl Strategy<Value = WithHeaders> {
         let bytes = |least| prop::collection::vec(any::<u8>(), least..9).prop_map(Bytes::from);

@@ -6,12 +6,11 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_protocol::json::marks::mark_json;
+use zmesh_protocol::payload::{Format, PayloadError};
+use zmesh_protocol::{payload, stored, value};
 
 use crate::log::record::Record;
-use crate::protocol::__private::mark_json;
-use crate::protocol::envelope::Format;
-use crate::protocol::payload::{self, PayloadError};
-use crate::protocol::{stored, value};
 
 /// Precedes MessagePack. No text starts with this byte, and no MessagePack either.
 const PACKED: u8 = 0xc1;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::time::Time;
-use zmesh_node::backup::{BackupPhase, BackupState};
+use zmesh_client::backup::{BackupPhase, BackupState};
 
 use crate::id::NodeId;
 

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 use zmesh_base::erased;
-use zmesh_node::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
+use zmesh_client::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
+use zmesh_member::Replica;
+use zmesh_mesh::{HandlerError, Node, RegisterError};
+use zmesh_replica::Progress;
 
 use super::attempt;
 use super::manifest::Backup;
@@ -22,8 +25,6 @@ use crate::dump::Export;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::kv::Kv;
-use crate::node::{HandlerError, Node, RegisterError};
-use crate::replica::{Progress, Replica};
 
 /// The longest time between two decisions.
 const TICK_MAX: Duration = Duration::from_millis(500);

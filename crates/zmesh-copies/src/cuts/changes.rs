@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_log::HostedLog;
+use zmesh_mesh::HandlerError;
 use zmesh_store::HostedStore;
 
 use super::cut::{ClusterCut, Cutter, lacks_records};
@@ -21,7 +22,6 @@ use crate::log::copy::sending::TopicPlan;
 use crate::log::group_of;
 use crate::log::schedule::IDS_MAX;
 use crate::log::table::{ListScheduled, ReadRecords};
-use crate::node::HandlerError;
 
 /// The time between two cuts is this multiple of the last pause, within the bounds below. That
 /// limits the share of time in which writers wait.

@@ -14,8 +14,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use zmesh_node::__private::{PinnedState, pinned_cuts, submit_copy};
+use zmesh_member::Replica;
+use zmesh_mesh::{HandlerError, Node};
+use zmesh_node::__private::{pinned_cuts, submit_copy};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyQuery, StandbyState};
+use zmesh_replica::__private::PinnedState;
+use zmesh_replica::Progress;
 
 use super::note::StandbyNote;
 use super::wire::{CutInfo, GroupInfo};
@@ -23,8 +27,7 @@ use crate::codec::{Row, Wire};
 use crate::error::ErrorCode;
 use crate::kv::KvMachine;
 use crate::log::LogMachine;
-use crate::node::{HandlerError, Node};
-use crate::replica::{Client, ClientError, Progress, Replica};
+use crate::replica::{Client, ClientError};
 use crate::service::Service;
 
 /// The timeout of a cut with all its attempts, and the timeout of each step of an attempt.

@@ -1,6 +1,7 @@
 //! Shell: Streams the digests of all parts of a cut.
 
 use zmesh_log::HostedLog;
+use zmesh_mesh::HandlerError;
 use zmesh_replica::digest::PartDigests;
 use zmesh_store::HostedStore;
 
@@ -8,7 +9,6 @@ use super::cut::{ClusterCut, Cutter, lacks_records};
 use super::pages::PageWriter;
 use super::wire::StreamPiece;
 use crate::log::table::ReadRecords;
-use crate::node::HandlerError;
 
 /// The name of the part with the log's idempotency keys. It is a separate part, because it cannot
 /// be compared between clusters that have different numbers of Raft groups.

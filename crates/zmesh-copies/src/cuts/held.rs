@@ -15,7 +15,9 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
-use zmesh_node::__private::{CutSource, copy_request, cut_clients};
+use zmesh_client::cut_clients::{CutSource, cut_clients};
+use zmesh_mesh::{HandlerError, Node};
+use zmesh_node::__private::copy_request;
 
 use super::wire::{CopyRequest, CutInfo, SessionInfo};
 use crate::codec::Wire;
@@ -23,7 +25,6 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::kv::Kv;
 use crate::log::Log;
-use crate::node::{HandlerError, Node};
 
 /// The timeout for taking a cut, and the timeout for a request that involves no other member.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(20);

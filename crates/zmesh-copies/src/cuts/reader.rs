@@ -8,16 +8,15 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::task::JoinSet;
 use zmesh_base::time::Time;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_node::__private::copy_request;
 
+pub(crate) use super::digests::LOG_KEYS;
 use super::wire::{CopyRequest, CutInfo, SessionInfo, SessionPage, StreamPiece};
 use crate::codec::Wire;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
-use crate::node::route::Filter;
-use crate::node::{HandlerError, Node};
-
-pub(crate) use super::digests::LOG_KEYS;
 
 /// The number of pages in flight. With a round trip of 200 ms, it allows 40 MB a second.
 const WINDOW: usize = 32;

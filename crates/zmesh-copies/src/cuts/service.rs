@@ -15,6 +15,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_base::future::boxed;
 use zmesh_base::limit;
+use zmesh_member::Replica;
+use zmesh_mesh::{HandlerError, Node, RegisterError};
 use zmesh_node::__private::copy_request;
 
 use super::changes::ChangeStream;
@@ -25,8 +27,6 @@ use super::wire::{CopyRequest, SessionInfo, SessionPage};
 use crate::codec::Wire;
 use crate::error::ErrorCode;
 use crate::log::changes::TopicPosition;
-use crate::node::{HandlerError, Node, RegisterError};
-use crate::replica::Replica;
 use crate::service::Service;
 
 /// The most sessions of a member. As the store changes, each pinned cut can come to need as much

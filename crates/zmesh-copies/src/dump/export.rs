@@ -19,11 +19,15 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
 
+use cut::Cut;
+use outbox::OutboxExport;
 use zmesh_base::feature::Feature;
 use zmesh_log::payloads::id_in;
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::headers::Headers;
 
 use super::elements::line_of;
 use super::group::DumpedGroup;
@@ -39,13 +43,9 @@ use crate::levels::await_agreement;
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
 use crate::log::{self, Log, ReadLimits, Refusal, Stored, Topic, TopicView};
-use crate::node::{HandlerError, Node};
-use crate::protocol::headers::Headers;
 use crate::replica::ClientError;
 use crate::service::Service;
 use crate::undecodable;
-use cut::Cut;
-use outbox::OutboxExport;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);

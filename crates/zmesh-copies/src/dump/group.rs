@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
+use zmesh_commands::log::groups::JobFailure;
 
 use super::line::{BacklogLine, GroupLine, JobsLine, Line};
 use super::subjects::{terms_line, terms_of};
@@ -19,8 +21,6 @@ use crate::log::subjects::{GroupDefinition, GroupStart, GroupTerms, GroupVerdict
 use crate::log::table::DefineGroup;
 use crate::log::{self, Log, Topic, is_name, request};
 use crate::subjects::{groups_from, restore_detail};
-use zmesh_base::erased;
-use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
 const LINE_RUNS_MAX: usize = 500_000;

@@ -8,6 +8,7 @@ use std::io::BufRead;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
+use zmesh_mesh::Node;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::line::TopicPlace;
@@ -22,7 +23,6 @@ use crate::kv::{self, Kv};
 use crate::levels::await_agreement;
 use crate::log::position::{HOLD, RESTORED};
 use crate::log::{self, Log};
-use crate::node::Node;
 use crate::policy_copy::{self, RestoredCredentials, RevivedCredentials};
 use crate::replica::Client;
 use crate::replica::session::NUMBER_MAX;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_node::log::ancestry::{ANCESTORS_MAX, TopicAncestor};
-use zmesh_node::log::jobs::{JobPlace, shortened_traceback};
+use zmesh_commands::log::ancestry::{ANCESTORS_MAX, TopicAncestor};
+use zmesh_commands::log::jobs::{JobPlace, shortened_traceback};
 
 use super::line::JobsLine;
 use crate::log::groups::JobFailure;

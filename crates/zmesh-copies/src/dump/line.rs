@@ -9,6 +9,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_commands::log::groups::JobFailure;
+use zmesh_commands::log::jobs::JobNote;
+use zmesh_protocol::headers::Headers;
 
 use super::{Counts, Header};
 use crate::kv::command::ValueWriter;
@@ -16,10 +20,6 @@ use crate::kv::command::schedules::{ScheduleProgress, Timing};
 use crate::kv::layout::{self, Row};
 use crate::log::subjects::details::GroupHistory;
 use crate::log::{Compaction, Record};
-use crate::protocol::headers::Headers;
-use zmesh_node::log::ancestry::TopicAncestor;
-use zmesh_node::log::consumers::failure::JobFailure;
-use zmesh_node::log::jobs::JobNote;
 
 /// The maximum size of a string after JSON escaping. A larger string is written as base64, which is
 /// more compact, because other readers of version 1 accept lines of only up to 16 MiB.

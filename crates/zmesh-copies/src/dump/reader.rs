@@ -10,6 +10,7 @@ use bytes::Bytes;
 use zmesh_log::payloads;
 use zmesh_node::access::AUDIT_TOPIC;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::headers::Headers;
 
 use super::details::detail_of;
 use super::elements::{CollectionBuilder, kind_named};
@@ -17,20 +18,18 @@ use super::group::DumpedGroup;
 use super::line::{
     Blob, CollectionLine, End, Line, LineTally, Pair, RecordLine, TopicLine, TopicPlace, checksum,
 };
-use super::outbox;
 use super::piece::Piece;
 use super::selection::DumpSelection;
 use super::subjects::DumpedIndex;
 use super::{
     Counts, DumpError, Header, INDEXED_VERSION, Item, PLACES_VERSION, QUEUES_VERSION,
-    TYPED_VERSION, VERSION_MAX, WRITERS_VERSION,
+    TYPED_VERSION, VERSION_MAX, WRITERS_VERSION, outbox,
 };
 use crate::kv::InvalidCommand;
 use crate::kv::command::{ValueWriter, is_internal};
 use crate::kv::layout::mixed;
 use crate::log::schedule::NUMBER_MAX;
 use crate::log::{Batch, Compaction, Record, Stored, TopicOptions};
-use crate::protocol::headers::Headers;
 
 /// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
 /// and a margin.

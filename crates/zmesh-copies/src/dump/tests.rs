@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use zmesh_protocol::headers::Headers;
 
 use super::line::{Blob, Line, Pair};
 use super::*;
-use crate::protocol::headers::Headers;
 
 mod typed;
 

@@ -4,6 +4,8 @@
 
 use std::io::{self, Write};
 
+use zmesh_protocol::headers::Headers;
+
 use super::line::{
     Blob, CollectionLine, CompactionLine, End, Line, LineTally, Pair, RecordLine, TopicLine,
     TopicPlace, checksum,
@@ -13,7 +15,6 @@ use super::{Counts, Header, Item, WRITERS_VERSION};
 use crate::kv::Kind;
 use crate::kv::command::ValueWriter;
 use crate::log::{Record, Stored, TopicOptions, WithHeaders};
-use crate::protocol::headers::Headers;
 
 /// Writes a dump.
 #[derive(Debug)]

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_log::position::{AsPosition, GroupPosition};
-use zmesh_node::log::consumers::failure::JobFailure;
-use zmesh_node::log::consumers::table::{
+use zmesh_commands::log::consumers;
+use zmesh_commands::log::consumers::BATCH_MAX;
+use zmesh_commands::log::consumers::table::{
     AsGroupRefusal, ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted,
     RestoreFailures,
 };
-use zmesh_node::log::consumers::{self, BATCH_MAX};
+use zmesh_commands::log::groups::JobFailure;
+use zmesh_log::position::{AsPosition, GroupPosition};
 
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;

@@ -9,6 +9,7 @@
 //! group, which depends on its name.
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 
 use super::checkpoint::{self, Promoted};
 use super::{MirrorError, What, target};
@@ -22,7 +23,6 @@ use crate::log::{
     Error, Log, NAME_BYTES_MAX, RECORD_BYTES_MAX, ReadLimits, Topic, TopicOptions, TopicView,
     group_of,
 };
-use crate::node::Node;
 
 /// The longest name that leaves space for a suffix.
 const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - 32;

@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use uuid::Uuid;
+use zmesh_mesh::Node;
 
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, target, upstream};
 use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
 use crate::log::{self, Log, TopicView};
-use crate::node::Node;
 use crate::replica::{Client, ClientError};
 
 /// How long the first contact with the source may take without a warning.

@@ -1,11 +1,11 @@
 //! Shell: Keeps a standby of a whole cluster.
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 use zmesh_transport::keys::KeyPair;
 
 use super::whole::start::WholeMirror;
 use super::{MirrorError, RETRY_DELAY};
-use crate::node::Node;
 use crate::policy_copy::RestoredCredentials;
 
 /// Keeps one cluster equal to another: its keys, topics, consumer groups, settings and access policy.

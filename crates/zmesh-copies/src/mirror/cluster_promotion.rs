@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 
 use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;
-use super::{MirrorError, OPERATION_TIMEOUT, Promotion, What};
-use super::{checkpoint, checks, held, promote, standby_promotion, status, takeover, target};
+use super::{
+    MirrorError, OPERATION_TIMEOUT, Promotion, What, checkpoint, checks, held, promote,
+    standby_promotion, status, takeover, target,
+};
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
-use crate::node::Node;
 use crate::policy_copy;
 use crate::replica::Admin;
 

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use zmesh_node::__private::discarding;
+use zmesh_client::log::discarding;
+use zmesh_mesh::Node;
 
 use crate::kv::Kv;
 use crate::log::scope::replaced_name;
@@ -16,7 +17,6 @@ use crate::log::{self, PAGE_ROWS_MAX, Topic, TopicView};
 use crate::mirror::checkpoint::{self, Promoted};
 use crate::mirror::checks::views;
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What, target};
-use crate::node::Node;
 
 /// The topics that a standby has set aside.
 #[derive(Default)]

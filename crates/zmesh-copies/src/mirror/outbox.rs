@@ -5,6 +5,7 @@
 //! [`standby`](super::standby).
 
 use bytes::BytesMut;
+use zmesh_mesh::Node;
 
 use super::REPORT_INTERVAL;
 use super::checkpoint::{NotedJobs, OutboxCheckpoint};
@@ -15,7 +16,6 @@ use crate::kv::whole::PinnedView;
 use crate::kv::{self, Entry, KeyRange, Kv, Revision};
 use crate::log::name::put_name;
 use crate::log::relayed::{Run, revision_of};
-use crate::node::Node;
 
 /// Finds out up to which revision of the source the copy of a topic has the outbox's records.
 pub(super) struct RelayedRevision {

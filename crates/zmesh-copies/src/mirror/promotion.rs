@@ -12,22 +12,21 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::copy::StandbyPhase;
 
-use super::all_keys;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
 use super::standby_groups::state_of;
 use super::{
-    Mirror, MirrorError, RETRY_DELAY, What, aside, is_of_cluster, keys, standby_promotion,
-    takeover, target, topic,
+    Mirror, MirrorError, RETRY_DELAY, What, all_keys, aside, is_of_cluster, keys,
+    standby_promotion, takeover, target, topic,
 };
 use crate::cuts::note::StandbyNote;
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::MirrorAction;
 use crate::log::{self, Log, Refusal, Topic, TopicView};
-use crate::node::Node;
 use crate::subjects::index_of;
 
 /// The outcome of [`promote`].

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use zmesh_node::__private::MirrorRequest;
+use zmesh_client::mirror::MirrorRequest;
+use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
 use zmesh_node::access::Verb;
 
 use super::{MirrorError, Report, promote_all, reports};
 use crate::error::ErrorCode;
-use crate::node::{Call, HandlerError, Node, RegisterError};
 
 /// Answers the requests `_mirror.status` and `_mirror.promote`, as every member of `zmesh serve`
 /// does. They need unrestricted rights.

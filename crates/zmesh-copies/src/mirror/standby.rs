@@ -15,6 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -26,7 +27,6 @@ use crate::kv::{self, KeyRange};
 use crate::log::relayed::Run;
 use crate::log::{PAGE_ROWS_MAX, Topic};
 use crate::mutant;
-use crate::node::Node;
 
 /// The present and promoted mirrors of a cluster.
 #[derive(Debug, Default)]

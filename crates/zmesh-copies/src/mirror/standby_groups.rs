@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_base::feature::LEVEL_FLOOR;
+use zmesh_mesh::Node;
 use zmesh_node::__private::submit_copy;
 use zmesh_protocol::replica::copy::{self, CopyCommand, CopyQuery, CopyVerdict, StandbyState};
 
@@ -14,7 +15,6 @@ use crate::log::changes::TopicPosition;
 use crate::log::table::ListCopies;
 use crate::log::{self, Log, group_of};
 use crate::mirror::OPERATION_TIMEOUT;
-use crate::node::Node;
 use crate::replica::{Client, ClientError};
 use crate::service::Service;
 

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_mesh::Node;
 use zmesh_node::__private::stored_policy;
 use zmesh_node::access::{Definition, Error as AccessError, JoinToken, Rejected};
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
@@ -22,7 +23,6 @@ use zmesh_transport::keys::{PublicKey, Role};
 use crate::id::NodeId;
 use crate::kv;
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT};
-use crate::node::Node;
 use crate::policy_copy::{self, RestoredCredentials};
 use crate::replica::Admin;
 

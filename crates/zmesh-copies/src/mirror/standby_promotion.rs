@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::all_keys;
@@ -18,7 +19,6 @@ use crate::mirror::checkpoint::{self, Promoted};
 use crate::mirror::notes::ClusterNotes;
 use crate::mirror::replaced::Replacement;
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What};
-use crate::node::Node;
 
 /// The outcome of promoting a standby. It is empty if the cluster was not a standby.
 #[derive(Debug, Default)]

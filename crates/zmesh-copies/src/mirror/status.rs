@@ -9,6 +9,8 @@ use std::fmt;
 use std::time::Duration;
 
 use zmesh_base::erased;
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
 
 use super::What;
@@ -18,8 +20,6 @@ use crate::codec::{Row, Wire};
 use crate::error::ErrorCode;
 use crate::kv::table::ListKeys;
 use crate::kv::{self, Entry, KeyRange, Kv};
-use crate::node::Node;
-use crate::replica::Replica;
 
 /// The number of report intervals after which a mirror counts as having no contact.
 const INTERVALS_MISSED_MAX: u32 = 3;

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_mesh::Node;
+use zmesh_protocol::headers::Headers;
 
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
@@ -11,10 +13,9 @@ use crate::log::control::{self, MARK, MirrorAction, MirrorControl};
 use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::table::CopyRecords;
-use crate::log::{Cursor, Error, Log, ReadLimits, Records, Refusal, Stored};
-use crate::log::{Topic, TopicView, request};
-use crate::node::Node;
-use crate::protocol::headers::Headers;
+use crate::log::{
+    Cursor, Error, Log, ReadLimits, Records, Refusal, Stored, Topic, TopicView, request,
+};
 use crate::replica::Applied;
 
 /// Reads the records that a topic retains in a range of offsets.

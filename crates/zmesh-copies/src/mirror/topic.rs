@@ -8,16 +8,15 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use zmesh_base::erased;
-use zmesh_base::watch;
+use tombstones::Tombstones;
+use zmesh_base::{erased, watch};
+use zmesh_protocol::headers::Headers;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::{Mirror, MirrorError, target};
 use crate::kv::Kv;
 use crate::log::control::MirrorAction;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
-use crate::protocol::headers::Headers;
-use tombstones::Tombstones;
 
 pub(super) mod gate;
 mod positions;

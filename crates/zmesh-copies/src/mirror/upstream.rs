@@ -4,13 +4,13 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::standby_groups::state_of;
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, status};
 use crate::cuts::note::StandbyNote;
 use crate::kv::{Condition, Kv, Operation};
-use crate::node::Node;
 
 /// A cluster from which a mirror receives data, directly or through other mirrors.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

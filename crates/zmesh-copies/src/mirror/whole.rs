@@ -12,10 +12,11 @@ mod follower;
 mod full_disk;
 pub(super) mod start;
 
+use zmesh_mesh::HandlerError;
+
 use super::MirrorError;
 use crate::error::ErrorCode;
 use crate::kv;
-use crate::node::HandlerError;
 use crate::replica::ClientError;
 
 /// Converts the error of a request to a member, so that the mirror retries unless access was

@@ -373,7 +373,7 @@ impl Corpus {
     /// A record without a key, with one, or with headers.
     fn record(&mut self) -> Vec<u8> {
         let keyed = fields![1_u32, self.pick(b"kl"), b'v'];
-        let headers = crate::protocol::headers::Headers::from_pairs([("h", "i")]).unwrap();
+        let headers = zmesh_protocol::headers::Headers::from_pairs([("h", "i")]).unwrap();
         let headers = headers.as_bytes().to_vec();
         match self.below(8) {
             0 => fields![0_u16, 1_u32, b'v'],

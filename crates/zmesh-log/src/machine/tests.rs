@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
+use zmesh_protocol::headers::Headers;
 
 use super::*;
 use crate::codec::{Encoding, Wire};
@@ -15,7 +16,6 @@ use crate::log::table::{
     FindOffset, GetCursor, NextRelocation, RelocateRecords, SetCursor, TrimTopic, response_to,
 };
 use crate::log::{InvalidCommand, NamePrefix, Record, ValidName};
-use crate::protocol::headers::Headers;
 use crate::replica::{AppliedCommands, AppliedLogError, FEATURE_LEVEL, image_bytes};
 
 /// The retained part of the Raft log.

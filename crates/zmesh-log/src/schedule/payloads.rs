@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_protocol::headers::Headers;
 
 use super::pending::ScheduleEntry;
 use crate::log::SCHEDULED_HEADER;
 use crate::log::batch::Batch;
 use crate::log::command::refusal::Refusal;
 use crate::log::record::{self, WithHeaders};
-use crate::protocol::headers::Headers;
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// A query reads no further entry once it has read this many bytes.

@@ -4,7 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_mesh::handler::shortcut::{OfferedRequest, Responder};
+use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::Rights;
+use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_replica::__private::ReplyTicket;
 use zmesh_replica::Reply;
 
@@ -13,12 +17,8 @@ use super::{
     Forwarder, OPERATIONS_MAX, OperationHandler, is_gone, refusal, should_retry, submit,
     time_to_work,
 };
-use crate::node::Principal;
-use crate::node::handler::shortcut::{OfferedRequest, Responder};
-use crate::replica::local::admission::{Admitted, Asker, Purpose};
-use crate::replica::local::state::{HELD_BYTES_MAX, HeldBytes};
-use crate::replica::operation::{OperationKind, OperationResponse};
-use crate::time::Time;
+use crate::admission::{Admitted, Asker, Purpose};
+use crate::state::{HELD_BYTES_MAX, HeldBytes};
 
 /// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the
 /// number of such operations to `OPERATIONS_MAX`.

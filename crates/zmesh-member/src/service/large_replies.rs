@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::error::ErrorCode;
-use crate::memory::SMALL_BYTES_MAX;
-use crate::node::{HandlerError, Node, Peer};
-use crate::replica::operation::{OperationKind, OperationResponse};
-use crate::transport::Route;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::memory::SMALL_BYTES_MAX;
+use zmesh_mesh::{HandlerError, Node, Peer};
+use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
+use zmesh_transport::transport::Route;
 
 /// How often a waiting response checks its link.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,14 +1,14 @@
 //! Shell: Blocking queries, which end as soon as their caller loses the right.
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_mesh::{HandlerError, Node};
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::operation::OperationKind;
 
 use super::refusal;
-use crate::node::{HandlerError, Node};
-use crate::replica::ack::Applied;
-use crate::replica::local::admission::{Asker, Purpose};
-use crate::replica::local::state::ReplicaState;
-use crate::replica::operation::OperationKind;
-use crate::time::Time;
+use crate::admission::{Asker, Purpose};
+use crate::state::ReplicaState;
 
 /// Runs a blocking query on the local replica. It starts again if the caller's rights change what
 /// it may see.

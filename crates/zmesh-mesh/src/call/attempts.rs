@@ -9,22 +9,26 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::HEDGE_DELAY;
+use zmesh_base::{Effect, NodeId, Time};
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::payload::PayloadError;
 
 use super::directory::{Chosen, Query, Tried};
 use super::inboxes::StreamInbox;
 use super::reply::{Answer, Reply};
 use super::service::{FoundServer, Service};
 use super::wire;
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::node::context::Context;
-use crate::node::served::Addressee;
-use crate::node::trace::Span;
-use crate::node::{Encoded, InFlight, MessageBody, Node, RequestError, Undecoded, may_fail_over};
-use crate::protocol::payload::PayloadError;
-use crate::time::Time;
+use crate::error::RequestError;
+use crate::handler::context::Context;
+use crate::handler::served::Addressee;
+use crate::mesh::Node;
+use crate::message::body::{Encoded, MessageBody};
+use crate::message::failover::may_fail_over;
+use crate::message::request::Undecoded;
+use crate::shared::InFlight;
+use crate::trace::Span;
 
 /// What the caller has chosen.
 #[derive(Default)]

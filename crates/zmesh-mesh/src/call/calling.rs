@@ -5,12 +5,15 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
+use zmesh_protocol::headers::Headers;
+
 use super::attempts::{Attempts, Options};
 use super::replies::Replies;
 use super::reply::{DecodeReply, Reply};
-use crate::node::context::Context;
-use crate::node::{Encoded, MessageBody, Node, RequestError};
-use crate::protocol::headers::Headers;
+use crate::error::RequestError;
+use crate::handler::context::Context;
+use crate::mesh::Node;
+use crate::message::body::{Encoded, MessageBody};
 
 /// A call that is sent when it is awaited. See [`Node::call`].
 #[must_use = "a call is sent when it is awaited"]
@@ -34,7 +37,7 @@ impl<R> Calling<R> {
         self
     }
 
-    /// Adds a header, as [`Request::header`](crate::node::Request::header) does.
+    /// Adds a header, as [`Request::header`](crate::message::request::Request::header) does.
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
         self

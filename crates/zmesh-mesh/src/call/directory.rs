@@ -12,19 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
 use zmesh_base::limit::KNOWN_SERVERS;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time};
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::pattern::Pattern;
 
 use super::watchers::Exchange;
-use crate::id::{Incarnation, NodeId};
-use crate::mesh::subject_index::Index;
-use crate::node::Principal;
-use crate::node::distance::{Distance, Reach};
-use crate::node::route::sticky_weight;
-use crate::node::served::{Entry, ServerUpdate};
-use crate::protocol::handlers::Pattern;
-use crate::time::Time;
+use crate::handler::pattern_index::Index;
+use crate::handler::served::{Entry, ServerUpdate};
+use crate::message::distance::{Distance, Reach};
+use crate::message::peer_choice::sticky_weight;
+use crate::rights::permissions::Principal;
 
 /// How long calls without a server wait for the servers of a node that has become reachable.
 const LIST_WAIT: Duration = Duration::from_secs(1);

@@ -10,10 +10,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use zmesh_base::NodeId;
 use zmesh_protocol::access::{Denied, Verb};
 
-use crate::id::NodeId;
-use crate::node::{Node, Peer};
+use crate::handler::Peer;
+use crate::mesh::Node;
 
 /// A batch, and the credit that is sent when it is taken.
 type ReplyBatch = (Bytes, oneshot::Sender<()>);

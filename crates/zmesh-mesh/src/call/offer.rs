@@ -10,16 +10,17 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::limit::HANDLER_REQUESTS;
+use zmesh_protocol::payload::Format;
 
 use super::reply::Answer;
 use super::sender::{self, Answering, Sender};
 use super::wire;
-use crate::node::served::ServerTerms;
-use crate::node::{
-    Call, HandlerError, HandlerFn, HandlerId, Next, Node, On, Outcome, Peer, RegisterError,
-    decode_request,
-};
-use crate::protocol::envelope::Format;
+use crate::HandlerId;
+use crate::error::HandlerError;
+use crate::handler::register::{On, RegisterError};
+use crate::handler::served::ServerTerms;
+use crate::handler::{Call, HandlerFn, Next, Outcome, Peer, decode as decode_request};
+use crate::mesh::Node;
 
 impl Node {
     /// Serves `pattern` until the result is dropped. This is for ports and bindings, which serve

@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use zmesh_base::{NodeId, Time};
 
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::core::CALL_SUBJECT;
-use crate::node::error::RequestError;
-use crate::node::handler::Middleware;
-use crate::node::handler::served::{Addressee, ServerUpdate};
-use crate::node::send::body::MessageBody;
-use crate::node::shared::{InFlight, Ticket};
-use crate::time::Time;
+use crate::error::RequestError;
+use crate::handler::Middleware;
+use crate::handler::served::{Addressee, ServerUpdate};
+use crate::mesh::Node;
+use crate::message::CALL_SUBJECT;
+use crate::message::body::MessageBody;
+use crate::shared::{InFlight, Ticket};
 
 /// How long after its start a node's ports wait for its links at most, and how often they check.
 const LINKING_MAX: Duration = Duration::from_secs(3);

@@ -7,11 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use zmesh_base::pending::Pending;
 
 use super::attempts::{Attempts, Flight, read_reply};
 use super::reply::{DecodeReply, Reply};
-use crate::node::RequestError;
-use crate::pending::Pending;
+use crate::error::RequestError;
 
 /// The replies to a call, in the order in which the server sent them. See
 /// [`Calling::stream`](super::Calling::stream).

@@ -4,14 +4,14 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use zmesh_base::NodeId;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::value;
 
-use crate::id::NodeId;
-use crate::node::RequestError;
-use crate::protocol::envelope::Format;
-use crate::protocol::headers::Headers;
-use crate::protocol::value;
+use crate::error::RequestError;
 
-/// The reply that the handler of an [offer](crate::node::Node::offer) sends.
+/// The reply that the handler of an [offer](crate::mesh::Node::offer) sends.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Answer {
@@ -46,7 +46,7 @@ pub struct Reply {
     pub format: Format,
     /// The payload.
     pub payload: Bytes,
-    /// The headers. Only [offers](crate::node::Node::offer) can send any.
+    /// The headers. Only [offers](crate::mesh::Node::offer) can send any.
     pub headers: Headers,
 }
 

@@ -13,13 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STREAM_BATCH_BYTES;
 use zmesh_protocol::access::Verb;
 
 use super::reply::Answer;
 use super::wire::{self, REPLIES};
-use crate::error::ErrorCode;
-use crate::node::{HandlerError, Peer, catch_panic, encode_reply};
+use crate::error::HandlerError;
+use crate::handler::{Peer, catch_panic, encode as encode_reply};
 
 /// What a reply counts in addition to its size, which limits the number of small replies.
 const REPLY_WEIGHT: usize = 128;
@@ -35,7 +36,7 @@ pub(super) type Answering =
 /// A reply with its share of the next batch, or the error that ends the stream.
 type QueuedReply = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
 
-/// Sends the replies of a stream. See [`Node::serve_stream`](crate::node::Node::serve_stream).
+/// Sends the replies of a stream. See [`Node::serve_stream`](crate::mesh::Node::serve_stream).
 pub struct Sender<R> {
     queue: mpsc::UnboundedSender<QueuedReply>,
     capacity: Arc<Semaphore>,

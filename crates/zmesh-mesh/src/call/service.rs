@@ -12,19 +12,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use zmesh_base::SmallMap;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time, earliest};
+use zmesh_protocol::codec::{Malformed, Reader};
+use zmesh_transport::keys::Role;
 
 use super::directory::{Chosen, Directory, Query, Unapplied};
 use super::inboxes::Inboxes;
 use super::watchers::ServerWatchers;
 use super::wire::{self, REPLIES, UPDATE, WATCH, WatchServers};
-use crate::codec::{Malformed, Reader};
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId};
-use crate::keys::Role;
-use crate::node::distance::Reach;
-use crate::node::{Call, Event, Events, HandlerError, Node, RegisterError};
-use crate::time::{Time, earliest};
+use crate::error::HandlerError;
+use crate::event::Event;
+use crate::event::stream::Events;
+use crate::handler::Call;
+use crate::handler::register::RegisterError;
+use crate::mesh::Node;
+use crate::message::distance::Reach;
 
 /// How long a node may take to respond before the request is repeated.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +76,7 @@ impl Drop for WakeOnDrop {
 }
 
 /// Attaches the call service to a new node and registers its handlers.
-pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
+pub fn start_service(node: &Node) -> Result<(), RegisterError> {
     node.attach(Arc::new(Service::new(node)));
     let on = |subject| node.on_system(subject, Role::Client).concurrent(usize::MAX);
     on(WATCH).request_raw(|call| {

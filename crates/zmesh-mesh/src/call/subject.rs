@@ -9,7 +9,11 @@ use serde::de::DeserializeOwned;
 use super::calling::Calling;
 use super::replies::Replies;
 use super::sender::Sender;
-use crate::node::{HandlerError, HandlerId, Node, Peer, RegisterError, RequestError};
+use crate::HandlerId;
+use crate::error::{HandlerError, RequestError};
+use crate::handler::Peer;
+use crate::handler::register::RegisterError;
+use crate::mesh::Node;
 
 /// A subject whose requests are `P` and whose replies are `R`. Declare it in a crate that servers
 /// and callers share.

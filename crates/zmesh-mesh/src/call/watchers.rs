@@ -8,11 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time};
 
-use crate::id::{Incarnation, NodeId};
-use crate::node::distance::Reach;
-use crate::time::Time;
+use crate::message::distance::Reach;
 
 /// The maximum number of watchers, including those that are unreachable.
 const WATCHERS_MAX: usize = 65_536;

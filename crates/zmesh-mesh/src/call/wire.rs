@@ -3,14 +3,14 @@
 //! Pure; decoding never panics, and never allocates based on a declared length.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::Incarnation;
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::pattern::Pattern;
+use zmesh_protocol::payload::Format;
 
 use super::reply::Answer;
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::Incarnation;
-use crate::node::served::{Addressee, Entry, ServerTerms, ServerUpdate};
-use crate::protocol::envelope::Format;
-use crate::protocol::handlers::Pattern;
-use crate::protocol::headers::Headers;
+use crate::handler::served::{Addressee, Entry, ServerTerms, ServerUpdate};
 
 /// The request for a node's servers, now and whenever they change.
 pub(super) const WATCH: &str = "_call.watch";

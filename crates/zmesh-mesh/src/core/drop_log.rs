@@ -4,8 +4,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::time::Time;
-use crate::transport::Route;
+use zmesh_base::Time;
+use zmesh_transport::transport::Route;
 
 /// Minimum time between two log lines.
 const INTERVAL: Duration = Duration::from_secs(1);

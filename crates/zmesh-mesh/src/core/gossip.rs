@@ -5,22 +5,20 @@
 //! the list from its seed and dials everybody, and everybody checks once with it.
 //!
 //! [`Gossip`] schedules the comparisons, and the core exchanges the digests and lists. A program without
-//! digests gets the lists of [discovery](crate::link::discovery) instead.
+//! digests gets the lists of [discovery](crate::discovery) instead.
 //!
 //! Pure: time enters as `now`.
 
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
 use zmesh_base::backoff::jitter;
+use zmesh_base::{NodeId, SmallMap, Time, earliest};
+use zmesh_transport::transport::Route;
 
 use super::Core;
-use crate::id::NodeId;
-use crate::node::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels};
-use crate::protocol::envelope::Kind;
-use crate::protocol::system::{GossipDigest, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, System};
-use crate::time::{Time, earliest};
-use crate::transport::Route;
+use crate::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels};
+use crate::wire::envelope::Kind;
+use crate::wire::system::{GossipDigest, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, System};
 
 impl<T> Core<T> {
     /// Handles the join of a peer that understands digests.

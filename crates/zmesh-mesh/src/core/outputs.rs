@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 
 use zmesh_protocol::access::Denied;
 
+use super::Output;
 use crate::link::send_queue::QueueLimits;
-use crate::node::core::Output;
-use crate::node::core::message::Inbound;
+use crate::message::Inbound;
 
 /// Denials are dropped while this many effects are waiting.
 const OUTPUTS_FOR_DENIALS_MAX: usize = 4_096;

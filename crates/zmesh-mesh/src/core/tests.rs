@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, NodeId, RequestId};
+use zmesh_transport::keys::PublicKey;
 
-use super::state::links::STRAY_SENDS_MAX;
 use super::*;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId, RequestId};
-use crate::keys::PublicKey;
+use crate::error::{InvalidMessage, TickError};
+use crate::event::Direction;
 use crate::link::dialer::DialerEvent;
 use crate::link::listener::ListenerEvent;
-use crate::node::error::{InvalidMessage, TickError};
-use crate::node::event::Direction;
-use crate::node::route::{Choice, Filter};
-use crate::protocol::envelope::{Kind, Outgoing};
-use crate::protocol::system::{Handshake, Ping, RefuseReason, System};
+use crate::link::table::STRAY_SENDS_MAX;
+use crate::message::peer_choice::{Choice, Filter};
+use crate::wire::envelope::{Kind, Outgoing};
+use crate::wire::handshake::{Handshake, RefuseReason};
+use crate::wire::system::{Ping, System};
 
 mod admission;
 mod authorization;
@@ -169,7 +170,7 @@ fn unreachable_route_leaves_at_the_first_message() {
     let node = &world.nodes[1];
     let failed: Vec<_> = node.resolved.iter().map(|(ticket, _)| *ticket).collect();
     assert_eq!(failed, [1, 2]);
-    assert_eq!(node.resolved[0].1.as_ref().unwrap_err().effect(), crate::error::Effect::None);
+    assert_eq!(node.resolved[0].1.as_ref().unwrap_err().effect(), zmesh_base::Effect::None);
 }
 
 // ---- joins and leaves --------------------------------------------------------------------------

@@ -2,10 +2,12 @@
 //!
 //! Each part of the core keeps its own deadlines. The driver sleeps until the earliest of them.
 
+use zmesh_base::{Time, earliest};
+
 use super::Core;
-use crate::link::{dialer, discovery, listener};
-use crate::node::error::RequestError;
-use crate::time::{Time, earliest};
+use crate::discovery;
+use crate::error::RequestError;
+use crate::link::{dialer, listener};
 
 /// What can become due.
 #[derive(Clone, Copy, Debug)]

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use zmesh_base::Incarnation;
+use zmesh_protocol::labels::Labels;
+
 use super::*;
-use crate::id::Incarnation;
-use crate::protocol::system::Labels;
 
 fn secs(seconds: f64) -> Time {
     Time::from_start(Duration::from_secs_f64(seconds))

@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap, Time, earliest};
 
-use crate::id::NodeId;
-use crate::link::discovery::TARGETS_MAX;
-use crate::time::{Time, earliest};
+use super::TARGETS_MAX;
 
 /// How long a dial may take, and how long at most while other links keep coming up.
 const DIAL_WAIT: Duration = Duration::from_millis(600);

@@ -9,10 +9,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::SmallMap;
-
-use crate::time::Time;
-use crate::transport::{Linger, Route, SendError, Transport};
+use zmesh_base::{SmallMap, Time};
+use zmesh_transport::transport::{Linger, Route, SendError, Transport};
 
 /// The time between two steps.
 pub(super) const STEP: Duration = Duration::from_millis(1);

@@ -1,7 +1,8 @@
 //! Shell: Conversions that let handlers use `?` on errors of the standard library and tokio.
 
+use zmesh_protocol::payload::PayloadError;
+
 use super::{HandlerError, RequestError, TickError};
-use crate::protocol::payload::PayloadError;
 
 /// Implements `From` for each listed error. A blanket conversion is impossible, because
 /// [`HandlerError`] is an error type itself.

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::broadcast;
+use zmesh_base::pending::Pending;
 
-use crate::link::handshake::PeerInfo;
-use crate::node::Event;
-use crate::pending::Pending;
+use super::Event;
+use crate::link::identity::PeerInfo;
 
 /// A stream of events with a bounded buffer.
 #[derive(Debug)]

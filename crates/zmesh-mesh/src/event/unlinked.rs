@@ -1,7 +1,8 @@
 //! A configured address without a link, and its last known cause.
 
-use crate::node::Node;
-use crate::transport::Address;
+use zmesh_transport::transport::Address;
+
+use crate::mesh::Node;
 
 /// The cause that is reported until the first attempt has a result.
 const UNTRIED: &str = "it has not answered yet";
@@ -30,7 +31,7 @@ impl Unlinked {
 }
 
 impl Node {
-    /// The configured addresses ([`Builder::connect`](crate::node::Builder::connect)) that have no
+    /// The configured addresses ([`Builder::connect`](crate::options::Builder::connect)) that have no
     /// link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {
         self.handle.shared.with(|core, now| core.unlinked(now))

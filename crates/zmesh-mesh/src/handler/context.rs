@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::headers::Headers;
-use crate::time::{Clock, Time};
+use zmesh_base::{Clock, Time};
+use zmesh_protocol::headers::Headers;
 
 /// The headers of W3C Trace Context. The first one identifies the trace.
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
@@ -14,11 +14,11 @@ tokio::task_local! {
     static CURRENT: Context;
 }
 
-/// What a [call](crate::node::Node::call) inherits from the handler that awaits it: its deadline,
+/// What a [call](crate::mesh::Node::call) inherits from the handler that awaits it: its deadline,
 /// and its headers `traceparent` and `tracestate`.
 ///
 /// The call ends at the handler's deadline at the latest. If that has passed, it is not sent.
-/// [Requests](crate::node::Node::request) and operations of the store and the log keep their own
+/// [Requests](crate::mesh::Node::request) and operations of the store and the log keep their own
 /// timeouts.
 ///
 /// A task that a handler spawns inherits nothing, unless it runs in the handler's

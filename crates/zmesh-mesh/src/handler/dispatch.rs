@@ -1,4 +1,4 @@
-//! Shell: Dispatches messages to handlers, as their [queues](super::handler::queue) permit.
+//! Shell: Dispatches messages to handlers, as their [queues](super::queue) permit.
 //!
 //! A handler's future is polled once when its message arrives, and becomes a task only if it has to
 //! wait. Most handlers complete immediately, and so need no task. A handler that panics fails only
@@ -20,31 +20,32 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, RequestId, Time};
 use zmesh_protocol::access::{self, Policy};
+use zmesh_protocol::pattern::Verb;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
 
 use self::dropped_ticks::{DROPPED_SUBJECT, Drops};
 use self::handoff::Handoff;
 use self::job::{HandlerJob, RunningHandler, TickAck, finish, reply};
-use super::Node;
-use super::core::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, ReplyTo};
-use super::error::HandlerError;
-use super::handler::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, QueuedMessage};
-use super::handler::registry::{Handler, Order, SHARED_QUEUE};
-use super::handler::shortcut::{self, Finish};
-use super::handler::unfinished::Hold;
-use super::handler::{Call, Middleware, Outcome};
-use super::permissions::Principal;
-use super::permissions::cache::{CacheSlot, CheckCache};
-use super::send::flow_control::FLOW_CONTROL_SUBJECT;
-use super::shared::blocked_worker::{self, Requeue};
-use super::shared::{Shared, Ticket};
-use super::trace::Span;
-use crate::error::ErrorCode;
-use crate::id::{NodeId, RequestId};
+use super::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, QueuedMessage};
+use super::registry::{Handler, Order, SHARED_QUEUE};
+use super::shortcut::Finish;
+use super::unfinished::Hold;
+use super::{Call, Middleware, Outcome, shortcut};
+use crate::core::Core;
+use crate::error::HandlerError;
 use crate::link::send_queue::QueueLimits;
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::handlers::Verb;
-use crate::time::Time;
+use crate::mesh::Node;
+use crate::message::flow_control::FLOW_CONTROL_SUBJECT;
+use crate::message::{CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, ReplyTo};
+use crate::rights::permissions::Principal;
+use crate::rights::permissions::cache::{CacheSlot, CheckCache};
+use crate::shared::blocked_worker::Requeue;
+use crate::shared::{Shared, Ticket, blocked_worker};
+use crate::trace::Span;
 
 /// Time between two checks of a queue that holds messages of different subjects.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 
 /// How many removals are remembered at least. A node that is further behind gets the full list.
-pub(crate) const REMOVED_KEPT: usize = 1_000;
+pub const REMOVED_KEPT: usize = 1_000;
 
 /// The revision of a list, and its recent removals.
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub struct Journal {
     revision: u64,
     /// The most recent removals, as (revision, id).
     removed: VecDeque<(u64, u64)>,

@@ -1,6 +1,6 @@
 //! The pattern index: finds the subscriptions, or the servers, that match a subject.
 //!
-//! The patterns are those of [handlers](crate::protocol::handlers). Exact subjects are found by one
+//! The patterns are those of [handlers](zmesh_protocol::pattern). Exact subjects are found by one
 //! lookup. Patterns with wildcards are sorted, so a search follows the words of a subject as in a
 //! trie, and prunes every prefix that no pattern starts with.
 //!
@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::ptr;
 
-use crate::protocol::handlers::Pattern;
+use zmesh_protocol::pattern::Pattern;
 
 /// The start of the subjects that only an exact pattern matches: the mailboxes of bridges.
-pub(crate) const MAILBOX_PREFIX: &str = "%port.";
+pub const MAILBOX_PREFIX: &str = "%port.";
 
 /// Subscriptions by pattern; `K` identifies a subscription.
 #[derive(Debug)]
-pub(crate) struct Index<K> {
+pub struct Index<K> {
     exact: BTreeMap<Box<str>, BTreeSet<K>>,
     wildcards: BTreeMap<Box<str>, BTreeSet<K>>,
 }

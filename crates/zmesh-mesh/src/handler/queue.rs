@@ -10,12 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::subject::Subject;
 
-use crate::id::NodeId;
 use crate::link::send_queue::QueueLimits;
-use crate::node::memory::QUEUED_MESSAGE_BYTES;
-use crate::protocol::envelope::Subject;
-use crate::time::Time;
+use crate::memory::QUEUED_MESSAGE_BYTES;
 
 /// How long a message may be blocked by a handler of another subject before a warning is logged.
 const HELD_UP_MIN: Duration = Duration::from_secs(1);

@@ -9,17 +9,17 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::access::{self, Denied};
+use zmesh_protocol::pattern::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
+use zmesh_transport::keys::Role;
 
 use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::served::{Entry, ServerTerms};
 use super::shortcut::Shortcut;
-use crate::keys::Role;
-use crate::node::Node;
-use crate::node::error::HandlerError;
-use crate::node::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
-pub use crate::protocol::handlers::HandlerId;
-use crate::protocol::handlers::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
+use super::{self, Call, HandlerFn, Middleware, Outcome, Peer};
+pub use crate::HandlerId;
+use crate::error::HandlerError;
+use crate::mesh::Node;
 
 impl Node {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
@@ -27,7 +27,7 @@ impl Node {
     ///
     /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and
     /// their senders are served round-robin. A sender that exceeds the limits of
-    /// [`Builder::queue`](crate::node::Builder::queue) is refused with `BUSY`, and an expired
+    /// [`Builder::queue`](crate::options::Builder::queue) is refused with `BUSY`, and an expired
     /// request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers
     /// of raw bytes.
     ///
@@ -101,7 +101,7 @@ impl Node {
     /// [`on_request`](Self::on_request). Every matching handler gets the tick.
     ///
     /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by
-    /// an [event](crate::node::Event) and in log output, here and at the sender. [`On::backlog`]
+    /// an [event](crate::event::Event) and in log output, here and at the sender. [`On::backlog`]
     /// and [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies
     /// backpressure instead.
     ///
@@ -221,7 +221,7 @@ impl On<'_> {
 
     /// Sets how many messages of one peer may be queued for this handler
     /// [default: none with [`concurrent`](Self::concurrent), otherwise the node's limit]. The
-    /// node's limit, [`Builder::queue`](crate::node::Builder::queue), always applies. Setting a
+    /// node's limit, [`Builder::queue`](crate::options::Builder::queue), always applies. Setting a
     /// backlog gives the handler its own queue, so it runs independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
         self.has_own_queue = true;

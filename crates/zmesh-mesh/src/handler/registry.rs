@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use zmesh_base::error::ErrorCode;
+use zmesh_protocol::pattern::{Handlers, Pattern};
+use zmesh_transport::keys::Role;
+
 use super::queue::Keep;
 use super::served::Served;
 use super::shortcut::Shortcut;
 use super::{Call, HandlerFn, Middleware, Next};
-use crate::error::ErrorCode;
-use crate::keys::Role;
-use crate::node::error::HandlerError;
-use crate::node::permissions::Behalf;
-use crate::protocol::handlers::{HandlerId, Handlers, Pattern};
+use crate::HandlerId;
+use crate::error::HandlerError;
+use crate::rights::permissions::Behalf;
 
 /// The handlers of a node and the middlewares around them.
 #[derive(Default)]

@@ -3,12 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_protocol::headers::Headers;
+use zmesh_transport::transport::Route;
 
-use crate::node::handler::shortcut::Shortcut;
-use crate::node::lifecycle::ReplicaRuntimes;
-use crate::node::{MessageBody, Node, On, Peer, Principal, TickError};
-use crate::protocol::headers::Headers;
-use crate::transport::Route;
+use super::Peer;
+use super::register::On;
+use super::shortcut::Shortcut;
+use crate::error::TickError;
+use crate::lifecycle::ReplicaRuntimes;
+use crate::mesh::Node;
+use crate::message::body::MessageBody;
+use crate::rights::permissions::Principal;
 
 impl Node {
     /// Returns a handle that passes a message on with the rights of its sender.
@@ -34,7 +39,7 @@ impl Node {
 
     /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
     /// within `at_most`. Pass zero when the operation has ended.
-    /// [Busy polling](crate::node::Builder::busy_poll) does not count that time as idle.
+    /// [Busy polling](crate::options::Builder::busy_poll) does not count that time as idle.
     pub(crate) fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
     }

@@ -8,13 +8,12 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use zmesh_base::SmallSet;
 use zmesh_base::limit::SERVED_PATTERN_BYTES;
+use zmesh_base::{Incarnation, SmallSet};
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
+use zmesh_protocol::subject::Subject;
 
 use super::journal::Journal;
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::Incarnation;
-use crate::protocol::envelope::Subject;
 
 /// The servers of a node by id; `H` is the handler of an addressed one.
 pub(crate) struct Served<H> {

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_protocol::payload::Format;
+use zmesh_transport::transport::Route;
 
 use super::Outcome;
-use crate::node::core::{Inbound, ReplyTo};
-use crate::node::error::HandlerError;
-use crate::node::permissions::Principal;
-use crate::protocol::envelope::Format;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::error::HandlerError;
+use crate::message::{Inbound, ReplyTo};
+use crate::rights::permissions::Principal;
 
 /// A function that either takes a request or leaves it to the handler. It runs in the node's
 /// driver, so it must neither block nor panic. It must also bound the number of requests that it
@@ -24,14 +24,14 @@ pub(crate) type Shortcut = Arc<dyn Fn(&mut OfferedRequest<'_>) + Send + Sync>;
 pub(crate) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
 
 /// A request that has just arrived.
-pub(crate) struct OfferedRequest<'a> {
+pub struct OfferedRequest<'a> {
     finish: &'a Finish,
     delivery: &'a Inbound,
     is_taken: bool,
 }
 
 /// Answers one request.
-pub(crate) struct Responder {
+pub struct Responder {
     finish: Finish,
     to: ReplyTo,
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use zmesh_base::RequestId;
+use zmesh_transport::transport::Route;
 
-use crate::id::RequestId;
-use crate::node::lifecycle::pending_count::{Counted, Tally};
-use crate::transport::Route;
+use crate::lifecycle::pending_count::{Counted, Tally};
 
 /// Identifies a request. The route is part of the key because each sender assigns its own ids, and
 /// may have two links.
@@ -164,8 +164,9 @@ mod tests {
     use std::future::Future;
     use std::pin::pin;
 
+    use zmesh_transport::transport::LinkId;
+
     use super::*;
-    use crate::transport::LinkId;
 
     /// Each kind of cancellation is seen both by waiters and by later checks, and no state is left
     /// afterwards.

@@ -56,7 +56,7 @@ impl Tally {
 /// A guard for one unfinished item.
 #[derive(Debug)]
 #[must_use = "the item counts as finished when this is dropped"]
-pub(crate) struct Counted(Arc<Tally>);
+pub struct Counted(Arc<Tally>);
 
 impl Drop for Counted {
     fn drop(&mut self) {

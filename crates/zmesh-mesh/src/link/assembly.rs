@@ -1,4 +1,4 @@
-//! Reassembles a large envelope from its [parts](crate::protocol::part).
+//! Reassembles a large envelope from its [parts](crate::wire::part).
 //!
 //! A link has at most one incomplete envelope. Its parts arrive in order, though other frames may
 //! be interleaved.
@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::Time;
 
-use crate::protocol::part::Part;
-use crate::time::Time;
+use crate::wire::part::Part;
 
 /// The incomplete envelope of a link.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Assembly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::part::PART_BYTES_MAX;
+    use crate::wire::part::PART_BYTES_MAX;
 
     fn at(seconds: u64) -> Time {
         Time::from_start(Duration::from_secs(seconds))

@@ -19,11 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::backoff::{ExponentialBackoff, jitter};
+use zmesh_base::{NodeId, Time};
 
-use super::handshake::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
-use crate::id::NodeId;
-use crate::protocol::system::{Handshake, KnownPeers, LabelsUpdate, Ping, RefuseReason, System};
-use crate::time::Time;
+use super::heartbeat::Heartbeat;
+use super::identity::{Identity, LeaveReason, PeerInfo, labels_within_limits};
+use crate::wire::handshake::{Handshake, RefuseReason};
+use crate::wire::system::{KnownPeers, LabelsUpdate, Ping, System};
 
 /// Number of time slots in a ping interval. Ping times are rounded down to a slot.
 const PING_SLOTS: u32 = 50;

@@ -5,9 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::link::dialer::{self, Dialer};
-use crate::time::Time;
-use crate::transport::{Address, LinkId};
+use zmesh_base::Time;
+use zmesh_transport::transport::{Address, LinkId};
+
+use super::dialer;
+use super::dialer::Dialer;
 
 /// How long a link stays open so that its goodbye can be sent.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);

@@ -2,15 +2,17 @@
 //! `Welcome` or `Refuse`.
 //!
 //! Both messages carry a [`Handshake`], and both ends check it alike. The checks that need the whole
-//! node are here. The [dialer](crate::link::dialer) and the [listener](crate::link::listener) then check
+//! node are here. The [dialer](super::dialer) and the [listener](super::listener) then check
 //! the mesh name and the version, and decide when the link is up.
 
-use super::{Core, Output};
-use crate::keys::{PublicKey, Role};
-use crate::node::peers::is_outdated;
-use crate::protocol::system::{Handshake, Refusal, RefuseReason, System};
-use crate::time::Time;
-use crate::transport::Route;
+use zmesh_base::Time;
+use zmesh_transport::keys::{PublicKey, Role};
+use zmesh_transport::transport::Route;
+
+use crate::core::{Core, Output};
+use crate::peers::is_outdated;
+use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
+use crate::wire::system::System;
 
 impl<T> Core<T> {
     /// Handles the `Hello` of a dialer or the `Welcome` of a listener, which has proved its `key`.

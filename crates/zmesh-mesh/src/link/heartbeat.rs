@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::time::Time;
+use zmesh_base::Time;
 
 /// The minimum ghost timeout, in ping intervals. One lost ping must never cause a timeout.
 const PINGS_MISSED_MIN: u32 = 2;

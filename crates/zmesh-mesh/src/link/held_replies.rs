@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::error::ErrorCode;
-use crate::id::RequestId;
-use crate::node::core::message::OutgoingResponse;
-use crate::node::memory::HEADROOM_BYTES;
-use crate::protocol::envelope::Format;
-use crate::transport::Route;
+use zmesh_base::RequestId;
+use zmesh_base::error::ErrorCode;
+use zmesh_protocol::payload::Format;
+use zmesh_transport::transport::Route;
+
+use crate::memory::HEADROOM_BYTES;
+use crate::message::OutgoingResponse;
 
 #[derive(Debug, Default)]
 pub(crate) struct HeldReplies {

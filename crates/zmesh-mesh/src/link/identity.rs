@@ -6,13 +6,12 @@
 
 use std::fmt;
 
-pub use super::heartbeat::{Heartbeat, InvalidHeartbeat};
-use crate::id::{Incarnation, NodeId};
-use crate::protocol::system::{
-    CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, LABEL_BYTES_MAX, LABELS_MAX, Labels, LabelsUpdate,
-    PROTOCOL_VERSION, RefuseReason,
-};
-use crate::transport::Address;
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX, Labels};
+use zmesh_transport::transport::Address;
+
+use crate::wire::handshake::{CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, RefuseReason};
+use crate::wire::system::{LabelsUpdate, PROTOCOL_VERSION};
 
 /// The identity of this node, which it announces in handshakes.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -30,15 +30,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time, earliest};
+use zmesh_transport::transport::RoutingId;
 
-use super::handshake::{Heartbeat, Identity, LeaveReason, PeerInfo, labels_within_limits};
-use crate::id::{Incarnation, NodeId};
-use crate::protocol::system::{
-    Handshake, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
-};
-use crate::time::{Time, earliest};
-use crate::transport::RoutingId;
+use super::heartbeat::Heartbeat;
+use super::identity::{Identity, LeaveReason, PeerInfo, labels_within_limits};
+use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
+use crate::wire::system::{KnownPeers, LabelsUpdate, Ping, System};
 
 /// Replaced incarnations remembered per node.
 const PAST_INCARNATIONS_MAX: usize = 16;

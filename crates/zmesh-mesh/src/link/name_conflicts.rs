@@ -11,13 +11,12 @@
 
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time};
+use zmesh_transport::transport::{Address, LinkId, Route};
 
-use super::Core;
-use crate::id::{Incarnation, NodeId};
-use crate::protocol::system::{Handshake, KnownPeer, KnownPeers, RefuseReason, System};
-use crate::time::Time;
-use crate::transport::{Address, LinkId, Route};
+use crate::core::Core;
+use crate::wire::handshake::{Handshake, RefuseReason};
+use crate::wire::system::{KnownPeer, KnownPeers, System};
 
 /// For how many ping intervals a replaced process stays away after a refusal.
 const YIELDED_PINGS: u32 = 3;
@@ -168,7 +167,7 @@ const MENTION_TTL: Duration = Duration::from_secs(90);
 /// The processes that gossip has reported under a name that another process uses. The reporter is linked
 /// to such a process, or has not yet noticed its exit, so only a lasting report is a conflict.
 #[derive(Debug)]
-pub(super) struct NameConflicts {
+pub(crate) struct NameConflicts {
     /// For how long a process must be mentioned.
     lasting: Duration,
     mentioned: SmallMap<NodeId, Mention>,

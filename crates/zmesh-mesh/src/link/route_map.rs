@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::transport::Route;
+use zmesh_transport::transport::Route;
 
 #[derive(Debug)]
 pub(super) struct RouteMap<V> {
@@ -81,8 +81,9 @@ impl<V> Default for RouteMap<V> {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_transport::transport::RoutingId;
+
     use super::*;
-    use crate::transport::RoutingId;
 
     #[test]
     fn behaves_like_a_tree() {

@@ -2,7 +2,7 @@
 //!
 //! Every route has its own queue, limited in messages and in bytes, so a peer that does not read
 //! delays no other peer and costs a bounded amount of memory. A peer that opts in gets large
-//! messages in [parts](crate::protocol::part); such a message stays queued until its last part is
+//! messages in [parts](crate::wire::part); such a message stays queued until its last part is
 //! sent.
 //!
 //! Pure.
@@ -12,17 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::limit::PUBLICATIONS_PER_MESSAGE;
+use zmesh_base::{Incarnation, NodeId, RequestId, Time};
+use zmesh_protocol::rate::Rate;
+use zmesh_transport::transport::Route;
 
 use super::assembly::{Added, Assembly};
-use super::rate::Rate;
 use super::route_map::RouteMap;
 use super::tick_count::TickCount;
-use crate::id::{Incarnation, NodeId, RequestId};
-use crate::protocol::envelope::{HEADER_BYTES, Kind};
-use crate::protocol::frame;
-use crate::protocol::part::{PART_BYTES_MAX, Part};
-use crate::time::Time;
-use crate::transport::Route;
+use crate::wire::envelope::{HEADER_BYTES, Kind};
+use crate::wire::frame;
+use crate::wire::part::{PART_BYTES_MAX, Part};
 
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;

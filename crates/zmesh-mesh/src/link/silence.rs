@@ -14,17 +14,15 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap, Time};
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
+use zmesh_transport::keys::Role;
+use zmesh_transport::transport::Route;
 
-use super::Core;
-use super::message::{CHECK_SUBJECT, Message};
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::node::peers::has_tunnels;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::Core;
+use crate::message::{CHECK_SUBJECT, Message};
+use crate::peers::has_tunnels;
 
 /// Asks for an echo on the silent link itself.
 const PROBE: u8 = 0;
@@ -229,7 +227,7 @@ const STRIKES_MAX: u8 = 2;
 
 /// The links that have carried a message, and have been silent since.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub(crate) struct Silence {
     suspects: SmallMap<Route, Suspect>,
     scan_at: Option<Time>,
 }

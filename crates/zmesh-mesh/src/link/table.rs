@@ -10,25 +10,25 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::memory::{Budget, Priority, SMALL_BYTES_MAX};
+use zmesh_base::{Incarnation, NodeId, RequestId, Time};
+use zmesh_protocol::payload::Format;
+use zmesh_transport::transport::{Route, SendError};
 
+use super::assembly::Added;
 use super::held_replies::HeldReplies;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId, RequestId};
-use crate::link::assembly::Added;
-use crate::link::handshake::{LeaveReason, PeerInfo};
-use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
-use crate::link::tick_count::{TickCount, TickCounts};
-use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
-use crate::node::core::message::{CHECK_SUBJECT, Message, OutgoingResponse, TUNNEL_SUBJECT};
-use crate::node::event::Direction;
-use crate::node::memory::HEADROOM_BYTES;
-use crate::node::peers::Peers;
-use crate::node::status::Counters;
-use crate::protocol::envelope::{Envelope, Format, Kind, Outgoing};
-use crate::protocol::part::{PARTS_LABEL, Part};
-use crate::protocol::system::HEADERS_FEATURE;
-use crate::time::Time;
-use crate::transport::{Route, SendError};
+use super::identity::{LeaveReason, PeerInfo};
+use super::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
+use super::tick_count::{TickCount, TickCounts};
+use crate::event::Direction;
+use crate::memory::HEADROOM_BYTES;
+use crate::message::{CHECK_SUBJECT, Message, OutgoingResponse, TUNNEL_SUBJECT};
+use crate::peers::Peers;
+use crate::status::Counters;
+use crate::wire::envelope::{Envelope, Kind, Outgoing};
+use crate::wire::handshake::HEADERS_FEATURE;
+use crate::wire::part::{PARTS_LABEL, Part};
 
 /// Maximum number of queued responses to routes that have not joined.
 pub(crate) const STRAY_SENDS_MAX: usize = 1_024;

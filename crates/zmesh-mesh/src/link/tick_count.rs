@@ -10,8 +10,9 @@
 
 use std::collections::BTreeMap;
 
+use zmesh_base::{Incarnation, NodeId};
+
 use super::Direction;
-use crate::id::{Incarnation, NodeId};
 
 /// How many departed peers are remembered in case they return. This is twice the default peer
 /// limit, because all peers leave and return when the network fails.

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use crate::id::NodeId;
-use crate::keys::{AllowList, PublicKey, Role};
-use crate::transport::Address;
+use zmesh_base::NodeId;
+use zmesh_transport::keys::{AllowList, PublicKey, Role};
+use zmesh_transport::transport::Address;
 
 /// How a node decides which other nodes to trust.
 #[derive(Clone, Debug)]

@@ -1,16 +1,19 @@
 //! Records why links are missing, and reports the causes in log output, events and the node's
 //! status.
 
-use zmesh_transport::__private::KEY_NOT_ALLOWED;
+pub(crate) mod causes;
+pub(crate) mod isolation;
 
-use super::Core;
-use super::state::missing_links::is_transient;
-use crate::link::dialer::DialerEvent;
-use crate::node::event::Event;
-use crate::node::event::unlinked::Unlinked;
-use crate::protocol::system::RefuseReason;
-use crate::time::Time;
-use crate::transport::{Address, Report, Route};
+use zmesh_base::Time;
+use zmesh_transport::__private::KEY_NOT_ALLOWED;
+use zmesh_transport::transport::{Address, Report, Route};
+
+use self::causes::is_transient;
+use super::dialer::DialerEvent;
+use crate::core::Core;
+use crate::event::Event;
+use crate::event::unlinked::Unlinked;
+use crate::wire::handshake::RefuseReason;
 
 impl<T> Core<T> {
     /// Handles one transport report.

@@ -4,18 +4,20 @@
 //! Outputs do not repeat the feature bits or the address of the handshake that has caused them, so
 //! that is passed along as their `cause`.
 
-use super::state::links::{LeftPeer, direction};
-use super::{Core, Output};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::link::dialer::{self, Dialer, DialerEvent};
-use crate::link::discovery;
-use crate::link::handshake::{LeaveReason, PeerInfo};
-use crate::link::listener::{self, ListenerEvent};
-use crate::node::event::{Event, Source};
-use crate::protocol::system::{self, Handshake, KnownPeers, RefuseReason, System};
-use crate::time::Time;
-use crate::transport::{Address, LinkId, Route, RoutingId};
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, Time};
+use zmesh_transport::transport::{Address, LinkId, Route, RoutingId};
+
+use super::dialer::{Dialer, DialerEvent};
+use super::identity::{LeaveReason, PeerInfo};
+use super::listener::ListenerEvent;
+use super::table::{LeftPeer, direction};
+use super::{dialer, listener};
+use crate::core::{Core, Output};
+use crate::discovery;
+use crate::event::{Event, Source};
+use crate::wire::handshake::{Handshake, RefuseReason};
+use crate::wire::system::{KnownPeers, System};
 
 impl<T> Core<T> {
     /// Reports an event to the subscribers, unless the node has stopped.
@@ -278,7 +280,7 @@ impl<T> Core<T> {
         debug_assert!(self.peers.route(info.node.as_str()).is_some(), "a joined peer is routable");
         self.isolation.joined(now);
         self.unreached.link_changed(now, &info.node);
-        if features & system::DIGESTS_FEATURE != 0 && !self.is_outside(route) {
+        if features & crate::wire::handshake::DIGESTS_FEATURE != 0 && !self.is_outside(route) {
             self.partner_joined(now, route, &info.node);
         } else {
             self.gossip.left(&info.node);

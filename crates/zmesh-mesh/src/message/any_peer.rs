@@ -5,11 +5,13 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::NodeId;
 
-use super::request::{self, RequestTarget};
-use crate::id::NodeId;
-use crate::node::route::{Choice, Filter};
-use crate::node::{Node, Request, TickError};
+use super::peer_choice::{Choice, Filter};
+use super::request;
+use super::request::{Request, RequestTarget};
+use crate::error::TickError;
+use crate::mesh::Node;
 
 /// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for
 /// each message.

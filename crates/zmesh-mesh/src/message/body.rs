@@ -1,17 +1,17 @@
 //! The body of a message: its payload and its headers.
 
 use bytes::Bytes;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload;
+use zmesh_protocol::payload::Format;
 
-use crate::node::core::Message;
-use crate::node::error::InvalidMessage;
-use crate::node::permissions::Behalf;
-use crate::protocol::envelope::Format;
-use crate::protocol::headers::Headers;
-use crate::protocol::payload;
+use super::Message;
+use crate::error::InvalidMessage;
+use crate::rights::permissions::Behalf;
 
 /// The encoded payload and the headers of an outgoing message.
 #[derive(Clone, Debug)]
-pub(crate) struct MessageBody {
+pub struct MessageBody {
     pub(crate) format: Format,
     pub(crate) payload: Bytes,
     pub(crate) headers: Headers,
@@ -19,7 +19,7 @@ pub(crate) struct MessageBody {
 }
 
 /// A body that can be sent, or the reason why it is invalid.
-pub(crate) type Encoded = Result<MessageBody, InvalidMessage>;
+pub type Encoded = Result<MessageBody, InvalidMessage>;
 
 impl MessageBody {
     pub(crate) fn message_pack<P>(value: &P, headers: Headers, behalf: Option<Behalf>) -> Encoded
@@ -52,7 +52,7 @@ impl MessageBody {
 macro_rules! header_methods {
     () => {
         /// Adds a header, which the handler reads from
-        /// [`Peer::headers`](crate::node::Peer::headers).
+        /// [`Peer::headers`](crate::handler::Peer::headers).
         ///
         /// The call fails with `Invalid`, and nothing is sent, if the name is malformed, the value
         /// has control characters, or the message would have more than 64 headers or 8 KiB of

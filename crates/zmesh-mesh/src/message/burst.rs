@@ -7,18 +7,18 @@
 //! Pure.
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::{NodeId, Time};
 
-use crate::id::NodeId;
-use crate::node::core::{Core, Message};
-use crate::node::peers::RequiredLabel;
-use crate::time::Time;
+use super::Message;
+use crate::core::Core;
+use crate::peers::RequiredLabel;
 
 /// Maximum size of the payload part that all peers share.
 pub(crate) const BURST_BYTES_MAX: usize = 48 << 10;
 
 /// A tick to several peers that has not been queued yet.
 #[derive(Debug)]
-pub(crate) struct Burst {
+pub struct Burst {
     /// A system subject.
     pub(crate) subject: &'static str,
     /// Each peer, the label it must announce, and the start of its payload.

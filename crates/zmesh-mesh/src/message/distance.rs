@@ -1,25 +1,24 @@
 //! How far away each reachable node is. Queue groups and calls prefer the nearest.
 
-use zmesh_base::SmallSet;
+use zmesh_base::{Incarnation, NodeId, SmallSet};
+use zmesh_protocol::labels::Labels;
 
-use crate::id::{Incarnation, NodeId};
-use crate::node::Node;
-use crate::node::core::DRAINING_LABEL;
-use crate::node::peers::UPLINK_LABEL;
-use crate::node::permissions::Principal;
-use crate::node::route::ZONE_LABEL;
-use crate::protocol::system::Labels;
+use super::peer_choice::ZONE_LABEL;
+use super::recipients::DRAINING_LABEL;
+use crate::mesh::Node;
+use crate::peers::UPLINK_LABEL;
+use crate::rights::permissions::Principal;
 
 /// How far another node is from this one; nearer sorts first.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct Distance {
+pub struct Distance {
     pub(crate) is_other_zone: bool,
     pub(crate) is_other_site: bool,
 }
 
 /// A node that messages can be sent to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reach {
+pub struct Reach {
     pub(crate) incarnation: Incarnation,
     pub(crate) distance: Distance,
     pub(crate) is_draining: bool,

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::pattern::Verb;
 
 use super::body::MessageBody;
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::error::RequestError;
-use crate::node::route::{Choice, Filter};
-use crate::node::shared::{InFlight, Shared, Ticket};
-use crate::protocol::handlers::Verb;
-use crate::time::Time;
+use super::peer_choice::{Choice, Filter};
+use crate::error::RequestError;
+use crate::shared::{InFlight, Shared, Ticket};
 
 /// A request to any matching node.
 pub(super) struct Failover {

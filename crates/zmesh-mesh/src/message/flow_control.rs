@@ -6,6 +6,8 @@
 //! receiver and subject. The wire protocol makes this optional: a program without it gets ordinary
 //! ticks, and the sender then waits only for its own queue.
 
+pub(crate) mod window;
+
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,15 +15,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::oneshot;
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::subject::SUBJECT_BYTES_MAX;
 
+use self::window::{FlowWindow, permits_for};
 use super::body::{Encoded, header_methods};
-use crate::id::{Incarnation, NodeId};
-use crate::node::Node;
-use crate::node::core::{FLOW_CONTROL_PREFIX, Message};
-use crate::node::error::{RequestError, TickError};
-use crate::node::shared::flow_window::{FlowWindow, permits_for};
-use crate::node::shared::{Shared, Ticket};
-use crate::protocol::envelope::SUBJECT_BYTES_MAX;
+use super::{FLOW_CONTROL_PREFIX, Message};
+use crate::error::{RequestError, TickError};
+use crate::mesh::Node;
+use crate::shared::{Shared, Ticket};
 
 /// The subject of the probe for whether a node acknowledges flow-controlled ticks.
 pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
@@ -89,7 +91,7 @@ impl TickWait {
             if is_short && supports_acks(&shared, &window, &peer, incarnation).await {
                 send_flow_controlled(&shared, &window, &peer, message).await
             } else {
-                let send = |core: &mut crate::node::core::Core<Ticket>, now| {
+                let send = |core: &mut crate::core::Core<Ticket>, now| {
                     (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
                 };
                 shared.until(send).await

@@ -3,18 +3,18 @@
 //! Pure. Invariant: a request counts towards its peer's load, and towards the limits of forwarding,
 //! exactly while it is in the table.
 
+pub mod deadlines;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use zmesh_base::SmallSet;
 use zmesh_base::limit::{FORWARDED_REQUESTS, LINK_FORWARDED_REQUESTS};
+use zmesh_base::{NodeId, RequestId, SmallSet, Time};
+use zmesh_transport::transport::Route;
 
-use crate::id::{NodeId, RequestId};
-use crate::node::core::message::{LOOPBACK, ReplyTo};
-use crate::node::peers::Peers;
-use crate::protocol::requests::{Counters, Requests};
-use crate::time::Time;
-use crate::transport::Route;
+use self::deadlines::{Counters, Requests};
+use super::{LOOPBACK, ReplyTo};
+use crate::peers::Peers;
 
 /// The requests in flight. `T` identifies a local caller.
 pub(crate) struct RequestTable<T> {

@@ -3,31 +3,33 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, Time};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::subject::SUBJECT_BYTES_MAX;
+use zmesh_transport::keys::{PublicKey, Role};
+use zmesh_transport::transport::Route;
 
-use super::authorization::drop_system_labels;
-use super::forwarding::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
-use super::message::{CHECK_SUBJECT, TUNNEL_SUBJECT};
-use super::refusal::refused_by;
-use super::routes::SITE_PREFIX;
-use super::state::requests::OpenRequest;
-use super::tunnels::tunnel_of;
-use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
-use crate::error::ErrorCode;
-use crate::id::Incarnation;
-use crate::keys::{PublicKey, Role};
-use crate::link::assembly::Added;
-use crate::link::dialer;
-use crate::link::listener;
-use crate::node::error::RequestError;
-use crate::protocol::envelope::{Envelope, HEADER_BYTES, Kind, Limits, SUBJECT_BYTES_MAX};
-use crate::protocol::frame::Envelopes;
-use crate::protocol::headers::Headers;
-use crate::protocol::part::Part;
-use crate::protocol::system::{
-    self, GossipDigest, Handshake, KnownPeers, Ping, Refusal, RefuseReason, System,
+use super::in_flight::OpenRequest;
+use super::{
+    CALL_SUBJECT, CANCEL_SUBJECT, CHECK_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, Reply,
+    TUNNEL_SUBJECT,
 };
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::{Core, Output};
+use crate::error::RequestError;
+use crate::link::assembly::Added;
+use crate::link::{dialer, listener};
+use crate::relay::forwarding::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
+use crate::relay::refusal::refused_by;
+use crate::relay::routes::SITE_PREFIX;
+use crate::relay::tunnels::tunnel_of;
+use crate::rights::authorization::drop_system_labels;
+use crate::wire::envelope::{Envelope, HEADER_BYTES, Kind, Limits};
+use crate::wire::frame::Envelopes;
+use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
+use crate::wire::part::Part;
+use crate::wire::system;
+use crate::wire::system::{GossipDigest, KnownPeers, Ping, System};
 
 /// Where the frame that is being read came from.
 struct FrameOrigin {

@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{RequestId, Time};
+use zmesh_protocol::subject::Subject;
+use zmesh_transport::transport::Route;
 
-use super::message::{LOOPBACK, OutgoingResponse};
-use super::state::requests::OpenRequest;
-use super::{Core, Inbound, Message, Reply};
-use crate::error::ErrorCode;
-use crate::id::RequestId;
-use crate::node::error::{RequestError, TickError};
-use crate::protocol::envelope::Subject;
-use crate::time::Time;
-use crate::transport::Route;
+use super::in_flight::OpenRequest;
+use super::{Inbound, LOOPBACK, Message, OutgoingResponse, Reply};
+use crate::core::Core;
+use crate::error::{RequestError, TickError};
 
 impl<T> Core<T> {
     /// Whether `to` is this node's own name.

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::HANDLER_ERROR_BYTES;
+use zmesh_base::{NodeId, RequestId, Time};
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
+use zmesh_transport::transport::Route;
 
-use super::message::{LOOPBACK, OutgoingResponse};
-use super::state::requests::{OpenRequest, RequestOrigin};
-use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
-use crate::error::ErrorCode;
-use crate::id::{NodeId, RequestId};
+use super::in_flight::{OpenRequest, RequestOrigin};
+use super::{CANCEL_SUBJECT, LOOPBACK, Message, OutgoingResponse, Reply, ReplyTo};
+use crate::core::{Core, Output};
+use crate::error::{HandlerError, InvalidMessage, RequestError, TickError};
 use crate::link::send_queue::Queued;
-use crate::node::error::{HandlerError, InvalidMessage, RequestError, TickError};
-use crate::protocol::envelope::{Format, Kind, Subject};
-use crate::protocol::system::{Ping, System};
-use crate::time::Time;
-use crate::transport::Route;
+use crate::wire::envelope::Kind;
+use crate::wire::system::{Ping, System};
 
 impl<T> Core<T> {
     /// Sends a request to the peer `to`.

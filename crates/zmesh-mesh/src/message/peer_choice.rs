@@ -8,8 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::id::NodeId;
-use crate::protocol::system::Labels;
+use zmesh_base::NodeId;
+use zmesh_protocol::labels::Labels;
 
 /// The label for a node's location, such as a data centre. Messages for any node stay in the
 /// sender's zone if possible.

@@ -1,19 +1,20 @@
 //! Selects the recipients of a message for any or all nodes that match a filter.
 
-use zmesh_protocol::access::Verb;
+pub(crate) mod barred;
 
-use super::{Core, Message};
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId};
-use crate::node::error::{RequestError, TickError};
-use crate::node::event::{Event, Source};
-use crate::node::route::ZONE_LABEL;
-use crate::node::route::{Candidate, Choice, Filter};
-use crate::protocol::system::Labels;
-use crate::time::Time;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, NodeId, Time};
+use zmesh_protocol::access::Verb;
+use zmesh_protocol::labels::Labels;
+
+use super::Message;
+use super::peer_choice::{Candidate, Choice, Filter, ZONE_LABEL};
+use crate::core::Core;
+use crate::error::{RequestError, TickError};
+use crate::event::{Event, Source};
 
 /// The system label of a draining node, which finishes its requests and accepts no new ones.
-pub(crate) const DRAINING_LABEL: &str = "_draining";
+pub const DRAINING_LABEL: &str = "_draining";
 
 fn is_draining(labels: &Labels) -> bool {
     labels.contains_key(DRAINING_LABEL)

@@ -10,19 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
+use zmesh_base::NodeId;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::value;
 
+use super::Reply;
 use super::body::{Encoded, header_methods};
 use super::failover::Failover;
-use crate::id::NodeId;
-use crate::node::core::Reply;
-use crate::node::error::RequestError;
-use crate::node::peers::RequiredLabel;
-use crate::node::route::{Choice, Filter};
-use crate::node::shared::request_mark::RequestMark;
-use crate::node::shared::{InFlight, Shared, Ticket};
-use crate::node::trace::Span;
-use crate::protocol::envelope::Format;
-use crate::protocol::value;
+use super::peer_choice::{Choice, Filter};
+use super::stalls::mark::RequestMark;
+use crate::error::RequestError;
+use crate::peers::RequiredLabel;
+use crate::shared::{InFlight, Shared, Ticket};
+use crate::trace::Span;
 
 /// The recipient of a request.
 pub(crate) enum RequestTarget {
@@ -30,7 +30,7 @@ pub(crate) enum RequestTarget {
     Node(Box<str>),
 }
 
-/// A request that is sent when it is awaited. See [`Node::request`](crate::node::Node::request).
+/// A request that is sent when it is awaited. See [`Node::request`](crate::mesh::Node::request).
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<R> {
     pub(crate) shared: Arc<Shared>,
@@ -168,7 +168,7 @@ impl<R> fmt::Debug for Request<R> {
 ///
 /// # Cancel safety
 ///
-/// Dropping it drops the reply. The handler [is notified](crate::node::Peer::cancelled) but not
+/// Dropping it drops the reply. The handler [is notified](crate::handler::Peer::cancelled) but not
 /// stopped.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Response<R> {
@@ -267,7 +267,7 @@ pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
 }
 
 /// A request to every matching peer; awaiting it returns one result per peer, in the order of their
-/// ids. See [`Node::request_all`](crate::node::Node::request_all).
+/// ids. See [`Node::request_all`](crate::mesh::Node::request_all).
 #[must_use = "requests are sent when they are awaited"]
 pub struct RequestAll<R> {
     pub(crate) requests: Vec<(NodeId, Request<R>)>,

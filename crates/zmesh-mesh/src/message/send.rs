@@ -1,29 +1,23 @@
 //! Shell: The methods with which a node sends requests and ticks.
 
-pub(super) mod any_peer;
-pub(super) mod body;
-pub(super) mod failover;
-pub(super) mod flow_control;
-pub(super) mod request;
-
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::NodeId;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::pattern::Verb;
 
-use self::any_peer::Any;
-use self::body::{Encoded, MessageBody};
-use self::request::{Request, RequestAll, RequestTarget};
-use super::Node;
-use super::core::{Message, Reply};
-use super::error::{RequestError, TickError};
-use super::peers::RequiredLabel;
-use super::route::{Choice, Filter};
-use super::shared::burst::Burst;
-use crate::id::NodeId;
-use crate::protocol::handlers::Verb;
-use crate::protocol::headers::Headers;
+use super::any_peer::Any;
+use super::body::{Encoded, MessageBody};
+use super::burst::Burst;
+use super::peer_choice::{Choice, Filter};
+use super::request::{Request, RequestAll, RequestTarget};
+use super::{Message, Reply};
+use crate::error::{RequestError, TickError};
+use crate::mesh::Node;
+use crate::peers::RequiredLabel;
 
 impl Node {
     /// Sends a request to one peer; await the result to get the reply.
@@ -40,7 +34,7 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the reply. The handler [is notified](super::Peer::cancelled)
+    /// Dropping the future drops the reply. The handler [is notified](crate::handler::Peer::cancelled)
     /// but not stopped.
     pub fn request<P, R>(&self, to: impl AsRef<str>, subject: &str, payload: &P) -> Request<R>
     where
@@ -48,7 +42,7 @@ impl Node {
         R: DeserializeOwned,
     {
         let target = RequestTarget::Node(to.as_ref().into());
-        self.new_request(target, subject, self.message_pack(payload), request::typed)
+        self.new_request(target, subject, self.message_pack(payload), super::request::typed)
     }
 
     /// Like [`request`](Self::request), with a payload of raw bytes.
@@ -59,7 +53,7 @@ impl Node {
         payload: impl Into<Bytes>,
     ) -> Request<Bytes> {
         let target = RequestTarget::Node(to.as_ref().into());
-        self.new_request(target, subject, self.raw(payload), request::bytes)
+        self.new_request(target, subject, self.raw(payload), super::request::bytes)
     }
 
     /// Returns a handle that sends each request or tick to one matching peer. [`Any::choose`] sets
@@ -85,7 +79,7 @@ impl Node {
         R: DeserializeOwned,
     {
         let target = RequestTarget::Any(filter.clone(), Choice::default());
-        self.new_request(target, subject, self.message_pack(payload), request::typed)
+        self.new_request(target, subject, self.message_pack(payload), super::request::typed)
     }
 
     /// Sends a request to every matching peer, and waits for all of them. This node is excluded,
@@ -128,7 +122,7 @@ impl Node {
     ) -> Request<Bytes> {
         let target = RequestTarget::Node(to.as_ref().into());
         let body = Ok(MessageBody::raw(payload, headers, self.behalf.clone()));
-        Request { system: true, ..self.new_request(target, subject, body, request::bytes) }
+        Request { system: true, ..self.new_request(target, subject, body, super::request::bytes) }
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.

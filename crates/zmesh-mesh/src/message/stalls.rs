@@ -4,17 +4,19 @@
 //! The watcher inspects the node's table of requests, so a watched request needs no timer or lock
 //! of its own.
 
-use crate::id::{NodeId, RequestId};
-use crate::node::Node;
-use crate::node::core::Core;
-use crate::node::shared::Ticket;
-use crate::node::shared::request_mark::{Kind, RequestMark};
-use crate::protocol::system::Labels;
-use crate::time::Time;
+pub mod mark;
+
+use zmesh_base::{NodeId, RequestId, Time};
+use zmesh_protocol::labels::Labels;
+
+use self::mark::{Kind, RequestMark};
+use crate::core::Core;
+use crate::mesh::Node;
+use crate::shared::Ticket;
 
 /// The traffic between one watcher and one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WatchedTraffic {
+pub struct WatchedTraffic {
     /// When anything last arrived from the node.
     pub(crate) heard: Time,
     /// The send time of the oldest request in flight, other than long polls.
@@ -56,7 +58,7 @@ impl Node {
                 traffic.requests += 1;
                 traffic.kib = traffic.kib.saturating_add(mark.kib.into());
                 if mark.kind != Kind::LongPoll {
-                    traffic.oldest = crate::time::earliest(traffic.oldest, Some(sent));
+                    traffic.oldest = zmesh_base::earliest(traffic.oldest, Some(sent));
                 }
             }
             (core.peers().revision(), selected)

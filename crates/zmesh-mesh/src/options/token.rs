@@ -2,22 +2,22 @@
 
 use std::path::Path;
 
+use zmesh_base::Time;
 use zmesh_protocol::join::{Contact, Token};
+use zmesh_transport::keys::{KeyPair, Role};
+use zmesh_transport::transport::Address;
 
 use super::Builder;
-use crate::keys::{KeyPair, Role};
-use crate::node::core::Core;
-use crate::node::credentials::read_token_file;
-use crate::node::error::StartError;
-use crate::time::Time;
-use crate::transport::Address;
+use crate::core::Core;
+use crate::error::StartError;
+use crate::rights::credentials::read_token_file;
 
 impl Builder {
     /// Joins the cluster that has issued this token, which supplies the name of the mesh and the
     /// addresses and keys of its members.
     ///
     /// The node presents the token in the background, and then connects with its own
-    /// [key](Self::keys). [`Node::unlinked`](crate::node::Node::unlinked) and the log output report
+    /// [key](Self::keys). [`Node::unlinked`](crate::mesh::Node::unlinked) and the log output report
     /// a refusal. A key that was admitted once stays valid after the token has expired. Without
     /// keys the node generates some, and so needs a valid token at every start.
     ///

@@ -6,26 +6,27 @@
 //! A relay tracks a forwarded request like one of its own: the request fails on its deadline, a lost
 //! link or a full queue, and the caller learns whether it may have had an effect.
 
-pub(super) mod wire;
+pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, NodeId, RequestId, Time};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_transport::transport::Route;
 
-pub(super) use self::wire::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
+pub(crate) use self::wire::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
 use self::wire::{Forward, Header, Spread, SpreadTarget};
 use super::refusal::refusal;
-use super::state::requests::{OpenRequest, RequestOrigin};
-use super::{Core, Inbound, Message, Output, ReplyTo};
-use crate::error::{Effect, ErrorCode};
-use crate::id::{NodeId, RequestId};
-use crate::node::error::{HandlerError, RequestError};
-use crate::node::peers::has_tunnels;
-use crate::protocol::envelope::{Envelope, Format, Kind};
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::{Core, Output};
+use crate::error::{HandlerError, RequestError};
+use crate::message::in_flight::{OpenRequest, RequestOrigin};
+use crate::message::{Inbound, Message, ReplyTo};
+use crate::peers::has_tunnels;
+use crate::wire::envelope::{Envelope, Kind};
 
 impl<T> Core<T> {
     /// Handles a forwarded message: delivers it locally or forwards it further.

@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use crate::id::NodeId;
+use zmesh_base::NodeId;
 
 /// Encodes an error message that a relay returns, prefixed with the node that refused.
 pub(super) fn refusal(by: &NodeId, message: &str) -> String {
@@ -11,7 +11,7 @@ pub(super) fn refusal(by: &NodeId, message: &str) -> String {
 
 /// Splits a relayed error into the refusing node and the message. If the text has no node prefix,
 /// the refusing node is `responder`.
-pub(super) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
+pub(crate) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
     let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
     let (by, message) = named.unwrap_or_else(|| (responder.clone(), text));
     (by, message.to_owned())

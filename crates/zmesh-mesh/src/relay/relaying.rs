@@ -9,19 +9,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::{NodeId, Time};
 use zmesh_protocol::access::Identity;
+use zmesh_protocol::headers::Headers;
+use zmesh_transport::keys::Role;
+use zmesh_transport::transport::Route;
 
-use super::message::TUNNEL_SUBJECT;
 use super::refusal::refusal;
-use super::state::links::millis;
 use super::tunnels::wire::{Packet, PacketKind};
-use super::{Core, Message};
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::node::permissions::{BEHALF_HEADER, Behalf, Principal};
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::Core;
+use crate::link::table::millis;
+use crate::message::{Message, TUNNEL_SUBJECT};
+use crate::rights::permissions::{BEHALF_HEADER, Behalf, Principal};
 
 /// Where a packet goes from this node.
 enum NextStep {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::subject::Subject;
+use zmesh_transport::transport::Address;
 
-use crate::id::NodeId;
+use crate::error::TickError;
 use crate::link::trust::NotDialed;
-use crate::node::peers::{FarView, Linked, Remote, RequiredLabel};
-use crate::node::{Node, TickError};
-use crate::protocol::envelope::Subject;
-use crate::protocol::headers::Headers;
-use crate::protocol::system::Labels;
-use crate::time::Time;
-use crate::transport::Address;
+use crate::mesh::Node;
+use crate::peers::{FarView, Linked, Remote, RequiredLabel};
 
 impl Node {
     /// The nodes that this node reaches through a relay or a hub, and why, in the order of their ids.

@@ -6,28 +6,28 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
+use zmesh_transport::transport::Route;
 
-use super::Core;
-use crate::id::NodeId;
-use crate::node::event::Event;
-use crate::node::event::unlinked::Unlinked;
-use crate::node::peers::{
+use crate::core::Core;
+use crate::event::Event;
+use crate::event::unlinked::Unlinked;
+use crate::message::peer_choice::sticky_weight;
+use crate::peers::{
     FarView, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, Linked, RELAYED_LABEL, RELAYS_LABEL,
     Remote, RemoteChange, UNLINKED_LABEL, has_tunnels,
 };
-use crate::node::permissions::Behalf;
-use crate::node::route::sticky_weight;
-use crate::protocol::system::{KnownPeers, LABELS_MAX, Labels};
-use crate::time::Time;
-use crate::transport::Route;
+use crate::rights::permissions::Behalf;
+use crate::wire::system::KnownPeers;
 
 /// How long after a join the node's messages wait for the first routes of a relay.
 const ROUTES_WAIT: Duration = Duration::from_secs(1);
 /// How many neighbours a node with missing links asks to relay.
 const RELAYS_ASKED: usize = 3;
 /// What the subjects of the site protocol start with.
-pub(super) const SITE_PREFIX: &str = "_site.";
+pub(crate) const SITE_PREFIX: &str = "_site.";
 
 impl<T> Core<T> {
     /// Updates the routes to remote nodes; `None` removes a route.

@@ -15,20 +15,19 @@ mod window;
 pub(super) mod wire;
 
 use bytes::Bytes;
+use zmesh_base::{Incarnation, NodeId, Time};
 use zmesh_protocol::access::Identity;
+use zmesh_transport::transport::Route;
 
 use self::table::{IDLE_CHECK_INTERVAL, TUNNEL_BIT, Tunnel, TunnelUpkeep, route_of};
-pub(super) use self::table::{Tunnels, tunnel_of};
+pub(crate) use self::table::{Tunnels, tunnel_of};
 use self::wire::{Endpoint, Packet, PacketKind, Path};
-use super::{Core, Output};
-use crate::id::{Incarnation, NodeId};
-use crate::node::error::RequestError;
-use crate::node::event::Direction;
-use crate::protocol::envelope::Envelope;
-use crate::protocol::frame::Envelopes;
-use crate::protocol::system::{Ping, System};
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::{Core, Output};
+use crate::error::RequestError;
+use crate::event::Direction;
+use crate::wire::envelope::Envelope;
+use crate::wire::frame::Envelopes;
+use crate::wire::system::{Ping, System};
 
 /// What is known about the unacknowledged messages of a tunnel that ends.
 enum TunnelEnd {

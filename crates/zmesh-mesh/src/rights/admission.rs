@@ -8,18 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::Time;
+use zmesh_base::error::ErrorCode;
+use zmesh_protocol::headers::Headers;
 use zmesh_protocol::join::{APPLICATION_BYTES_MAX, SUBJECT};
+use zmesh_transport::keys::{AllowList, KeyPair, PublicKey};
+use zmesh_transport::transport::{Address, Route};
 
-use super::state::key_refusals::KeyRefusals;
-use super::{Core, Inbound, Output};
-use crate::error::ErrorCode;
-use crate::keys::{AllowList, KeyPair, PublicKey};
-use crate::link::discovery;
-use crate::node::permissions::Principal;
-use crate::protocol::envelope::{Envelope, Kind, Limits};
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::{Address, Route};
+use super::key_refusals::KeyRefusals;
+use super::permissions::Principal;
+use crate::core::{Core, Output};
+use crate::discovery;
+use crate::message::Inbound;
+use crate::wire::envelope::{Envelope, Kind, Limits};
 
 /// How long an application may occupy a handler.
 const APPLICATION_TIME_MAX: Duration = Duration::from_secs(10);

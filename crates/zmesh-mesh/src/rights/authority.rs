@@ -11,19 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{NodeId, SmallMap, SmallSet, Time};
 use zmesh_protocol::access::{Identity, Policy};
+use zmesh_protocol::rate::Rate;
+use zmesh_transport::keys::{AllowList, Allowed, PublicKey, Role};
+use zmesh_transport::transport::{Route, RoutingId};
 
 use super::key_refusals::KeyRefusals;
-use crate::id::NodeId;
-use crate::keys::{AllowList, Allowed, PublicKey, Role};
-use crate::link::discovery::{Discovery, TARGETS_MAX};
-use crate::link::rate::Rate;
+use super::permissions::{current, unknown};
+use crate::discovery::{Discovery, TARGETS_MAX};
 use crate::link::trust::Trust;
-use crate::node::permissions::{current, unknown};
-use crate::protocol::system::{self, KnownPeer, KnownPeers};
-use crate::time::Time;
-use crate::transport::{Route, RoutingId};
+use crate::wire::system;
+use crate::wire::system::{KnownPeer, KnownPeers};
 
 /// How many applications a member accepts per second with one token.
 const APPLICATIONS_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).expect("not zero");

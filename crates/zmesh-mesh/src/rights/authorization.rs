@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
-use super::{Core, DRAINING_LABEL, Output};
-use crate::id::NodeId;
-use crate::keys::{AllowList, PublicKey, Role};
-use crate::link::dialer::{self, DialerEvent};
-use crate::link::discovery;
-use crate::link::listener;
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::keys::{AllowList, PublicKey, Role};
+use zmesh_transport::transport::{LinkId, Route};
+
+use crate::core::{Core, Output};
+use crate::discovery;
+use crate::link::dialer::DialerEvent;
 use crate::link::trust::Trust;
-use crate::node::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
-use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{Handshake, Labels, Refusal, RefuseReason, System};
-use crate::time::Time;
-use crate::transport::{LinkId, Route};
+use crate::link::{dialer, listener};
+use crate::message::recipients::DRAINING_LABEL;
+use crate::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
+use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
+use crate::wire::part::PARTS_LABEL;
+use crate::wire::system::System;
 
 /// A handshake under a name that the key may not use.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -95,7 +98,7 @@ impl<T> Core<T> {
     }
 
     /// Who owns which key.
-    pub(crate) fn authority(&self) -> &super::state::authority::Authority {
+    pub(crate) fn authority(&self) -> &super::authority::Authority {
         &self.authority
     }
 
@@ -194,7 +197,7 @@ impl<T> Core<T> {
 
 /// System labels identify replicas and leaders, so only keys with the peer role may set them. Any
 /// key may use the labels for pub/sub, draining, uplinks, visitors and messages in parts.
-pub(super) fn drop_system_labels(labels: &mut Labels) {
+pub(crate) fn drop_system_labels(labels: &mut Labels) {
     let of_all = [DRAINING_LABEL, HUB_POLICY_LABEL, PARTS_LABEL, UPLINK_LABEL, VISITOR_LABEL];
     let is_for_all = |name: &str| name.starts_with(PUBLISH_LABEL) || of_all.contains(&name);
     labels.retain(|name, _| !name.starts_with('_') || is_for_all(name));

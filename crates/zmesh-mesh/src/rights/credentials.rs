@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use zmesh_protocol::join::Token;
-
-use crate::keys::{self, KeyPair};
-use crate::transport::Address;
+use zmesh_transport::keys;
+use zmesh_transport::keys::KeyPair;
+use zmesh_transport::transport::Address;
 
 /// A node's keys, and its address, which contains the public key.
 ///
 /// A node lends out references to both, so a replacement is appended: one for each rotation.
-pub(super) struct OwnKeys {
+pub(crate) struct OwnKeys {
     pub(super) keys: Option<KeyPair>,
     pub(super) address: Option<Address>,
     next: OnceLock<Box<Self>>,

@@ -10,21 +10,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use zmesh_base::watch;
+use zmesh_base::{Clock, watch};
 use zmesh_protocol::access::{Denied, Meter, Policy, Rights, Verb};
-
-use crate::time::Clock;
 
 mod denials;
 
-pub use denials::Denial;
-pub(crate) use denials::Denials;
+pub use denials::{Denial, Denials};
 
 /// How long an operation waits for the node's first copy of the policy.
-pub(crate) const POLICY_WAIT: Duration = Duration::from_secs(1);
+pub const POLICY_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct PolicyGuard {
+pub struct PolicyGuard {
     clock: Clock,
     pub(crate) policy: watch::Sender<Arc<Policy>>,
     meter: Mutex<Meter>,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use zmesh_protocol::join::Contact;
+use zmesh_transport::keys::{AllowList, KeyPair, PublicKey};
 
-use crate::keys::{AllowList, KeyPair, PublicKey};
-use crate::node::Node;
+use crate::mesh::Node;
 
 impl Node {
     /// Lets the keys of the policy's join tokens connect, and passes their applications on.

@@ -5,10 +5,8 @@
 
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
-
-use crate::time::Time;
-use crate::transport::Address;
+use zmesh_base::{SmallMap, Time};
+use zmesh_transport::transport::Address;
 
 /// How long a seed must keep refusing. In this time members catch up, or a token file is replaced.
 const GRACE: Duration = Duration::from_secs(20);

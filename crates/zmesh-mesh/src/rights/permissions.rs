@@ -2,27 +2,26 @@
 //!
 //! Pure. Invariant: naming an identity on whose behalf a message is sent never adds a right.
 
-pub(super) mod cache;
+pub(crate) mod cache;
 
 use std::sync::Arc;
 
+use zmesh_base::NodeId;
 use zmesh_protocol::access::{Identity, Policy, Rights};
-
-use crate::id::NodeId;
-use crate::keys::Role;
-use crate::protocol::headers::{Headers, InvalidHeader};
-use crate::transport::Route;
+use zmesh_protocol::headers::{Headers, InvalidHeader};
+use zmesh_transport::keys::Role;
+use zmesh_transport::transport::Route;
 
 /// The header that names the identities on whose behalf a message is sent. Only the core sets it,
 /// and it removes the header from what it delivers.
-pub(super) const BEHALF_HEADER: &str = "zmesh-on-behalf-of";
+pub(crate) const BEHALF_HEADER: &str = "zmesh-on-behalf-of";
 /// The maximum number of identities in that header.
 const BEHALF_MAX: usize = 4;
 
 /// The authenticated sender of a message, under one policy. Cheap to clone. The default is a sender
 /// without a name that may do everything: any peer of a node without keys, or the node itself.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Principal(Option<Arc<KnownIdentities>>);
+pub struct Principal(Option<Arc<KnownIdentities>>);
 
 #[derive(Debug)]
 struct KnownIdentities {
@@ -111,7 +110,7 @@ impl Principal {
 
 /// The identities on whose behalf messages are sent. Cheap to clone.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Behalf(Arc<NamedIdentities>);
+pub struct Behalf(Arc<NamedIdentities>);
 
 #[derive(Debug, Eq, PartialEq)]
 struct NamedIdentities {
@@ -167,7 +166,7 @@ impl Behalf {
 
 /// What a node may do according to its own copy of the policy. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnRights {
+pub struct OwnRights {
     pub(super) policy: Arc<Policy>,
     /// Unrestricted if the node does not know its identity. The other nodes still check it.
     pub(super) rights: Rights,

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
+use zmesh_transport::keys::KeyPair;
 
-use crate::keys::KeyPair;
-use crate::node::core::Message;
-use crate::node::error::InvalidMessage;
-use crate::node::permissions::{Behalf, OwnRights, Principal};
-use crate::node::{Node, POLICY_LABEL};
+use super::permissions::{Behalf, OwnRights, Principal};
+use crate::error::InvalidMessage;
+use crate::mesh::Node;
+use crate::message::Message;
+use crate::peers::POLICY_LABEL;
 
 impl Node {
     /// Returns another handle to this node that acts on behalf of `identity`. This is for gateways
@@ -17,7 +18,7 @@ impl Node {
     ///
     /// Its requests, ticks, calls, publications, subscriptions and offers need the rights of
     /// `identity` in addition to those of this node, even if the other end is on this node.
-    /// Handlers see `identity` as the [sender](crate::node::Peer::identity) if this node has the
+    /// Handlers see `identity` as the [sender](crate::handler::Peer::identity) if this node has the
     /// role `peer` or `admin`. Clones, and the clients made from the handle, act for `identity`
     /// too.
     ///

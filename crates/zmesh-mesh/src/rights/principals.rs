@@ -7,15 +7,15 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use zmesh_base::NodeId;
 use zmesh_protocol::access::{Identity, Policy, Rights};
+use zmesh_transport::keys::PublicKey;
+use zmesh_transport::transport::Route;
 
 use super::authority::Authority;
-use crate::id::NodeId;
-use crate::keys::PublicKey;
-use crate::node::peers::Peers;
-use crate::node::permissions::cache::{CacheSlot, CheckCache};
-use crate::node::permissions::{Behalf, MessageOrigin, OwnRights, Principal};
-use crate::transport::Route;
+use super::permissions::cache::{CacheSlot, CheckCache};
+use super::permissions::{Behalf, MessageOrigin, OwnRights, Principal};
+use crate::peers::Peers;
 
 /// The cache is emptied at this size, because peers choose the names in it.
 const CACHED_MAX: usize = 32_768;

@@ -5,20 +5,19 @@
 
 use std::sync::Arc;
 
+use zmesh_base::{NodeId, Time};
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
+use zmesh_protocol::headers::Headers;
+use zmesh_transport::keys::{PublicKey, Role};
+use zmesh_transport::transport::Route;
 
-use super::message::{LOOPBACK, without_behalf};
-use super::tunnels::tunnel_of;
-use super::{Core, Message};
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
-use crate::node::error::InvalidMessage;
-use crate::node::permissions::{
+use super::permissions::{
     BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Principal, current, unknown,
 };
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::Core;
+use crate::error::InvalidMessage;
+use crate::message::{LOOPBACK, Message, without_behalf};
+use crate::relay::tunnels::tunnel_of;
 
 impl<T> Core<T> {
     /// Applies a new policy to all links. `own_key` is the key of this node.

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use super::Core;
-use crate::link::discovery;
-use crate::link::handshake::{Identity, PeerInfo};
+use zmesh_base::Time;
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
+use zmesh_transport::transport::{Address, LinkId, Route};
+
+use crate::core::Core;
+use crate::discovery;
+use crate::link::identity::{Identity, PeerInfo};
 use crate::link::trust::NotDialed;
-use crate::node::peers::{HUB_POLICY_LABEL, Linked, PUBLISH_LABEL, UPLINK_LABEL};
-use crate::protocol::part::PARTS_LABEL;
-use crate::protocol::system::{LABELS_MAX, Labels};
-use crate::time::Time;
-use crate::transport::{Address, LinkId, Route};
+use crate::peers::{HUB_POLICY_LABEL, Linked, PUBLISH_LABEL, UPLINK_LABEL};
+use crate::wire::part::PARTS_LABEL;
 
 impl<T> Core<T> {
     /// Dials a node of another site, and redials whenever the link is lost.
@@ -80,7 +81,7 @@ impl<T> Core<T> {
 pub(crate) fn is_for_other_sites(name: &str) -> bool {
     !name.starts_with('_')
         || name.starts_with(PUBLISH_LABEL)
-        || [PARTS_LABEL, super::DRAINING_LABEL].contains(&name)
+        || [PARTS_LABEL, crate::message::recipients::DRAINING_LABEL].contains(&name)
 }
 
 /// The labels that are meaningful in other sites.

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::id::NodeId;
-use crate::node::route::sticky_weight;
+use zmesh_base::NodeId;
+
+use crate::message::peer_choice::sticky_weight;
 
 /// The number of relays to follow. A short-lived node follows one.
 const FOLLOWED: usize = 3;

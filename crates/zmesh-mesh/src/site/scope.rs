@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use crate::transport::Address;
+use zmesh_transport::transport::Address;
 
 /// Top-level domains that are resolved only within one network.
 const PRIVATE_DOMAINS: [&str; 7] =

@@ -14,25 +14,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use zmesh_base::SmallMap;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Incarnation, NodeId, SmallMap, Time};
+use zmesh_protocol::codec::Malformed;
+use zmesh_protocol::labels::LABELS_MAX;
+use zmesh_transport::keys::Role;
+use zmesh_transport::transport::Address;
 
 use super::state::{Behind, NO_HUB_LABEL, NodeView, SiteLink, State};
 use super::table::{RoutePage, RouteTable, Seen};
 use super::uplink::{Uplink, UplinkAction, Uplinks};
 use super::wire::{JOIN, Join, JoinReply, LEAVE, NODES, Reason};
-use crate::codec::Malformed;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId};
-use crate::keys::Role;
-use crate::node::lifecycle::{Draining, Participant, Stage};
-use crate::node::route::Candidate;
-use crate::node::{
-    Call, Events, HandlerError, IDENTITY_LABEL, Node, REFUSES_LABEL, RegisterError, RequestError,
-    SiteSettings, UPLINK_LABEL,
-};
-use crate::protocol::system::LABELS_MAX;
-use crate::time::{Clock, Time};
-use crate::transport::Address;
+use crate::error::{HandlerError, RequestError};
+use crate::event::stream::Events;
+use crate::handler::Call;
+use crate::handler::register::RegisterError;
+use crate::lifecycle::{Draining, Participant, Stage};
+use crate::mesh::Node;
+use crate::message::peer_choice::Candidate;
+use crate::options::SiteSettings;
+use crate::peers::{IDENTITY_LABEL, REFUSES_LABEL, UPLINK_LABEL};
 
 /// How long a poll for changes is held open if there are none.
 const POLL_HOLD: Duration = Duration::from_secs(20);

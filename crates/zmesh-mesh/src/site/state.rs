@@ -4,21 +4,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{Incarnation, NodeId, SmallMap};
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
+use zmesh_transport::transport::Address;
 
+use super::outside::for_other_sites;
 use super::relays::{self, RelayCandidate};
 use super::scope::is_shared;
 use super::table::{Neighbour, RouteTable, SiteSide, is_hidden};
 use super::uplink::{UplinkView, Uplinks};
 use super::wire::HUBS_MAX;
-use crate::id::{Incarnation, NodeId};
-use crate::node::{
-    LEADS_LABEL, LISTENS_LABEL, Node, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, SUBSCRIBES_LABEL,
-    UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, for_other_sites, has_tunnels,
+use crate::mesh::Node;
+use crate::peers::{
+    LEADS_LABEL, LISTENS_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, SUBSCRIBES_LABEL,
+    UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels,
 };
-use crate::protocol::system::{LABELS_MAX, Labels};
-use crate::transport::Address;
 
 /// The label of a node that does not act as a hub.
 pub(super) const NO_HUB_LABEL: &str = "_site.no-hub";

@@ -36,15 +36,15 @@ mod offers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use zmesh_base::SmallMap;
 use zmesh_base::limit::{HOPS, NEIGHBOR_ROUTES};
+use zmesh_base::{Incarnation, NodeId, SmallMap};
+use zmesh_protocol::labels::Labels;
 
 pub(super) use self::offers::is_hidden;
 use self::offers::{TUNNELS_LABEL, needs};
-use crate::id::{Incarnation, NodeId};
-use crate::node::route::sticky_weight;
-use crate::node::{DRAINING_LABEL, IDENTITY_LABEL, Remote, UNLINKED_LABEL};
-use crate::protocol::system::Labels;
+use crate::message::peer_choice::sticky_weight;
+use crate::message::recipients::DRAINING_LABEL;
+use crate::peers::{IDENTITY_LABEL, Remote, UNLINKED_LABEL};
 
 /// Maximum number of paths among which a tunnel chooses.
 const PATHS_MAX: usize = 9;

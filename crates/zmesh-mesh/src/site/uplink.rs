@@ -24,12 +24,11 @@ use std::fmt;
 use std::time::Duration;
 
 use zmesh_base::limit::HUB_DIAL_TIMEOUT;
+use zmesh_base::{NodeId, Time, earliest};
+use zmesh_transport::transport::Address;
 
 use super::scope::is_shared;
 use super::wire::{HUBS_MAX, JoinReply, Reason};
-use crate::id::NodeId;
-use crate::time::{Time, earliest};
-use crate::transport::Address;
 
 /// How long a lost hub is the only one that is dialed.
 const HEAD_START: Duration = Duration::from_secs(1);

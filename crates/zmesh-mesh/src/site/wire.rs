@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::transport::Address;
 
 use super::table::{RouteOffer, RoutePage, Seen};
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::{Incarnation, NodeId};
-use crate::link::handshake::labels_within_limits;
-use crate::protocol::system::Labels;
-use crate::transport::Address;
+use crate::link::identity::labels_within_limits;
 
 /// The subject of a request to use this node as a hub.
 pub(super) const JOIN: &str = "_site.join";

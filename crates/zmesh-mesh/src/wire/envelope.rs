@@ -15,7 +15,7 @@
 //! 52 subject, then headers, then payload, then the end of the frame
 //! ```
 //!
-//! Headers are supported only by peers that [advertise the feature](super::system::Handshake::features).
+//! Headers are supported only by peers that [advertise the feature](super::handshake::Handshake::features).
 //!
 //! Pure: bytes in, bytes out. Invariant: [`Envelope::decode_with_headers`] inverts
 //! [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
@@ -23,14 +23,10 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-
-use super::headers::{Headers, InvalidHeader};
-use crate::id::{Incarnation, RequestId};
-
-mod subject;
-
-pub use subject::{InvalidSubject, SUBJECT_BYTES_MAX, Subject};
-pub use crate::protocol::payload::Format;
+use zmesh_base::{Incarnation, RequestId};
+use zmesh_protocol::headers::{Headers, InvalidHeader};
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::{InvalidSubject, Subject};
 
 /// Size of the header that precedes the subject and payload.
 pub const HEADER_BYTES: usize = 52;
@@ -135,8 +131,6 @@ impl Kind {
         matches!(self, Self::Request | Self::Reply | Self::Error)
     }
 }
-
-
 
 /// A message between two nodes.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -346,7 +340,7 @@ impl Outgoing<'_> {
     }
 
     /// Like [`encode`](Self::encode), but with headers, for a peer that
-    /// [supports](super::system::Handshake::features) them.
+    /// [supports](super::handshake::Handshake::features) them.
     ///
     /// # Panics
     ///

@@ -60,9 +60,11 @@ impl Iterator for Envelopes {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_base::{Incarnation, RequestId};
+    use zmesh_protocol::payload::Format;
+
     use super::*;
-    use crate::id::{Incarnation, RequestId};
-    use crate::protocol::envelope::{Format, HEADER_BYTES, Kind, Outgoing};
+    use crate::wire::envelope::{HEADER_BYTES, Kind, Outgoing};
 
     fn envelope(payload_bytes: usize) -> Bytes {
         let outgoing = Outgoing {

@@ -3,15 +3,12 @@
 //!
 //! Pure.
 
-
 use std::collections::BTreeMap;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::id::Incarnation;
-use crate::id::NodeId;
-use crate::transport::Address;
-use crate::protocol::labels::Labels;
-use crate::protocol::system::GossipDigest;
+
+use serde::{Deserialize, Serialize};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::Labels;
+use zmesh_transport::transport::Address;
 
 /// Maximum length of a cluster name.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
@@ -19,7 +16,7 @@ pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 /// The [feature bits](Handshake::features) of a zmesh node.
 pub const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
 
-/// The feature bit for envelopes with [headers](super::headers).
+/// The feature bit for envelopes with [headers](zmesh_protocol::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
 

@@ -14,37 +14,21 @@ use std::marker::PhantomData;
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX, Labels};
+use zmesh_protocol::payload;
+use zmesh_protocol::payload::PayloadError;
+use zmesh_transport::transport::Address;
 
 use super::envelope::Kind;
 pub use super::envelope::PROTOCOL_VERSION;
-use super::payload::{self, PayloadError};
-use crate::id::{Incarnation, NodeId};
-use crate::transport::Address;
-pub use crate::protocol::labels::LABELS_MAX;
-pub use crate::protocol::labels::LABEL_BYTES_MAX;
-pub use crate::protocol::labels::Labels;
-pub use crate::protocol::handshake::CLUSTER_NAME_BYTES_MAX;
-pub use crate::protocol::handshake::FEATURES;
-pub use crate::protocol::handshake::HEADERS_FEATURE;
-pub use crate::protocol::handshake::DIGESTS_FEATURE;
-pub use crate::protocol::handshake::Handshake;
-pub use crate::protocol::handshake::RefuseReason;
-pub use crate::protocol::handshake::Refusal;
-
-
-
+use super::handshake::{CLUSTER_NAME_BYTES_MAX, Handshake, Refusal};
 
 /// Maximum number of nodes in one gossip message.
 pub const KNOWN_PEERS_MAX: usize = 1_024;
 
 /// Maximum size of any system payload; larger than anything the other limits allow.
 pub const SYSTEM_PAYLOAD_BYTES_MAX: usize = 512 * 1024;
-
-
-
-
-
-
 
 /// A summary of the dialable nodes that one end of a link knows, besides the other end. It is sent
 /// as gossip with two empty lists, and asks for the receiver's list if that differs.
@@ -210,11 +194,11 @@ impl System {
 }
 
 fn check_handshake(handshake: &Handshake) -> Result<(), SystemError> {
-        if handshake.cluster.len() > CLUSTER_NAME_BYTES_MAX {
-            return Err(SystemError::ClusterName { bytes: handshake.cluster.len() });
-        }
-        check_incarnation(handshake.incarnation)?;
-        check_labels(&handshake.labels)
+    if handshake.cluster.len() > CLUSTER_NAME_BYTES_MAX {
+        return Err(SystemError::ClusterName { bytes: handshake.cluster.len() });
+    }
+    check_incarnation(handshake.incarnation)?;
+    check_labels(&handshake.labels)
 }
 
 /// Why a system message is rejected.
@@ -262,8 +246,6 @@ pub enum SystemError {
     },
 }
 
-
-
 /// Labels that changed at run time. An update is stale if its revision is lower than the last one
 /// received.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -307,10 +289,6 @@ pub struct Ping {
     #[serde(default)]
     pub ticks: u64,
 }
-
-
-
-
 
 fn check_incarnation(incarnation: Incarnation) -> Result<(), SystemError> {
     match incarnation {

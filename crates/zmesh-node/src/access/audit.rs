@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::AUDIT_TOPIC_BYTES;
+use zmesh_client::log;
+use zmesh_client::log::{Log, Topic};
+use zmesh_commands::kv::command::policy::PolicyChange;
+use zmesh_commands::log::{Record, Refusal, TopicOptions, TopicView};
+use zmesh_mesh::rights::guard::{Denial, Denials};
+use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
 use zmesh_protocol::access::AUDIT_TOPIC;
+use zmesh_transport::keys::Role;
 
 use super::follower::PolicyFollower;
-use crate::error::ErrorCode;
-use crate::guard::{Denial, Denials};
-use crate::keys::Role;
-use crate::kv::command::policy::PolicyChange;
-use crate::log::{self, Log, Record, Refusal, Topic, TopicOptions, TopicView};
-use crate::node::{Call, HandlerError, Node, RegisterError};
 
 const SUBJECT: &str = "_access.denied";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,10 +7,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use zmesh_base::Time;
 use zmesh_base::backoff::ExponentialBackoff;
-
-use crate::replica::CLOCK_SKEW_MAX;
-use crate::time::Time;
+use zmesh_protocol::replica::stamp::CLOCK_SKEW_MAX;
 
 /// The time between two questions. It is the shortest while the wall clock contradicts the last
 /// answer, because either may have been corrected, and the longest while they agree.

@@ -2,11 +2,10 @@
 //!
 //! Pure, apart from querying the node, which answers from memory.
 
+use zmesh_base::NodeId;
+use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_mesh::Node;
 use zmesh_protocol::join::Contact;
-
-use crate::id::NodeId;
-use crate::log::GROUPS_LABEL;
-use crate::node::Node;
 
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.
 pub(crate) fn members(node: &Node) -> Vec<Contact> {

@@ -14,12 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::platform::permissions::private_file;
-use zmesh_base::watch;
+use zmesh_base::{Incarnation, watch};
 use zmesh_protocol::access::Definition;
 use zmesh_protocol::access::sessions::{SessionPatch, for_dialers};
 
 use super::selector::PolicyVersion;
-use crate::id::Incarnation;
 
 /// The delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(60);

@@ -1,9 +1,9 @@
 //! Errors of the administrator's operations.
 
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_client::kv;
 use zmesh_protocol::access::Rejected;
-
-use crate::error::{Effect, ErrorCode};
-use crate::kv;
 
 /// Why an operation on the policy failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

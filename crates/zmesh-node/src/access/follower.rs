@@ -14,26 +14,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_base::watch;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, watch};
+use zmesh_client::kv::Kv;
+use zmesh_client::log::Log;
+use zmesh_commands::kv::command::policy::PolicyTable;
+use zmesh_mesh::peers::{HUB_POLICY_LABEL, POLICY_LABEL as LABEL, UPLINK_LABEL};
+use zmesh_mesh::{Event, Events, HandlerError, Node, RegisterError};
 use zmesh_protocol::access::expiry::nearest_expiries;
 use zmesh_protocol::access::revocation::revived;
 use zmesh_protocol::access::{Definition, Policy};
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
+use zmesh_transport::keys::{KeyPair, PublicKey, Role};
 
 use super::clock::{RemoteClock, is_near};
 use super::copy::{self, PolicyCopy};
 use super::patches::RecentPatches;
 use super::selector::{PolicySelector, PolicySource, PolicyStep, PolicyVersion, SourceKind};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::keys::{KeyPair, PublicKey, Role};
-use crate::kv::Kv;
-use crate::kv::command::policy::PolicyTable;
-use crate::log::Log;
-use crate::node::{
-    Event, Events, HUB_POLICY_LABEL, HandlerError, Node, POLICY_LABEL as LABEL, RegisterError,
-    UPLINK_LABEL,
-};
-use crate::protocol::system::{LABELS_MAX, Labels};
 
 const SUBJECT: &str = "_access.policy";
 /// The request for the identity that the receiver takes the sender for.
@@ -74,7 +71,7 @@ pub(super) struct PolicyFollower {
 /// The replicas on this node.
 #[derive(Clone, Debug)]
 pub(super) struct LocalReplicas {
-    pub(super) store: Arc<dyn crate::replica::LocalReplica>,
+    pub(super) store: Arc<dyn zmesh_client::replica::LocalReplica>,
     pub(super) log: Option<Log>,
     /// The policy that the store's replica has applied.
     pub(super) applied: Option<PolicyCopy>,

@@ -10,8 +10,7 @@
 use std::fmt;
 
 use uuid::Uuid;
-
-use crate::id::NodeId;
+use zmesh_base::NodeId;
 
 /// Identifies the content of a policy. Its text form is `CLUSTER REVISION CHECKSUM`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

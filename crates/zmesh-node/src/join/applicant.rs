@@ -8,17 +8,19 @@ use std::future::poll_fn;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use zmesh_base::SmallMap;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Incarnation, NodeId, RequestId, SmallMap};
+use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
 use zmesh_protocol::join::{Admission, Application, SUBJECT, Token};
+use zmesh_protocol::payload;
+use zmesh_protocol::payload::Format;
+use zmesh_transport::keys::{KeyPair, Proof};
+use zmesh_transport::transport::native::NativeTransport;
+use zmesh_transport::transport::{
+    Address, Event, LinkId, Options, Report, Route, RoutingId, Transport,
+};
 
 use super::replacements::replacement;
-use crate::error::ErrorCode;
-use crate::id::{Incarnation, NodeId, RequestId};
-use crate::keys::{KeyPair, Proof};
-use crate::protocol::envelope::{Envelope, Format, Kind, Limits, Outgoing};
-use crate::protocol::payload;
-use crate::transport::native::NativeTransport;
-use crate::transport::{Address, Event, LinkId, Options, Report, Route, RoutingId, Transport};
 
 /// The time after which the next member is asked, if none has decided.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);

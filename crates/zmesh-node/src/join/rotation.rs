@@ -2,14 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use zmesh_base::erased;
+use zmesh_base::{NodeId, erased};
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
+use zmesh_transport::keys::{KeyPair, PublicKey, Role};
 
 use super::{Terms, Token, TokenDraft};
 use crate::access::{self, Access};
-use crate::id::NodeId;
-use crate::keys::{KeyPair, PublicKey, Role};
 
 /// The lifetime of new tokens if the old ones had one.
 const TTL: Duration = Duration::from_secs(90 * 24 * 3_600);

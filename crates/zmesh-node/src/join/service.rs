@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::JOIN_APPLICATIONS;
+use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
 use zmesh_protocol::access::{Change, Policy, Redemption, Rejected};
 use zmesh_protocol::join::{Admission, Application, SUBJECT};
+use zmesh_protocol::payload;
+use zmesh_transport::keys::{AllowList, KEY_BYTES, PublicKey, Role};
 
 use crate::access;
-use crate::error::ErrorCode;
-use crate::keys::{AllowList, KEY_BYTES, PublicKey, Role};
-use crate::node::{Call, HandlerError, Node, RegisterError};
-use crate::protocol::payload;
 
 /// Admits newcomers with the join tokens of the policy. `log_groups` is the cluster's number of
 /// Raft groups for the log.

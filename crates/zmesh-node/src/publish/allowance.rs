@@ -4,7 +4,7 @@
 //! exceeds the share of subscriptions borrows from that of replies, while half of it stays free.
 //! Pure.
 
-use crate::memory::{Budget, Priority, Reservation};
+use zmesh_base::memory::{Budget, Priority, Reservation};
 
 /// The size of a step, and of the backlog that every subscription may have without a reservation.
 const STEP_BYTES: usize = 8 * 1024;

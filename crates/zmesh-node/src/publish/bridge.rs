@@ -18,7 +18,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_base::NodeId;
+use zmesh_mesh::handler::pattern_index::MAILBOX_PREFIX;
+use zmesh_mesh::message::peer_choice::sticky_weight;
+use zmesh_mesh::{InvalidMessage, Node};
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
 
 use super::error::{PublishError, SubscribeError};
 use super::inbox::OnSlow;
@@ -29,12 +36,6 @@ use super::service::Service;
 use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
 use super::wire::Publication;
-use crate::id::NodeId;
-use crate::mesh::subject_index::MAILBOX_PREFIX;
-use crate::node::route::sticky_weight;
-use crate::node::{InvalidMessage, Node};
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
 
 /// The flow control window of each publisher and pattern. Once a hung node has filled it, its
 /// publishers wait, and with them all other subscribers. So it takes most of a default send queue.

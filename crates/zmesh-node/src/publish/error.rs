@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, NodeId};
+use zmesh_client::log;
+use zmesh_mesh::{HandlerError, InvalidMessage, RequestError, TickError};
 use zmesh_protocol::access::Denied;
+use zmesh_protocol::pattern::InvalidPattern;
 
 use super::publisher::SUBSCRIPTIONS_MAX;
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::log;
-use crate::node::{HandlerError, InvalidMessage, RequestError, TickError};
-use crate::protocol::handlers::InvalidPattern;
 
 /// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have
 /// received it.

@@ -15,11 +15,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use zmesh_base::{Incarnation, NodeId};
+
 use super::allowance::Allowance;
 use super::counters::ReceivedTotals;
 use super::message::{Loss, Message};
 use super::wire::{ReadProgress, SentCounts};
-use crate::id::{Incarnation, NodeId};
 
 /// The memory of a queued message besides its subject, headers and payload: its place in the queue,
 /// and what the allocator adds.

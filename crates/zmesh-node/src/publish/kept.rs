@@ -8,19 +8,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use zmesh_base::Incarnation;
+use zmesh_base::pending::Pending;
+use zmesh_client::log::{Error, ReadLimits, Stored, Tail, Topic};
+use zmesh_commands::log::{Record, Refusal, Start, WithHeaders};
+use zmesh_mesh::Node;
 use zmesh_protocol::access::{Denied, Verb};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::pattern::Pattern;
+use zmesh_protocol::payload::Format;
 
 use super::error::SubscribeError;
 use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
 use super::wire::{Kept, Publication};
-use crate::id::Incarnation;
-use crate::log::{Error, ReadLimits, Record, Refusal, Start, Stored, Tail, Topic, WithHeaders};
-use crate::node::Node;
-use crate::pending::Pending;
-use crate::protocol::envelope::Format;
-use crate::protocol::handlers::Pattern;
-use crate::protocol::headers::Headers;
 
 /// Where a subscriber of a topic starts. Later messages follow without a gap.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -213,7 +214,7 @@ impl Reader {
         let Publication { format, subject, payload, .. } = content;
         let offset = Some(stored.offset);
         let pattern = PatternId::FIRST;
-        let sender = crate::node::Principal::default();
+        let sender = zmesh_mesh::rights::permissions::Principal::default();
         let message = Message {
             from,
             format,

@@ -4,16 +4,15 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use zmesh_base::NodeId;
+use zmesh_base::error::ErrorCode;
+use zmesh_client::log;
+use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::Denied;
-
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::log;
-use crate::node::Principal;
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
-use crate::protocol::payload::PayloadError;
-use crate::protocol::value;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::{Format, PayloadError};
+use zmesh_protocol::subject::Subject;
+use zmesh_protocol::value;
 
 /// A published message.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -61,7 +60,7 @@ impl Message {
     /// The JSON form used by the command line and HTTP. If JSON cannot express the value, `error`
     /// says why, and `value` is the MessagePack in base64.
     pub fn to_json(&self) -> serde_json::Value {
-        use crate::protocol::json::{encoded, to_base64, try_to_json};
+        use zmesh_protocol::json::{encoded, to_base64, try_to_json};
         let (value, encoding, error) = match self.format {
             Format::MessagePack => match try_to_json(self.format, &self.payload) {
                 Ok(value) => (value, "message-pack", None),

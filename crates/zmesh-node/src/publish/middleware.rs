@@ -10,11 +10,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use zmesh_mesh::handler::{HandlerFn, catch_panic};
+use zmesh_mesh::lifecycle::panic_message;
+use zmesh_mesh::{Call, Middleware, Next, Node, Peer};
+use zmesh_protocol::pattern::Verb;
+use zmesh_protocol::payload::Format;
 
 use super::message::{Loss, Message};
-use crate::node::{Call, HandlerFn, Middleware, Next, Node, Peer, catch_panic, panic_message};
-use crate::protocol::envelope::Format;
-use crate::protocol::handlers::Verb;
 
 /// The next message or loss of a subscription; `None` at its end.
 pub(super) type NextItem = Option<Result<Message, Loss>>;

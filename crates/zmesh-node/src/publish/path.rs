@@ -4,8 +4,10 @@
 //! a publisher that only dials: programs without tunnels, and nodes whose own allow-list accepts only
 //! the relay.
 
-use crate::id::NodeId;
-use crate::node::{DRAINING_LABEL, Node, REFUSES_LABEL, UNROUTED_LABEL, has_tunnels};
+use zmesh_base::NodeId;
+use zmesh_mesh::Node;
+use zmesh_mesh::message::recipients::DRAINING_LABEL;
+use zmesh_mesh::peers::{REFUSES_LABEL, UNROUTED_LABEL, has_tunnels};
 
 /// Maximum number of messages that a node relays concurrently.
 pub(super) const RELAYED_MAX: usize = 1_024;

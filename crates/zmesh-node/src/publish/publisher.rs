@@ -16,18 +16,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::{Incarnation, NodeId, Time, earliest};
+use zmesh_mesh::handler::pattern_index::Index;
+use zmesh_mesh::message::distance::Distance;
+use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::{Denied, Verb};
+use zmesh_protocol::pattern::{InvalidPattern, Pattern};
 
 use super::counters::Publications;
 use super::wire::{
     Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, TickPosition, Wanted,
 };
-use crate::id::{Incarnation, NodeId};
-use crate::mesh::subject_index::Index;
-use crate::node::Principal;
-use crate::node::distance::Distance;
-use crate::protocol::handlers::{InvalidPattern, Pattern};
-use crate::time::{Time, earliest};
 
 mod bursts;
 mod congestion;

@@ -1,11 +1,11 @@
 //! Shell: Checks the messages that arrive from a publisher against its rights.
 
+use zmesh_mesh::rights::guard::PolicyGuard;
+use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::{Cause, Verb};
 
 use super::inbox::Undeliverable;
 use super::wire::PublishEnvelope;
-use crate::guard::PolicyGuard;
-use crate::node::Principal;
 
 /// Which messages of an envelope must not be delivered. The default accepts all.
 #[derive(Debug, Default)]

@@ -6,6 +6,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Buf;
+use zmesh_base::NodeId;
+use zmesh_client::log::Topic;
+use zmesh_mesh::message::body::{Encoded, MessageBody};
+use zmesh_mesh::peers::PUBLISH_LABEL;
+use zmesh_mesh::trace::Span;
+use zmesh_mesh::{InvalidMessage, Node, RequestError};
+use zmesh_protocol::subject::Subject;
 
 use super::error::PublishError;
 use super::kept;
@@ -13,11 +20,6 @@ use super::path::PublishPath;
 use super::publisher::{HoldFor, OfferedMessage};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
-use crate::id::NodeId;
-use crate::log::Topic;
-use crate::node::trace::Span;
-use crate::node::{Encoded, InvalidMessage, MessageBody, Node, PUBLISH_LABEL, RequestError};
-use crate::protocol::envelope::Subject;
 
 /// A message that is sent when it is awaited. See [`Node::publish`].
 #[must_use = "a message is published when it is awaited"]
@@ -39,7 +41,7 @@ impl Publish {
     /// Sends a header with the message, which subscribers find in
     /// [`Message::headers`](super::Message).
     ///
-    /// The rules and the error are those of [`Request::header`](crate::node::Request::header).
+    /// The rules and the error are those of [`Request::header`](zmesh_mesh::Request::header).
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
         self

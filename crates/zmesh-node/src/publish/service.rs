@@ -12,7 +12,17 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Incarnation, NodeId, Time, earliest};
+use zmesh_mesh::message::burst::Burst;
+use zmesh_mesh::message::distance::{Distance, Reach};
+use zmesh_mesh::peers::{PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL};
+use zmesh_mesh::rights::guard::POLICY_WAIT;
+use zmesh_mesh::rights::permissions::{OwnRights, Principal};
+use zmesh_mesh::{HandlerError, Node, TickError};
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::subject::Subject;
 
 use super::counters::{Publications, ReceivedTotals};
 use super::path::{PublishPath, RELAYED_MAX, needed_relay};
@@ -23,17 +33,6 @@ use super::publisher::{
 use super::screening::Screening;
 use super::turns::Turns;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
-use crate::error::ErrorCode;
-use crate::guard::POLICY_WAIT;
-use crate::id::{Incarnation, NodeId};
-use crate::node::distance::{Distance, Reach};
-use crate::node::{
-    Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError,
-};
-use crate::protocol::envelope::Subject;
-use crate::protocol::headers::Headers;
-use crate::time::{Clock, Time, earliest};
 
 mod bridging;
 mod delivery;

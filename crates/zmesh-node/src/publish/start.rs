@@ -4,7 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::Incarnation;
+use zmesh_base::error::ErrorCode;
+use zmesh_mesh::{HandlerError, Node, Peer, RegisterError};
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::codec::{Malformed, Reader};
+use zmesh_transport::keys::Role;
 
 use super::error::PublishError;
 use super::path::{PublishPath, RELAYED_MAX};
@@ -15,11 +20,6 @@ use super::wire::{
     BURST, INTEREST, Interest, LOOKUP, MESSAGE, NOTICE, Publication, PublishEnvelope, RECEIPT,
     RELAY,
 };
-use crate::codec::{Malformed, Reader};
-use crate::error::ErrorCode;
-use crate::id::Incarnation;
-use crate::keys::Role;
-use crate::node::{HandlerError, Node, Peer, RegisterError};
 
 /// Attaches the pub/sub service to a new node and registers its handlers.
 pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {

@@ -13,6 +13,11 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 use std::time::Duration;
 
+use zmesh_base::memory::Budget;
+use zmesh_base::{Incarnation, NodeId, Time, earliest};
+use zmesh_mesh::handler::journal::Journal;
+use zmesh_protocol::pattern::Pattern;
+
 use super::allowance::Allowance;
 use super::counters::ReceivedTotals;
 use super::inbox::{Inbox, OnSlow, PublisherFeed, Undeliverable};
@@ -20,11 +25,6 @@ use super::message::{Loss, Message, PatternId};
 use super::publisher::SUBSCRIPTIONS_MAX;
 use super::screening::Screening;
 use super::wire::{Interest, Publication, PublishEnvelope, SentCounts, Wanted};
-use crate::id::{Incarnation, NodeId};
-use crate::memory::Budget;
-use crate::node::journal::Journal;
-use crate::protocol::handlers::Pattern;
-use crate::time::{Time, earliest};
 
 mod bridging;
 mod drain;

@@ -7,7 +7,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use zmesh_base::NodeId;
+use zmesh_client::log::Topic;
+use zmesh_mesh::Node;
+use zmesh_mesh::peers::PUBLISH_LABEL;
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::pattern::Pattern;
 
 use super::error::SubscribeError;
 use super::inbox::OnSlow;
@@ -16,10 +21,6 @@ use super::message::{Loss, Message, PatternId};
 use super::middleware::{MiddlewareFilter, NextItem};
 use super::service::{CONFIRM_TIMEOUT, Service};
 use super::subscriber::Options;
-use crate::id::NodeId;
-use crate::log::Topic;
-use crate::node::{Node, PUBLISH_LABEL};
-use crate::protocol::handlers::Pattern;
 
 /// The maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = zmesh_base::limit::QUEUE_GROUP_BYTES;

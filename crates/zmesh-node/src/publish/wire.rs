@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
+use zmesh_base::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
 
 /// The request that sends a subscriber's [`Interest`] to a publisher.
 pub(super) const INTEREST: &str = "_publish.interest";

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STATUS_SUBJECTS;
+use zmesh_base::time::histogram::Durations;
+use zmesh_mesh::{FarView, HandlerError, Node, NodeStatus, PeerView, RegisterError};
 use zmesh_protocol::access::{Rights, Verb};
+use zmesh_transport::keys;
+use zmesh_transport::transport::Kind;
 
 use super::{Build, Latency, Overview, Peer, RemoteNode, ReplicaStatus, SUBJECT, Status};
-use crate::error::ErrorCode;
-use crate::keys;
-use crate::node::{FarView, HandlerError, Node, NodeStatus, PeerView, RegisterError};
-use crate::time::histogram::Durations;
-use crate::transport::Kind;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
@@ -101,7 +101,7 @@ impl Build {
     /// The details that the library can determine for a node without replicas.
     fn of(node: &NodeStatus, transport: Kind) -> Self {
         #[cfg(feature = "libzmq")]
-        let (libzmq, curve) = crate::transport::libzmq::version();
+        let (libzmq, curve) = zmesh_transport::transport::libzmq::version();
         #[cfg(not(feature = "libzmq"))]
         let (libzmq, curve) = ("none".to_owned(), false);
         // A node without keys can listen on a non-local address only in insecure mode.
@@ -197,8 +197,9 @@ impl From<PeerView> for Peer {
 mod tests {
     use std::time::Duration;
 
+    use zmesh_mesh::message::peer_choice::Filter;
+
     use super::*;
-    use crate::node::route::Filter;
     use crate::status::overview;
 
     /// Fields are added between releases, whose nodes ask each other during an upgrade.
@@ -211,7 +212,7 @@ mod tests {
         let old: Overview = serde_json::from_value(serde_json::json!(overview.status)).unwrap();
         assert_eq!((old.store, old.clock_skew_ms), (None, None));
 
-        overview.store = Some(crate::kv::Usage::default().into());
+        overview.store = Some(zmesh_commands::kv::Usage::default().into());
         overview.clock_skew_ms = Some(-7);
         let answer = encode(&overview).unwrap();
         assert_eq!(serde_json::from_slice::<Status>(&answer).unwrap().node, overview.status.node);

@@ -3,8 +3,7 @@
 //! Pure apart from querying the node, which answers from memory.
 
 use serde::{Deserialize, Serialize};
-
-use crate::node::Node;
+use zmesh_mesh::Node;
 
 /// The access policy that a node applies.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

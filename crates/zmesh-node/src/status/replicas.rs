@@ -3,23 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
 use zmesh_base::account::StatePlan;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_client::kv::SERVICE;
+use zmesh_client::replica;
+use zmesh_commands::kv::Usage;
+use zmesh_commands::kv::command::outbox::Backlog;
+use zmesh_commands::kv::table::{CountLimited, GetUsage, ListBacklogs};
+use zmesh_commands::log::table::{DiskReport, GetDiskReport};
+use zmesh_mesh::{Node, RegisterError};
+use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_protocol::join::addresses::MemberAddress;
+use zmesh_replica::Progress;
+use zmesh_transport::keys;
 
 use super::answer::{ANSWERS_MAX, encode};
 use super::{
     Build, FailingTask, Follower, Overview, ReplicaStatus, ResourceStatus, Running, SUBJECT,
     Status, StoreStatus,
 };
-use crate::codec::{Encoding, Row};
-use crate::id::NodeId;
-use crate::keys;
-use crate::kv::table::{CountLimited, GetUsage, ListBacklogs};
-use crate::kv::{Backlog, SERVICE, Usage};
-use crate::log::table::{DiskReport, GetDiskReport};
-use crate::node::{Node, RegisterError};
-use crate::replica::{self, Progress};
 
 /// Maximum time that a status request waits for the store's usage.
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,12 +34,12 @@ const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// [`RegisterError::Taken`]: the node already has such a handler.
 pub fn serve(
     node: &Node,
-    replica: Option<&replica::Replica>,
-    log: &[replica::Replica],
+    replica: Option<&zmesh_member::Replica>,
+    log: &[zmesh_member::Replica],
     build: Build,
 ) -> Result<(), RegisterError> {
-    let replica = replica.map(replica::Replica::downgrade);
-    let log: Arc<[_]> = log.iter().map(replica::Replica::downgrade).collect();
+    let replica = replica.map(zmesh_member::Replica::downgrade);
+    let log: Arc<[_]> = log.iter().map(zmesh_member::Replica::downgrade).collect();
     node.on_system(SUBJECT, keys::Role::Client).concurrent(ANSWERS_MAX).request_raw(
         move |call| {
             let node = call.peer.node();
@@ -61,8 +63,8 @@ impl Overview {
     #[doc(hidden)]
     pub async fn of(
         node: &Node,
-        replica: Option<&replica::Replica>,
-        log: &[replica::Replica],
+        replica: Option<&zmesh_member::Replica>,
+        log: &[zmesh_member::Replica],
         build: Build,
     ) -> Self {
         let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
@@ -123,7 +125,7 @@ fn addresses(node: &Node, status: &Status) -> Vec<MemberAddress> {
     members.map(|name| (name.clone(), address(name))).collect()
 }
 
-async fn resources(node: &Node, log: &[replica::Replica]) -> ResourceStatus {
+async fn resources(node: &Node, log: &[zmesh_member::Replica]) -> ResourceStatus {
     let mut resources = ResourceStatus::of(&node.memory().state.totals());
     for group in if resources.is_disk_filling_up() { log } else { &[] } {
         let growing = disk_report(group).await.into_iter().flat_map(|report| report.growing);
@@ -133,21 +135,21 @@ async fn resources(node: &Node, log: &[replica::Replica]) -> ResourceStatus {
     resources
 }
 
-async fn disk_report(group: &replica::Replica) -> Option<DiskReport> {
+async fn disk_report(group: &zmesh_member::Replica) -> Option<DiskReport> {
     let read = group.read_stale(GetDiskReport {}.request().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     <GetDiskReport as Row>::Reply::decode(applied.response).ok()
 }
 
 /// Reads the backlogs of the outbox locally, so that they are also known without a quorum.
-pub async fn backlogs(store: &replica::Replica) -> Option<Vec<Backlog>> {
+pub async fn backlogs(store: &zmesh_member::Replica) -> Option<Vec<Backlog>> {
     let query = ListBacklogs { after: 0 }.request().ok()?;
     let applied = store.read_stale(query).await.ok()?;
     Some(ListBacklogs::response(&applied.response)?.backlogs)
 }
 
 /// Reads the usage locally, so that it is also known without a quorum.
-async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
+async fn usage(store: &zmesh_member::Replica) -> Option<StoreStatus> {
     let read = store.read_stale(GetUsage {}.request().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     let usage = StoreStatus::from(Usage::decode(&applied.response).ok()?);
@@ -162,7 +164,7 @@ async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
 }
 
 /// Reads [`StoreStatus::redis_limited`] from a replica of the store.
-pub async fn redis_limited(store: &replica::Replica) -> Option<u64> {
+pub async fn redis_limited(store: &zmesh_member::Replica) -> Option<u64> {
     let read = store.read_stale(CountLimited {}.request().ok()?);
     let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
     CountLimited::response(&applied.response)
@@ -176,8 +178,8 @@ impl Status {
     /// Dropping the future changes nothing.
     pub async fn of(
         node: &Node,
-        replica: Option<&replica::Replica>,
-        log: &[replica::Replica],
+        replica: Option<&zmesh_member::Replica>,
+        log: &[zmesh_member::Replica],
         build: Build,
     ) -> Self {
         let replica = match replica {
@@ -203,8 +205,8 @@ impl From<Progress> for ReplicaStatus {
     }
 }
 
-impl From<replica::Status> for Running {
-    fn from(status: replica::Status) -> Self {
+impl From<zmesh_replica::Status> for Running {
+    fn from(status: zmesh_replica::Status) -> Self {
         let names: SmallMap<u64, NodeId> =
             status.members.iter().map(|member| (member.raft_id, member.node.clone())).collect();
         let named = |voter| {

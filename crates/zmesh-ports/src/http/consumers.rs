@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::limit::REPORTED_ROWS;
-use zmesh_node::jobs::QueueStop;
-use zmesh_node::log::consumers::table::ListOldest;
-use zmesh_node::log::health::{GroupHealth, TopicHealth};
+use zmesh_commands::log::consumers::table::ListOldest;
+use zmesh_commands::log::health::{GroupHealth, TopicHealth};
+use zmesh_commands::log::jobs::QueueStop;
+use zmesh_member::Replica;
 
 use crate::codec::{Malformed, Row};
-use crate::log::NamePrefix;
 use crate::log::groups::GroupStatus;
 use crate::log::table::{
     CountScheduled, GetHealth, ListCursors, ListQueues, ListTopics, QueryGroups, ReadRecords,
 };
-use crate::log::{PAGE_ROWS_MAX, Read, TopicView};
-use crate::replica::{Client, Replica};
+use crate::log::{NamePrefix, PAGE_ROWS_MAX, Read, TopicView};
+use crate::replica::Client;
 
 /// How much one scrape reads from topics to learn when their waiting jobs were appended.
 const AGES_BYTES_MAX: usize = 16 << 20;

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use zmesh_protocol::json::encoded;
 
 use super::output::Writer;
 use crate::kv::{Attributes, Entry, Event, Kind};
-use crate::protocol::json::encoded;
 
 /// Writes a set or clear event.
 pub(super) fn change(writer: &mut Writer<'_>, event: &Event) {

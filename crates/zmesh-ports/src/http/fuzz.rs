@@ -5,6 +5,8 @@
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
+use zmesh_protocol::payload;
+use zmesh_protocol::payload::Format;
 
 use super::conditions::Preconditions;
 use super::input::{self, HttpPayload};
@@ -16,8 +18,6 @@ use super::{access, contract};
 use crate::memory::{Budget, Priority};
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;
-use crate::protocol::envelope::Format;
-use crate::protocol::payload;
 
 /// Runs every parser on `METHOD URI`, lines of `name:value`, an empty line and a body.
 ///

@@ -8,10 +8,10 @@
 //! Pure.
 
 use serde::Serialize;
+use zmesh_base::member::Role;
 
 use crate::id::NodeId;
 use crate::kv::Usage;
-use crate::replica::Role;
 use crate::status::{Overview, ReplicaStatus, Status};
 
 /// The result of one check.

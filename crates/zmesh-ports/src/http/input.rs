@@ -10,14 +10,14 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
+use zmesh_protocol::headers::{HEADERS_MAX, Headers};
+use zmesh_protocol::json::{Checked, Coding, InvalidJson, Shape, excerpt, parse_with};
+use zmesh_protocol::payload::{ELEMENTS_MAX, PayloadError};
 
 use super::problem::HttpProblem;
 use super::request::Request;
 use crate::kv::script::{InvalidScript, Script};
 use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record, WithHeaders};
-use crate::protocol::headers::{HEADERS_MAX, Headers};
-use crate::protocol::json::{Checked, Coding, InvalidJson, Shape, excerpt, parse_with};
-use crate::protocol::payload::{ELEMENTS_MAX, PayloadError};
 
 /// The copies of a value on its way to another node: in a command, and in an envelope.
 pub(super) const COPIES: usize = 2;

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::limit::{HTTP_STREAMS, HTTP_TOPIC_STREAMS};
+use zmesh_mesh::Node;
 use zmesh_node::__private::is_stalled;
 use zmesh_protocol::codec::Row;
 
@@ -22,7 +23,6 @@ use crate::host::Host;
 use crate::kv::table::GetUsage;
 use crate::kv::{Kv, Usage};
 use crate::log::Log;
-use crate::node::Node;
 use crate::port::traffic;
 use crate::status::{Build, Overview, Status};
 

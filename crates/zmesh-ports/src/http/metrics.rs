@@ -14,23 +14,23 @@ mod text;
 
 use std::time::Duration;
 
+pub(super) use text::Format;
+use text::{MetricsText, Number};
+use zmesh_base::member::Role;
+use zmesh_mesh::Direction;
+
+use super::consumers::{Consumers, GroupSource};
+use super::mesh::{Mesh, RouteMetrics};
 use crate::access::{Rights, Verb};
 use crate::host::Host;
 use crate::kv::Usage;
 use crate::log::groups::GroupStatus;
 use crate::mirror;
-use crate::node::Direction;
 use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
-use crate::replica::Role;
 use crate::service::Service;
 use crate::status::{Overview, Running, Status};
 use crate::wal::{Disk, RealDisk};
-
-use super::consumers::{Consumers, GroupSource};
-use super::mesh::{Mesh, RouteMetrics};
-pub(super) use text::Format;
-use text::{MetricsText, Number};
 
 /// The data from which the metrics are rendered.
 struct Numbers {

@@ -17,19 +17,19 @@ mod warnings;
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{sleep_until, timeout};
-
-use crate::host::Host;
-use crate::node::Node;
-use crate::status::Build;
-use crate::time::{Clock, Time, Wall};
 use conditions::Facts;
 use history::{FigureHistory, STEP, SeriesSubject};
 use lags::Lags;
+use parking_lot::{Mutex, MutexGuard};
 use roster::NodeRoster;
 use survey::Surveyor;
+use tokio::time::{sleep_until, timeout};
 use warnings::Warnings;
+use zmesh_mesh::Node;
+
+use crate::host::Host;
+use crate::status::Build;
+use crate::time::{Clock, Time, Wall};
 
 /// How long a survey is fresh, plus [`FRESH_PER_ROW`] for each node or topic that it has found.
 const FRESH: Duration = Duration::from_millis(250);

@@ -14,12 +14,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
+use zmesh_protocol::json;
+use zmesh_protocol::json::{Coding, NoJsonForm, to_base64};
+use zmesh_protocol::payload::Format;
 
 use crate::memory::{Budget, Exhausted, Priority, Reservation, SMALL_BYTES_MAX};
 use crate::port::charge::FREE_BYTES;
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Format;
-use crate::protocol::json::{self, Coding, NoJsonForm, to_base64};
 
 /// The size from which a value is shared instead of copied.
 const SHARED_BYTES_MIN: usize = SMALL_BYTES_MAX + 1;

@@ -14,13 +14,13 @@ use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use zmesh_base::limit::HTTP_WAIT;
+use zmesh_protocol::headers::Headers;
 
 use super::problem::HttpProblem;
 use super::response::{BYTES, EVENTS, JSON};
 use crate::memory::Reservation;
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;
-use crate::protocol::headers::Headers;
 
 /// The name prefix of headers that are forwarded to a message's recipients.
 const FORWARDED_PREFIX: &str = "zmesh-header-";

@@ -12,24 +12,23 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::erased;
 use zmesh_base::limit::NATS_CALL_TIMEOUT;
+use zmesh_mesh::{Call, HandlerError, Node, RequestError};
+use zmesh_protocol::headers::Headers;
 
 use super::decoder::Message;
-use super::headers;
 use super::hub::decoded;
 use super::router::{Destinations, Router};
-use super::service_error;
 use super::subscriptions::{Audience, InterestId};
+use super::{headers, service_error};
 use crate::access::Verb;
 use crate::call::{Answer, Context, Format, Offer, OfferOptions, Reply};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
-use crate::node::{Call, HandlerError, Node, RequestError};
 use crate::port::caller::Caller;
 use crate::port::grace;
 use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::subject::escape;
-use crate::protocol::headers::Headers;
 
 /// The tag of the offers of NATS subscriptions, which a NATS request reaches as a publication.
 const TAG: &str = "nats";

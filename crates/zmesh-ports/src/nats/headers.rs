@@ -6,9 +6,9 @@
 //! Pure.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+use zmesh_protocol::headers::{Headers, InvalidHeader};
 
 use super::decoder::{Message, is_space};
-use crate::protocol::headers::{Headers, InvalidHeader};
 
 /// The mesh headers that hold the reply subject and the header block, percent-encoded.
 const REPLY: &str = "zmesh-nats-reply";

@@ -5,8 +5,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
+use zmesh_mesh::PeerView;
 
-use crate::node::PeerView;
 use crate::transport::Address;
 
 /// The release of `nats-server` whose protocol the port implements. Clients select features by it.

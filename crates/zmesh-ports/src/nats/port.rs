@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
+use zmesh_mesh::Node;
 
 use super::hub::SessionHub;
 use super::info::{self, ClientTransport, Info, Notice};
@@ -18,7 +19,6 @@ use super::session::{NO_SLOT, Session};
 use super::shared::Shared;
 use super::{Options, TlsMode, frame, websocket};
 use crate::host::Host;
-use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::origins::AllowedOrigins;
 use crate::port::problem::Problem;

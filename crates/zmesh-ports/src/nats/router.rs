@@ -15,11 +15,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+pub(super) use handover::{QueueMembership, RECONNECT_TIMEOUT};
+pub(super) use mailboxes::{MailboxAddress, PortMail, PortMailbox};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 
 use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};
@@ -29,13 +32,10 @@ use super::subscriptions::{Audience, ClientId, InterestId};
 use super::{frame, headers};
 use crate::call::Offer;
 use crate::error::Effect;
-use crate::node::Node;
 use crate::port::output::Output;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 use crate::publish::{self, Bridge, Loss, PatternId, Revision};
-pub(super) use handover::{QueueMembership, RECONNECT_TIMEOUT};
-pub(super) use mailboxes::{MailboxAddress, PortMail, PortMailbox};
 
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.

@@ -5,9 +5,10 @@
 //!
 //! Pure.
 
+use zmesh_mesh::HandlerError;
+
 use super::headers;
 use crate::error::{Effect, ErrorCode};
-use crate::node::HandlerError;
 use crate::port::problem::Problem;
 
 const MESSAGE: &str = "Nats-Service-Error";

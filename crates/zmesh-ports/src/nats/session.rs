@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use zmesh_base::erased;
 use zmesh_base::limit::{NATS_CONNECT_TIMEOUT, NATS_UNANSWERED_PINGS, STOP_GRACE};
+use zmesh_mesh::Node;
 
 use super::calls::ClientCalls;
 use super::decoder::{self, Message, NatsInput, Operation};
@@ -34,7 +35,6 @@ use super::trie::{is_pattern, is_subject, is_wildcard, words};
 use super::{calls, frame};
 use crate::access::Rights;
 use crate::memory::Priority;
-use crate::node::Node;
 use crate::port::ClientStream;
 use crate::port::caller::{Caller, RightsChanges};
 use crate::port::charge::Charge;

@@ -89,9 +89,10 @@ pub(super) fn words(subject: &[u8]) -> impl Clone + DoubleEndedIterator<Item = &
 
 #[cfg(test)]
 mod tests {
+    use zmesh_protocol::pattern::Pattern;
+
     use super::*;
     use crate::port::subject::{escape, escape_pattern};
-    use crate::protocol::handlers::Pattern;
 
     proptest::proptest! {
         #[test]

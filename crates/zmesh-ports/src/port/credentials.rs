@@ -17,13 +17,13 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
+use zmesh_mesh::Node;
 
 use super::problem::Problem;
 use super::tokens::Tokens;
 use crate::access::{Access, Identity, Policy, Rights, TokenHash, Verb};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
-use crate::node::Node;
 
 /// What a client presents.
 #[derive(Clone, Copy)]

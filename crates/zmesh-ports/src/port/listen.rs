@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 use zmesh_base::future::boxed;
+use zmesh_mesh::Node;
 use zmesh_node::__private::report_certificate;
 
 use super::caller::{Caller, Gate};
@@ -26,7 +27,6 @@ use super::tls::Certificate;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
 use super::{ClientStream, Connection, Port};
-use crate::node::Node;
 use crate::transport::Address;
 
 /// The listen backlog. If it is full, a client's TCP stack retries only after a second.

@@ -5,13 +5,14 @@
 use std::io;
 
 use bytes::Bytes;
+use zmesh_protocol::json;
+use zmesh_protocol::json::to_base64;
+use zmesh_protocol::payload::Format;
 
 use crate::memory::Priority;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Format;
-use crate::protocol::json::{self, to_base64};
 
 /// Returns the bytes to send to a client. A conversion stays within the memory budget, but its
 /// reservation ends here, so the port must buffer the result before it waits.

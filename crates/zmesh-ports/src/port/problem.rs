@@ -5,11 +5,12 @@
 
 use std::fmt;
 
+use zmesh_mesh::{RequestError, TickError};
+
 use crate::access::{Denied, Verb};
 use crate::error::{Effect, ErrorCode};
 use crate::kv::redis::reply::ErrorClass;
 use crate::memory::Exhausted;
-use crate::node::{RequestError, TickError};
 use crate::publish::PublishError;
 use crate::{kv, log};
 

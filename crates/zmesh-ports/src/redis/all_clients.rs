@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
+use zmesh_mesh::{Call, HandlerId, Node};
 use zmesh_node::__private::RedisClientsRequest;
 
 use super::clients::Clients;
@@ -18,7 +19,6 @@ use crate::access::{Identity, Rights};
 use crate::codec::{Encoding, List, Plain, Value};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, OK, require};
-use crate::node::{Call, HandlerId, Node};
 use crate::port::credentials::Credentials;
 
 type ClientsPayload = (Plain, List<Value>);

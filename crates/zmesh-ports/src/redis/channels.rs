@@ -16,9 +16,11 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 use zmesh_base::limit::REDIS_LAG_BYTES;
+use zmesh_mesh::Node;
 
 use super::notifications::{self, DeliveredBy, FeedMessage, FeedSource, Notifications};
 use super::primary::SentinelEvent;
@@ -31,7 +33,6 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, Reply};
 use crate::memory::Priority;
-use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::credentials::{Credentials, rights_of};
@@ -40,7 +41,6 @@ use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
 use crate::publish::{Bridge, Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 use crate::time::Time;
-use message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 
 /// The memory of a subscription, apart from its name and its messages.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use zmesh_mesh::Node;
+use zmesh_mesh::message::peer_choice::sticky_weight;
 
 use crate::access::Identity;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, Error, OK, require, shown};
-use crate::node::Node;
-use crate::node::route::sticky_weight;
 use crate::port::credentials::Credentials;
 use crate::time::{Clock, Time};
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_mesh::Node;
 
 use super::all_clients;
 use super::options::RedisOptions;
@@ -12,7 +13,6 @@ use super::shared::{CONNECTIONS_MAX, Handles, Shared};
 use crate::kv::Kv;
 use crate::kv::redis::reply::Reply;
 use crate::log::Log;
-use crate::node::Node;
 use crate::port::problem::Problem;
 use crate::port::{Connection, Port};
 

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio::time::timeout;
+use zmesh_mesh::Node;
 
 pub(super) use self::election::SILENCE_MAX;
 use self::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch};
 use super::health::PortHealth;
 use super::options::RedisOptions;
 use crate::id::NodeId;
-use crate::node::Node;
 use crate::publish::{Bridge, Loss};
 use crate::time::Time;
 use crate::transport::Address;

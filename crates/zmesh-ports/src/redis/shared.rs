@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use zmesh_mesh::Node;
 
 use super::clients::Clients;
 use super::health::PortHealth;
@@ -20,7 +21,6 @@ use crate::access::{Identity, Verb};
 use crate::kv::Kv;
 use crate::kv::redis::reply::Answer;
 use crate::log::Log;
-use crate::node::Node;
 use crate::port::credentials::rights_of;
 use crate::port::per_identity::PerIdentity;
 use crate::port::problem::Problem;

@@ -11,19 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use reply_memory::{PopQueue, has_pop};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
-use zmesh_node::__private::{
-    always_in_session, has_caller_left, has_leader, until_caller_gives_up,
-};
+use zmesh_client::replica::caller::{has_caller_left, until_caller_gives_up};
+use zmesh_node::__private::{always_in_session, has_leader};
 
 use super::scalars::scalars;
-use reply_memory::{PopQueue, has_pop};
-
 use crate::access::Identity;
 use crate::error::{Effect, ErrorCode};
 use crate::kv;

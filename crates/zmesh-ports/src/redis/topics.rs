@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use entries::StreamEntries;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use crate::access::{Identity, Verb};
 use crate::kv::VALUE_BYTES_MAX;
@@ -27,8 +29,6 @@ use crate::log::subjects::{PurgeRange, SubjectFilter};
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView, WithHeaders};
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
-use crate::protocol::headers::Headers;
-use entries::StreamEntries;
 
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
 /// The maximum number of deliveries awaiting `XACK`. Beyond it, the oldest receipt is discarded and

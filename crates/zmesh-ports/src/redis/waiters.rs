@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use lines::{LineName, LinePlace, WaitLines};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use zmesh_mesh::Node;
 
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::{Error, ErrorClass};
 use crate::kv::{KeyRange, Kv};
-use crate::node::Node;
 use crate::publish::Bridge;
-use lines::{LineName, LinePlace, WaitLines};
 
 /// The memory that a waiter needs for each of its keys, without the key itself.
 pub(super) const KEY_BYTES: usize = 768;

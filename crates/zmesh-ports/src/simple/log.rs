@@ -9,16 +9,16 @@ use std::net::SocketAddr;
 mod wire;
 
 pub use wire::{Answer, Code, Decoder, Request};
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
 
 use super::connection::Protocol;
 use crate::codec::Sink;
 use crate::error::{Effect, ErrorCode};
 use crate::host::Host;
 use crate::log::{Log, ReadLimits, Record, Topic, group_of};
-use crate::node::Node;
 use crate::port::credentials::anonymous;
 use crate::port::problem::Problem;
-use crate::replica::Replica;
 use crate::transport::Address;
 
 /// The label in which a node advertises the address of this server.

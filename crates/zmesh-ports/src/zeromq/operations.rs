@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 use zmesh_base::limit::{ZEROMQ_PAGE_BYTES, ZEROMQ_PAGE_ITEMS};
+use zmesh_protocol::payload::Format;
 
 use super::request::Request;
 use super::shared::Shared;
@@ -13,7 +14,6 @@ use crate::error::{Effect, ErrorCode};
 use crate::kv::{KeyRange, Kv, Set};
 use crate::log::{self, ReadLimits, Record, Start, Stored, Topic};
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Format;
 
 /// The frames of a successful reply, and their format.
 pub(super) type Reply = (Format, Vec<Bytes>);

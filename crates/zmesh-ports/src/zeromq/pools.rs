@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
+use zmesh_protocol::payload::Format;
 
 use crate::error::{Effect, ErrorCode};
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Format;
 use crate::time::{Clock, Time};
 
 /// By how much the deadlines of two attempts of one call may differ.

@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use zmesh_base::limit::ZEROMQ_HANDSHAKE_TIMEOUT;
+use zmesh_mesh::Node;
 
 use super::peer::ZmqPeer;
 use super::role::{SocketRole, UNSUPPORTED};
@@ -13,7 +14,6 @@ use super::{publisher, requester, subscriber, worker};
 use crate::error::{Effect, ErrorCode};
 use crate::kv::Kv;
 use crate::log::Log;
-use crate::node::Node;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::credentials::{Credential, Credentials};
 use crate::port::per_identity::PerIdentity;

@@ -73,9 +73,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use zmesh_protocol::pattern::Pattern;
 
     use super::*;
-    use crate::protocol::handlers::Pattern;
 
     proptest! {
         #[test]

@@ -8,9 +8,8 @@
 use std::fmt::Write;
 
 use bytes::{Buf, BufMut, Bytes};
-
-use crate::protocol::envelope::SUBJECT_BYTES_MAX;
-use crate::protocol::headers::{HEADERS_BYTES_MAX, Headers};
+use zmesh_protocol::headers::{HEADERS_BYTES_MAX, Headers};
+use zmesh_protocol::subject::SUBJECT_BYTES_MAX;
 
 /// The sizes of the frames after the first, separated by spaces, or one of the following words.
 const SHAPE_HEADER: &str = "zmesh-zeromq-frames";
@@ -142,9 +141,9 @@ fn from_hex(text: &str) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use zmesh_protocol::subject::Subject;
 
     use super::*;
-    use crate::protocol::envelope::Subject;
 
     proptest! {
         #[test]

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::limit::ZEROMQ_WAIT;
+use zmesh_protocol::subject::Subject;
 
 use crate::error::{Effect, ErrorCode};
 use crate::log::Start;
 use crate::port::problem::Problem;
-use crate::protocol::envelope::Subject;
 
 /// The first frame of a reply.
 pub(super) const OK: Bytes = Bytes::from_static(b"OK");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use zmesh_base::SmallMap;
+use zmesh_mesh::Node;
 
 use super::peer::ZmqPeer;
 use super::pools::Pools;
@@ -12,7 +13,6 @@ use crate::access::Identity;
 use crate::error::Effect;
 use crate::kv::Kv;
 use crate::log::Log;
-use crate::node::Node;
 use crate::port::problem::Problem;
 use crate::transport::refusal_log::LogLimit;
 

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 use tokio::time::sleep_until;
 use zmesh_base::SmallSet;
 use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
+use zmesh_mesh::{Call, HandlerError};
+use zmesh_protocol::payload::Format;
 
 use super::assignments::{
     AnsweredItem, Assignments, DeadlineAction, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
@@ -22,11 +24,9 @@ use super::shared::{Shared, outcome};
 use crate::access::Verb;
 use crate::call::{Answer, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};
-use crate::node::{Call, HandlerError};
 use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
-use crate::protocol::envelope::Format;
 use crate::time::{Clock, Time};
 
 /// One worker. Dropping it withdraws its offers, and fails the calls that were sent to it.

@@ -9,11 +9,11 @@
 use std::time::SystemTime;
 
 use zmesh_base::SmallSet;
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::change::{Change, Redemption};
 use super::definition::{Definition, JoinToken};
 use super::ledger::{CredentialId, StoredPolicy};
-use crate::keys::{PublicKey, Role};
 
 impl StoredPolicy {
     /// Updates the origins for a change that is about to apply, and revokes the keys that end with it.

@@ -10,16 +10,15 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
-use zmesh_base::SmallSet;
 use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_base::{NodeId, SmallSet};
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::change::{Change, Redemption, Rejected, SessionLimit};
 use super::definition::{Account, Definition};
 use super::ledger::{
     ClusterKey, CredentialId, CredentialLedger, StoredPolicy, key_holders, millis,
 };
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 /// Changes of a [`StoredPolicy`], which apply entirely or not at all.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

@@ -6,16 +6,15 @@
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::POLICY_RESERVE_BYTES;
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token, has_expired};
 use super::quota::Quota;
 use super::rule::Rule;
-use super::text;
 use super::token::TokenHash;
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 /// How many temporary keys an identity keeps under [`SessionLimit::Count`].
 const TEMPORARY_KEYS_MAX: usize = 256;

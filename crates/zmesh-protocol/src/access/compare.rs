@@ -4,11 +4,12 @@
 
 use std::time::UNIX_EPOCH;
 
+use zmesh_base::NodeId;
+use zmesh_transport::keys::Role;
+
 use super::definition::{Account, Definition, JoinToken};
 use super::quota::Quota;
 use super::revocation::tokens;
-use crate::id::NodeId;
-use crate::keys::Role;
 
 impl Definition {
     /// Describes how `next` differs, with one line for each identity, key, rule or quota.

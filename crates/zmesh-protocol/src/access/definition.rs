@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
 use zmesh_base::limit::RULE_PREFIX_BYTES;
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::identity::Who;
 use super::quota::{Quota, Scope};
 use super::rule::Rule;
-use super::text::{self, InvalidPolicy};
+use super::text::InvalidPolicy;
 use super::token::TokenHash;
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 /// The maximum size of an encoded policy.
 pub const POLICY_BYTES_MAX: usize = zmesh_base::limit::POLICY_BYTES;

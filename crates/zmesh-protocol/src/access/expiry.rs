@@ -6,11 +6,11 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
 
 use super::definition::Definition;
 use super::ledger::CredentialLedger;
 use super::policy::Policy;
-use crate::id::NodeId;
 
 /// How long before its expiry a credential or a certificate is reported.
 pub const NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);

@@ -6,10 +6,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
+use zmesh_transport::keys::{Allowed, Role};
 
 use super::text::{InvalidPolicy, parse_role};
-use crate::id::NodeId;
-use crate::keys::{Allowed, Role};
 
 /// The authenticated owner of a key or token. Cheap to clone.
 ///

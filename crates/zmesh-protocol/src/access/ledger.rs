@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use zmesh_base::SmallSet;
 use zmesh_base::limit::{PROCESS_KEY_IDLE, PROCESS_KEY_IDLE_MAX};
 use zmesh_transport::__private::SealedKey;
+use zmesh_transport::keys::{InvalidKey, KeyPair, PublicKey, Role};
 
 use super::definition::{Definition, JoinToken, POLICY_BYTES_MAX};
 use super::text::TIME_MAX;
-use crate::keys::{InvalidKey, KeyPair, PublicKey, Role};
 
 /// The policy with its ledger.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

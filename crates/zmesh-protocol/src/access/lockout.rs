@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{NodeId, SmallMap, SmallSet};
+use zmesh_transport::keys::{AllowList, PublicKey, Role};
 
 use super::definition::JoinToken;
 use super::ledger::StoredPolicy;
-use crate::id::NodeId;
-use crate::keys::{AllowList, PublicKey, Role};
 
 /// What the leader knows beside the policy.
 #[derive(Clone, Debug, Default)]

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use zmesh_base::{NodeId, Time};
+
 use super::denied::{Cause, Denied};
 use super::rights::Rights;
 use super::rule::{RuleObject, Verb};
-use crate::id::NodeId;
-use crate::link::rate::Rate;
-use crate::time::Time;
+use crate::rate::Rate;
 
 /// More buckets than a policy can have identities or quotas. Those beyond are leftovers.
 const BUCKETS_MAX: usize = 1 << 16;

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use zmesh_base::NodeId;
+use zmesh_transport::keys::{PublicKey, Role};
+
 use super::amendment::{Amendment, LedgerStep};
 use super::ledger::{StoredPolicy, millis};
 use super::lockout::LeaderView;
 use super::sessions::SessionPatch;
 use super::{Account, Change, JoinToken, Policy, Redemption, Token, TokenHash};
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const NAMES: [&str; 7] = ["a", "b", "c", "operator", "oncall", "orders", "reports"];

@@ -7,7 +7,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::definition::{Definition, JoinToken, has_expired};
 use super::denied::{Cause, Denied};
@@ -18,8 +19,6 @@ use super::ranges::Span;
 use super::rights::{Grants, Limit, PrefixQuotas, Rights};
 use super::rule::{Rule, Verb};
 use super::token::TokenHash;
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 /// The policy that a node applies. The default is that of a mesh without one: it allows everything.
 #[derive(Debug)]

@@ -8,14 +8,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{NodeId, SmallMap, SmallSet};
+use zmesh_transport::keys::{PublicKey, Role};
 
 use super::change::{Change, Rejected};
 use super::definition::{Account, Definition, has_expired};
 use super::ledger::{CredentialLedger, StoredPolicy, millis, time_of};
 use super::token::TokenHash;
-use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
 
 /// How long the nodes' copies name a revoked token, so that a member can repeat the revocation in
 /// a store that was recovered without it.

@@ -11,7 +11,7 @@ use zmesh_base::limit::RULE_PREFIX_BYTES;
 use super::identity::Who;
 use super::ranges::Span;
 use super::text::InvalidPolicy;
-use crate::protocol::handlers::Pattern;
+use crate::pattern::Pattern;
 
 const TOPIC_BYTES_MAX: usize = 255;
 

@@ -8,11 +8,10 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use zmesh_base::SmallSet;
+use zmesh_base::{NodeId, SmallSet};
+use zmesh_transport::keys::PublicKey;
 
 use super::definition::{Account, Definition};
-use crate::id::NodeId;
-use crate::keys::PublicKey;
 
 /// The sessions that have begun and ended between two definitions.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

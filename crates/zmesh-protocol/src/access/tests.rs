@@ -4,12 +4,11 @@ use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proptest::prelude::*;
+use zmesh_base::{NodeId, Time};
+use zmesh_transport::keys::{KeyPair, PublicKey, Role};
 
 use super::*;
-use crate::id::NodeId;
-use crate::keys::{KeyPair, PublicKey, Role};
-use crate::protocol::handlers::Pattern;
-use crate::time::Time;
+use crate::pattern::Pattern;
 
 fn at(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)

@@ -6,8 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
-
-use crate::keys::{PublicKey, Role};
+use zmesh_transport::keys::{PublicKey, Role};
 
 /// The last second of the year 9999, after which RFC 3339 has no notation.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);

@@ -10,12 +10,11 @@ use std::fmt;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
-use zmesh_base::SmallSet;
+use zmesh_base::{NodeId, SmallSet};
 
 use super::Contact;
 use crate::access::ledger::{CredentialId, CredentialLedger};
 use crate::access::{Definition, JoinToken};
-use crate::id::NodeId;
 
 /// The members that the join tokens of services and administrators name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -29,7 +28,7 @@ struct AddressRecord {
 }
 
 /// A member of the store, with its address unless it is down.
-pub type MemberAddress = (NodeId, Option<crate::transport::Address>);
+pub type MemberAddress = (NodeId, Option<zmesh_transport::transport::Address>);
 
 /// A join token that has the address of no member, or of only one of several.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -135,9 +134,10 @@ impl fmt::Display for StaleToken {
 mod tests {
     use std::time::UNIX_EPOCH;
 
+    use zmesh_transport::keys::{KeyPair, PublicKey, Role};
+
     use super::*;
     use crate::access::ledger::ClusterKey;
-    use crate::keys::{KeyPair, PublicKey, Role};
 
     fn key(number: u8) -> PublicKey {
         KeyPair::from_secret(&[number; 32]).unwrap().public()

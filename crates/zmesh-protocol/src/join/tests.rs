@@ -2,8 +2,9 @@
 
 use std::time::UNIX_EPOCH;
 
+use zmesh_transport::keys::{PublicKey, Role};
+
 use crate::access::{Account, Change, Definition, JoinToken, Policy, Redemption, Rejected};
-use crate::keys::{PublicKey, Role};
 
 const TOKEN: u16 = 1;
 

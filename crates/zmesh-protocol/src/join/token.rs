@@ -14,13 +14,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
+use zmesh_base::NodeId;
 use zmesh_base::limit::JOIN_TOKEN_MEMBERS;
+use zmesh_transport::keys::{KEY_BYTES, KeyPair, PublicKey, Role, Secret};
 
 use super::Contact;
 use crate::access::JoinToken;
-use crate::id::NodeId;
-use crate::keys::{KEY_BYTES, KeyPair, PublicKey, Role, Secret};
-use crate::protocol::payload;
+use crate::payload;
 
 const PREFIX: &str = "zmj_";
 

@@ -11,8 +11,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::parse::token_length;
-use crate::protocol::envelope::Format;
-use crate::protocol::payload::typed_text;
+use crate::payload::{Format, typed_text};
 
 /// No editor or formatter writes this, whereas a single tab after a string does occur.
 const MARK: &[u8] = b"\t \t\t  \t ";
@@ -80,8 +79,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::protocol::payload::typed_text::TypedText;
-    use crate::protocol::{json, payload, value};
+    use crate::payload::typed_text::TypedText;
+    use crate::{json, payload, value};
 
     const ZONED: &str = "2030-01-31T12:00:00+01:00[Europe/Oslo]";
 

@@ -31,7 +31,7 @@ use super::render::transcode;
 ///
 /// ```
 /// # use zmesh_protocol as zmesh;
-/// use zmesh_protocol::protocol::json::parse;
+/// use zmesh_protocol::json::parse;
 ///
 /// assert_eq!(parse::<u64>(b"18446744073709551615"), Ok(u64::MAX));
 /// assert!(parse::<f64>(b"1e-999").is_err());

@@ -8,7 +8,7 @@
 use serde::de::IgnoredAny;
 
 use super::parse::token_length;
-use crate::protocol::payload::ELEMENTS_MAX;
+use crate::payload::ELEMENTS_MAX;
 
 /// The deepest nesting that `serde_json` reads.
 const DEPTH_MAX: usize = 127;

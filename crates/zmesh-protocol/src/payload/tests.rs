@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use serde::Deserialize;
+use zmesh_base::NodeId;
 
 use super::*;
-use crate::id::NodeId;
 
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 enum Tree {

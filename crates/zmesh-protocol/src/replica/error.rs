@@ -3,11 +3,10 @@
 use std::fmt;
 
 use uuid::Uuid;
+use zmesh_base::NodeId;
 use zmesh_base::account::StateFull;
 use zmesh_base::error::{Effect, ErrorCode};
 use zmesh_base::memory::Exhausted;
-
-use crate::id::NodeId;
 
 /// The reason an operation failed. [`Self::effect`] reports whether it may still have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -13,7 +13,7 @@
 use uuid::Uuid;
 use zmesh_base::feature::LEVEL_MIN;
 
-use crate::protocol::system::{LABEL_BYTES_MAX, Labels};
+use crate::labels::{LABEL_BYTES_MAX, Labels};
 
 /// The label listing the services in which a node's data directory is, or was, a member. All
 /// services share this label, because the number of labels is limited.

@@ -3,9 +3,9 @@
 //! Pure.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_transport::keys::Role;
 
 use super::ack::{AckLevel, Applied};
-use crate::keys::Role;
 
 /// The subject under which replicas exchange frames.
 pub fn frames_subject(name: &str) -> String {

@@ -3,8 +3,7 @@
 //! Pure.
 
 use serde::{Deserialize, Serialize};
-
-use crate::id::NodeId;
+use zmesh_base::NodeId;
 use zmesh_base::member::{FollowerState, Role};
 
 /// The members of a service, as seen by one replica. It is sent as JSON: fields may be added, but

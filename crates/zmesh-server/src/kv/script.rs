@@ -25,7 +25,10 @@ mod outputs;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use outputs::Outcome;
+use outputs::Output;
 use serde_json::{Map, Value, json};
+use zmesh_protocol::json::{Coding, Shape, excerpt};
 
 use super::Fence;
 use super::command::edit::{Expiry, KvEdit, Step};
@@ -33,10 +36,7 @@ use super::command::{
     Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
     VALUE_BYTES_MAX,
 };
-use crate::protocol::json::{Coding, Shape, excerpt};
 use crate::text;
-pub use outputs::Outcome;
-use outputs::Output;
 
 /// The tests that a condition can apply to its key. Each condition has exactly one.
 const TESTS: [&str; 7] =
@@ -179,7 +179,7 @@ fn measure(json: &[u8]) -> Result<Shape, String> {
 fn parse(json: &[u8]) -> Result<Script, String> {
     let text = text::decode(json).map_err(|error| error.to_string())?;
     measure(text.as_bytes())?;
-    let value = crate::protocol::json::parse(text.as_bytes()).map_err(|error| error.to_string())?;
+    let value = zmesh_protocol::json::parse(text.as_bytes()).map_err(|error| error.to_string())?;
     drop(text);
     let mut parts = Fields::of(String::new(), value)?;
     parts.check(&["if", "then", "else", "wait"])?;

@@ -19,14 +19,16 @@ use bytes::Bytes;
 use zmesh_log::upkeep::cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
 use zmesh_log::upkeep::{KEYS_MAX, Latest};
 use zmesh_log::{HostedLog, LogMachine};
-use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_member::Replica;
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_mesh::{Node, RegisterError};
+use zmesh_replica::ReplicaSettings;
 
 use crate::codec::Row;
 use crate::log::NamePrefix;
 use crate::log::placement::service;
 use crate::log::table::{NextDirty, NextRelocation, NextSweep, RelocateRecords, response_to};
-use crate::node::{Node, RegisterError};
-use crate::replica::{Replica, ReplicaError, ReplicaSettings};
+use crate::replica::ReplicaError;
 use crate::wal::{Disk, RealDisk};
 
 /// Maximum consecutive relocation commands, so that other maintenance can run.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_node::__private::{Leader, LeaderTask, TaskError};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
 
 use super::RelayClients;
 use crate::codec::Row;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use zmesh_node::__private::{Leader, LeaderTask, TaskError};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
 
 use super::RelayClients;
 use crate::codec::Row;

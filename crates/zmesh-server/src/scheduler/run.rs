@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::__private::{Leader, TaskError};
+use zmesh_commands::log::consumers::failure::RecordState;
+use zmesh_commands::log::consumers::table::GetJobState;
+use zmesh_member::leader_task::{Leader, TaskError};
 
 use super::list;
 use crate::codec::Row;
@@ -17,8 +19,6 @@ use crate::kv::table::{AdvanceSchedule, ListSchedules};
 use crate::log::relayed::RelayedOffset;
 use crate::log::table::{FindRelayed, QueryGroups};
 use crate::log::{self, Log, Refusal, Topic, request};
-use zmesh_node::log::consumers::failure::RecordState;
-use zmesh_node::log::consumers::table::GetJobState;
 
 /// How soon the offset of a run is asked for again. The log remembers it only for a while.
 const OFFSET_DELAY: Duration = Duration::from_millis(200);

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use zmesh_base::SmallSet;
+use zmesh_mesh::Node;
 use zmesh_transport::keys::{AllowList, InvalidAllowList, KeyFileError, read_sound_allow_list};
-
-use crate::node::Node;
 
 /// Interval between polls of the allow-list. A revocation takes effect within two intervals.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);

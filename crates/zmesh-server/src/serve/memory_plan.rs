@@ -3,7 +3,7 @@
 //! Pure.
 
 use zmesh_base::account::{STORE_COPIES, StatePlan};
-use zmesh_node::kv::command::ceiling::Ceiling;
+use zmesh_commands::kv::command::ceiling::Ceiling;
 
 const MIB: u64 = 1 << 20;
 /// The memory for what no budget counts: the program, connections, WAL caches, the response that is

@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
-use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::table::{GetState, GetUsage, SetCeiling};
-use zmesh_node::kv::{Kv, Limits, State, Usage};
+use zmesh_client::kv::Kv;
+use zmesh_commands::kv::command::ceiling::Ceiling;
+use zmesh_commands::kv::table::{GetState, GetUsage, SetCeiling};
+use zmesh_commands::kv::{Limits, State, Usage};
+use zmesh_member::Replica;
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_mesh::Node;
 use zmesh_protocol::codec::{Encoding, Row};
-
-use crate::node::Node;
-use crate::replica::{Progress, Replica, Status};
+use zmesh_replica::{Progress, Status};
 
 /// The label with a member's own ceiling: its [numbers](Ceiling::numbers), separated by a space.
 const LABEL: &str = "_kv.memory";

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use zmesh_mesh::Node;
 
-use crate::node::Node;
 use crate::service::Service;
 
 /// Time that a stopping replica has to sync and close its WAL.

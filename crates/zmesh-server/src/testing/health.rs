@@ -1,9 +1,10 @@
 //! Shell: Decides whether a test cluster is healthy: all running nodes are linked, follow the same
 //! leaders and have applied what is committed.
 
+use zmesh_replica::{Progress, Status};
+
 use super::TestCluster;
 use crate::id::NodeId;
-use crate::replica::{Progress, Status};
 
 impl TestCluster {
     /// Checks the cluster's health. The error describes the unmet condition.

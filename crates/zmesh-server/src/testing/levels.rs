@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use zmesh_replica::FEATURE_LEVEL;
+
 use super::{TestCluster, TestClusterBuilder};
-use crate::replica::FEATURE_LEVEL;
 
 impl TestClusterBuilder {
     /// Limits the feature level that a node supports, until it is

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use zmesh_replica::SyncMode;
+
 use super::{TestCluster, TestClusterBuilder};
-use crate::replica::SyncMode;
 use crate::wal::{Disk, Keep, MemoryDisk, RealDisk};
 
 impl TestClusterBuilder {

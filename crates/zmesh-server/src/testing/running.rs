@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use tokio::sync::{mpsc, oneshot};
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
+use zmesh_replica::ReplicaSettings;
 
 use super::services::CustomService;
 use super::{SharedConfig, TestError};
 use crate::host::Host;
 use crate::id::NodeId;
-use crate::node::Node;
-use crate::replica::{self, Replica, ReplicaSettings};
 use crate::transport::Address;
 use crate::wal;
 
@@ -40,13 +41,13 @@ pub(super) struct Launch {
 impl Launch {
     /// Starts the node and its replicas on the current runtime.
     fn start(&self) -> Result<(Node, Host, Vec<Replica>), TestError> {
-        replica::understand_only(self.config.level);
+        zmesh_replica::understand_only(self.config.level);
         let any_port = || Address::tcp("127.0.0.1", 0);
         let node = match &self.bind {
             None => self.node(any_port()),
             // Another process may have taken the port meanwhile.
             Some(address) => match self.node(address.clone()) {
-                Err(crate::node::StartError::Bind(_)) => self.node(any_port()),
+                Err(zmesh_mesh::StartError::Bind(_)) => self.node(any_port()),
                 started => started,
             },
         };
@@ -66,7 +67,7 @@ impl Launch {
         Ok((node, host, services))
     }
 
-    fn node(&self, bind: Address) -> Result<Node, crate::node::StartError> {
+    fn node(&self, bind: Address) -> Result<Node, zmesh_mesh::StartError> {
         let mut builder =
             Node::builder(self.id.as_str()).heartbeat(self.config.heartbeat).bind(bind);
         for other in &self.others {

@@ -4,8 +4,10 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::node::Node;
-use crate::replica::{Machine, Replica, ReplicaSettings};
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
+use zmesh_replica::{Machine, ReplicaSettings};
+
 use crate::wal::Disk;
 
 /// A service that is replicated on every node of the cluster.

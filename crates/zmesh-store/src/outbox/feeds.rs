@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
+use zmesh_protocol::headers::Headers;
 
 use super::EntryStamp;
 use crate::draft::{Draft, RowChanges};
@@ -20,7 +21,6 @@ use crate::kv::command::{Failure, KeyRange, Kind};
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{RECORD_BYTES_MAX, Record, WithHeaders};
 use crate::mvcc::NewValue;
-use crate::protocol::headers::Headers;
 use crate::rows::layout::{Header, Row, header_row, read_chunks};
 use crate::rows::mirror::{TOPIC_MARKS, is_of_system};
 use crate::rows::outbox::{FEEDS, entry_of, entry_rows};

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use zmesh::ErrorCode;
 use zmesh::document::{self, Change, Document, Documents, Error, Listed, Unfit};
 use zmesh::kv::Kv;
-use zmesh_protocol::protocol::json::InvalidJson;
+use zmesh_protocol::json::InvalidJson;
 
 use super::kv::StoreSession;
 use crate::cli::output::TableRow;

@@ -20,7 +20,7 @@ use zmesh::replica::ClientError;
 use zmesh::{Effect, ErrorCode, kv};
 use zmesh_base::{Clock, Time};
 use zmesh_commands::kv::VALUE_BYTES_MAX;
-use zmesh_protocol::protocol::json::Coding;
+use zmesh_protocol::json::Coding;
 use zmesh_store::LEASE_KEYS_MAX;
 
 use crate::cli::connect::client::Client;

@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use zmesh::jobs::Jobs;
 use zmesh::log::Topic;
-use zmesh_node::log::request;
-use zmesh_node::log::table::ListJobNotes;
+use zmesh_client::log::request;
+use zmesh_commands::log::table::ListJobNotes;
 
 use super::*;
 

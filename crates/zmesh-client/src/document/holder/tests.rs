@@ -4,17 +4,17 @@
 use serde_json::json;
 use zmesh::kv::KvMachine;
 use zmesh::replica::{Effects, Machine};
+use zmesh_commands::kv::table::{GetEvents, ListKeys, Transact};
+use zmesh_commands::kv::{
+    EventQuery, InvalidCommand, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Response,
+    Selection, StepResult,
+};
+use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::stamp::Stamp;
 use zmesh_replica::{FEATURE_LEVEL, NoAppliedLog};
 
 use super::*;
-use crate::codec::Row;
 use crate::document::patch::read;
-use crate::kv::table::{GetEvents, ListKeys, Transact};
-use crate::kv::{
-    EventQuery, InvalidCommand, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Response,
-    Selection, StepResult,
-};
 
 #[derive(Default)]
 struct Store {
@@ -23,7 +23,7 @@ struct Store {
 }
 
 impl Store {
-    fn apply(&mut self, transaction: Transaction) -> crate::kv::Settled {
+    fn apply(&mut self, transaction: Transaction) -> zmesh_commands::kv::Settled {
         self.index += 1;
         let command = Transact { transaction }.request().unwrap();
         let effects = &mut Effects::at_level(FEATURE_LEVEL);
@@ -155,7 +155,7 @@ fn second_write_to_the_same_part_conflicts() {
     let theirs = store.change(&mut ada, set("/a", 2), Some(on)).unwrap();
     assert_eq!(store.change(&mut bob, set("/b", 2), Some(on)), Ok(theirs + 1));
     let lost = store.change(&mut bob, set("/a", 3), Some(on)).unwrap_err();
-    assert_eq!(lost.effect(), crate::error::Effect::None);
+    assert_eq!(lost.effect(), zmesh_base::Effect::None);
     let path = "/a".to_owned();
     let from = "ada".to_owned();
     let conflict = Conflict { path, from, version: theirs, patch: set("/a", 2) };

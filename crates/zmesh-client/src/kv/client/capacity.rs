@@ -1,14 +1,13 @@
 //! Shell: How full the store is, and what it does when it is full.
 
-use zmesh_base::erased;
+use zmesh_base::{NodeId, erased};
+use zmesh_commands::kv::table::{GetUsage, SetEviction};
+use zmesh_commands::kv::{Eviction, Usage};
+use zmesh_protocol::codec::Row;
 
 use super::Kv;
 use super::requests::{Respondent, decode};
-use crate::codec::Row;
-use crate::id::NodeId;
-use crate::kv::command::{Eviction, Usage};
 use crate::kv::error::Error;
-use crate::kv::table::{GetUsage, SetEviction};
 
 impl Kv {
     /// Returns the store's [state](Self::state), whether it is full, and its eviction policy.

@@ -5,16 +5,15 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use zmesh_base::erased;
+use zmesh_base::{NodeId, erased};
+use zmesh_commands::kv::command::replies::Lookup;
+use zmesh_commands::kv::table::{GetEntries, GetEntry, KEYS_MAX};
+use zmesh_commands::kv::{Attributes, Entry, Kind, Page};
+use zmesh_protocol::codec::Row;
 
 use super::requests::{Respondent, decode, unexpected_answer};
 use super::{Kv, Revision, Task};
-use crate::codec::Row;
-use crate::id::NodeId;
-use crate::kv::command::replies::Lookup;
-use crate::kv::command::{Attributes, Entry, Kind, Page};
 use crate::kv::error::Error;
-use crate::kv::table::{GetEntries, GetEntry, KEYS_MAX};
 
 /// A read of several keys, created by [`Kv::get_many`]. Await it to run it.
 ///

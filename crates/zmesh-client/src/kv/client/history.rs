@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::kv::table::GetHistory;
+use zmesh_commands::kv::{Event, Events, Failure, PAGE_LIMIT_MAX, Position};
 
 use super::requests::Respondent;
 use super::{Kv, Revision};
-use crate::client::paged::{ListPart, PagedList, page_size};
-use crate::kv::command::{Event, Events, Failure, PAGE_LIMIT_MAX, Position};
 use crate::kv::error::Error;
-use crate::kv::table::GetHistory;
+use crate::paged::{ListPart, PagedList, page_size};
 
 /// The position of a read in the history of a key.
 #[derive(Clone, Debug)]

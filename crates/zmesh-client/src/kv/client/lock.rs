@@ -19,15 +19,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Effect, erased};
+use zmesh_commands::kv::{Condition, Entry, Failure, KeyRange, Operation};
+use zmesh_mesh::lifecycle::Phase;
 
 use super::Kv;
-use crate::error::{Effect, ErrorCode};
-use crate::kv::command::{Condition, Entry, Failure, KeyRange, Operation};
 use crate::kv::error::Error;
-use crate::node::lifecycle::Phase;
 use crate::replica::ClientError;
-use crate::time::Clock;
 
 mod keeper;
 mod kept;
@@ -55,8 +54,8 @@ pub struct Fence {
 
 /// A held lock. It is held until it is released, dropped or lost.
 ///
-/// Dropping it releases the lock in the background, which [`Node::stop`](crate::node::Node::stop)
-/// waits for. A [drain](crate::node::Node::drain) also releases a lock that is still held. If the
+/// Dropping it releases the lock in the background, which [`Node::stop`](zmesh_mesh::Node::stop)
+/// waits for. A [drain](zmesh_mesh::Node::drain) also releases a lock that is still held. If the
 /// node stops in any other way, the lock counts as lost, and is freed when its lease expires.
 ///
 /// # Examples

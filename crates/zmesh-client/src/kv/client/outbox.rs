@@ -6,24 +6,24 @@ mod transaction;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use zmesh_base::erased;
-
-use super::{Kv, Task};
-use crate::client::paged::{ListPart, PagedList};
-use crate::id::NodeId;
-use crate::kv::command::InvalidCommand;
-pub use crate::kv::command::outbox::Backlog;
-use crate::kv::command::outbox::{Feed, GroupId, Lane, OutboxResponse};
-use crate::kv::error::Error;
-use crate::kv::table::{
+pub use transaction::{Committed, DeliveryTime, OutboxTxn};
+use zmesh_base::{NodeId, erased};
+pub use zmesh_commands::kv::command::outbox::Backlog;
+use zmesh_commands::kv::command::outbox::{GroupId, Lane, OutboxResponse};
+use zmesh_commands::kv::table::{
     AddFeed, AddProcessed, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed, DiscardRecords,
     ListBacklogs, ListFeeds, ListProcessed, ReadLane, RestoreDelayed, RestoreParcel,
 };
-use crate::log::relayed::{Run, revision_of};
-use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
-use crate::protocol::headers::Headers;
+use zmesh_commands::kv::{Feed, InvalidCommand};
+use zmesh_commands::log::relayed::{Run, revision_of};
+use zmesh_commands::log::{Record, Refusal, TopicOptions, WithHeaders, is_name};
+use zmesh_protocol::headers::Headers;
 
-pub use transaction::{Committed, DeliveryTime, OutboxTxn};
+use super::{Kv, Task};
+use crate::kv::error::Error;
+use crate::log;
+use crate::log::Topic;
+use crate::paged::{ListPart, PagedList};
 
 /// Maximum runs of processed records per command.
 const RUNS_MAX: usize = 1_024;

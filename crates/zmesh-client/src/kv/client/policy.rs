@@ -1,15 +1,15 @@
 //! Shell: Reads and changes the access policy in the store.
 
 use zmesh_base::erased;
+use zmesh_commands::kv::command::policy::PolicyCommand;
+use zmesh_commands::kv::table::{AmendPolicy, ChangePolicy, GetPolicy, GetStoredPolicy};
 use zmesh_protocol::access::amendment::Amendment;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::{Definition, Rejected};
+use zmesh_protocol::replica::ack::Acks;
 
 use super::Kv;
-use crate::kv::command::policy::PolicyCommand;
 use crate::kv::error::Error;
-use crate::kv::table::{AmendPolicy, ChangePolicy, GetPolicy, GetStoredPolicy};
-use crate::replica::Acks;
 
 impl Kv {
     /// Reads the policy from the leader.

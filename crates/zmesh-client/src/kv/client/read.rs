@@ -1,17 +1,17 @@
 //! Shell: Reads of single keys and of ranges, at the current or an earlier revision.
 
 use bytes::Bytes;
-use zmesh_base::erased;
+use zmesh_base::{NodeId, erased};
+use zmesh_commands::kv::command::Annotations;
+use zmesh_commands::kv::command::replies::Lookup;
+use zmesh_commands::kv::table::{GetEntry, ListKeys};
+use zmesh_commands::kv::{
+    Attributes, Entry, Failure, KeyRange, Kind, PAGE_BYTES_MAX, Page, Selection,
+};
 
 use super::requests::{Respondent, StoreAnswer};
 use super::{Kv, Revision, Task};
-use crate::id::NodeId;
-use crate::kv::command::replies::Lookup;
-use crate::kv::command::{
-    Annotations, Attributes, Entry, Failure, KeyRange, Kind, PAGE_BYTES_MAX, Page, Selection,
-};
 use crate::kv::error::Error;
-use crate::kv::table::{GetEntry, ListKeys};
 
 /// A read of one key, created by [`Kv::get`]. Await it to run it.
 ///

@@ -1,16 +1,20 @@
-//! Shell: Sends the rows of the [table](crate::kv::table), and decodes their responses.
+//! Shell: Sends the rows of the [table](zmesh_commands::kv::table), and decodes their responses.
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
+use zmesh_base::feature::LEVEL_FLOOR;
+use zmesh_commands::kv::InvalidCommand;
+use zmesh_commands::kv::command::Annotations;
+use zmesh_commands::kv::command::replies::KvDone;
+use zmesh_commands::kv::table::{
+    AtLeast, ListKeys, Logical, StoreCommand, StoreQuery, WithWriters,
+};
+use zmesh_protocol::codec::{Encoding, Row};
+use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
 
 use super::{Kv, Written};
-use crate::codec::{Encoding, Row};
-use crate::feature::LEVEL_FLOOR;
-use crate::id::NodeId;
-use crate::kv::command::replies::KvDone;
-use crate::kv::command::{Annotations, InvalidCommand};
 use crate::kv::error::Error;
-use crate::kv::table::{AtLeast, ListKeys, Logical, StoreCommand, StoreQuery, WithWriters};
-use crate::replica::{Acknowledged, Acks, Applied, ClientError};
+use crate::replica::ClientError;
 
 /// The replica that answers a query.
 #[derive(Clone, Copy, Debug)]

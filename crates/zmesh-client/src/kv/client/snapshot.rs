@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use zmesh_base::erased;
+use zmesh_base::{Time, erased};
+use zmesh_commands::kv::KeyRange;
+use zmesh_commands::kv::command::LogTime;
+use zmesh_commands::kv::command::replies::Pinned;
+use zmesh_commands::kv::table::{PinState, UnpinState};
+use zmesh_protocol::codec::Row;
 
 use super::{Kv, List, Revision};
-use crate::codec::Row;
-use crate::kv::command::replies::Pinned;
-use crate::kv::command::{KeyRange, LogTime};
 use crate::kv::error::Error;
-use crate::kv::table::{PinState, UnpinState};
-use crate::time::Time;
 
 /// How often a pin is renewed. Replicas keep it much longer.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,9 +1,9 @@
 //! Reads values as serde types, from the JSON that `json::encode` writes.
 
 use serde::de::DeserializeOwned;
+use zmesh_commands::kv::Entry;
 
 use super::read::Get;
-use crate::kv::command::Entry;
 use crate::kv::error::Error;
 
 impl Get {

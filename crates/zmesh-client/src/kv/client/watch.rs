@@ -14,15 +14,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::requests::{Respondent, StoreAnswer, decode, unexpected_answer};
-use super::{Kv, Revision, Task};
-use crate::codec::Row;
-use crate::kv::command::{
+use zmesh_base::pending::Pending;
+use zmesh_commands::kv::table::{GetEvents, GetRowEvents};
+use zmesh_commands::kv::{
     Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
 };
+use zmesh_protocol::codec::Row;
+
+use super::requests::{Respondent, StoreAnswer, decode, unexpected_answer};
+use super::{Kv, Revision, Task};
 use crate::kv::error::Error;
-use crate::kv::table::{GetEvents, GetRowEvents};
-use crate::pending::Pending;
 
 /// How long a replica holds a long poll open if nothing changes.
 const WAIT: Duration = Duration::from_secs(5);

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_commands::kv::command::edit::{Expiry, KvEdit, LargeEdit, Step};
+use zmesh_commands::kv::command::is_internal;
+use zmesh_commands::kv::table::{
+    ApplyEdit, ApplyLargeEdit, ClearKey, RestoreEdit, SetKey, Transact,
+};
+use zmesh_commands::kv::{
+    Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction,
+};
 
 use super::requests::{StoreAnswer, unexpected_answer};
 use super::{Fence, Kv, Revision, Task, Written};
-use crate::kv::command::edit::{Expiry, KvEdit, LargeEdit, Step};
-use crate::kv::command::{
-    Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction, is_internal,
-};
 use crate::kv::error::Error;
-use crate::kv::table::{ApplyEdit, ApplyLargeEdit, ClearKey, RestoreEdit, SetKey, Transact};
 
 /// A write of one key, created by [`Kv::set`]. Await it to run it.
 ///
@@ -21,7 +24,7 @@ use crate::kv::table::{ApplyEdit, ApplyLargeEdit, ClearKey, RestoreEdit, SetKey,
 /// - [`Error::Failed`]: the lock is [no longer held](super::super::Failure::Fenced), the lease has
 ///   [expired](super::super::Failure::LeaseUnknown), or the store is
 ///   [full](super::super::Failure::Quota). Nothing was changed.
-/// - [`Error::Client`]: with [`Effect::Unknown`](crate::error::Effect::Unknown) the write may have
+/// - [`Error::Client`]: with [`Effect::Unknown`](zmesh_base::Effect::Unknown) the write may have
 ///   been applied, or may still be.
 ///
 /// # Cancel safety
@@ -338,7 +341,7 @@ impl Kv {
 pub(super) async fn transact(
     kv: &Kv,
     edit: KvEdit,
-) -> Result<(crate::id::NodeId, Written, Settled), Error> {
+) -> Result<(zmesh_base::NodeId, Written, Settled), Error> {
     if !kv.sees_rows && edit.names_reserved_row() {
         return Err(InvalidCommand::Reserved.into());
     }

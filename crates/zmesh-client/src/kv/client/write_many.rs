@@ -5,15 +5,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_commands::kv::command::edit::{Expiry, KvEdit, STEPS_MAX, Step};
+use zmesh_commands::kv::command::is_internal;
+use zmesh_commands::kv::table::Transact;
+use zmesh_commands::kv::{Condition, OPERATIONS_MAX, Operation, StepResult, Transaction};
 
 use super::write::transact;
 use super::{Fence, Kv, Task, Written};
-use crate::kv::command::edit::{Expiry, KvEdit, STEPS_MAX, Step};
-use crate::kv::command::{
-    Condition, OPERATIONS_MAX, Operation, StepResult, Transaction, is_internal,
-};
 use crate::kv::error::Error;
-use crate::kv::table::Transact;
 
 /// A write of several keys, created by [`Kv::set_many`]. Await it to run it.
 ///

@@ -1,6 +1,6 @@
 //! Results of append operations.
 
-use crate::replica::AckLevel;
+use zmesh_protocol::replica::ack::AckLevel;
 
 /// The result of a committed append.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]

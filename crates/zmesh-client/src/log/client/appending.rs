@@ -5,12 +5,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use std::{fmt, mem};
 
+use zmesh_commands::log::WithHeaders;
+use zmesh_commands::log::schedule::Due;
+
 use super::appended::Appended;
 use super::schedule::Scheduling;
 use super::topic::Topic;
 use crate::log::error::Error;
-use crate::log::record::WithHeaders;
-use crate::log::schedule::Due;
 
 pin_project_lite::pin_project! {
     /// The future of [`Topic::append`] and [`Topic::append_batch`]. Await it to append the records
@@ -27,7 +28,7 @@ pin_project_lite::pin_project! {
 }
 
 impl Topic {
-    /// Appends a record, optionally [with headers](crate::log::Record::with_headers). Returns its offset once
+    /// Appends a record, optionally [with headers](zmesh_commands::log::Record::with_headers). Returns its offset once
     /// it is durable on a quorum. To append it later, see [`Appending::deliver_after`].
     ///
     /// The record is appended exactly once, regardless of retries. Appends through this handle and
@@ -37,7 +38,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) the record may have been
+    /// [`Error`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) the record may have been
     /// appended, or may still be. If more than 16 MiB are queued, the call waits for capacity. If
     /// that wait times out, the error is `WOULD_BLOCK` and nothing was sent.
     ///

@@ -14,14 +14,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use zmesh_base::Effect;
+use zmesh_commands::log::{Refusal, WithHeaders};
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::PendingWrite;
 
 use super::appended::Appended;
-use crate::error::Effect;
-use crate::log::command::refusal::Refusal;
 use crate::log::error::Error;
-use crate::log::record::WithHeaders;
-use crate::node::Node;
-use crate::node::lifecycle::PendingWrite;
 use crate::replica::{ClientError, Departure, until_caller_leaves};
 
 /// Maximum records per batch.

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::log::table::{ClearCursor, GetCursor, ListCursors, SetCursor};
+use zmesh_commands::log::{Expected, PAGE_ROWS_MAX};
 
 use super::known_topic::KnownTopic;
 use super::topic::Topic;
-use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::log::bookmark::TopicOrigin;
-use crate::log::command::Expected;
 use crate::log::error::Error;
-use crate::log::table::{ClearCursor, GetCursor, ListCursors, SetCursor};
-use crate::log::{PAGE_ROWS_MAX, request};
+use crate::log::request;
+use crate::paged::{ListPart, PagedList, page_size};
 
 /// A named offset that is replicated with the topic, so that a reader can resume after a restart,
 /// on any node. The idea comes from Liftbridge.
@@ -21,7 +21,7 @@ use crate::log::{PAGE_ROWS_MAX, request};
 ///
 /// The handle is bound to the topic incarnation for which it was last loaded or first stored. If
 /// that topic has since been deleted and recreated, storing and clearing fail with
-/// [`Refusal::TopicRemade`](crate::log::Refusal), because the old offset is meaningless in the new
+/// [`Refusal::TopicRemade`](zmesh_commands::log::Refusal), because the old offset is meaningless in the new
 /// topic. [`load`](Self::load) rebinds the handle to the new topic.
 #[derive(Clone, Debug)]
 pub struct Cursor {
@@ -85,7 +85,7 @@ impl Cursor {
     ///
     /// # Errors
     ///
-    /// [`Error`], with [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist.
+    /// [`Error`], with [`Refusal::TopicUnknown`](zmesh_commands::log::Refusal) if the topic does not exist.
     /// The call has no side effects.
     ///
     /// # Cancel safety
@@ -111,8 +111,8 @@ impl Cursor {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the offset may have been stored, or may
+    /// [`Error`]; [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) if the topic was recreated. With
+    /// [`Effect::Unknown`](zmesh_base::Effect::Unknown) the offset may have been stored, or may
     /// still be. Retrying is safe.
     ///
     /// # Cancel safety
@@ -128,7 +128,7 @@ impl Cursor {
     ///
     /// # Errors
     ///
-    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](crate::log::Refusal) contains the
+    /// As [`store`](Self::store); [`Refusal::CursorMismatch`](zmesh_commands::log::Refusal) contains the
     /// current offset.
     ///
     /// # Cancel safety

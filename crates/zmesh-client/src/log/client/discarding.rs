@@ -1,6 +1,6 @@
 //! The commands that can discard unprocessed jobs.
 
-use crate::log::{QueueOptions, Start, TopicOptions};
+use zmesh_commands::log::{QueueOptions, Start, TopicOptions};
 
 /// A command that can discard unprocessed jobs.
 #[derive(Clone, Debug)]

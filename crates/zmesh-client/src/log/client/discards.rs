@@ -4,18 +4,18 @@
 //! warning and not a refusal.
 
 use zmesh_base::erased;
+use zmesh_commands::log::consumers::table::{DeleteGroup, MoveGroup};
+use zmesh_commands::log::jobs::DiscardedJobs;
+use zmesh_commands::log::table::{
+    ChangeGroups, ConfigureQueue, ConfigureTopic, CountDiscards, DeleteTopic, TrimTopic,
+};
+use zmesh_protocol::codec::Row;
 
 use super::Topic;
 use super::consumers::group::encode;
 use super::discarding::Discarding;
-use crate::codec::Row;
-use crate::log::consumers::table::{DeleteGroup, MoveGroup};
 use crate::log::groups::GroupError;
-use crate::log::jobs::DiscardedJobs;
 use crate::log::normalized::Normalized;
-use crate::log::table::{
-    ChangeGroups, ConfigureQueue, ConfigureTopic, CountDiscards, DeleteTopic, TrimTopic,
-};
 use crate::log::{Error, request};
 
 /// Returns a handle that does not warn, for a caller that reports discarded jobs itself.

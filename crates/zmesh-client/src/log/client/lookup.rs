@@ -5,27 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, NodeId, Time, erased};
+use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_commands::log::command::with_topic_id;
+use zmesh_commands::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
+use zmesh_commands::log::{Batch, InvalidCommand, Page, Read, Refusal, TopicView, WithHeaders};
+use zmesh_protocol::codec::Row;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::replica::ack::Applied;
 
 use super::read::ReadLimits;
 use super::topic::{Records, Stored, Topic};
-use crate::codec::Row;
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::log::ancestry::TopicAncestor;
-use crate::log::batch::Batch;
 use crate::log::bookmark::{Bookmark, TopicOrigin};
-use crate::log::command::answer::{Page, TopicView};
-use crate::log::command::query::Read;
-use crate::log::command::refusal::Refusal;
-use crate::log::command::{InvalidCommand, with_topic_id};
 use crate::log::error::Error;
-use crate::log::record::WithHeaders;
 use crate::log::request;
-use crate::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
-use crate::protocol::headers::Headers;
-use crate::replica::{Applied, Client};
-use crate::time::{Clock, Time};
+use crate::replica::Client;
 
 impl Topic {
     /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is

@@ -1,10 +1,11 @@
 //! Shell: Makes a topic a job queue, and reads its state as one.
 
 use zmesh_base::erased;
+use zmesh_commands::log::table::{ConfigureQueue, GetQueue};
+use zmesh_commands::log::{QueueOptions, QueueStatus, Refusal};
 
 use super::{Discarding, Topic};
-use crate::log::table::{ConfigureQueue, GetQueue};
-use crate::log::{Error, QueueOptions, QueueStatus, Refusal, request};
+use crate::log::{Error, request};
 
 impl Topic {
     /// Replaces the queue options, and creates the topic if it is missing. They are independent of
@@ -16,7 +17,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Error`]; [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records
-    /// immediately. With [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
+    /// immediately. With [`Effect::Unknown`](zmesh_base::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
@@ -56,7 +57,7 @@ impl Topic {
     /// Dropping the future does not cancel the operation.
     pub async fn release_hold(&self, name: &str) -> Result<(), Error> {
         let name = bytes::Bytes::from(name.to_owned()).try_into()?;
-        let release = crate::log::table::HoldRecords {
+        let release = zmesh_commands::log::table::HoldRecords {
             topic: self.valid_name()?,
             name,
             offset: 0,

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use super::topic::{Records, Stored, Topic};
-use crate::client::paged::{ListPart, PagedList, page_size};
 use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::error::Error;
-use crate::protocol::headers::Headers;
+use crate::paged::{ListPart, PagedList, page_size};
 
 /// Limits for a read. The default has none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -39,8 +39,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](crate::log::Refusal)
-    /// contains the oldest retained offset; [`Refusal::TopicRemade`](crate::log::Refusal) means
+    /// [`Error`]; a read has no side effects. [`Refusal::OffsetTooOld`](zmesh_commands::log::Refusal)
+    /// contains the oldest retained offset; [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) means
     /// that the topic was recreated.
     ///
     /// # Cancel safety
@@ -71,7 +71,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// As [`read`](Self::read). [`Refusal::TopicRemade`](crate::log::Refusal) or
+    /// As [`read`](Self::read). [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) or
     /// [`ClientError::OtherCluster`](crate::replica::ClientError) means that the bookmark belongs
     /// to a different topic.
     ///

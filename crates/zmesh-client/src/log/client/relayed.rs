@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use uuid::Uuid;
-use zmesh_base::erased;
+use zmesh_base::{Time, erased};
+use zmesh_commands::log::relayed::{Intake, Lineage, Parcel, RelayedOffset};
+use zmesh_commands::log::table::{FindRelayed, GetIntake, GetIntakeAt, GetLineage};
+use zmesh_protocol::codec::Row;
 
 use super::Topic;
-use crate::codec::Row;
-use crate::log::relayed::{Intake, Lineage, Parcel, RelayedOffset};
-use crate::log::table::{FindRelayed, GetIntake, GetIntakeAt, GetLineage};
 use crate::log::{Error, request};
 use crate::replica::Client;
-use crate::time::Time;
 
 /// How long a topic's options are trusted to accept records.
 const INTAKE_TTL: Duration = Duration::from_secs(5);

@@ -5,29 +5,26 @@ use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use zmesh_base::erased;
+use zmesh_commands::log::command::answer::NamedPage;
+use zmesh_commands::log::schedule::{Due, FirstScheduled, Listing};
+use zmesh_commands::log::table::{
+    CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
+};
+use zmesh_commands::log::{Batch, InvalidRecord, NamePrefix, PAGE_ROWS_MAX, WithHeaders, record};
+use zmesh_protocol::replica::ack::Acks;
+use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::Log;
 use super::topic::Topic;
-use crate::client::paged::{ListPart, PagedList, page_size};
-use crate::log::batch::Batch;
-use crate::log::command::answer::NamedPage;
-use crate::log::command::query::PAGE_ROWS_MAX;
-use crate::log::command::valid_name::NamePrefix;
 use crate::log::error::Error;
-use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::request;
-use crate::log::schedule::{Due, FirstScheduled, Listing};
-use crate::log::table::{
-    CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
-};
-use crate::replica::Acks;
-use crate::replica::session::IdempotencyKey;
+use crate::paged::{ListPart, PagedList, page_size};
 
 /// Records that are about to be scheduled; await it to get their ids.
 ///
 /// A scheduled record is durable, but has no offset and blocks nothing. Once it is due, it is
 /// appended to its topic exactly once, never early, in the order of due times and then of ids. Its
-/// timestamp is its due time, and the header [`SCHEDULED_HEADER`](crate::log::SCHEDULED_HEADER)
+/// timestamp is its due time, and the header [`SCHEDULED_HEADER`](zmesh_commands::log::SCHEDULED_HEADER)
 /// holds its id. Retention and trimming apply from then on. Deleting the topic deletes its pending
 /// records.
 ///
@@ -37,7 +34,7 @@ use crate::replica::session::IdempotencyKey;
 /// # Errors
 ///
 /// As [`Topic::append_batch`], whose checks apply now and not when the records are due. Nothing is
-/// scheduled after the [refusals](crate::log::Refusal) `ScheduleTooFar`, `ScheduleFull` and
+/// scheduled after the [refusals](zmesh_commands::log::Refusal) `ScheduleTooFar`, `ScheduleFull` and
 /// `HeadersFull`.
 ///
 /// # Cancel safety
@@ -185,7 +182,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been
+    /// [`Error`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) it may have been
     /// cancelled.
     ///
     /// # Cancel safety

@@ -1,28 +1,29 @@
-//! Shell: The operations of a topic with a [subject index](crate::log::subjects).
+//! Shell: The operations of a topic with a [subject index](zmesh_commands::log::subjects).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-
-use super::consumers::error::GroupError;
-use super::consumers::group::Group;
-use super::{Log, Stored, Topic};
-use crate::codec::Wire;
-use crate::log::consumers::{self, GroupOptions, GroupPolicy, Start};
-use crate::log::normalized::Normalized;
-use crate::log::subjects::{
+use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy};
+use zmesh_commands::log::subjects::{
     AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict,
     OUTLINES_BYTES_MAX, PurgeRange, RecordOutline, RecordSearch, SubjectFilter, SubjectOptions,
     SubjectStatus, TopicOutline,
 };
-use crate::log::table::{
+use zmesh_commands::log::table::{
     AppendEach, ClaimSubjects, CountSubjects, DefineGroup, DefineSubjects, FindOverlap,
     FindRecords, GetSubjects, ListFiltered, PurgeRecords,
 };
-use crate::log::{Append, Error, ReadLimits, Refusal, WithHeaders, request};
-use crate::protocol::headers::Headers;
+use zmesh_commands::log::{Append, Refusal, Start, WithHeaders, consumers};
+use zmesh_protocol::codec::Wire;
+use zmesh_protocol::headers::Headers;
+
+use super::consumers::error::GroupError;
+use super::consumers::group::Group;
+use super::{Log, Stored, Topic};
+use crate::log::normalized::Normalized;
+use crate::log::{Error, ReadLimits, request};
 use crate::replica::Client;
 
 /// How often a caller checks whether a purge or another's claim has ended.

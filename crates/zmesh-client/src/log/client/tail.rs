@@ -13,21 +13,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Effect, Time};
+use zmesh_commands::log::{Page, Refusal, Start};
+use zmesh_mesh::lifecycle::Phase;
+use zmesh_protocol::headers::Headers;
 
 use super::lag::{OnLag, ReaderPosition};
 use super::lookup::{origin, page, read_elsewhere, stored};
 use super::read::ReadLimits;
 use super::topic::{Stored, Topic};
-use crate::error::{Effect, ErrorCode};
 use crate::log::bookmark::{Bookmark, TopicOrigin};
-use crate::log::command::answer::Page;
-use crate::log::command::refusal::Refusal;
-use crate::log::consumers::Start;
 use crate::log::error::Error;
-use crate::node::lifecycle::Phase;
-use crate::protocol::headers::Headers;
 use crate::replica::{Client, ClientError};
-use crate::time::{Clock, Time};
 
 /// Delay before asking again after a refusal.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -119,7 +117,7 @@ impl Topic {
     }
 
     /// Like [`tail`](Self::tail), but starts at a bookmark. Fails with
-    /// [`Refusal::TopicRemade`](crate::log::Refusal) or [`ClientError::OtherCluster`] if the
+    /// [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) or [`ClientError::OtherCluster`] if the
     /// bookmark belongs to a different topic.
     pub fn tail_at(&self, bookmark: &Bookmark) -> Tail {
         let topic = self.bound_to(bookmark.origin);

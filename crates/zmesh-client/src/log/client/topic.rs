@@ -4,33 +4,33 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Effect, NodeId, erased};
+use zmesh_commands::log::command::answer::AppendedRange;
+use zmesh_commands::log::command::append_of;
+use zmesh_commands::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
+use zmesh_commands::log::{
+    Append, InvalidCommand, InvalidRecord, Record, TopicOptions, TopicView, ValidName, WithHeaders,
+    record,
+};
+use zmesh_mesh::call::Context;
+use zmesh_mesh::trace::Span;
+use zmesh_protocol::codec::Row;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::json;
+use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
+use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::Log;
 use super::appended::{Accepted, Appended};
 use super::batch::{BatchAppender, Batcher};
 use super::discarding::Discarding;
 use super::known_topic::KnownTopic;
-use crate::codec::Row;
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
 use crate::log::bookmark::{Bookmark, TopicOrigin};
-use crate::log::command::answer::{AppendedRange, TopicView};
-use crate::log::command::valid_name::ValidName;
-use crate::log::command::{Append, InvalidCommand, append_of};
 use crate::log::error::Error;
 use crate::log::normalized::Normalized;
-use crate::log::options::TopicOptions;
-use crate::log::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::log::request;
-use crate::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
-use crate::node::context::Context;
-use crate::node::trace::Span;
-use crate::protocol::headers::Headers;
-use crate::protocol::json;
-use crate::replica::session::IdempotencyKey;
-use crate::replica::{Acknowledged, Acks, Applied, Client, ClientError, delegate};
-use crate::time::Clock;
+use crate::replica::{Client, ClientError, delegate};
 
 /// A handle to one topic. Clones are cheap and share one append order.
 ///
@@ -42,7 +42,7 @@ use crate::time::Clock;
 /// The handle is bound to the topic incarnation that it last saw in a [view](Self::view), a
 /// [read](Self::read) or another response with offsets, and interprets offsets relative to it. If
 /// the topic has since been deleted and recreated, reading, appending or trimming at an offset
-/// fails with [`Refusal::TopicRemade`](crate::log::Refusal) until the handle sees the new topic. If
+/// fails with [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) until the handle sees the new topic. If
 /// the cluster was replaced, the error is [`ClientError::OtherCluster`]. Offset 0 is valid in any
 /// incarnation. Applications that store their own position should store [bookmarks](Bookmark).
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ pub struct Stored {
 pub struct Records {
     /// The records in offset order, without gaps unless `gaps` is set.
     pub records: Vec<Stored>,
-    /// Whether the topic was [compacted](crate::log::Compaction), so that records superseded by a
+    /// Whether the topic was [compacted](zmesh_commands::log::Compaction), so that records superseded by a
     /// later record with the same key may be missing, or has a subject index, which may remove any.
     pub gaps: bool,
     /// The oldest retained offset.
@@ -143,8 +143,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// As [`append_batch`](Self::append_batch). [`Refusal::OffsetMismatch`](crate::log::Refusal)
-    /// contains the actual next offset; [`Refusal::TopicRemade`](crate::log::Refusal) means that
+    /// As [`append_batch`](Self::append_batch). [`Refusal::OffsetMismatch`](zmesh_commands::log::Refusal)
+    /// contains the actual next offset; [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) means that
     /// the topic was recreated.
     ///
     /// # Cancel safety
@@ -314,7 +314,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]: [`Refusal::TopicExists`](crate::log::Refusal) if it exists with different options. With [`Effect::Unknown`](crate::error::Effect::Unknown) it may have been created.
+    /// [`Error`]: [`Refusal::TopicExists`](zmesh_commands::log::Refusal) if it exists with different options. With [`Effect::Unknown`](zmesh_base::Effect::Unknown) it may have been created.
     ///
     /// # Cancel safety
     ///
@@ -329,7 +329,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
+    /// [`Error`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
@@ -345,7 +345,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
+    /// [`Error`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
     ///
@@ -361,8 +361,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::TopicRemade`](crate::log::Refusal) if the topic was recreated. With
-    /// [`Effect::Unknown`](crate::error::Effect::Unknown) the trim may have taken effect.
+    /// [`Error`]; [`Refusal::TopicRemade`](zmesh_commands::log::Refusal) if the topic was recreated. With
+    /// [`Effect::Unknown`](zmesh_base::Effect::Unknown) the trim may have taken effect.
     ///
     /// # Cancel safety
     ///
@@ -377,7 +377,7 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]: [`Refusal::TopicUnknown`](crate::log::Refusal) if the topic does not exist. The call has no side effects.
+    /// [`Error`]: [`Refusal::TopicUnknown`](zmesh_commands::log::Refusal) if the topic does not exist. The call has no side effects.
     ///
     /// # Cancel safety
     ///
@@ -459,7 +459,7 @@ impl Stored {
 
 /// Checks that the records form a valid batch, and returns its size.
 fn check(records: &[WithHeaders]) -> Result<usize, Error> {
-    if records.is_empty() || records.len() > crate::log::BATCH_RECORDS_MAX {
+    if records.is_empty() || records.len() > zmesh_commands::log::BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count.into());
     }
     let mut bytes = 0;
@@ -467,7 +467,7 @@ fn check(records: &[WithHeaders]) -> Result<usize, Error> {
         record::check(record)?;
         bytes += record.encoded_bytes();
     }
-    if bytes > crate::log::BATCH_BYTES_MAX {
+    if bytes > zmesh_commands::log::BATCH_BYTES_MAX {
         Err(InvalidRecord::TooLarge.into())
     } else {
         Ok(bytes)

@@ -1,17 +1,17 @@
 //! Reads stored and delivered records as serde types.
 
 use serde::de::DeserializeOwned;
+use zmesh_protocol::payload::PayloadError;
 
 use super::consumers::delivery::Delivery;
 use super::topic::Stored;
-use crate::protocol::payload::PayloadError;
 
 impl Stored {
     /// Decodes the record's value as JSON.
     ///
     /// # Errors
     ///
-    /// As [`Record::decode`](crate::log::Record::decode).
+    /// As [`Record::decode`](zmesh_commands::log::Record::decode).
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         self.record.decode()
     }
@@ -22,7 +22,7 @@ impl Delivery {
     ///
     /// # Errors
     ///
-    /// As [`Record::decode`](crate::log::Record::decode).
+    /// As [`Record::decode`](zmesh_commands::log::Record::decode).
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
         self.record.decode()
     }

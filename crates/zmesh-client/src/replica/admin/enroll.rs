@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
+use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 
 use super::Admin;
 use crate::replica::client::RetryState;
 use crate::replica::error::ClientError;
-use crate::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
-use crate::replica::operation::{MemberVerb, OperationKind};
 
 /// The timeout of one step, and the pause after one that has failed.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use uuid::Uuid;
+use zmesh_base::Effect;
 use zmesh_base::backoff::{ExponentialBackoff, jitter};
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::OUTAGE_MAX;
 
-use crate::error::{Effect, ErrorCode};
 use crate::replica::caller::CallerPresence;
 use crate::replica::error::ClientError;
 

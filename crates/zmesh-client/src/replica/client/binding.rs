@@ -19,16 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use uuid::Uuid;
-use zmesh_base::SmallSet;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::feature::{LEVEL_FLOOR, LEVEL_MIN};
+use zmesh_base::{NodeId, SmallSet, Time};
+use zmesh_protocol::labels::Labels;
+use zmesh_protocol::replica::labels;
 
-use crate::error::ErrorCode;
-use crate::feature::{LEVEL_FLOOR, LEVEL_MIN};
-use crate::id::NodeId;
-use crate::protocol::system::Labels;
 use crate::replica::error::ClientError;
-use crate::replica::labels;
 use crate::replica::locator::{Locator, Locators};
-use crate::time::Time;
 
 /// How long a cluster's replicas may be disconnected before the cluster is considered gone. Links
 /// recover sooner from brief interruptions.

@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_protocol::replica::submission;
+use zmesh_protocol::replica::submission::{CommandId, Submission};
 
 use super::sequence::SequenceNumber;
-use crate::replica::submission::{self, CommandId, Submission};
 
 /// The id of one command, with the cluster that it belongs to.
 #[derive(Debug)]

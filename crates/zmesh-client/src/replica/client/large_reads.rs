@@ -15,15 +15,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use uuid::Uuid;
+use zmesh_base::Time;
+use zmesh_base::memory::SMALL_BYTES_MAX;
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_protocol::replica::operation::OperationKind;
 
 use super::Client;
 use super::request::ReplicaAnswer;
-use crate::memory::SMALL_BYTES_MAX;
-use crate::replica::ReplicaError;
-use crate::replica::ack::Applied;
 use crate::replica::error::ClientError;
-use crate::replica::operation::OperationKind;
-use crate::time::Time;
 
 /// How long a query counts as large after a large response.
 const LARGE_FOR: Duration = Duration::from_secs(2);

@@ -6,17 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use uuid::Uuid;
-
-use crate::node::{HandlerError, Node};
-use crate::replica::ack::Applied;
-use crate::replica::operation::{OperationKind, OperationResponse};
+use zmesh_mesh::{HandlerError, Node};
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 
 /// An operation on a [`LocalReplica`].
-pub(crate) type LocalFuture<'a, T> =
-    Pin<Box<dyn Future<Output = Result<T, HandlerError>> + Send + 'a>>;
+pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, HandlerError>> + Send + 'a>>;
 
 /// A replica on the client's node. Operations have the rights of whomever `node` acts for.
-pub(crate) trait LocalReplica: Debug + Send + Sync {
+pub trait LocalReplica: Debug + Send + Sync {
     /// The replica's cluster, once formed.
     fn cluster(&self) -> Option<Uuid>;
 

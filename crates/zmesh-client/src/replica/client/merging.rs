@@ -6,7 +6,8 @@
 //! Only the attempt is shared. Each operation keeps its id, its deadline and its retries.
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -15,16 +16,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use uuid::Uuid;
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::merged::MergedWriter;
+use zmesh_protocol::replica::operation::OperationKind;
+use zmesh_protocol::replica::{merged, submission};
 
 use super::Client;
 use super::request::ReplicaAnswer;
-use crate::error::{Effect, ErrorCode};
-use crate::replica::ack::Applied;
 use crate::replica::caller::may_caller_leave;
 use crate::replica::error::{ClientError, ClientErrorExt};
-use crate::replica::merged::{self, MergedWriter};
-use crate::replica::operation::OperationKind;
-use crate::replica::submission;
 
 /// The size of an operation or its answer beyond which merging saves little.
 const PART_BYTES_MAX: usize = merged::BYTES_MAX / 8;

@@ -11,9 +11,8 @@
 
 use std::time::Duration;
 
+use zmesh_base::Time;
 use zmesh_base::backoff::ExponentialBackoff;
-
-use crate::time::Time;
 
 /// How long regular reads are used after a parallel read fails.
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 10_000);

@@ -6,18 +6,17 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, Time, erased};
+use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_protocol::replica::ack::{AckLevel, Acks, Applied};
+use zmesh_protocol::replica::operation::OperationKind;
+use zmesh_protocol::replica::{ack, operation};
 
 use super::binding::ClusterRoute;
 use super::parallel::Parallel;
 use super::{Client, answered};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::request_mark::Kind;
-use crate::replica::ack::{self, AckLevel, Acks, Applied};
 use crate::replica::error::ClientError;
-use crate::replica::operation::{self, OperationKind};
-use crate::time::Time;
 
 /// A guard that counts an in-flight read.
 struct ReadGuard<'a>(&'a Mutex<Parallel>);

@@ -5,22 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Effect, NodeId, Time, erased};
+use zmesh_mesh::Node;
+use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_protocol::replica::ack::Applied;
+use zmesh_protocol::replica::operation::OperationKind;
 
 use super::attempts::{BACKOFF, RetryState};
 use super::binding::{ClusterRoute, Undecided};
 use super::local::LocalReplica;
 use super::{Client, answered};
-use crate::error::{Effect, ErrorCode};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::request_mark::Kind;
-use crate::replica::ack::Applied;
 use crate::replica::caller::caller_presence;
 use crate::replica::error::{ClientError, ClientErrorExt};
 use crate::replica::locator::{Locators, kind_of};
-use crate::replica::operation::OperationKind;
-use crate::time::{Clock, Time};
 
 /// Another attempt requires one fifth of the timeout to remain, but never more than 200 ms. That is
 /// twice what a replica reserves for delivering the response.

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use uuid::Uuid;
-
-use crate::replica::submission::CommandId;
+use zmesh_protocol::replica::submission::CommandId;
 
 /// The maximum distance from the lowest needed sequence number to the next one. The replicas cache
 /// this many results.

@@ -4,21 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::erased;
+use zmesh_base::{Effect, NodeId, Time, erased};
+use zmesh_protocol::replica::ack::{Acks, Applied};
+use zmesh_protocol::replica::operation::OperationKind;
+use zmesh_protocol::replica::submission::{CommandId, Outcome, SessionError, Submission};
+use zmesh_protocol::replica::{ack, submission};
 
 use super::attempts::{Overtime, RetryState};
 use super::identity::{CommandIdentity, CommandName};
 use super::request::ReplicaAnswer;
 use super::sequence::{RefusedCommand, Sequencer};
 use super::{Client, ClusterInfo};
-use crate::error::Effect;
-use crate::id::NodeId;
-use crate::replica::ack::{self, Acks, Applied};
 use crate::replica::caller::{CallerPresence, caller_presence};
 use crate::replica::error::{ClientError, ClientErrorExt};
-use crate::replica::operation::OperationKind;
-use crate::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
-use crate::time::Time;
 
 /// The idle timeout of a session.
 const SESSION_IDLE: Duration = Duration::from_secs(3600);
@@ -334,15 +332,15 @@ fn outcome(applied: &Applied, acks: Acks) -> Option<Outcome> {
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
+    use zmesh_base::error::ErrorCode;
+    use zmesh_base::feature::LEVEL_MAX;
+    use zmesh_mesh::message::peer_choice::Filter;
+    use zmesh_mesh::{HandlerError, Node};
+    use zmesh_protocol::replica::ack::AckLevel;
+    use zmesh_protocol::replica::{labels, operation};
+    use zmesh_transport::keys::Role;
 
     use super::*;
-    use crate::error::ErrorCode;
-    use crate::feature::LEVEL_MAX;
-    use crate::keys::Role;
-    use crate::node::route::Filter;
-    use crate::node::{HandlerError, Node};
-    use crate::replica::ack::AckLevel;
-    use crate::replica::{labels, operation};
 
     /// The first attempt is lost in an election, and may still be applied.
     #[tokio::test]
@@ -354,7 +352,7 @@ mod tests {
         replica.set_system_label(labels::LEVEL_LABEL, Some(LEVEL_MAX.to_string()));
         let attempts = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&attempts);
-        let handler = move |call: crate::node::Call| {
+        let handler = move |call: zmesh_mesh::Call| {
             let mut seen = seen.lock();
             seen.push(call.payload);
             let outcome = match seen.len() {

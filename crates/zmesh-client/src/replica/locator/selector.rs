@@ -20,9 +20,8 @@
 
 use std::time::Duration;
 
-use crate::id::NodeId;
-use crate::node::stalls::WatchedTraffic;
-use crate::time::Time;
+use zmesh_base::{NodeId, Time};
+use zmesh_mesh::message::stalls::WatchedTraffic;
 
 /// The interval between two [steps](ReplicaSelector::step), and the age at which a request is stalled.
 pub(super) const STEP: Duration = Duration::from_millis(100);

@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use zmesh_protocol::payload::PayloadError;
+use zmesh_protocol::stored;
 
 use super::encodings::RowName;
 use super::query::Position;
 use crate::codec::{NonDefault, Value, Wire};
-use crate::protocol::payload::PayloadError;
-use crate::protocol::stored;
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]

@@ -3,13 +3,13 @@
 //! Pure.
 
 use bytes::{Bytes, BytesMut};
+use zmesh_protocol::json::encoded;
 
 use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
 use crate::codec::{Key, List, Malformed, Name, NonDefault, Optional, Plain, Reader, Tagged, Wire};
 use crate::log::relayed::Parcel;
 use crate::log::schedule::Due;
 use crate::log::{ValidName, is_name};
-use crate::protocol::json::encoded;
 
 /// Maximum topics per branch of a transaction, and maximum deliveries.
 pub const OUTPUTS_MAX: usize = zmesh_base::limit::TRANSACTION_OUTPUTS;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_protocol::headers::InvalidHeader;
 
 use crate::codec::{Key, Name, Optional, Value, Wire};
 use crate::log::relayed::Parcel;
 use crate::log::{InvalidRecord, WithHeaders, is_name, record};
-use crate::protocol::headers::InvalidHeader;
 
 /// The header with the name of the schedule that has appended a record.
 pub const PERIODIC_HEADER: &str = "zmesh-periodic";

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use zmesh_log::payloads::id_in;
+use zmesh_protocol::headers::Headers;
 
 use super::{ExportError, read_range};
 use crate::dump::Writer;
 use crate::log::schedule::{IDS_MAX, Listing};
 use crate::log::{self, Refusal, Stored, Topic, record};
-use crate::protocol::headers::Headers;
 
 /// Reads the page after the id `after`, or returns `None` if the topic with this id was deleted or
 /// never had a scheduled record.

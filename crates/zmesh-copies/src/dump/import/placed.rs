@@ -5,7 +5,8 @@
 //!
 //! Invariant: a topic gets records only if all that it has had are those of the dump's topic.
 
-use zmesh_node::log::ancestry::{TopicAncestor, common_end};
+use zmesh_commands::log::ancestry::{TopicAncestor, common_end};
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::record_copies::RecordCopies;
@@ -15,7 +16,6 @@ use crate::log::control::MirrorAction;
 use crate::log::position::HOLD;
 use crate::log::{Error, Stored, Topic, TopicView};
 use crate::mirror::target;
-use crate::protocol::headers::Headers;
 
 /// A topic with a place in the dump, and no subject index.
 #[derive(Debug)]

@@ -6,7 +6,8 @@ use std::io::BufRead;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
-use zmesh_node::log::ancestry::TopicAncestor;
+use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts};
@@ -30,7 +31,6 @@ use crate::kv::{self, KeyRange, Kv};
 use crate::log::position::HOLD;
 use crate::log::{self, Log, Topic, TopicOptions};
 use crate::mirror::target;
-use crate::protocol::headers::Headers;
 use crate::subjects::index_of;
 
 /// How many of the store's keys are looked up together.

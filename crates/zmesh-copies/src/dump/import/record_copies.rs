@@ -2,8 +2,9 @@
 //!
 //! Pure.
 
+use zmesh_protocol::headers::Headers;
+
 use crate::log::Stored;
-use crate::protocol::headers::Headers;
 
 /// The maximum size of a batch with more than one record.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;

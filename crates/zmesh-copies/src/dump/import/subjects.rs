@@ -6,7 +6,8 @@
 //! read-only. A rerun recognizes these states, and continues.
 
 use bytes::Bytes;
-use zmesh_node::log::ancestry::TopicAncestor;
+use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts, check_origin};
@@ -19,7 +20,6 @@ use crate::log::subjects::details::IndexDetail;
 use crate::log::subjects::{SubjectOptions, SubjectStatus};
 use crate::log::{Error, Refusal, Stored, Topic, TopicOptions, define_subjects_as};
 use crate::mirror::target;
-use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
 
 /// A subject index that is being restored.

@@ -11,8 +11,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use zmesh_commands::log::ancestry::common_end;
 use zmesh_log::payloads::id_in;
-use zmesh_node::log::ancestry::common_end;
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::index_conflicts::GroupFilters;
@@ -22,14 +23,13 @@ use super::subjects::RestoredIndex;
 use crate::dump::jobs::ancestry;
 use crate::dump::line::TopicPlace;
 use crate::dump::subjects::DumpedIndex;
-use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
 use crate::log::subjects::details::IndexDetail;
 use crate::log::table::{CopyScheduled, GetSkippedIds};
 use crate::log::{
-    self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders, request,
+    self, Log, ReadLimits, Refusal, ScheduleCommand, Stored, Topic, TopicOptions, TopicView,
+    WithHeaders, request,
 };
-use crate::protocol::headers::Headers;
 
 /// The maximum size of a command with more than one scheduled record. The whole command is read
 /// whenever one of them is due.

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_protocol::headers::Headers;
 
 use crate::log::{Error, Record, Stored, Topic, TopicView};
 use crate::mirror::{What, target};
-use crate::protocol::headers::Headers;
 
 /// The most keys of the copy that one comparison holds in memory.
 const KEYS_MAX: usize = 1 << 22;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zmesh_base::erased;
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_replica::digest::RULES;
 
 use super::of_member;
@@ -19,7 +20,6 @@ use crate::kv::Kv;
 use crate::mirror::standby_groups::state_of;
 use crate::mirror::status::{SILENT_MAX, time_of};
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, standby_policy};
-use crate::node::{HandlerError, Node};
 
 /// The most attempts to find the standby's cut in the source, and the time between two attempts.
 const ATTEMPTS: usize = 50;

@@ -14,6 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_base::time::{Clock, Time};
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
 use super::{full_disk, of_member, other_source};
@@ -23,11 +24,9 @@ use crate::cuts::reader::SessionReader;
 use crate::cuts::wire::{CutInfo, StreamPiece};
 use crate::error::ErrorCode;
 use crate::log::changes::{NamedChange, STAGED, TopicChange};
-use crate::mirror::all_keys;
 use crate::mirror::standby_groups::StandbyGroups;
 use crate::mirror::standby_policy::StandbyPolicy;
-use crate::mirror::{MirrorError, REPORT_INTERVAL, RETRY_DELAY, duplicates};
-use crate::node::{HandlerError, Node};
+use crate::mirror::{MirrorError, REPORT_INTERVAL, RETRY_DELAY, all_keys, duplicates};
 
 /// The size up to which changes are collected in one entry. It is small, because a read of the log
 /// loads whole entries.

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use zmesh_mesh::Node;
+
 use crate::error::ErrorCode;
 use crate::kv;
 use crate::log::changes::TopicPosition;
@@ -13,7 +15,6 @@ use crate::log::scope::is_of_cluster;
 use crate::log::{self, TopicView};
 use crate::mirror::MirrorError;
 use crate::mirror::checks::views;
-use crate::node::Node;
 use crate::replica::ClientError;
 
 /// The standby's topics with the offset from which the source still has their records. The disk

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
+use zmesh_mesh::Node;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;
@@ -27,9 +28,10 @@ use crate::mirror::checks::{first_own, has_data, list};
 use crate::mirror::replaced::Replacement;
 use crate::mirror::standby_groups::{StandbyGroups, state_of};
 use crate::mirror::standby_policy::{self, StandbyPolicy};
-use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What, aside, status, target, upstream};
-use crate::mirror::{all_keys, standby_promotion};
-use crate::node::Node;
+use crate::mirror::{
+    MirrorError, OPERATION_TIMEOUT, What, all_keys, aside, standby_promotion, status, target,
+    upstream,
+};
 use crate::policy_copy::RestoredCredentials;
 
 /// How long another process may be silent before this one takes over, in milliseconds.

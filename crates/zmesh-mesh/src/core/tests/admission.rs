@@ -3,11 +3,11 @@
 use std::time::UNIX_EPOCH;
 
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken};
+use zmesh_transport::keys::Role;
 
 use super::authorization::{key, keyed, list};
 use super::violations::{frame, system_frame};
 use super::*;
-use crate::keys::Role;
 
 fn set_policy(world: &mut World, node: usize, changes: &[Change]) {
     let definition = Definition::default().changed(changes, UNIX_EPOCH).unwrap();
@@ -103,7 +103,7 @@ fn discoverable_node_is_dialed_but_never_trusted_as_a_peer() {
         assert_eq!(core.role(world.route(node, 1)), Role::Client, "at node {node}");
     }
     let entry = world.nodes[0].core.discovery.known(&name(1)).unwrap().clone();
-    let known = crate::protocol::system::KnownPeers { peers: vec![entry] };
+    let known = crate::wire::system::KnownPeers { peers: vec![entry] };
     let released =
         System::decode(Kind::Peers, &world.nodes[0].core.authority.encode_gossip(&known, &[]));
     assert!(matches!(released, Ok(System::Peers(known)) if known.peers.is_empty()));

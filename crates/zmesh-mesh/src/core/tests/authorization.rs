@@ -1,7 +1,8 @@
 //! Tests of authorization by key.
 
+use zmesh_transport::keys::{Allowed, KeyPair, Role};
+
 use super::*;
-use crate::keys::{Allowed, KeyPair, Role};
 
 pub(super) fn key(number: usize) -> PublicKey {
     KeyPair::from_secret(&[u8::try_from(number).unwrap() + 1; 32]).unwrap().public()
@@ -169,8 +170,8 @@ fn clients_get_no_peer_privileges() {
     world.settle();
     assert_eq!(world.nodes[1].deliveries[0].sender.role(), Role::Client);
     // The client's gossip is ignored too: only the client knows c.
-    let known = crate::protocol::system::KnownPeers {
-        peers: vec![crate::protocol::system::KnownPeer {
+    let known = crate::wire::system::KnownPeers {
+        peers: vec![crate::wire::system::KnownPeer {
             node: name(2),
             incarnation: world.nodes[2].core.identity().incarnation,
             address: world.nodes[2].address.clone(),

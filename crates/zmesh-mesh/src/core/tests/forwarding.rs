@@ -1,13 +1,14 @@
 //! Tests of forwarding without tunnels: `b` has dialed `a` and `c`, which are not linked to each other.
 
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::HOPS;
+use zmesh_protocol::subject::Subject;
 
 use super::*;
-use crate::error::{Effect, ErrorCode};
-use crate::node::core::forwarding::wire::{
+use crate::relay::forwarding::wire::{
     FORWARD_SUBJECT, Header, SPREAD_SUBJECT, Spread, SpreadTarget,
 };
-use crate::protocol::envelope::Subject;
 
 fn chain() -> World {
     let mut world = World::default();

@@ -1,7 +1,7 @@
 //! Tests of which releases and programs may join.
 
 use super::*;
-use crate::node::peers::{PUBLISH_LABEL, publish_label};
+use crate::peers::{PUBLISH_LABEL, publish_label};
 
 /// The values of the label `_publish` in 0.2.0, its second release, and 0.3.0.
 const OUTDATED: [&str; 3] =

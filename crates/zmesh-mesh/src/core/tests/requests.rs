@@ -1,10 +1,11 @@
 //! Tests of requests and ticks: delivered once, answered once, or failed immediately.
 
+use zmesh_protocol::headers::Headers;
+
 use super::violations::frame;
 use super::*;
-use crate::node::core::incoming::reply_of_any_incarnation::breaks;
-use crate::protocol::envelope::{Envelope, Limits};
-use crate::protocol::headers::Headers;
+use crate::message::incoming::reply_of_any_incarnation::breaks;
+use crate::wire::envelope::{Envelope, Limits};
 
 /// The errors of resolved requests, by ticket.
 fn errors(world: &World, node: usize) -> Vec<(u32, Option<RequestError>)> {

@@ -1,9 +1,9 @@
 //! Tests of tunnels: `a` and `b` are linked only to the relays `c` and `d`.
 
 use super::*;
-use crate::node::core::message::TUNNEL_SUBJECT;
-use crate::node::peers::Remote;
-use crate::protocol::frame::Envelopes;
+use crate::message::TUNNEL_SUBJECT;
+use crate::peers::Remote;
+use crate::wire::frame::Envelopes;
 
 fn diamond() -> World {
     let mut world = World::default();

@@ -1,7 +1,7 @@
 //! Tests of protocol violations: messages before the handshake, under another name, or repeated.
 
 use super::*;
-use crate::protocol::envelope::Envelope;
+use crate::wire::envelope::Envelope;
 
 /// Builds a frame with an arbitrary sender, as a misbehaving peer would.
 pub(super) fn frame(kind: Kind, change: impl FnOnce(&mut Outgoing<'_>)) -> Bytes {
@@ -47,7 +47,7 @@ pub(super) fn request_frame(
 }
 
 pub(super) fn decode(frame: &Bytes) -> Envelope {
-    Envelope::decode(frame, &crate::protocol::envelope::Limits::default()).expect("our own frame")
+    Envelope::decode(frame, &crate::wire::envelope::Limits::default()).expect("our own frame")
 }
 
 fn handshake(node: &str, incarnation: u64, cluster: &str) -> Handshake {

@@ -1,14 +1,15 @@
 //! Unwraps the calls that address a server by id, and treats them as application requests.
 
+use zmesh_base::error::ErrorCode;
+use zmesh_protocol::pattern::Verb;
+
 use super::Dispatcher;
 use super::job::HandlerJob;
-use crate::error::ErrorCode;
-use crate::node::core::Inbound;
-use crate::node::error::HandlerError;
-use crate::node::handler::Call;
-use crate::node::handler::registry::Handler;
-use crate::node::handler::served::Addressee;
-use crate::protocol::handlers::Verb;
+use crate::error::HandlerError;
+use crate::handler::Call;
+use crate::handler::registry::Handler;
+use crate::handler::served::Addressee;
+use crate::message::Inbound;
 
 impl Dispatcher {
     pub(super) fn deliver_addressed(&mut self, mut delivery: Inbound) {

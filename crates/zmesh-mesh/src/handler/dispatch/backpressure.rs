@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use zmesh_base::RequestId;
 use zmesh_base::future::boxed;
 
 use super::job::HandlerJob;
 use super::{QueuedJob, run_queue, start_next};
-use crate::id::RequestId;
-use crate::node::handler::queue::HandlerQueue;
-use crate::node::shared::Shared;
+use crate::handler::queue::HandlerQueue;
+use crate::shared::Shared;
 
 #[inline]
 pub(super) fn must_wait(shared: &Shared, job: &HandlerJob) -> bool {

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use zmesh_base::SmallMap;
 use zmesh_base::future::boxed;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_protocol::subject::Subject;
 
-use crate::id::NodeId;
-use crate::node::core::Message;
-use crate::node::event::Event;
-use crate::node::shared::Shared;
-use crate::protocol::envelope::Subject;
+use crate::event::Event;
+use crate::message::Message;
+use crate::shared::Shared;
 
 /// The subject of the tick that notifies a sender of dropped ticks. The payload is the number of
 /// dropped ticks (8 bytes, little-endian), followed by the subject of the last dropped tick. Older

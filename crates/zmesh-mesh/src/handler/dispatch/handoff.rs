@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 
 use super::runner::{Arrivals, HandlerRunner, weight};
 use super::{BusyQueues, QueueId, QueuedJob};
-use crate::node::handler::queue::HandlerQueue;
-use crate::node::handler::registry::Order;
+use crate::handler::queue::HandlerQueue;
+use crate::handler::registry::Order;
 
 /// The runners of a node.
 pub(super) struct Handoff {

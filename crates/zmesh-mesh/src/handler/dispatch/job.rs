@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{RequestId, Time};
+use zmesh_protocol::payload::Format;
 
-use crate::error::ErrorCode;
-use crate::id::RequestId;
-use crate::node::core::{Core, ReplyTo};
-use crate::node::error::HandlerError;
-use crate::node::handler::context::Context as Inherited;
-use crate::node::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
-use crate::node::lifecycle::panic_message;
-use crate::node::shared::{Shared, Ticket};
-use crate::node::trace::Span;
-use crate::protocol::envelope::Format;
-use crate::time::Time;
+use crate::core::Core;
+use crate::error::HandlerError;
+use crate::handler::context::Context as Inherited;
+use crate::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
+use crate::lifecycle::panic_message;
+use crate::message::ReplyTo;
+use crate::shared::{Shared, Ticket};
+use crate::trace::Span;
 
 /// A message for one handler.
 pub(super) struct HandlerJob {

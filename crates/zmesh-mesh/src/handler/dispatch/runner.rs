@@ -21,15 +21,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::{RequestId, Time};
 
 use super::{
     BusyQueues, Hold, Outcome, QueuedJob, ReplyTo, StartedHandler, complete, reply, start_next,
 };
-use crate::id::RequestId;
-use crate::node::handler::queue::HandlerQueue;
-use crate::node::handler::registry::{Order, SHARED_QUEUE};
-use crate::node::shared::blocked_worker;
-use crate::time::Time;
+use crate::handler::queue::HandlerQueue;
+use crate::handler::registry::{Order, SHARED_QUEUE};
+use crate::shared::blocked_worker;
 
 /// The longest time that a handler blocks its runner before another task takes over.
 const TAKEOVER_AFTER: Duration = Duration::from_millis(10);
@@ -49,7 +48,7 @@ const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
 const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
-const _: () = assert!(MESSAGE_WEIGHT <= crate::node::memory::QUEUED_MESSAGE_BYTES);
+const _: () = assert!(MESSAGE_WEIGHT <= crate::memory::QUEUED_MESSAGE_BYTES);
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
 pub(super) struct HandlerRunner {

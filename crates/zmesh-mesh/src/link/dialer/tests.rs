@@ -2,9 +2,11 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match only the variants they check")]
 
+use zmesh_base::Incarnation;
+use zmesh_protocol::labels::Labels;
+
 use super::*;
-use crate::id::Incarnation;
-use crate::protocol::system::{Labels, Refusal};
+use crate::wire::handshake::Refusal;
 
 fn secs(seconds: f64) -> Time {
     Time::from_start(Duration::from_secs_f64(seconds))

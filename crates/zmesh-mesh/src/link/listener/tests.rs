@@ -2,8 +2,10 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match only the variants they check")]
 
+use zmesh_protocol::labels::Labels;
+
 use super::*;
-use crate::protocol::system::{Labels, Ping};
+use crate::wire::system::Ping;
 
 fn secs(seconds: f64) -> Time {
     Time::from_start(Duration::from_secs_f64(seconds))

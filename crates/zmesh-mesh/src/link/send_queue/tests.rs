@@ -1,7 +1,8 @@
 //! Tests of the send queues.
 
+use zmesh_transport::transport::LinkId;
+
 use super::*;
-use crate::transport::LinkId;
 
 const LIMITS: QueueLimits = QueueLimits { messages_max: 2, bytes_max: 10, total_bytes_max: 12 };
 

@@ -4,13 +4,11 @@
 
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap, Time};
+use zmesh_transport::transport::Address;
 
-use crate::id::NodeId;
-use crate::node::event::unlinked::Unlinked;
-use crate::protocol::system::RefuseReason;
-use crate::time::Time;
-use crate::transport::Address;
+use crate::event::unlinked::Unlinked;
+use crate::wire::handshake::RefuseReason;
 
 /// The target of the warnings. Commands filter by it, because they report missing links themselves.
 const TARGET: &str = "zmesh::missing_links";

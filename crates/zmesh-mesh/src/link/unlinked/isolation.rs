@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use crate::link::discovery::Discovery;
-use crate::time::Time;
-use crate::transport::Address;
+use zmesh_base::Time;
+use zmesh_transport::transport::Address;
+
+use crate::discovery::Discovery;
 
 /// How long after a start or a join it is normal for peers to be missing.
 const GRACE: Duration = Duration::from_secs(4);
@@ -97,7 +98,7 @@ impl Isolation {
 }
 
 /// Why this node may never reach its target, and how to fix that. Problems with a configured
-/// address are [reported separately](super::missing_links).
+/// address are [reported separately](super::causes).
 fn cause(
     peers: usize,
     listens: bool,

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use zmesh_base::limit::UNACKNOWLEDGED_TICKS;
-
-use crate::id::{Incarnation, NodeId};
+use zmesh_base::{Incarnation, NodeId};
 
 /// A tick takes one more permit for each multiple of this payload size.
 const PERMIT_BYTES: usize = 16 * 1024;

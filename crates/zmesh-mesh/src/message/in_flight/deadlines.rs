@@ -16,10 +16,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use serde::Serialize;
-
-use crate::id::RequestId;
-use crate::time::Time;
-use crate::transport::Route;
+use zmesh_base::{RequestId, Time};
+use zmesh_transport::transport::Route;
 
 /// The number of completed requests that the heap always tolerates, so that a small heap is not
 /// swept constantly.

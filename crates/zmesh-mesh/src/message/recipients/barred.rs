@@ -2,7 +2,7 @@
 //!
 //! Pure. Invariant: they are in the order of their ids.
 
-use crate::id::NodeId;
+use zmesh_base::NodeId;
 
 /// A set whose memory is reused from one message to the next.
 #[derive(Default)]

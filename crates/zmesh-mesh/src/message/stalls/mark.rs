@@ -4,7 +4,7 @@
 
 /// Marks a request as watched. It is small, because every request in flight has space for one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestMark {
+pub struct RequestMark {
     pub(crate) watcher: u32,
     pub(crate) kind: Kind,
     /// The size of the payload, in KiB.
@@ -13,7 +13,7 @@ pub(crate) struct RequestMark {
 
 /// What a watcher may expect of a request, and do to it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A long poll: its reply may take until the deadline, and it may be abandoned.
     LongPoll,
     /// Its reply is due immediately, but it cannot be sent again, so it is never abandoned.

@@ -6,10 +6,9 @@
 //! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::codec::{Malformed, Reader, Writer};
-use crate::id::{Incarnation, NodeId};
-use crate::protocol::envelope::Subject;
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::codec::{Malformed, Reader, Writer};
+use zmesh_protocol::subject::Subject;
 
 /// The subject of forwarded messages.
 pub(crate) const FORWARD_SUBJECT: &str = "_site.forward";

@@ -1,19 +1,18 @@
 //! Handles the packets that have reached their end of a tunnel.
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, Time};
+use zmesh_transport::transport::Route;
 
 use super::TunnelEnd;
 use super::table::{Tunnel, route_of};
 use super::window::PacketArrival;
 use super::wire::{Packet, PacketKind};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::core::Core;
-use crate::node::core::refusal::refused_by;
-use crate::node::error::RequestError;
-use crate::node::permissions::Principal;
-use crate::time::Time;
-use crate::transport::Route;
+use crate::core::Core;
+use crate::error::RequestError;
+use crate::relay::refusal::refused_by;
+use crate::rights::permissions::Principal;
 
 impl<T> Core<T> {
     /// Handles a packet that the neighbour on `link` may pass on for the node `from`.

@@ -3,18 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::subject::Subject;
+use zmesh_transport::transport::{Route, SendError};
 
 use super::table::{route_of, tunnel_of};
 use super::window::SentSegment;
 use super::wire::Packet;
-use crate::id::NodeId;
+use crate::core::{Core, SYSTEM_BYTES_EXTRA, SYSTEM_BYTES_MIN};
 use crate::link::send_queue::Outbound;
-use crate::node::core::message::{TUNNEL_SUBJECT, without_behalf};
-use crate::node::core::{Core, Message, SYSTEM_BYTES_EXTRA, SYSTEM_BYTES_MIN};
-use crate::protocol::envelope::Subject;
-use crate::protocol::headers::Headers;
-use crate::time::Time;
-use crate::transport::{Route, SendError};
+use crate::message::{Message, TUNNEL_SUBJECT, without_behalf};
 
 impl<T> Core<T> {
     /// Acts as the transport for a frame from the send queue of a tunnel.

@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::{NodeId, Time, earliest};
+use zmesh_transport::transport::{LinkId, Route};
 
 use super::window::Window;
 use super::wire::{Endpoint, Packet, PacketKind, Path, WindowCounts};
-use crate::id::NodeId;
-use crate::node::core::state::links::millis;
-use crate::node::permissions::Behalf;
-use crate::time::{Time, earliest};
-use crate::transport::{LinkId, Route};
+use crate::link::table::millis;
+use crate::rights::permissions::Behalf;
 
 /// Set in the id of a tunnel, and in that of no dialed link.
 pub(super) const TUNNEL_BIT: u64 = 1 << 63;

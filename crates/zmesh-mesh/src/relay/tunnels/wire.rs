@@ -4,9 +4,8 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use zmesh_base::limit::HOPS;
-
-use crate::codec::{Malformed, Reader};
-use crate::id::{Incarnation, NodeId};
+use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::codec::{Malformed, Reader};
 
 /// The size of a packet without its path and its data.
 const FIXED_BYTES: usize = 72;

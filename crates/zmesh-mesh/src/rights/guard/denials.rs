@@ -4,16 +4,15 @@
 //! out the others.
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::NodeId;
 use zmesh_base::limit::{AUDITED_DENIALS, AUDITED_IDENTITY_DENIALS};
 use zmesh_protocol::access::Denied;
-
-use crate::id::NodeId;
 
 /// The longest name in a denial, with every byte escaped.
 const WHAT_BYTES_MAX: usize = 1_024;
 
 #[derive(Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Denials {
+pub struct Denials {
     pub(crate) distinct: Vec<Denial>,
     /// The number of denials that did not fit.
     pub(crate) suppressed: u64,

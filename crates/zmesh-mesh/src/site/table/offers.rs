@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
+use zmesh_base::NodeId;
 use zmesh_base::limit::HOPS;
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
 
 use super::{Neighbour, Offering, RouteOffer, RoutePage, RouteTable, Seen, SiteRoute, SiteSide};
-use crate::id::NodeId;
-use crate::node::{IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL};
-use crate::protocol::system::{LABELS_MAX, Labels};
+use crate::peers::{IDENTITY_LABEL, LISTENS_LABEL, RELAYED_LABEL, UNLINKED_LABEL};
 
 /// The label that holds the length of a route's path. Nodes of 0.4.0 dial no tunnel without it.
 pub(super) const TUNNELS_LABEL: &str = "_site.tunnels";

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::watch;
+use zmesh_commands::kv::command::policy::PolicyTable;
+use zmesh_mesh::Node;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, key_holders};
-
-use crate::kv::command::policy::PolicyTable;
-use crate::node::Node;
 
 /// The delay before a failed change is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

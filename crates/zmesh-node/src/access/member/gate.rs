@@ -10,19 +10,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+use zmesh_base::error::ErrorCode;
+use zmesh_commands::kv::command::policy::PolicyCommand;
+use zmesh_commands::kv::table::{AmendPolicy, ChangePolicy, GetStoredPolicy, StoreCommand};
+use zmesh_member::gate::{CommandGate, Passage};
+use zmesh_member::{Replica, WeakReplica};
+use zmesh_mesh::{HandlerError, Node};
 use zmesh_protocol::access::amendment::Amendment;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::lockout::{self, LeaderView};
+use zmesh_protocol::codec::{Encoding, Row};
+use zmesh_protocol::replica::error::ReplicaError;
+use zmesh_replica::Progress;
+use zmesh_transport::keys::KeyPair;
 
 use crate::access::follower::{PolicyFollower, now};
-use crate::codec::{Encoding, Row};
-use crate::error::ErrorCode;
-use crate::keys::KeyPair;
-use crate::kv::command::policy::PolicyCommand;
-use crate::kv::table::{AmendPolicy, ChangePolicy, GetStoredPolicy, StoreCommand};
-use crate::node::{HandlerError, Node};
-use crate::replica::gate::{CommandGate, Passage};
-use crate::replica::{Progress, Replica, ReplicaError, WeakReplica};
 
 pub(super) struct PolicyGate {
     node: Node,

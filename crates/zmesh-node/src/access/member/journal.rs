@@ -1,11 +1,13 @@
 //! Shell: Appends the journal of policy changes to the audit topic, each change once.
 
 use zmesh_base::erased;
+use zmesh_client::log;
+use zmesh_client::log::{Log, Topic};
+use zmesh_commands::kv::command::policy::PolicyChange;
+use zmesh_commands::log::{Refusal, TopicView};
 use zmesh_protocol::access::AUDIT_TOPIC;
 
 use crate::access::audit::{AuditEvent, create, encode};
-use crate::kv::command::policy::PolicyChange;
-use crate::log::{self, Log, Refusal, Topic, TopicView};
 
 /// Appends the changes of the journal that the topic lacks. It may have some, because a leader can
 /// fail between its append and the removal of the changes from the journal.

@@ -8,18 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::SmallMap;
 use zmesh_base::limit::PROCESS_KEY_IDLE;
-use zmesh_base::watch;
+use zmesh_base::{SmallMap, Time, watch};
+use zmesh_commands::kv::command::policy::PolicyTable;
+use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
+use zmesh_mesh::{Node, RegisterError};
 use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_transport::keys::{KEY_BYTES, PublicKey, Role};
 
 use crate::access::follower::now;
-use crate::keys::{KEY_BYTES, PublicKey, Role};
-use crate::kv::command::policy::PolicyTable;
-use crate::log::GROUPS_LABEL;
-use crate::node::{Node, RegisterError};
-use crate::replica::leader_task::{Leader, LeaderTask, TaskError};
-use crate::time::Time;
 
 /// The request for the keys from which a member has links.
 const SUBJECT: &str = "_access.linked";

@@ -7,15 +7,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use zmesh_base::watch;
+use zmesh_base::{Time, watch};
+use zmesh_client::kv::Kv;
+use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
+use zmesh_mesh::Node;
 
 use crate::access::contacts;
 use crate::access::follower::now;
-use crate::kv::Kv;
-use crate::kv::command::policy::{PolicyCommand, PolicyTable};
-use crate::node::Node;
-use crate::replica::leader_task::{Leader, LeaderTask, TaskError};
-use crate::time::Time;
 
 const EXPIRED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 

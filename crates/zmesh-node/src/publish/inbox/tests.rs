@@ -1,8 +1,10 @@
 //! Tests of delivery order and loss reporting.
 
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
+
 use super::*;
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
 use crate::publish::message::PatternId;
 
 const FEED: PublisherFeed = PublisherFeed { publisher: Incarnation(7), id: 1 };
@@ -13,7 +15,7 @@ fn node(name: &str) -> NodeId {
 
 fn message(subject: &str, number: u64) -> Message {
     Message {
-        sender: crate::node::Principal::default(),
+        sender: zmesh_mesh::rights::permissions::Principal::default(),
         from: node("p"),
         format: Format::Raw,
         payload: number.to_string().into(),

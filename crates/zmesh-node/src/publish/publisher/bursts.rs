@@ -5,12 +5,11 @@
 //! [`Publisher::count`].
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::{NodeId, Time};
+use zmesh_protocol::subject::Subject;
 
 use super::{Key, NodeBatch, Publisher, TickContent};
-use crate::id::NodeId;
-use crate::protocol::envelope::Subject;
 use crate::publish::wire::{BURST, BURST_MESSAGES_MAX, Publication};
-use crate::time::Time;
 
 /// The subscriptions that get a burst.
 #[derive(Debug)]

@@ -9,8 +9,9 @@
 //!
 //! Pure: time enters as `now`.
 
+use zmesh_base::Time;
+
 use super::{Key, OfferedMessage, Publisher};
-use crate::time::Time;
 
 /// One of this many parts of the pool is shared equally between the nodes.
 const SHARED_PARTS: usize = 4;

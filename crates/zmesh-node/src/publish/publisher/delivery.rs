@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use zmesh_base::{NodeId, Time, earliest};
+
 use super::outbox::KeptTick;
 use super::{CAPACITY_POLL_INTERVAL, Publisher, SentBatch, SubscribedNode};
-use crate::id::NodeId;
 use crate::publish::wire::{Acknowledgement, PublishEnvelope, TickPosition};
-use crate::time::{Time, earliest};
 
 /// The time between two rounds, in which all nodes with unacknowledged ticks are asked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);

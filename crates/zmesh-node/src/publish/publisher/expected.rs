@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
+use zmesh_base::{Incarnation, NodeId, Time};
+
 use super::{LinkedNode, Publisher, RemoteSubscription};
-use crate::id::{Incarnation, NodeId};
 use crate::publish::wire::{Interest, SentCounts, Wanted};
-use crate::time::Time;
 
 /// How long messages wait for the subscriptions of a node, and for a lookup.
 const INTEREST_WAIT: Duration = Duration::from_secs(1);

@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use zmesh_base::{NodeId, Time, earliest};
+
 use super::Publisher;
-use crate::id::NodeId;
-use crate::time::{Time, earliest};
 
 /// A publisher that never flushes must not collect names for ever, and one name shows a loss.
 const INCOMPLETE_MAX: usize = 1_024;

@@ -8,10 +8,10 @@
 
 use std::cmp::Ordering;
 
+use zmesh_base::{NodeId, Time};
+use zmesh_mesh::message::peer_choice::sticky_weight;
+
 use super::{Key, Publisher, RemoteSubscription};
-use crate::id::NodeId;
-use crate::node::route::sticky_weight;
-use crate::time::Time;
 
 impl Publisher {
     /// Orders the members of a queue group by their priority for the next message.

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
 use zmesh_base::limit::PUBLISHER_POOL_BYTES;
-
-use crate::id::NodeId;
-use crate::protocol::headers::Headers;
+use zmesh_protocol::headers::Headers;
 
 /// The send queues are this many times as large.
 const QUEUE_FACTOR: usize = 32;

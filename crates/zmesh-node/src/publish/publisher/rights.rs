@@ -5,13 +5,12 @@
 //!
 //! Pure.
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::{Denied, Verb};
+use zmesh_protocol::pattern::Pattern;
 
 use super::{Publisher, SubscribedNode};
-use crate::id::NodeId;
-use crate::node::Principal;
-use crate::protocol::handlers::Pattern;
 
 impl Publisher {
     /// Sets the linked nodes that the policy limits, after [`linked`](Self::linked). A node without

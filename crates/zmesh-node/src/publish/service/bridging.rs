@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_mesh::Node;
+
 use super::{CONFIRM_TIMEOUT, Service};
-use crate::node::Node;
 use crate::publish::error::SubscribeError;
 use crate::publish::message::{Loss, Message};
 use crate::publish::publisher::Publisher;

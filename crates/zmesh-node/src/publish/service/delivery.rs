@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, Time};
+use zmesh_mesh::{Node, RequestError, TickError};
+use zmesh_protocol::headers::Headers;
 
 use super::{LinkedNodes, Publishing, Service, sent};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
-use crate::node::{Node, RequestError, TickError};
-use crate::protocol::headers::Headers;
 use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, KeptTick, SentBatch};
 use crate::publish::screening::Screening;
 use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT, TickPosition};
-use crate::time::Time;
 
 impl Service {
     /// Starts the task, unless it runs.

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{NodeId, SmallMap};
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::{Draining, LastTick, Participant, Stage};
 
 use super::{CONFIRM_TIMEOUT, Service};
-use crate::id::NodeId;
-use crate::node::Node;
-use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
 use crate::publish::error::names;
 use crate::publish::publisher::FlushOf;
 use crate::publish::subscriber::Subscriber;

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::NodeId;
+use zmesh_mesh::Node;
+use zmesh_mesh::peers::REFUSES_LABEL;
 
 use super::{Publishing, Service};
-use crate::id::NodeId;
-use crate::node::{Node, REFUSES_LABEL};
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{Interest, LOOKUP};
 

@@ -8,15 +8,16 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use zmesh_base::watch;
+use zmesh_base::memory::Priority;
+use zmesh_base::{Incarnation, NodeId, Time, watch};
+use zmesh_mesh::link::identity::LeaveReason;
+use zmesh_mesh::peers::SUBSCRIBES_LABEL;
+use zmesh_mesh::rights::permissions::Behalf;
+use zmesh_mesh::{Event, Events, Lagged, Node, RequestError};
 use zmesh_protocol::access::{Denied, Verb};
+use zmesh_protocol::labels::LABELS_MAX;
 
 use super::Service;
-use crate::id::{Incarnation, NodeId};
-use crate::link::handshake::LeaveReason;
-use crate::memory::Priority;
-use crate::node::{Behalf, Event, Events, Lagged, Node, RequestError, SUBSCRIBES_LABEL};
-use crate::protocol::system::LABELS_MAX;
 use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
 use crate::publish::inbox::MESSAGE_BYTES;
@@ -26,7 +27,6 @@ use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
 use crate::publish::wire::{
     Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
 };
-use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

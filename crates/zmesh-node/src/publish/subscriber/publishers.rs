@@ -12,17 +12,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use zmesh_base::SmallMap;
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time, earliest};
 
 use super::{CountedMessages, InterestUpdate, Subscriber};
-use crate::id::{Incarnation, NodeId};
 use crate::publish::inbox::PublisherFeed;
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{
     Acknowledgement, Answer, Continuity, Interest, PublishEnvelope, ReadProgress, SentCounts,
     TickPosition,
 };
-use crate::time::{Time, earliest};
 
 /// The delay before retrying a publisher that refused or did not respond. It grows to a tenth of
 /// the time since the first failure.

@@ -1,13 +1,14 @@
 //! Tests of the updates that are sent to publishers.
 
 use zmesh_base::SmallMap;
+use zmesh_mesh::handler::journal::REMOVED_KEPT;
+use zmesh_mesh::message::distance::Distance;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::payload::Format;
+use zmesh_protocol::subject::Subject;
 
 use super::publishers::RETRY_DELAY;
 use super::*;
-use crate::node::distance::Distance;
-use crate::node::journal::REMOVED_KEPT;
-use crate::protocol::envelope::{Format, Subject};
-use crate::protocol::headers::Headers;
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{Answer, ReadProgress, TickPosition};
 

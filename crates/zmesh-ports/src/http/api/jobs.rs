@@ -3,7 +3,9 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use zmesh_base::erased;
-use zmesh_node::jobs::{Error, Jobs, PeriodicStatus, Timing};
+use zmesh_client::jobs::{Error, Jobs, PeriodicStatus};
+use zmesh_commands::kv::command::schedules::Timing;
+use zmesh_protocol::headers::Headers;
 
 use super::{idempotency, topics};
 use crate::error::{Effect, ErrorCode};
@@ -13,7 +15,6 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::{Stored, WithHeaders};
-use crate::protocol::headers::Headers;
 
 /// Appends a job whose worker stores a result.
 #[erased]

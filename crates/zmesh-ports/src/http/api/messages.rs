@@ -5,6 +5,9 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_protocol::json::{Checked, NoJsonForm};
+use zmesh_protocol::payload::Format;
 
 use crate::error::{Effect, ErrorCode};
 use crate::http::input::{self, HttpPayload};
@@ -13,9 +16,6 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Parameters, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::id::NodeId;
-use crate::node::route::Filter;
-use crate::protocol::envelope::Format;
-use crate::protocol::json::{Checked, NoJsonForm};
 
 /// The header that names the replying node.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");

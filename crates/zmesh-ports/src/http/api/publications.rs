@@ -3,6 +3,8 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_protocol::json::Coding;
+use zmesh_protocol::payload::Format;
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::topics::start_position;
@@ -14,8 +16,6 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Topic;
-use crate::protocol::envelope::Format;
-use crate::protocol::json::Coding;
 use crate::publish::{History, Loss, Message, Subscribe, SubscribeError, Subscription};
 
 /// The event id of messages that are not stored in a topic. A client that reconnects with this id

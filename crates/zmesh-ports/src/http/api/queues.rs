@@ -3,7 +3,9 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
-use zmesh_node::jobs::{Error, JobState, Jobs, QueueSummary};
+use zmesh_client::jobs::{Error, Jobs};
+use zmesh_commands::log::jobs::{JobState, QueueSummary};
+use zmesh_protocol::json::Shape;
 
 use super::idempotency;
 use super::jobs::{named, problem};
@@ -16,7 +18,6 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Record;
-use crate::protocol::json::Shape;
 
 /// Lists the queues with the numbers of their jobs.
 #[erased]

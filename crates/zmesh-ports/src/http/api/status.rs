@@ -6,6 +6,7 @@ use hyper::{Response, StatusCode};
 use serde_json::json;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
+use zmesh_mesh::RequestError;
 
 use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
@@ -13,7 +14,6 @@ use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::id::NodeId;
 use crate::kv::Usage;
-use crate::node::RequestError;
 use crate::status::{AskError, overview};
 
 /// The timeout for a peer's response.

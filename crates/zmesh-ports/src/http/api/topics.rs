@@ -6,6 +6,7 @@ use std::pin::pin;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
@@ -21,7 +22,6 @@ use crate::http::response::{self, BYTES, Body};
 use crate::log::{
     Bookmark, Error, QueueOptions, ReadLimits, Start, Stored, Tail, Topic, TopicView,
 };
-use crate::protocol::headers::Headers;
 use crate::replica::until_caller_leaves;
 
 /// The number of records that a stream reads ahead.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::Response;
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_protocol::json::encoded;
 
 use super::keys::quoted;
 use crate::http::entries::with_attributes;
@@ -15,7 +16,6 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::Body;
 use crate::kv::{Attributes, Entry, KeyRange, Kind};
-use crate::protocol::json::encoded;
 
 /// The number of keys and of bytes in one read. Values are read for their size.
 const READ_KEYS: u32 = 100;

@@ -1,8 +1,8 @@
 //! Metrics of the access policy and of certificates.
 
 use zmesh_base::SmallMap;
+use zmesh_mesh::Node;
 use zmesh_node::access::StaleToken;
-use zmesh_node::node::Node;
 use zmesh_node::status::{CertificateStatus, PolicyStatus};
 
 use super::text::MetricsText;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use zmesh_node::backup::{BackupPhase, BackupState};
+use zmesh_client::backup::{BackupPhase, BackupState};
+use zmesh_mesh::Node;
 
 use super::text::MetricsText;
-use crate::node::Node;
 
 /// Writes the metrics, if the node has a target and has tried to read it.
 pub(super) fn backups(node: &Node, text: &mut MetricsText) {

@@ -1,7 +1,8 @@
 //! Metrics of publish/subscribe and of the links between sites.
 
+use zmesh_mesh::Node;
+
 use super::text::MetricsText;
-use crate::node::Node;
 use crate::port::traffic::{Messages, Traffic};
 
 /// Writes the node's totals of published, received and lost messages.

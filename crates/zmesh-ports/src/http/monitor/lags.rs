@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use zmesh_node::jobs::QueueStop;
+use zmesh_commands::log::jobs::QueueStop;
 
 use super::history::{NamedFigures, SeriesSubject};
 use crate::http::consumers::Consumers;

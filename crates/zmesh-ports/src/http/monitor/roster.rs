@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use zmesh_base::limit::CONSOLE_LEFT_NODES;
-use zmesh_node::backup;
+use zmesh_client::backup;
+use zmesh_protocol::labels::Labels;
 
 use super::figures::{self, TERM};
 use super::history::NamedFigures;
 use crate::id::NodeId;
-use crate::protocol::system::Labels;
 use crate::status::{Overview, ReplicaStatus, Running};
 use crate::time::Time;
 

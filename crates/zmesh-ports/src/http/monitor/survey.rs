@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_base::limit::{CONSOLE_NODES, CONSOLE_SURVEYED_NODES};
+use zmesh_mesh::{Node, RequestError};
 
 use super::conditions::MirrorFact;
 use super::roster::{Answer, Sighting};
@@ -12,7 +13,6 @@ use crate::host::Host;
 use crate::http::consumers::{Consumers, GroupSource};
 use crate::log::{self, Log};
 use crate::mirror;
-use crate::node::{Node, RequestError};
 use crate::replica::Client;
 use crate::status::{AskError, Build, Overview, overview};
 

@@ -1,11 +1,10 @@
 //! Feeds the monitor with surveys, and checks which nodes and warnings it reports.
 
 use serde_json::{Value, json};
+use zmesh_commands::log::jobs::StopReason;
 
 use super::roster::{Answer, Sighting};
 use super::rules::RULES;
-use zmesh_node::jobs::StopReason;
-
 use super::*;
 use crate::codec::Wire;
 use crate::log::groups::{Counts, GroupOptions, GroupStatus};

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
+use zmesh_mesh::{HandlerId, Node};
 use zmesh_node::__private::NatsStreamsRequest;
 
 use super::catalog::StreamCatalog;
 use crate::nats::info::ClientTransport;
-use crate::node::{HandlerId, Node};
 
 /// How long a change waits for a port that does not answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::__private::until_caller_gives_up;
+use zmesh_client::replica::caller::until_caller_gives_up;
 
 use super::error::{ApiError, ApiResult};
 use super::names;

@@ -10,14 +10,16 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use zmesh_base::erased;
+use zmesh_base::member::Role;
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
 use zmesh_node::__private::claimed_leaders;
 use zmesh_node::status::{self, Follower, ReplicaStatus, Running};
 
 use crate::host::Host;
 use crate::id::NodeId;
 use crate::log::{self, GROUPS_MAX};
-use crate::node::Node;
-use crate::replica::{Client, Replica, Role};
+use crate::replica::Client;
 use crate::time::Time;
 
 /// How long a leader's status is reused, and how long a description waits for a new one.

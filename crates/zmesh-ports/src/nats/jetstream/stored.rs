@@ -10,6 +10,8 @@ use std::fmt::Display;
 use bytes::Bytes;
 use zmesh_base::limit::NATS_STORED_HEADER_BYTES;
 use zmesh_node::__private::kept_payload;
+use zmesh_protocol::headers::{Headers, InvalidHeader};
+use zmesh_protocol::payload::Format;
 
 use super::error::{ApiError, ApiResult, reject};
 use crate::log::subjects::{HEADER_BYTES_HEADER, ID_HEADER};
@@ -18,8 +20,6 @@ use crate::nats::decoder::Message;
 use crate::nats::headers;
 use crate::nats::trie::is_subject;
 use crate::port::subject::escape;
-use crate::protocol::envelope::Format;
-use crate::protocol::headers::{Headers, InvalidHeader};
 
 /// The prefix of the record headers that zmesh interprets. No client's header becomes one.
 const RESERVED: &str = "zmesh-";

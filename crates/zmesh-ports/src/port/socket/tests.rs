@@ -8,10 +8,10 @@ use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use zmesh_base::limit::PORT_WRITE_TIMEOUT;
+use zmesh_mesh::Node;
 
 use super::*;
 use crate::memory::{Budget, Priority};
-use crate::node::Node;
 use crate::port::caller::Gate;
 use crate::port::credentials::{Credential, Issuer};
 use crate::port::input::{STALL_CHECKS, STALL_MAX};

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use zmesh_base::timestamp::parse_due;
+use zmesh_protocol::headers::Headers;
 
 use super::{Fields, Script};
 use crate::kv::{DeliveryTime, Error, Kv, OutboxTxn, Settled, Txn};
 use crate::log::groups::Receipt;
 use crate::log::{Log, Record, WithHeaders, is_name};
-use crate::protocol::headers::Headers;
 
 /// An `append` or an `ack`.
 #[derive(Clone, Debug, Eq, PartialEq)]

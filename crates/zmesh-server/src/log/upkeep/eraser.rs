@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_log::upkeep::TRIM_DELAY_MS;
 use zmesh_log::upkeep::cleaner::Cleaner;
-use zmesh_node::__private::{Leader, TaskError};
+use zmesh_member::leader_task::{Leader, TaskError};
 
 use super::{ROUNDS_MAX, clean, disk_space, queues};
 use crate::codec::Row;

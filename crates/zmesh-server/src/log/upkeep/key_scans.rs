@@ -1,7 +1,7 @@
 //! Proposes the [key scans](KeyScan) of ordered consumer groups.
 
 use zmesh_log::upkeep::KeyScan;
-use zmesh_node::__private::{Leader, LeaderTask, TaskError};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
 
 /// A scan that is proposed twice changes nothing, so a step can be cancelled anywhere.
 #[derive(Default)]

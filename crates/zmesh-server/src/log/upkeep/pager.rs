@@ -4,7 +4,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use zmesh_log::upkeep::{PAGING_QUERY, paging_commands};
-use zmesh_node::__private::Leader;
+use zmesh_member::leader_task::Leader;
 
 use super::{PAUSE, ROUNDS_MAX};
 use crate::codec::Row;

@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_commands::log::jobs::JobPlace;
 use zmesh_log::position::{AsPosition, GroupPosition};
 use zmesh_log::upkeep::{PinnedQueue, SHORTAGE_HALVINGS};
-use zmesh_node::__private::{Leader, TaskError};
+use zmesh_member::leader_task::{Leader, TaskError};
 
 use crate::codec::{Encoding, Row, Wire};
 use crate::log::consumers::table::NextPosition;
 use crate::log::relayed::Lineage;
 use crate::log::table::{ListJobNotes, ListPresent, NextPinnedQueue, QueryGroups};
-use zmesh_node::log::jobs::JobPlace;
 
 /// What this leader has seen of each pinned queue, by topic id.
 #[derive(Debug, Default)]

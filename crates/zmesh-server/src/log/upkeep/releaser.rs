@@ -2,7 +2,7 @@
 //!
 //! One release is in flight at a time, so a backlog shares the Raft log with other commands.
 
-use zmesh_node::__private::{Leader, LeaderTask, TaskError};
+use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
 
 use super::accepted;
 use crate::codec::Row;

@@ -1,7 +1,7 @@
 //! The payload of `zmesh job enqueue`: JSON, or other text as a string.
 
 use serde_json::json;
-use zmesh_protocol::protocol::json::Shape;
+use zmesh_protocol::json::Shape;
 
 use crate::cli::input::standard_text;
 use crate::cli::output::failure::{Exit, Failure};

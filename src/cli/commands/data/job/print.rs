@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use zmesh::jobs::{JobState, JobStatus, QueueSummary};
-use zmesh_node::jobs::payload_to_json;
+use zmesh_client::jobs::payload_to_json;
 
 use crate::cli::commands::data::log::print::{stop_remarks, time};
 use crate::cli::output::failure::Failure;

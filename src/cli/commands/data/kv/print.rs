@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use zmesh::config::{Period, Size};
 use zmesh::kv::{Attributes, Entry, Eviction, Kind, State, Usage};
-use zmesh_protocol::protocol::json::encoded;
+use zmesh_protocol::json::encoded;
 
 use crate::cli::Context;
 use crate::cli::output::TableRow;

@@ -11,7 +11,7 @@ use zmesh::config::{Period, Size};
 use zmesh::jobs::Jobs;
 use zmesh::kv::Kv;
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
-use zmesh_node::log::{Discarding, discarding};
+use zmesh_client::log::{Discarding, discarding};
 
 use super::unprocessed::{self, Consent};
 use super::{LogSession, topics};

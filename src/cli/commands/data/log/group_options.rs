@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use zmesh::config::Period;
 use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy};
+use zmesh::log::{Error, Refusal};
+use zmesh_client::log::request;
+use zmesh_commands::log::ValidName;
 use zmesh_commands::log::consumers::PENDING_MAX;
-use zmesh_node::log::subjects::{GroupDefinition, GroupStart, GroupVerdict};
-use zmesh_node::log::table::{DefineGroup, ListFiltered};
-use zmesh_node::log::{Error, Refusal, ValidName, request};
+use zmesh_commands::log::subjects::{GroupDefinition, GroupStart, GroupVerdict};
+use zmesh_commands::log::table::{DefineGroup, ListFiltered};
 
 use super::out_of_limits;
 use crate::cli::output::failure::Failure;

@@ -11,7 +11,7 @@ use zmesh::log::groups::{
     PolicyStatus, Start,
 };
 use zmesh::log::subjects::SubjectFilter;
-use zmesh_node::log::{Discarding, discarding};
+use zmesh_client::log::{Discarding, discarding};
 
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;

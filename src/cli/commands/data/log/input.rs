@@ -13,7 +13,7 @@ use zmesh::Headers;
 use zmesh::log::{Record, WithHeaders};
 use zmesh_base::text;
 use zmesh_commands::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
-use zmesh_protocol::protocol::json::Coding;
+use zmesh_protocol::json::Coding;
 
 use crate::cli::output::failure::{Exit, Failure};
 

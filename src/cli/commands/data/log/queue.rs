@@ -3,8 +3,8 @@
 use serde_json::json;
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Error, HolderKind, QueueOptions, QueueStatus, Refusal, Topic};
+use zmesh_client::log::{Discarding, discarding};
 use zmesh_node::__private::queue_options_to_change;
-use zmesh_node::log::{Discarding, discarding};
 
 use super::LogSession;
 use super::unprocessed::{self, Consent};

@@ -8,9 +8,9 @@ use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::subjects::SubjectStatus;
 use zmesh::log::{Error, Log, Topic};
+use zmesh_client::log::{Discarding, discarded_by};
 use zmesh_commands::log::PAGE_ROWS_MAX;
 use zmesh_node::__private::health_of;
-use zmesh_node::log::{Discarding, discarded_by};
 
 use super::LogSession;
 use super::print::stop_remarks;

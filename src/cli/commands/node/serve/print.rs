@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 use zmesh::{Call, HandlerError, Node, NodeId, RegisterError};
-use zmesh_protocol::protocol::json::{to_json, try_to_json};
+use zmesh_protocol::json::{to_json, try_to_json};
 
 use crate::cli::output::Output;
 

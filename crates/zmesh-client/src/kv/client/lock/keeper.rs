@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::task::{JoinHandle, JoinSet};
-use zmesh_base::watch;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Clock, Time, watch};
+use zmesh_commands::kv::{Failure, KeyRange, Lease};
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::pending_count::Counted;
+use zmesh_mesh::lifecycle::{Draining, Item, Participant, Phase, Stage};
 
 use super::{Fence, is_gone};
-use crate::error::ErrorCode;
 use crate::kv::client::{Kv, Watch};
-use crate::kv::command::{Failure, KeyRange, Lease};
 use crate::kv::error::Error;
-use crate::node::lifecycle::{Draining, Item, Participant, Phase, Stage};
-use crate::node::{Counted, Node};
-use crate::time::{Clock, Time};
 
 /// Renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;

@@ -5,14 +5,12 @@
 
 use std::time::Duration;
 
-use zmesh_base::erased;
+use zmesh_base::{Clock, Effect, erased};
 
 use super::keeper::LeaseKeeper;
-use crate::error::Effect;
 use crate::kv::client::{Kv, Revision};
 use crate::kv::error::Error;
 use crate::replica::ClientError;
-use crate::time::Clock;
 
 /// A lease that lives until it is revoked or dropped.
 #[doc(hidden)]

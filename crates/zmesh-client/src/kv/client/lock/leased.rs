@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
-use zmesh_base::erased;
+use zmesh_base::{Clock, erased};
+use zmesh_commands::kv::{Condition, Failure, KeyRange};
 
 use super::{Fence, keeper, key_of};
 use crate::kv::client::Kv;
-use crate::kv::command::{Condition, Failure, KeyRange};
 use crate::kv::error::Error;
-use crate::time::Clock;
 
 impl Kv {
     /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`,

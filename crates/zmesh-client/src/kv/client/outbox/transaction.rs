@@ -6,18 +6,20 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::kv::command::outbox::{DelayedParcel, Output, Transacted};
+use zmesh_commands::kv::table::{TransactJobs, TransactOutbox};
+use zmesh_commands::kv::{Condition, InvalidCommand, Operation, StepResult, Unmet};
+use zmesh_commands::log::consumers::table::JobCheck;
+use zmesh_commands::log::relayed::{Parcel, RelayedOffset};
+use zmesh_commands::log::schedule::Due;
+use zmesh_commands::log::{WithHeaders, is_name};
 
 use crate::kv::client::write::issued_number;
 use crate::kv::client::{Fence, Kv, Task, Txn};
-use crate::kv::command::outbox::{DelayedParcel, Output, Transacted};
-use crate::kv::command::{Condition, InvalidCommand, Operation, StepResult, Unmet};
 use crate::kv::error::Error;
-use crate::kv::table::{TransactJobs, TransactOutbox};
-use crate::log::consumers::table::JobCheck;
+use crate::log;
 use crate::log::groups::Delivery;
-use crate::log::relayed::{Parcel, RelayedOffset};
-use crate::log::schedule::Due;
-use crate::log::{self, Claim, Topic, WithHeaders, is_name};
+use crate::log::{Claim, Topic};
 
 /// A transaction that also appends records or acknowledges deliveries, created by
 /// [`Txn::then_append`] or [`Txn::then_ack`]. Await it to commit it.

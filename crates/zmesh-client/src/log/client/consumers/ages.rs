@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use zmesh_base::erased;
+use zmesh_commands::log::Refusal;
+use zmesh_commands::log::consumers::failure::OldestJobs;
+use zmesh_commands::log::consumers::table::ListOldest;
+use zmesh_commands::log::health::TopicHealth;
+use zmesh_commands::log::table::GetHealth;
 
 use super::error::GroupError;
-use crate::log::consumers::failure::OldestJobs;
-use crate::log::consumers::table::ListOldest;
-use crate::log::health::TopicHealth;
-use crate::log::table::GetHealth;
-use crate::log::{Error, ReadLimits, Refusal, Topic, request};
+use crate::log::{Error, ReadLimits, Topic, request};
 
 /// The ages of a consumer group's oldest jobs, from [`Topic::group_ages`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -1,10 +1,12 @@
 //! Shell: Configures, pauses and moves a consumer group while its consumers run.
 
+use zmesh_commands::log::Start;
+use zmesh_commands::log::consumers::table::{ConfigureGroup, MoveGroup, PauseGroup};
+use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy, Refusal};
+
 use super::error::GroupError;
 use super::group::Group;
 use crate::log::Discarding;
-use crate::log::consumers::table::{ConfigureGroup, MoveGroup, PauseGroup};
-use crate::log::consumers::{GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::normalized::Normalized;
 
 impl Group {

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use zmesh_commands::kv::command::outbox::{ClaimedJob, GroupId};
+use zmesh_commands::log::Refusal;
+use zmesh_commands::log::consumers::table::{CheckJob, JobCheck};
+
 use super::error::GroupError;
 use super::group::Group;
-use crate::log::consumers::table::{CheckJob, JobCheck};
-use crate::log::{Bookmark, ClaimedJob, Error, GroupId, ReadLimits, Refusal};
+use crate::log::{Bookmark, Error, ReadLimits};
 
 /// A delivery, without the right to settle it.
 #[derive(Clone, Debug)]

@@ -15,17 +15,15 @@ use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use zmesh_base::erased;
-use zmesh_base::watch;
+use zmesh_base::{Effect, erased, watch};
+use zmesh_commands::log::consumers::{BATCH_MAX, GroupOptions};
+use zmesh_mesh::lifecycle::{Item, Phase};
 
 use super::delivery::Delivery;
 use super::error::{GroupError, node_stopped};
 use super::fetching;
 use super::group::Group;
 use super::joined::{DemandGuard, JoinedConsumer, QueuePriority, join};
-use crate::error::Effect;
-use crate::log::consumers::{BATCH_MAX, GroupOptions};
-use crate::node::lifecycle::{Item, Phase};
 
 /// Options for joining a consumer group, created by [`Group::consumer`].
 #[derive(Clone, Debug)]
@@ -42,7 +40,7 @@ pub struct ConsumerBuilder {
 /// dropped.
 ///
 /// Dropping it leaves the consumer group in the background, like [`leave`](Self::leave). So does a
-/// [drain](crate::node::Node::drain) of its node.
+/// [drain](zmesh_mesh::Node::drain) of its node.
 ///
 /// # Examples
 ///
@@ -96,7 +94,7 @@ impl ConsumerBuilder {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; with [`Effect::Unknown`](crate::error::Effect::Unknown) an orphaned consumer
+    /// [`GroupError`]; with [`Effect::Unknown`](zmesh_base::Effect::Unknown) an orphaned consumer
     /// may remain in the consumer group until its session times out.
     ///
     /// # Cancel safety
@@ -154,7 +152,7 @@ impl Consumer {
     ///
     /// [`GroupError`]. After a [retryable](GroupError::is_retryable) error, call this again. After
     /// any other error the consumer has left and must join again to continue. Examples are
-    /// [`Refusal::NoGroup`](crate::log::consumers::Refusal::NoGroup)
+    /// [`Refusal::NoGroup`](zmesh_commands::log::consumers::Refusal::NoGroup)
     /// (the consumer group was deleted), [`GroupError::TopicRemade`] (the
     /// topic was deleted and recreated) and
     /// [`OtherCluster`](crate::replica::ClientError::OtherCluster) (the cluster was replaced). With

@@ -4,21 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use zmesh_base::erased;
+use zmesh_base::{Effect, erased};
+use zmesh_commands::log::consumers::table::{
+    ConsumerCommand, DropDead, ListDead, ListFailures, RequeueDead,
+};
+use zmesh_commands::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
+use zmesh_commands::log::groups::JobFailure;
+use zmesh_protocol::codec::{Malformed, Row};
+use zmesh_protocol::headers::Headers;
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::client::paged::{ListPart, PagedList, page_size};
-use crate::codec::{Malformed, Row};
-use crate::error::Effect;
+use crate::log;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::failure::JobFailure;
-use crate::log::consumers::table::{
-    ConsumerCommand, DropDead, ListDead, ListFailures, RequeueDead,
-};
-use crate::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
-use crate::log::{self, Error, ReadLimits, Stored};
-use crate::protocol::headers::Headers;
+use crate::log::{Error, ReadLimits, Stored};
+use crate::paged::{ListPart, PagedList, page_size};
 use crate::replica::ClientError;
 
 /// The size of records at which a page ends.

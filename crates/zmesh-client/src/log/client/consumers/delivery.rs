@@ -14,19 +14,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
+use zmesh_base::{Effect, Time};
+use zmesh_commands::log::Record;
+use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Settlement, TIMEOUT_MAX, Verdict};
+use zmesh_mesh::lifecycle::pending_count::Counted;
+use zmesh_protocol::headers::Headers;
 
 use super::claim::{Claim, Claimed};
 use super::error::{GroupError, node_stopped};
 use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group};
-use crate::error::Effect;
+use crate::log::Stored;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
-use crate::log::consumers::{Outcome, Settlement, Verdict};
-use crate::log::{Record, Stored};
-use crate::node::Counted;
-use crate::protocol::headers::Headers;
-use crate::time::Time;
 
 /// With their tracebacks, these take about a megabyte.
 const FAILURES_PER_COMMAND: usize = 128;
@@ -66,7 +65,7 @@ pub(crate) struct DeliveryTicket {
     counted: Option<Counted>,
     /// Set by a store transaction that has acknowledged the record.
     is_processed: OnceLock<Arc<AtomicBool>>,
-    /// See [`JobCheck::revocations`](crate::log::consumers::table::JobCheck::revocations).
+    /// See [`JobCheck::revocations`](zmesh_commands::log::consumers::table::JobCheck::revocations).
     revocations: Option<u64>,
     /// Why it has failed, once it has.
     error: FailureText,
@@ -132,7 +131,7 @@ impl Delivery {
     /// # Errors
     ///
     /// [`GroupError`]; [`GroupError::Stale`] if this consumer was too slow and the record was
-    /// reassigned. With [`Effect::Unknown`](crate::error::Effect::Unknown) the acknowledgement may
+    /// reassigned. With [`Effect::Unknown`](zmesh_base::Effect::Unknown) the acknowledgement may
     /// or may not have been applied; if not, the record is redelivered after the ack timeout.
     ///
     /// # Cancel safety
@@ -164,7 +163,7 @@ impl Delivery {
     }
 
     /// Reports a failure and requests redelivery after the consumer group's
-    /// [backoff](crate::log::groups::Backoff). If the record has used up its attempts, it becomes a
+    /// [backoff](zmesh_commands::log::consumers::Backoff). If the record has used up its attempts, it becomes a
     /// dead letter.
     ///
     /// # Errors

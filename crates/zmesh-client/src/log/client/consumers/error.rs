@@ -1,9 +1,11 @@
 //! Errors of operations on a consumer group.
 
-use crate::error::{Effect, ErrorCode};
+use zmesh_base::Effect;
+use zmesh_base::error::ErrorCode;
+use zmesh_commands::log::consumers::Refusal;
+use zmesh_mesh::HandlerError;
+
 use crate::log::Error;
-use crate::log::consumers::Refusal;
-use crate::node::HandlerError;
 use crate::replica::ClientError;
 
 /// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken

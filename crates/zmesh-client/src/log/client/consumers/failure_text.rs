@@ -1,7 +1,7 @@
 //! The error and the traceback of a failed attempt, shortened to what the log accepts.
 
-use crate::log::consumers::failure::shortened;
-use crate::log::jobs::shortened_traceback;
+use zmesh_commands::log::consumers::failure::shortened;
+use zmesh_commands::log::jobs::shortened_traceback;
 
 /// Why an attempt has failed. Either part may be empty.
 #[derive(Clone, Debug, Default)]

@@ -12,24 +12,24 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_base::erased;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{NodeId, erased};
+use zmesh_commands::log::consumers::table::{
+    FetchJobs, FetchRecords, KeepMember, LeaveGroup, NoteStop, RenewMember,
+};
+use zmesh_commands::log::consumers::{Delivered, Refusal, Settlement};
+use zmesh_commands::log::jobs::StopReason;
+use zmesh_mesh::lifecycle::Phase;
+use zmesh_protocol::headers::Headers;
 
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, decode};
 use super::joined::{JoinedConsumer, join};
 use super::recent::{DecodedPage, LIFETIME, RecentPages};
-use crate::error::ErrorCode;
-use crate::id::NodeId;
+use crate::log;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{
-    FetchJobs, FetchRecords, KeepMember, LeaveGroup, NoteStop, RenewMember,
-};
-use crate::log::consumers::{Delivered, Refusal, Settlement};
-use crate::log::jobs::StopReason;
-use crate::log::{self, Error, ReadLimits, Stored};
-use crate::node::lifecycle::Phase;
-use crate::protocol::headers::Headers;
+use crate::log::{Error, ReadLimits, Stored};
 use crate::replica::ClientError;
 
 /// The pause after a failed fetch, or an empty one that a replica had reported records for. It

@@ -4,23 +4,25 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::erased;
-
-use super::error::GroupError;
-use super::failure_text::FailureText;
-use crate::codec::{Encoding, Malformed, Row};
-use crate::id::NodeId;
-use crate::log::consumers::failure::FailedDelivery;
-use crate::log::consumers::table::{
+use zmesh_base::{NodeId, erased};
+use zmesh_commands::log::Start;
+use zmesh_commands::log::consumers::failure::FailedDelivery;
+use zmesh_commands::log::consumers::table::{
     AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, FailJobs, FailRecords, GetGroup,
     HasRecords, ListConsumers, ListGroups, PostponeRecords, RetryRecords, SettleRecords,
     SkipRecords,
 };
-use crate::log::consumers::{BATCH_MAX, GroupOptions, GroupPolicy, Refusal, Start};
-use crate::log::consumers::{GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
-use crate::log::table::{ChangeGroups, QueryGroups};
+use zmesh_commands::log::consumers::{
+    BATCH_MAX, GroupOptions, GroupPolicy, GroupStatus, MemberStatus, Outcome, Refusal, Settlement,
+    Verdict,
+};
+use zmesh_commands::log::table::{ChangeGroups, QueryGroups};
+use zmesh_protocol::codec::{Encoding, Malformed, Row};
+use zmesh_protocol::replica::ack::Applied;
+
+use super::error::GroupError;
+use super::failure_text::FailureText;
 use crate::log::{Discarding, Error, Topic, request};
-use crate::replica::Applied;
 
 /// Maximum rows per response.
 #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
@@ -111,7 +113,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`GroupError`]; [`Refusal::Differs`](crate::log::consumers::Refusal::Differs) if it exists
+    /// [`GroupError`]; [`Refusal::Differs`](zmesh_commands::log::consumers::Refusal::Differs) if it exists
     /// with different options.
     ///
     /// # Cancel safety

@@ -5,18 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use zmesh_base::watch;
+use zmesh_base::{Effect, Time, watch};
+use zmesh_commands::log::consumers::GroupOptions;
+use zmesh_commands::log::consumers::table::JoinGroup;
+use zmesh_commands::log::jobs::StopReason;
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::pending_count::Counted;
+use zmesh_mesh::lifecycle::{Draining, Item, Participant, Stage};
 
 use super::delivery::Delivery;
 use super::error::{GroupError, node_stopped};
 use super::group::Group;
-use crate::error::Effect;
-use crate::log::consumers::GroupOptions;
-use crate::log::consumers::table::JoinGroup;
-use crate::log::jobs::StopReason;
-use crate::node::lifecycle::{Draining, Item, Participant, Stage};
-use crate::node::{Counted, Node};
-use crate::time::Time;
 
 /// A consumer that has joined.
 #[derive(Debug)]

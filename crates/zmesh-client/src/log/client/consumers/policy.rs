@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::log::Start;
+use zmesh_commands::log::consumers::table::{
+    CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
+};
+use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal};
+use zmesh_commands::log::table::QueryGroups;
+use zmesh_protocol::codec::Row;
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::codec::Row;
-use crate::log::consumers::table::{
-    CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
-};
-use crate::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal, Start};
 use crate::log::normalized::Normalized;
-use crate::log::table::QueryGroups;
 use crate::log::{Error, Topic, request};
 
 impl Group {

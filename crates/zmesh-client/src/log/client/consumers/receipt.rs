@@ -8,18 +8,18 @@ use std::fmt;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use zmesh_base::erased;
+use zmesh_base::{Clock, erased};
+use zmesh_commands::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
+use zmesh_commands::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
+use zmesh_protocol::headers::Headers;
 
 use super::claim::{Claim, Claimed};
 use super::delivery::Delivery;
 use super::error::GroupError;
 use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group, decode};
-use crate::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
-use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
-use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
-use crate::protocol::headers::Headers;
-use crate::time::Clock;
+use crate::log;
+use crate::log::{Bookmark, Error, ReadLimits, Stored};
 
 /// Byte limit of one fetch. Records beyond it are released.
 const FETCHED_BYTES_MAX: usize = 1 << 20;

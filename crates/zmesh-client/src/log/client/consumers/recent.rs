@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use zmesh_base::Time;
+use zmesh_commands::log::{Batch, InvalidRecord, WithHeaders};
+use zmesh_protocol::headers::Headers;
+
 use crate::log::Stored;
-use crate::log::batch::Batch;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::record::{InvalidRecord, WithHeaders};
-use crate::protocol::headers::Headers;
-use crate::time::Time;
 
 /// How long a page is cached.
 pub(super) const LIFETIME: Duration = Duration::from_millis(250);
@@ -119,8 +119,9 @@ impl RecentPages {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_commands::log::{Record, record};
+
     use super::*;
-    use crate::log::{Record, record};
 
     const ORIGIN: TopicOrigin = TopicOrigin { cluster: uuid::Uuid::nil(), id: 1 };
 

@@ -11,19 +11,19 @@ mod queue;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use zmesh_base::{erased, watch};
-
-use super::error::{GroupError, node_stopped};
-use super::group::Group;
-use crate::error::{Effect, ErrorCode};
-use crate::log::consumers::BATCH_MAX;
-use crate::node::Node;
-use crate::node::lifecycle::{Draining, Participant, Stage};
 use job::{Job, JobError};
 use pool::{PoolMode, WorkerPool};
 use queue::JobLimits;
 pub use queue::{JobHandler, WorkerLane};
+use tokio::sync::Notify;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::{Effect, erased, watch};
+use zmesh_commands::log::consumers::BATCH_MAX;
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::{Draining, Participant, Stage};
+
+use super::error::{GroupError, node_stopped};
+use super::group::Group;
 
 /// How long a node that stops waits for the consumer groups to take back the running jobs.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// worker continues through failovers, and rejoins if its session has expired.
 ///
 /// Dropping the worker [drains](Self::drain) it in the background, and so does a
-/// [drain](crate::node::Node::drain) of its node. A [stop](crate::node::Node::stop) of the node
+/// [drain](zmesh_mesh::Node::drain) of its node. A [stop](zmesh_mesh::Node::stop) of the node
 /// [interrupts](Self::shutdown) the handlers.
 ///
 /// # Examples
@@ -75,7 +75,7 @@ struct WorkerControl {
 
 impl Group {
     /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
-    /// instance needs its own name, such as [`Node::id`](crate::node::Node::id).
+    /// instance needs its own name, such as [`Node::id`](zmesh_mesh::Node::id).
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
         let limits = JobLimits::new(1);
         WorkerBuilder { group: self.clone(), name: name.into(), limits, time_limit: None }
@@ -84,7 +84,7 @@ impl Group {
 
 impl WorkerBuilder {
     /// Sets how many handlers run concurrently [default: 1; at least 1]. The consumer group's
-    /// [`member_pending_max`](crate::log::consumers::GroupOptions::member_pending_max) also limits
+    /// [`member_pending_max`](zmesh_commands::log::consumers::GroupOptions::member_pending_max) also limits
     /// them.
     pub fn concurrency(mut self, handlers: usize) -> Self {
         self.limits.concurrency = handlers.max(1);

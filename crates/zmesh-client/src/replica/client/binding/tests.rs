@@ -1,7 +1,8 @@
 //! Tests of cluster binding, with simulated peers and time.
 
+use zmesh_base::feature::LEVEL_MAX;
+
 use super::*;
-use crate::feature::LEVEL_MAX;
 
 const OLD: Uuid = Uuid::from_u128(1);
 const NEW: Uuid = Uuid::from_u128(2);

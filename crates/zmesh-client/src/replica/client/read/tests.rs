@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use zmesh_base::feature::LEVEL_MAX;
+use zmesh_mesh::Node;
+use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_protocol::replica::labels;
+use zmesh_transport::keys::Role;
+
 use super::*;
-use crate::feature::LEVEL_MAX;
-use crate::keys::Role;
-use crate::node::Node;
-use crate::node::route::Filter;
-use crate::replica::labels;
 
 const TERM: u64 = 5;
 const LONG: Duration = Duration::from_secs(60);
@@ -85,7 +86,8 @@ async fn real_replicas_confirm_a_parallel_read() {
     let kv = crate::kv::Kv::new(&node.start().unwrap()).with_timeout(LONG);
     kv.set("k", "v").await.unwrap();
     let client = kv.client();
-    let query = crate::codec::Row::request(&crate::kv::table::GetState {}).unwrap();
+    let query =
+        zmesh_protocol::codec::Row::request(&zmesh_commands::kv::table::GetState {}).unwrap();
     let deadline = client.clock.now() + LONG;
     loop {
         let route = client.route(deadline).await.unwrap();

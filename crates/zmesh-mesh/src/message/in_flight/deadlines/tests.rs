@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use zmesh_transport::transport::LinkId;
 
 use super::*;
-use crate::transport::LinkId;
 
 const A: Route = Route::Upstream(LinkId(1));
 const B: Route = Route::Upstream(LinkId(2));

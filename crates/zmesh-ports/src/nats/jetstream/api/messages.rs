@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use zmesh_base::limit::NATS_DIRECT_GET_BYTES;
+use zmesh_protocol::json::to_base64;
 
 use super::super::backend::{FoundMessage, PAGE_BYTES, StreamTopic};
 use super::super::catalog::KnownStream;
@@ -17,7 +18,6 @@ use crate::access::Verb;
 use crate::log::request;
 use crate::log::subjects::{PurgeRange, RecordSearch, SubjectFilter};
 use crate::log::table::FindRecords;
-use crate::protocol::json::to_base64;
 
 /// The errors of a direct get become statuses, which have no further code.
 const NOT_FOUND: ApiError = ApiError::fixed(404, 0, "Message Not Found");

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use zmesh_member::Replica;
+use zmesh_mesh::Node;
+use zmesh_replica::ReplicaSettings;
 
 use crate::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use crate::log::{Log, ReadLimits, Record, Topic};
-use crate::node::Node;
-use crate::replica::{Replica, ReplicaSettings};
 use crate::wal::{self, Disk, Keep, MemoryDisk};
 
 const DATA_DIR: &str = "/data";

@@ -4,8 +4,7 @@
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::time::{Clock, Time};
+use zmesh_base::{Clock, Time};
 
 /// Set by the worker, and observed by the handler.
 #[derive(Debug)]

@@ -19,7 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Interval, MissedTickBehavior};
-use zmesh_base::watch;
+use zmesh_base::{Clock, watch};
+use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Verdict};
+use zmesh_commands::log::jobs::StopReason;
+use zmesh_mesh::Node;
+use zmesh_mesh::lifecycle::Phase;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};
 use crate::log::client::consumers::consumer::Consumer;
@@ -27,11 +31,6 @@ use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
 use crate::log::client::consumers::failure_text::FailureText;
 use crate::log::client::consumers::group::{DeliveryReport, Group};
-use crate::log::consumers::{BATCH_MAX, Outcome, Verdict};
-use crate::log::jobs::StopReason;
-use crate::node::Node;
-use crate::node::lifecycle::Phase;
-use crate::time::Clock;
 
 /// Extensions per [lease](LaneQueue::lease).
 const EXTENSIONS: u32 = 4;

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task;
+use zmesh_base::{Clock, Time};
+use zmesh_commands::log::consumers::{BATCH_MAX, GroupOptions, Settlement};
+use zmesh_mesh::call::Context;
+use zmesh_mesh::lifecycle::catch_panic;
+use zmesh_mesh::trace::Span;
 
 use super::job::{Job, JobError};
 use super::lease::JobLease;
 use super::prefetch::{Prefetch, WAIT_MAX};
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::group::Group;
-use crate::log::consumers::{BATCH_MAX, GroupOptions, Settlement};
-use crate::node::context::Context;
-use crate::node::lifecycle::catch_panic;
-use crate::node::trace::Span;
-use crate::time::{Clock, Time};
 
 /// A task starts no job after this time. Its end makes the worker fetch more records.
 const TURN: Duration = Duration::from_millis(1);

@@ -1,0 +1,8 @@
+//! Messages to nodes without a link, which travel through the nodes in between.
+
+pub(crate) mod forwarding;
+pub(crate) mod refusal;
+mod relaying;
+mod remote_nodes;
+pub(crate) mod routes;
+pub(crate) mod tunnels;
