@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use zmesh::link::dialer::DialerEvent;
 use zmesh::route::Filter;
-use zmesh::{Address, DialerEvent, Event, HandlerError, Node, Peer, RequestError};
+use zmesh::{Address, Event, HandlerError, Node, Peer, RequestError};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of jobs that one worker runs concurrently.

@@ -47,10 +47,9 @@ pub use zmesh_client::kv::{
     Add, Attributes, Backlog, Clear, ClearMany, Committed, Comparison, Condition, CreateFeed,
     DeliveryTime, Entry, Error, Event, Eviction, Failure, Feed, Fence, Field, Get, GetMany, Guard,
     InvalidCommand, InvalidRevision, KeyRange, KeyRef, Kind, Kv, Lease, Limits, List, Operation,
-    OutboxTxn, Page, Pages, PendingRecord, Position, Revision, SERVICE, Selection, Set, SetMany,
-    Settled, Stale, State, StepResult, Transaction, Txn, Unmet, Usage, Watch, WatchFrom, Written,
+    OutboxTxn, Page, PagedList, Pages, PendingRecord, Position, Revision, SERVICE, Selection, Set,
+    SetMany, Settled, Stale, State, StepResult, Transaction, Txn, Unmet, Usage, Watch, WatchFrom,
+    Written,
 };
 #[cfg(feature = "replica")]
 pub use zmesh_server::kv::KvMachine;
-
-pub use crate::log::PagedList;

@@ -106,6 +106,7 @@ pub mod jobs;
 pub mod join;
 pub mod keys;
 pub mod kv;
+pub mod link;
 pub mod log;
 #[cfg(feature = "replica")]
 pub mod mirror;
@@ -130,18 +131,16 @@ pub mod json {
 }
 
 pub use zmesh_base::{Effect, ErrorCode, Incarnation, InvalidNodeId, NodeId};
-pub use zmesh_mesh::link::dialer::DialerEvent;
 pub use zmesh_mesh::link::heartbeat::{Heartbeat, InvalidHeartbeat};
 pub use zmesh_mesh::link::identity::{LeaveReason, PeerInfo};
-pub use zmesh_mesh::link::listener::ListenerEvent;
 pub use zmesh_mesh::link::trust::NotDialed;
 pub use zmesh_mesh::{
-    Any, BoxedOutcome, Builder, Call, Counters, Direction, Event, Events, FarView, HandlerError,
-    HandlerId, IntoAddress, InvalidLabels, InvalidMessage, Keep, Lagged, Middleware, Next, Node,
-    NodeStatus, On, Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll,
-    RequestError, Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked,
-    WaitError,
+    Any, AsMesh, BoxedOutcome, Call, Counters, Direction, Event, Events, FarView, HandlerError,
+    HandlerId, InvalidLabels, InvalidMessage, Keep, Lagged, Mesh, Middleware, Next, NodeStatus, On,
+    Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll, RequestError,
+    Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError,
 };
+pub use zmesh_node::{Builder, IntoAddress, Node};
 pub use zmesh_protocol::headers::{Headers, InvalidHeader};
 pub use zmesh_protocol::labels::Labels;
 pub use zmesh_protocol::pattern::InvalidPattern;

@@ -46,10 +46,7 @@ pub mod subjects;
 
 pub use zmesh_client::log::{
     Accepted, Appended, Appending, Bookmark, Compaction, Cursor, Error, HolderKind,
-    InvalidBookmark, InvalidCommand, InvalidOptions, InvalidRecord, Lag, Log, OnLag, QueueHolder,
-    QueueOptions, QueueStatus, ReadLimits, Record, Records, Refusal, Scheduled, ScheduledRecord,
-    Scheduling, Stored, Tail, Topic, TopicOptions, TopicView, WithHeaders,
+    InvalidBookmark, InvalidCommand, InvalidOptions, InvalidRecord, Lag, Log, OnLag, PagedList,
+    QueueHolder, QueueOptions, QueueStatus, ReadLimits, Record, Records, Refusal, Scheduled,
+    ScheduledRecord, Scheduling, Start, Stored, Tail, Topic, TopicOptions, TopicView, WithHeaders,
 };
-
-pub use self::groups::Start;
-pub use crate::kv::PagedList;

@@ -10,13 +10,13 @@ use hdrhistogram::Histogram;
 use zmesh::kv::{
     Condition, InvalidCommand, KeyRange, KvMachine, Operation, Position, Selection, Transaction,
 };
-use zmesh::replica::{AppliedLog, Effects, Machine};
+use zmesh::replica::{AppliedLog, Effects};
 use zmesh_commands::kv::EventQuery;
 use zmesh_commands::kv::table::{
     GetEntry, GetEvents, ListKeys, SetKey, StoreCommand, StoreQuery, Transact,
 };
 use zmesh_protocol::codec::Row;
-use zmesh_replica::{AppliedCommands, AppliedLogError};
+use zmesh_replica::{AppliedCommands, AppliedLogError, StateMachine};
 use zmesh_testkit::bench::median;
 
 use super::Scale;

@@ -7,7 +7,5 @@
 pub use zmesh_client::log::groups::{
     Backoff, Bounds, Consumer, ConsumerBuilder, Counts, DeadLetter, DeadRecord, Delivery, Group,
     GroupAges, GroupError, GroupOptions, GroupPolicy, GroupStatus, Job, JobError, JobFailure,
-    MemberStatus, Outcome, PolicyStatus, Refusal, Worker, WorkerBuilder,
+    MemberStatus, Outcome, PolicyStatus, Refusal, Start, Worker, WorkerBuilder,
 };
-
-pub use super::Start;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh::call::Format;
 use zmesh::json::PayloadError;
+use zmesh::replica::CommandId;
 use zmesh::replica::session::Inquiry;
-use zmesh::replica::{CommandId, Machine};
 use zmesh::{Effect, ErrorCode, Headers, Incarnation, Labels, NodeId};
 use zmesh_base::{NODE_ID_BYTES_MAX, RequestId};
 use zmesh_mesh::wire::envelope::{Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits};
@@ -26,7 +26,7 @@ use zmesh_protocol::payload;
 use zmesh_protocol::payload::{DEPTH_MAX, ELEMENTS_MAX};
 use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
 use zmesh_protocol::subject::{SUBJECT_BYTES_MAX, Subject};
-use zmesh_replica::Sessions;
+use zmesh_replica::{Sessions, StateMachine};
 
 mod groups;
 mod store;

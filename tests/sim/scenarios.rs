@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Acks, CommandId, Machine, Options, ReplicaError, Role};
+use zmesh::replica::{Acks, CommandId, Options, ReplicaError, Role};
 use zmesh::{Effect, Incarnation, NodeId};
 use zmesh_base::Time;
 use zmesh_commands::kv::Response;
 use zmesh_commands::kv::table::{GetValue, SetKey};
 use zmesh_protocol::codec::Row;
-use zmesh_replica::{Core, Done, MemberChange, Reply, Setup, Status, Store, Waiting, settle};
+use zmesh_replica::{
+    Core, Done, MemberChange, Reply, Setup, StateMachine, Status, Store, Waiting, settle,
+};
 use zmesh_storage::consensus::membership::{Bootstrap, Change, Member};
 use zmesh_storage::consensus::{Log, Persist, Refusal};
 use zmesh_storage::wal::{Fault, MemoryDisk, Operation as DiskOperation};
@@ -85,7 +87,7 @@ fn open(store: Store, disk: MemoryDisk, options: Options, now: Time) -> Node {
     open_with(KvMachine::new(), store, disk, options, now)
 }
 
-fn open_with<M: Machine>(
+fn open_with<M: StateMachine>(
     mut machine: M,
     store: Store,
     disk: MemoryDisk,
@@ -123,7 +125,7 @@ fn open_with<M: Machine>(
     }
 }
 
-impl<M: Machine> NodeOf<M> {
+impl<M: StateMachine> NodeOf<M> {
     fn turn(&mut self, now: Time) {
         self.core.turn(now);
         let done = if self.write_time.is_zero() && self.writing.is_none() {
@@ -149,7 +151,7 @@ impl<M: Machine> NodeOf<M> {
     }
 }
 
-impl<M: Machine> NodeOf<M> {
+impl<M: StateMachine> NodeOf<M> {
     /// Like [`settle`], but with a slow disk: the replica keeps running during a write.
     fn settle_slowly(&mut self, now: Time) -> Vec<Done<u32>> {
         if let Some((_, number)) = self.writing.take_if(|(end, _)| *end <= now) {
@@ -183,7 +185,7 @@ impl Cluster {
     }
 }
 
-impl<M: Machine> ClusterOf<M> {
+impl<M: StateMachine> ClusterOf<M> {
     fn of(machine: fn() -> M, voters: u64, options: &Options) -> Self {
         let node = |raft_id| {
             let disk = MemoryDisk::new();

@@ -17,7 +17,7 @@ pub struct Pending<T>(Mutex<Option<Boxed<T>>>);
 impl<T> Pending<T> {
     /// Polls the stored future, or creates one with `start` if there is none. The future is dropped
     /// once it completes.
-    pub(crate) fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
+    pub fn poll<F>(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> F) -> Poll<T>
     where
         F: Future<Output = T> + Send + 'static,
     {

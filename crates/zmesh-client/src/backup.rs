@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use zmesh_base::NodeId;
-use zmesh_mesh::{HandlerError, Node, RegisterError, RequestError};
+use zmesh_mesh::{HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, Labels};
 use zmesh_transport::keys::Role;
 
@@ -69,7 +69,7 @@ impl BackupState {
     }
 
     /// Sets the node's label. A long error is truncated.
-    pub fn announce(&self, node: &Node) {
+    pub fn announce(&self, node: &Mesh) {
         node.set_system_label(LABEL, Some(self.label()));
     }
 
@@ -106,7 +106,7 @@ impl BackupState {
 /// # Errors
 ///
 /// [`RegisterError::Taken`]: the node already has such a handler.
-pub fn serve<F, Fut>(node: &Node, take: F) -> Result<(), RegisterError>
+pub fn serve<F, Fut>(node: &Mesh, take: F) -> Result<(), RegisterError>
 where
     F: Fn() -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Result<Bytes, HandlerError>> + Send + 'static,
@@ -121,7 +121,7 @@ where
 ///
 /// [`RequestError`]; after a timeout, the member continues.
 pub async fn request(
-    node: &Node,
+    node: &Mesh,
     member: &NodeId,
     within: Duration,
 ) -> Result<Bytes, RequestError> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use zmesh_base::NodeId;
 use zmesh_commands::log::GROUPS_LABEL;
 use zmesh_mesh::message::peer_choice::Filter;
-use zmesh_mesh::{HandlerError, Node, RegisterError, RequestError};
+use zmesh_mesh::{HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::access::{Rights, Verb};
 use zmesh_transport::keys::Role;
 
@@ -29,7 +29,7 @@ struct CopyHandler(Box<dyn Fn(Bytes) -> CopyReply + Send + Sync>);
 ///
 /// [`RegisterError`]: the node already does.
 pub fn serve<F>(
-    node: &Node,
+    node: &Mesh,
     answer: impl Fn(Bytes) -> F + Send + Sync + 'static,
 ) -> Result<(), RegisterError>
 where
@@ -39,7 +39,7 @@ where
     let remote = Arc::clone(&handler);
     node.on_system(SUBJECT, Role::Client).concurrent(CONCURRENT_MAX).request_raw(move |call| {
         let reply =
-            authorize(&call.peer.node(), call.peer.rights()).map(|()| remote.0(call.payload));
+            authorize(&call.peer.mesh(), call.peer.rights()).map(|()| remote.0(call.payload));
         async move { reply?.await }
     })?;
     node.attach(handler);
@@ -47,7 +47,7 @@ where
 }
 
 /// The members that a node can ask, once there is one. A member asks itself.
-pub async fn members(node: &Node, timeout: Duration) -> Vec<NodeId> {
+pub async fn members(node: &Mesh, timeout: Duration) -> Vec<NodeId> {
     if node.attached::<CopyHandler>().is_some() {
         return vec![node.id().clone()];
     }
@@ -61,7 +61,7 @@ pub async fn members(node: &Node, timeout: Duration) -> Vec<NodeId> {
 ///
 /// The refusal, or why there is no reply.
 pub async fn send(
-    node: &Node,
+    node: &Mesh,
     member: &NodeId,
     payload: Bytes,
     timeout: Duration,
@@ -74,7 +74,7 @@ pub async fn send(
     node.system_request(member, SUBJECT, payload).timeout(timeout).await.map_err(failed)
 }
 
-fn authorize(node: &Node, rights: &Rights) -> Result<(), HandlerError> {
+fn authorize(node: &Mesh, rights: &Rights) -> Result<(), HandlerError> {
     rights.check_unrestricted(Verb::Read, "the whole cluster").map_err(|denied| {
         node.guard().denied(&denied);
         HandlerError::new(denied.code(), denied.to_string())

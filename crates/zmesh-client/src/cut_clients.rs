@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::replica::ack::{AckLevel, Applied};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 
@@ -38,7 +38,7 @@ struct GroupAtCut {
 }
 
 /// Returns clients of the store and the log that read a cut, and refuse to write.
-pub fn cut_clients(node: &Node, source: &Arc<dyn CutSource>) -> (Kv, Log) {
+pub fn cut_clients(node: &Mesh, source: &Arc<dyn CutSource>) -> (Kv, Log) {
     let mut groups = (0..).zip(source.groups()).map(|(group, (cluster, index))| {
         let service = u16::checked_sub(group, 1).map_or(Service::Store, Service::Log);
         let level = Client::new(node, service.name()).agreed_level();
@@ -66,7 +66,7 @@ impl LocalReplica for GroupAtCut {
 
     fn operate<'a>(
         &'a self,
-        _: &'a Node,
+        _: &'a Mesh,
         operation: OperationKind,
         bytes: Bytes,
         timeout: Duration,
@@ -82,11 +82,11 @@ impl LocalReplica for GroupAtCut {
         })
     }
 
-    fn send<'a>(&'a self, _: &'a Node, _: Bytes) -> LocalFuture<'a, ()> {
+    fn send<'a>(&'a self, _: &'a Mesh, _: Bytes) -> LocalFuture<'a, ()> {
         read_only()
     }
 
-    fn wait<'a>(&'a self, _: &'a Node, _: Bytes, _: Duration) -> LocalFuture<'a, Applied> {
+    fn wait<'a>(&'a self, _: &'a Mesh, _: Bytes, _: Duration) -> LocalFuture<'a, Applied> {
         read_only()
     }
 }

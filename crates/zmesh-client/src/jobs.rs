@@ -28,7 +28,7 @@ pub use zmesh_commands::log::jobs::{JobState, QueueStop, QueueSummary, StopReaso
 use zmesh_commands::log::table::OpenQueue;
 pub use zmesh_commands::log::typed::{decode, encode};
 use zmesh_commands::log::{QueueOptions, QueueStatus};
-use zmesh_mesh::Node;
+use zmesh_mesh::AsMesh;
 
 use crate::kv::Kv;
 use crate::log;
@@ -46,7 +46,8 @@ pub struct Jobs {
 impl Jobs {
     /// Returns the handle for a queue, which the first job or worker creates. It discards each job
     /// once that is finished, and never before.
-    pub fn queue(node: &Node, name: impl Into<String>) -> Self {
+    pub fn queue(node: &impl AsMesh, name: impl Into<String>) -> Self {
+        let node = node.as_mesh();
         Self::of(&Kv::new(node), &Log::new(node).topic(name)).into_queue()
     }
 

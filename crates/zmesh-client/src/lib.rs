@@ -1,7 +1,10 @@
-//! The clients of the store and the log, and what is built on them.
+//! The clients of the store, the log, jobs and documents, as any node uses them.
 //!
-//! [`replica`] has what they share: finding the leader, sessions and retries. The commands are in
-//! `zmesh-commands`, and the state machines in `zmesh-store` and `zmesh-log`.
+//! A client turns each operation into a request to the leader. [`replica`] has what all clients share:
+//! finding the leader, sessions, and retries. The commands are defined in `zmesh-commands`, served
+//! by `zmesh-member`, and applied by `zmesh-store` and `zmesh-log`.
+//!
+//! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod backup;
 pub mod copy_request;

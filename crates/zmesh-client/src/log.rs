@@ -1,7 +1,7 @@
 //! The client of the log, with its commands from `zmesh-commands`.
 
 mod bookmark;
-mod client;
+pub mod client;
 mod error;
 mod normalized;
 pub mod request;

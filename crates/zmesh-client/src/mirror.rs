@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_commands::log::GROUPS_LABEL;
 use zmesh_mesh::message::peer_choice::Filter;
-use zmesh_mesh::{Call, HandlerError, Node, RegisterError, RequestError};
+use zmesh_mesh::{Call, HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_transport::keys::Role;
 
 /// What a member is asked.
@@ -35,7 +35,7 @@ impl MirrorRequest {
     /// # Errors
     ///
     /// [`RequestError`]. Both requests can be repeated.
-    pub async fn send(self, node: &Node, timeout: Duration) -> Result<Bytes, RequestError> {
+    pub async fn send(self, node: &Mesh, timeout: Duration) -> Result<Bytes, RequestError> {
         let deadline = node.clock().now() + timeout;
         let is_member = Filter::predicate(|it| it.up && it.labels.contains_key(GROUPS_LABEL));
         let members = node.wait_for_peers(&is_member, 1, timeout).await.unwrap_or_default();
@@ -50,7 +50,7 @@ impl MirrorRequest {
     /// # Errors
     ///
     /// [`RegisterError`]: the node already does.
-    pub fn serve<F, Fut>(self, node: &Node, answer: F) -> Result<(), RegisterError>
+    pub fn serve<F, Fut>(self, node: &Mesh, answer: F) -> Result<(), RegisterError>
     where
         F: Fn(Call) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Bytes, HandlerError>> + Send + 'static,

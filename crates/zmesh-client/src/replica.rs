@@ -12,7 +12,7 @@
 //!    acknowledgement;
 //! 4. sleep until [`Core::poll_timeout`] or the next input.
 //!
-//! [`Replica`] is such a driver, on a [`Node`](zmesh_mesh::Node) and a real disk.
+//! [`Replica`] is such a driver, on a [`Mesh`](zmesh_mesh::Mesh) and a real disk.
 //!
 //! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot
 //! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
@@ -32,7 +32,7 @@ pub(crate) use caller::{Departure, delegate};
 pub use client::Client;
 pub(crate) use client::Mergeable;
 pub(crate) use client::local::LocalFuture;
-pub use client::local::LocalReplica;
+pub use client::local::{AsLocalReplica, LocalReplica};
 pub use error::ClientError;
 pub(crate) use error::ClientErrorExt;
 pub use labels::{agreed, understood};

@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
 
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{self, Failure, Kv};
 use crate::log;
+use crate::log::scope::is_of_cluster;
 
 mod aside;
 mod checkpoint;
@@ -115,8 +116,8 @@ impl fmt::Display for What {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Mirror {
-    source: Node,
-    target: Node,
+    source: Mesh,
+    target: Mesh,
     what: What,
     /// Whether the target's data may be replaced. Each run has its own flag, and clears it once the
     /// target is a copy of the source.
@@ -264,7 +265,9 @@ impl MirrorError {
 impl Mirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
     /// `target`.
-    pub fn new(source: &Node, target: &Node, what: What) -> Self {
+    pub fn new(source: &impl AsMesh, target: &impl AsMesh, what: What) -> Self {
+        let target = target.as_mesh();
+        let source = source.as_mesh();
         let source = source.clone();
         let target = target.clone();
         Self { source, target, what, replaces: Arc::default(), started_at: Arc::default() }

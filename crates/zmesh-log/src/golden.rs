@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use corpus::Corpus;
 
 use crate::LogMachine;
 use crate::codec::Row;
 use crate::consumers::table::{FetchRecords, ListGroups};
 use crate::log::table::{GetTopic, ListTopics, QueryGroups, ReadRecords, response_to};
-use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine, Stamp};
-use corpus::Corpus;
+use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Stamp, StateMachine};
 
 const RELEASED_LEVEL: u32 = 7;
 const STEPS: usize = 1_500;

@@ -1,4 +1,4 @@
-//! What a member needs of its log beyond [`Machine`](crate::replica::Machine).
+//! What a member needs of its log beyond [`StateMachine`](crate::replica::StateMachine).
 //!
 //! `zmesh` re-exports [`LogMachine`], so a public method of it would be API. This trait is not.
 

@@ -32,7 +32,7 @@ pub use schedule::payloads;
 use zmesh_commands::log;
 use zmesh_protocol::codec;
 use zmesh_replica as replica;
-use zmesh_storage::wal;
+use zmesh_storage::{cow, wal};
 
 #[cfg(test)]
 mod golden;

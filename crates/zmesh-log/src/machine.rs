@@ -13,6 +13,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use catalog::SubjectCatalog;
+use copy::standby::LogStandby;
+use erasure::ErasureState;
+use legacy::apply_timer_changes;
+use part::RelocationPart;
+use relayed::RelayState;
+use rewrite::Relocation;
+use schedule::Schedules;
+use timers::LogTimers;
 use zmesh_replica::__private::Copying;
 
 use crate::codec::Row;
@@ -31,20 +40,11 @@ use crate::log::table::{
 };
 use crate::replica::{
     Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
-    Logged, Machine, Stamp,
+    Logged, Stamp, StateMachine,
 };
 use crate::schedule::release;
 use crate::subjects::IndexPager;
 use crate::topic::{RecordLocation, TopicState};
-use catalog::SubjectCatalog;
-use copy::standby::LogStandby;
-use erasure::ErasureState;
-use legacy::apply_timer_changes;
-use part::RelocationPart;
-use relayed::RelayState;
-use rewrite::Relocation;
-use schedule::Schedules;
-use timers::LogTimers;
 
 mod catalog;
 mod clock;
@@ -500,7 +500,7 @@ impl LogMachine {
     }
 }
 
-impl Machine for LogMachine {
+impl StateMachine for LogMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         self.apply_command(index, command, effects)
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_mesh::rights::guard::PolicyGuard;
 use zmesh_mesh::rights::permissions::Principal;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::access::{Cause, Denied, Identity, Rights, Verb};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::copy::CopyQuery;
@@ -22,7 +22,8 @@ use zmesh_replica::{Checked, Inspection, Inspector};
 use zmesh_transport::keys::Role;
 
 /// The checks of one replicated service.
-pub(super) struct AccessCheck {
+#[derive(Debug)]
+pub(crate) struct AccessCheck {
     name: &'static str,
     guard: Arc<PolicyGuard>,
     /// Without one, every operation needs the right to call the service.
@@ -31,7 +32,7 @@ pub(super) struct AccessCheck {
 
 /// Who asks for an operation.
 #[derive(Clone, Debug)]
-pub(super) enum Asker {
+pub(crate) enum Asker {
     /// A handle of this node, with whomever it acts for.
     Local,
     Remote(Principal),
@@ -39,15 +40,15 @@ pub(super) enum Asker {
 
 /// An operation that may run.
 #[derive(Debug)]
-pub(super) struct Admitted {
-    pub(super) bytes: Bytes,
+pub(crate) struct Admitted {
+    pub(crate) bytes: Bytes,
     /// The caller's rights, if the response has to be [reviewed](AccessCheck::review).
-    pub(super) review: Option<Rights>,
+    pub(crate) review: Option<Rights>,
 }
 
 /// What a replica does with an operation that it has checked.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// It forwards the operation, or is running it already.
     Verify,
     Run,
@@ -55,7 +56,7 @@ pub(super) enum Purpose {
 
 impl Asker {
     /// Returns a handle whose requests are checked under the asker's identity.
-    pub(super) fn forwarding(&self, node: &Node) -> Node {
+    pub(crate) fn forwarding(&self, node: &Mesh) -> Mesh {
         match self {
             Self::Remote(sender) if is_client(sender) => node.on_behalf_of_sender(sender),
             Self::Local | Self::Remote(_) => node.clone(),
@@ -63,7 +64,7 @@ impl Asker {
     }
 
     /// Whether a change of the policy can affect the asker.
-    pub(super) fn is_named(&self, node: &Node) -> bool {
+    pub(crate) fn is_named(&self, node: &Mesh) -> bool {
         match self {
             Self::Local => node.acts_for().is_some(),
             Self::Remote(sender) => sender.identity().is_some(),
@@ -71,7 +72,7 @@ impl Asker {
     }
 
     /// The same asker, with the rights that it has now.
-    pub(super) fn current(&self, node: &Node) -> Self {
+    pub(crate) fn current(&self, node: &Mesh) -> Self {
         match self {
             Self::Local => Self::Local,
             Self::Remote(sender) => Self::Remote(node.resolve(sender)),
@@ -80,7 +81,7 @@ impl Asker {
 }
 
 impl AccessCheck {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &'static str,
         guard: Arc<PolicyGuard>,
         inspector: Option<&'static dyn Inspector>,
@@ -89,9 +90,9 @@ impl AccessCheck {
     }
 
     /// Checks an operation in its wire format, and records a denial.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &self,
-        node: &Node,
+        node: &Mesh,
         asker: &Asker,
         operation: OperationKind,
         bytes: Bytes,
@@ -110,7 +111,7 @@ impl AccessCheck {
 
     /// Like [`admit`](Self::admit), for a request from the mesh.
     #[inline]
-    pub(super) fn admit_sender(
+    pub(crate) fn admit_sender(
         &self,
         sender: &Principal,
         operation: OperationKind,
@@ -122,13 +123,13 @@ impl AccessCheck {
     }
 
     /// Records the denials that only the state machine could decide.
-    pub(super) fn review(
+    pub(crate) fn review(
         &self,
         rights: Option<&Rights>,
         applied: Applied,
     ) -> Result<Applied, HandlerError> {
         let Some((rights, inspector)) = rights.zip(self.inspector) else { return Ok(applied) };
-        let inspection = inspection(rights, &*self.guard, false);
+        let inspection = inspection(rights, self, false);
         let review = |outcome: &Bytes| match Outcome::decode(outcome) {
             Some(Outcome::Done { response, .. }) => inspector.review(&inspection, &response),
             Some(Outcome::Refused(_)) | None => Ok(()),
@@ -155,7 +156,7 @@ impl AccessCheck {
         if rights.allows_every_topic() {
             return Ok(Admitted { bytes, review: None });
         }
-        let mut inspection = inspection(rights, &*self.guard, purpose == Purpose::Run);
+        let mut inspection = inspection(rights, self, purpose == Purpose::Run);
         let admitted = self.inspect(&mut inspection, operation, bytes);
         let charged = admitted.and_then(|admitted| inspection.charge().map(|()| admitted));
         charged.map_err(|denied| self.refuse(&denied))
@@ -285,13 +286,13 @@ impl AccessCheck {
     }
 }
 
-impl Enforcer for PolicyGuard {
+impl Enforcer for AccessCheck {
     fn charge(&self, rights: &Rights, uses: &[(Verb, Bytes)]) -> Result<(), Denied> {
-        Self::charge(self, rights, uses)
+        self.guard.charge(rights, uses)
     }
 
     fn denied(&self, denied: &Denied) {
-        Self::denied(self, denied);
+        self.guard.denied(denied);
     }
 }
 

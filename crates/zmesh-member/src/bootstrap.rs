@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::{NodeId, SmallMap};
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::error::StopCause;
 use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
 use zmesh_protocol::replica::operation::bootstrap_subject;
@@ -36,7 +36,7 @@ const RAFT_ID_FILE: &str = "raft-id";
 
 /// The reason a replica cannot start or continue.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BootstrapError {
+pub(crate) enum BootstrapError {
     #[error("invalid initial members: {0}")]
     Bootstrap(#[from] InvalidBootstrap),
     #[error("the replica was stopped")]
@@ -69,7 +69,7 @@ pub(super) enum BootstrapError {
 }
 
 impl BootstrapError {
-    pub(super) fn cause(&self) -> StopCause {
+    pub(crate) fn cause(&self) -> StopCause {
         match self {
             Self::Bootstrap(_)
             | Self::MustJoin { .. }
@@ -85,9 +85,9 @@ impl BootstrapError {
 }
 
 /// Opens the directory, or waits for the other members and creates it.
-pub(super) async fn form(
+pub(crate) async fn form(
     disk: Arc<dyn Disk>,
-    node: &Node,
+    node: &Mesh,
     name: &str,
     settings: &ReplicaSettings,
     shared: &ReplicaState,
@@ -99,7 +99,7 @@ pub(super) async fn form(
 
 async fn open_or_create(
     disk: Arc<dyn Disk>,
-    node: &Node,
+    node: &Mesh,
     name: &str,
     settings: &ReplicaSettings,
     shared: &ReplicaState,
@@ -151,7 +151,7 @@ async fn open_or_create(
 fn adopt(
     disk: &dyn Disk,
     dir: &Path,
-    node: &Node,
+    node: &Mesh,
     name: &str,
     store: Store,
 ) -> Result<Store, BootstrapError> {
@@ -167,7 +167,7 @@ fn adopt(
     Ok(store)
 }
 
-fn check_owner(store: &Store, node: &Node) -> Result<(), BootstrapError> {
+fn check_owner(store: &Store, node: &Mesh) -> Result<(), BootstrapError> {
     let owner = &store.identity().node;
     if owner == node.id() {
         return Ok(());
@@ -194,7 +194,7 @@ fn required_rejoin(
 /// Waits until a connected node runs a replica, and fetches the initial members from it. A new
 /// directory starts from the same members and then follows the log.
 async fn find_cluster(
-    node: &Node,
+    node: &Mesh,
     name: &str,
     shared: &ReplicaState,
     rejoin: Option<&Rejoin>,
@@ -230,7 +230,7 @@ async fn find_cluster(
 
 /// Fetches the initial members of a cluster from a peer whose replica belongs to it.
 async fn fetch_bootstrap(
-    node: &Node,
+    node: &Mesh,
     name: &str,
     peer: &NodeId,
     cluster: &str,
@@ -248,7 +248,7 @@ async fn fetch_bootstrap(
 /// Waits until every initial member has announced its Raft id, or one of them has formed a cluster
 /// that includes our Raft id.
 async fn wait_for_initial_members(
-    node: &Node,
+    node: &Mesh,
     name: &str,
     raft_id: u64,
     settings: &ReplicaSettings,
@@ -314,7 +314,7 @@ enum PeerCluster {
 }
 
 async fn check_peer_clusters(
-    node: &Node,
+    node: &Mesh,
     name: &str,
     raft_id: u64,
     settings: &ReplicaSettings,
@@ -340,7 +340,7 @@ async fn check_peer_clusters(
 }
 
 /// The Raft ids announced by all connected peers, plus our own, by node.
-fn announced(node: &Node, name: &str, raft_id: u64) -> SmallMap<NodeId, u64> {
+fn announced(node: &Mesh, name: &str, raft_id: u64) -> SmallMap<NodeId, u64> {
     let label = raft_id_label(name);
     let parse = |text: &String| u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
     let mut seen: SmallMap<NodeId, u64> = node
@@ -364,7 +364,7 @@ pub fn new_raft_id() -> u64 {
 
 /// Reads the directory's Raft id from its file, or generates and persists one before it is
 /// announced.
-fn raft_id(node: &Node, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapError> {
+fn raft_id(node: &Mesh, disk: &dyn Disk, dir: &Path) -> Result<u64, BootstrapError> {
     let file = dir.join(RAFT_ID_FILE);
     let io = |error| BootstrapError::Io { file: file.clone(), error };
     disk.create_dir(dir).map_err(io)?;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_storage::wal::Disk;
 
 /// The last measurement of the disk that holds a directory.
 #[derive(Debug)]
-pub(super) struct DiskGauge {
+pub(crate) struct DiskGauge {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     bytes: Mutex<Option<u64>>,
@@ -20,12 +20,12 @@ pub(super) struct DiskGauge {
 }
 
 impl DiskGauge {
-    pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Arc<Self> {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Arc<Self> {
         Arc::new(Self { disk, dir, bytes: Mutex::new(None), is_measuring: AtomicBool::new(false) })
     }
 
     /// Returns the last measurement, and starts the next one unless one is in progress.
-    pub(super) fn bytes(self: &Arc<Self>, node: &Node) -> Option<u64> {
+    pub(crate) fn bytes(self: &Arc<Self>, node: &Mesh) -> Option<u64> {
         if !self.is_measuring.swap(true, Ordering::AcqRel) {
             let space = Arc::clone(self);
             drop(node.runtime().spawn_blocking(move || {

@@ -13,9 +13,11 @@ use zmesh_mesh::HandlerError;
 pub type Passage<'a> =
     Pin<Box<dyn Future<Output = Result<Option<OwnedMutexGuard<()>>, HandlerError>> + Send + 'a>>;
 
+/// A check of commands on the leader.
 pub trait CommandGate: Send + Sync {
     /// Whether a command has to pass. This is called for each, so it must be cheap.
     fn concerns(&self, command: &[u8]) -> bool;
 
+    /// Checks a command.
     fn pass(&self, command: Bytes, timeout: Duration) -> Passage<'_>;
 }

@@ -10,15 +10,16 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::time::histogram::Durations;
 use zmesh_base::{NodeId, watch};
+use zmesh_client::replica::AsLocalReplica;
 use zmesh_client::replica::client::local::{LocalFuture, LocalReplica};
-use zmesh_mesh::{Node, RegisterError};
+use zmesh_mesh::{AsMesh, Mesh, RegisterError};
 use zmesh_protocol::replica::ack;
 use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_protocol::replica::submission::{Outcome, Submission};
 use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
-use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply};
+use zmesh_replica::{InSync, Leadership, Progress, ReplicaSettings, Reply, StateMachine};
 use zmesh_storage::wal::{Disk, RealDisk};
 
 use super::admission::{AccessCheck, Asker};
@@ -36,21 +37,27 @@ use super::{bootstrap, service};
 /// acknowledged writes are on disk.
 #[derive(Clone)]
 pub struct Replica {
-    pub(super) handle: Arc<ReplicaOwner>,
+    pub(crate) handle: Arc<ReplicaOwner>,
 }
 
 /// Keeps a replica running.
-pub(super) struct ReplicaOwner {
-    pub(super) shared: Arc<ReplicaState>,
+pub(crate) struct ReplicaOwner {
+    pub(crate) shared: Arc<ReplicaState>,
     /// Weak, since the node keeps handlers that refer to the replica.
-    pub(super) node: Node,
+    pub(crate) node: Mesh,
     disk_gauge: Arc<DiskGauge>,
-    pub(super) task_failures: TaskFailures,
+    pub(crate) task_failures: TaskFailures,
 }
 
 impl Drop for ReplicaOwner {
     fn drop(&mut self) {
         self.shared.driver.close();
+    }
+}
+
+impl AsLocalReplica for Replica {
+    fn as_local(&self) -> Arc<dyn LocalReplica> {
+        Arc::<ReplicaOwner>::clone(&self.handle)
     }
 }
 
@@ -87,7 +94,7 @@ impl LocalReplica for ReplicaOwner {
 
     fn operate<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Mesh,
         operation: OperationKind,
         bytes: Bytes,
         timeout: Duration,
@@ -95,13 +102,13 @@ impl LocalReplica for ReplicaOwner {
         Box::pin(service::operate(node, &self.shared, operation, bytes, timeout))
     }
 
-    fn send<'a>(&'a self, node: &'a Node, bytes: Bytes) -> LocalFuture<'a, ()> {
+    fn send<'a>(&'a self, node: &'a Mesh, bytes: Bytes) -> LocalFuture<'a, ()> {
         Box::pin(service::send(node, &self.shared, bytes))
     }
 
     fn wait<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Mesh,
         query: Bytes,
         timeout: Duration,
     ) -> LocalFuture<'a, Applied> {
@@ -125,11 +132,16 @@ impl Replica {
     ///
     /// Panics outside a tokio runtime, or if a replica with this name was already started on this
     /// node. [`try_start_on`](Self::try_start_on) returns an error for the latter.
-    pub fn start<M>(node: &Node, name: &'static str, settings: ReplicaSettings, machine: M) -> Self
+    pub fn start<M>(
+        node: &impl AsMesh,
+        name: &'static str,
+        settings: ReplicaSettings,
+        machine: M,
+    ) -> Self
     where
-        M: Machine + Send + 'static,
+        M: StateMachine + Send + 'static,
     {
-        Self::start_on(Arc::new(RealDisk), node, name, settings, machine)
+        Self::start_on(Arc::new(RealDisk), node.as_mesh(), name, settings, machine)
     }
 
     /// Like [`start`](Self::start), but on the given disk.
@@ -139,13 +151,13 @@ impl Replica {
     /// Same as [`start`](Self::start).
     pub fn start_on<M>(
         disk: Arc<dyn Disk>,
-        node: &Node,
+        node: &Mesh,
         name: &'static str,
         settings: ReplicaSettings,
         machine: M,
     ) -> Self
     where
-        M: Machine + Send + 'static,
+        M: StateMachine + Send + 'static,
     {
         Self::try_start_on(disk, node, name, settings, machine)
             .expect("a replica with this name is already running on the node")
@@ -164,13 +176,13 @@ impl Replica {
     /// Outside a tokio runtime.
     pub fn try_start_on<M>(
         disk: Arc<dyn Disk>,
-        node: &Node,
+        node: &Mesh,
         name: &'static str,
         settings: ReplicaSettings,
         machine: M,
     ) -> Result<Self, RegisterError>
     where
-        M: Machine + Send + 'static,
+        M: StateMachine + Send + 'static,
     {
         let others = settings.members.iter().filter(|_| !settings.join);
         let others = others.filter(|member| *member != node.id());
@@ -182,7 +194,7 @@ impl Replica {
         let disk_gauge = DiskGauge::new(Arc::clone(&disk), settings.data_dir.clone());
         let running = Arc::clone(&shared);
         let of_node = node.clone();
-        node.spawn_replica(name, async move {
+        crate::placement::spawn_replica(&node, name, async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
             let started = tokio::select! {
@@ -227,7 +239,8 @@ impl Replica {
         Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
     }
 
-    pub(crate) fn cuts(&self) -> &zmesh_replica::__private::PinnedCuts {
+    #[doc(hidden)]
+    pub fn cuts(&self) -> &zmesh_replica::__private::PinnedCuts {
         &self.handle.shared.cuts
     }
 
@@ -281,7 +294,7 @@ impl Replica {
         known.ok().flatten().ok_or_else(|| self.why_not_ready())
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         matches!(&*self.handle.shared.driver.progress.lock(), ReplicaPhase::Stopped(_))
     }
 
@@ -445,23 +458,21 @@ impl Replica {
     }
 
     /// The free bytes of the disk, as measured after the previous call.
-    pub(crate) fn disk_free_bytes(&self, node: &Node) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn disk_free_bytes(&self, node: &Mesh) -> Option<u64> {
         self.handle.disk_gauge.bytes(node)
     }
 
     /// The service's name, and its leader tasks that keep failing.
-    pub(crate) fn task_failures(&self) -> (&'static str, Vec<Arc<TaskFailure>>) {
+    #[doc(hidden)]
+    pub fn task_failures(&self) -> (&'static str, Vec<Arc<TaskFailure>>) {
         (self.handle.shared.name, self.handle.task_failures.current())
     }
 
     /// Makes the commands of clients pass a gate. Only the first call has an effect.
-    pub(crate) fn set_gate(&self, gate: impl super::gate::CommandGate + 'static) {
+    #[doc(hidden)]
+    pub fn set_gate(&self, gate: impl super::gate::CommandGate + 'static) {
         self.handle.shared.gate.get_or_init(|| Box::new(gate));
-    }
-
-    /// The replica as its node's clients use it.
-    pub(crate) fn as_local(&self) -> Arc<dyn LocalReplica> {
-        Arc::<ReplicaOwner>::clone(&self.handle)
     }
 
     /// A handle that does not keep the replica running.
@@ -523,7 +534,7 @@ impl Drop for PanicGuard {
 
 /// Waits until another cluster announces that it superseded `cluster`. Returns the stop reason,
 /// which describes how to join the new cluster.
-async fn superseded(shared: &ReplicaState, node: &Node, name: &str, cluster: Uuid) -> Stopped {
+async fn superseded(shared: &ReplicaState, node: &Mesh, name: &str, cluster: Uuid) -> Stopped {
     let by = successor(node, name, cluster).await;
     // Only one task waits for this, so the cell is still empty.
     let _ = shared.driver.successor.set(by);

@@ -9,7 +9,7 @@ use zmesh_base::NodeId;
 use zmesh_base::account::StatePlan;
 use zmesh_base::feature::LEVEL_MIN;
 use zmesh_base::member::Role;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::message::peer_choice::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use zmesh_protocol::labels::LABELS_MAX;
 use zmesh_protocol::replica::labels::{
@@ -30,8 +30,8 @@ const STORE: &str = "kv";
 const LOG_PREFIX: &str = "log";
 
 /// A node, as the driver of one of its replicas uses it.
-pub(super) struct NodeMesh<'a> {
-    node: &'a Node,
+pub(crate) struct NodeMesh<'a> {
+    node: &'a Mesh,
     shared: &'a ReplicaState,
     /// The subject of the frames.
     subject: String,
@@ -40,7 +40,7 @@ pub(super) struct NodeMesh<'a> {
 }
 
 impl<'a> NodeMesh<'a> {
-    pub(super) fn new(node: &'a Node, shared: &'a ReplicaState) -> Self {
+    pub(crate) fn new(node: &'a Mesh, shared: &'a ReplicaState) -> Self {
         let log_group = shared.name.strip_prefix(LOG_PREFIX).and_then(|it| it.parse().ok());
         Self { node, shared, subject: frames_subject(shared.name), log_group }
     }
@@ -170,7 +170,7 @@ impl NodeAccess for NodeMesh<'_> {
 }
 
 /// Announces the Raft id of a data directory and the cluster it belongs to.
-pub(super) fn announce(node: &Node, name: &str, raft_id: u64, cluster: Option<String>) {
+pub(crate) fn announce(node: &Mesh, name: &str, raft_id: u64, cluster: Option<String>) {
     // Set before the Raft id, so that a node that sees the Raft id also sees the level.
     node.set_system_label(LEVEL_LABEL, Some(own_level().to_string()));
     node.set_system_label(&raft_id_label(name), Some(format!("{raft_id:016x}")));
@@ -180,7 +180,7 @@ pub(super) fn announce(node: &Node, name: &str, raft_id: u64, cluster: Option<St
 /// Announces the clusters that this replica's cluster superseded, so that a node connected to both
 /// old and new replicas can identify the current cluster. Skipped if the node already uses half of
 /// its label limit, because the leader labels take priority.
-pub(super) fn announce_former(node: &Node, name: &str, bootstrap: &Bootstrap) {
+pub(crate) fn announce_former(node: &Mesh, name: &str, bootstrap: &Bootstrap) {
     let former: Vec<String> = bootstrap.former().iter().map(ToString::to_string).collect();
     if !former.is_empty() && node.labels().len() < LABELS_MAX / 2 {
         node.set_system_label(&former_label(name), Some(former.join(" ")));
@@ -188,7 +188,7 @@ pub(super) fn announce_former(node: &Node, name: &str, bootstrap: &Bootstrap) {
 }
 
 /// Removes all labels that a replica has announced.
-pub(super) fn withdraw(node: &Node, name: &str) {
+pub(crate) fn withdraw(node: &Mesh, name: &str) {
     for label in [role_label, raft_id_label, cluster_label, former_label] {
         node.set_system_label(&label(name), None);
     }
@@ -200,17 +200,17 @@ pub(super) fn withdraw(node: &Node, name: &str) {
 /// Announces that this node's data directory belongs, or once belonged, to a member. If the leader
 /// does not list such a directory as a member, the member was removed and the directory cannot be
 /// added again.
-pub(super) fn announce_member(node: &Node, name: &str) {
+pub(crate) fn announce_member(node: &Mesh, name: &str) {
     node.change_system_label(MEMBERS_LABEL, |all| with_name(all, name, true));
 }
 
 /// Announces the feature level that the members of a service have agreed on.
-fn announce_agreed(node: &Node, name: &str, level: u32) {
+fn announce_agreed(node: &Mesh, name: &str, level: u32) {
     let level = (level > LEVEL_MIN).then_some(level.into());
     node.change_system_label(AGREED_LABEL, |all| with_number(all, name, level));
 }
 
 /// Announces an applied log index.
-fn announce_applied(node: &Node, name: &str, index: Option<u64>) {
+fn announce_applied(node: &Mesh, name: &str, index: Option<u64>) {
     node.change_system_label(APPLIED_LABEL, |all| with_number(all, name, index));
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_base::NodeId;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::error::{StopCause, Stopped, stopped_by};
 use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 use zmesh_protocol::replica::roster::{Roster, RosterMember};
@@ -32,15 +32,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A replica that talks to its cluster's leader in order to rejoin.
-pub(super) struct Rejoining<'a> {
-    pub(super) node: &'a Node,
-    pub(super) shared: &'a ReplicaState,
+pub(crate) struct Rejoining<'a> {
+    pub(crate) node: &'a Mesh,
+    pub(crate) shared: &'a ReplicaState,
 }
 
 impl Rejoining<'_> {
     /// Waits until a leader of the cluster has a quorum without this replica; returns false if the
     /// node stops first.
-    pub(super) async fn wait_for_leader(&self, rejoin: &Rejoin) -> bool {
+    pub(crate) async fn wait_for_leader(&self, rejoin: &Rejoin) -> bool {
         tracing::warn!(
             former = ?rejoin.former(),
             "acknowledged writes may be lost: this replica stays offline until the others have \
@@ -60,7 +60,7 @@ impl Rejoining<'_> {
     }
 
     /// Completes the pending rejoin, if there is one. Returns only if that fails.
-    pub(super) async fn finish(&self, disk: &dyn Disk, settings: &ReplicaSettings) -> Stopped {
+    pub(crate) async fn finish(&self, disk: &dyn Disk, settings: &ReplicaSettings) -> Stopped {
         let dir = settings.data_dir.as_path();
         let mut rejoin = match Rejoin::read(disk, dir) {
             Ok(Some(rejoin)) => rejoin,

@@ -36,7 +36,7 @@ use zmesh_base::{Effect, NodeId, Time};
 use zmesh_client::replica::caller::has_caller_left;
 use zmesh_client::replica::locator::{Locator, Locators, PROBE, kind_of};
 use zmesh_mesh::handler::shortcut::OfferedRequest;
-use zmesh_mesh::{Call, HandlerError, Node, RegisterError, RequestError};
+use zmesh_mesh::{Call, HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::replica::ack;
 use zmesh_protocol::replica::ack::Acks;
 use zmesh_protocol::replica::error::ReplicaError;
@@ -56,7 +56,7 @@ mod fast_path;
 mod large_replies;
 mod waiting;
 
-pub(super) use waiting::wait;
+pub(crate) use waiting::wait;
 
 /// Maximum number of concurrent operations. The core limits their resource use.
 const OPERATIONS_MAX: usize = zmesh_base::limit::WAITING_OPERATIONS;
@@ -75,7 +75,7 @@ const RETRY_WAIT: Duration = Duration::from_millis(20);
 /// # Errors
 ///
 /// [`RegisterError`]: a replica of this name was already registered on this node.
-pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), RegisterError> {
+pub(crate) fn register(node: &Mesh, shared: &Arc<ReplicaState>) -> Result<(), RegisterError> {
     let name = shared.name;
     let replica = Arc::downgrade(shared);
     let for_role = |role, subject: &str| node.on_system(subject, role).concurrent(OPERATIONS_MAX);
@@ -187,7 +187,7 @@ async fn query_stale(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, Ha
 async fn query_wait(shared: Weak<ReplicaState>, call: Call) -> Result<Bytes, HandlerError> {
     let shared = shared.upgrade().ok_or_else(gone)?;
     let deadline = shared.driver.clock.now() + time_to_work(call.peer.time_left());
-    let own = call.peer.node();
+    let own = call.peer.mesh();
     let asker = Asker::Remote(call.peer.sender().clone());
     let applied = wait(&shared, &own, &asker, call.payload, deadline).await?;
     encode_when_fits(&call.peer, OperationResponse::Applied(applied)).await
@@ -237,7 +237,7 @@ fn gone() -> HandlerError {
 #[derive(Clone)]
 struct OperationHandler {
     operation: OperationKind,
-    node: Node,
+    node: Mesh,
     replica: Weak<ReplicaState>,
 }
 
@@ -287,8 +287,8 @@ impl OperationHandler {
 /// # Errors
 ///
 /// [`HandlerError`]: the command was not submitted.
-pub(super) async fn send(
-    node: &Node,
+pub(crate) async fn send(
+    node: &Mesh,
     shared: &ReplicaState,
     bytes: Bytes,
 ) -> Result<(), HandlerError> {
@@ -298,8 +298,8 @@ pub(super) async fn send(
 }
 
 /// Performs an operation through the local replica, which forwards it to the leader if necessary.
-pub(super) async fn operate(
-    node: &Node,
+pub(crate) async fn operate(
+    node: &Mesh,
     shared: &ReplicaState,
     operation: OperationKind,
     bytes: Bytes,
@@ -312,7 +312,7 @@ pub(super) async fn operate(
 /// Routes one operation to the leader.
 struct Forwarder<'a> {
     operation: OperationKind,
-    node: &'a Node,
+    node: &'a Mesh,
     shared: &'a ReplicaState,
     asker: Asker,
 }

@@ -18,18 +18,18 @@ use super::gate::CommandGate;
 
 /// Maximum total size of the client operations that a replica holds while waiting for a leader or
 /// its response. Further operations are rejected.
-pub(super) const HELD_BYTES_MAX: usize = zmesh_base::limit::WAITING_BYTES;
+pub(crate) const HELD_BYTES_MAX: usize = zmesh_base::limit::WAITING_BYTES;
 
 /// A replica as its node sees it.
-pub(super) struct ReplicaState {
+pub(crate) struct ReplicaState {
     /// The name of the service.
-    pub(super) name: &'static str,
-    pub(super) driver: DriverHandle,
-    pub(super) admission: AccessCheck,
-    pub(super) cuts: PinnedCuts,
-    pub(super) gate: OnceLock<Box<dyn CommandGate>>,
+    pub(crate) name: &'static str,
+    pub(crate) driver: DriverHandle,
+    pub(crate) admission: AccessCheck,
+    pub(crate) cuts: PinnedCuts,
+    pub(crate) gate: OnceLock<Box<dyn CommandGate>>,
     /// The node's locator for the replica's cluster, once an operation has been forwarded.
-    pub(super) locator: OnceLock<Arc<Locator>>,
+    pub(crate) locator: OnceLock<Arc<Locator>>,
     /// Bytes of the operations that are held for clients and not answered yet.
     held_bytes: Arc<AtomicUsize>,
     held_bytes_max: usize,
@@ -38,7 +38,7 @@ pub(super) struct ReplicaState {
 impl ReplicaState {
     /// If the node's memory is limited, `held` has the counter and the limit of held operations
     /// that all its replicas share.
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &'static str,
         driver: DriverHandle,
         admission: AccessCheck,
@@ -53,7 +53,7 @@ impl ReplicaState {
     }
 
     /// Reserves `bytes` for a client operation, unless that exceeds the budget.
-    pub(super) fn hold(&self, bytes: usize) -> Option<HeldBytes> {
+    pub(crate) fn hold(&self, bytes: usize) -> Option<HeldBytes> {
         let before = self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         // On rejection the guard is dropped here, which releases the bytes.
         let held = HeldBytes { total: Arc::clone(&self.held_bytes), bytes };
@@ -62,7 +62,7 @@ impl ReplicaState {
 
     /// The command in an operation, with the gate that it has to pass.
     #[inline]
-    pub(super) fn gated(
+    pub(crate) fn gated(
         &self,
         operation: OperationKind,
         bytes: &Bytes,
@@ -73,13 +73,13 @@ impl ReplicaState {
     }
 
     /// Proposes a command on this replica, which must be the leader.
-    pub(super) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
+    pub(crate) async fn propose(&self, command: Bytes, acks: Acks, deadline: Time) -> Reply {
         let input = |reply| DriverInput::Propose { command, acks, deadline, reply };
         self.committing(self.driver.operate(input)).await
     }
 
     /// Waits for the answer to a command that was just queued.
-    pub(super) async fn committing(&self, answer: impl Future<Output = Reply>) -> Reply {
+    pub(crate) async fn committing(&self, answer: impl Future<Output = Reply>) -> Reply {
         let began = self.driver.clock.now();
         let reply = Span::commit().run(answer).await;
         self.note_commit(began, &reply);
@@ -87,7 +87,7 @@ impl ReplicaState {
     }
 
     /// Records the latency of a command, if it was committed.
-    pub(super) fn note_commit(&self, began: Time, reply: &Reply) {
+    pub(crate) fn note_commit(&self, began: Time, reply: &Reply) {
         if reply.as_ref().is_ok_and(|applied| applied.level.reaches(Acks::Quorum)) {
             self.driver.timings.commits.record(self.driver.clock.now() - began);
         }
@@ -95,7 +95,7 @@ impl ReplicaState {
 }
 
 /// A guard that accounts for a held client operation until dropped. See [`ReplicaState::hold`].
-pub(super) struct HeldBytes {
+pub(crate) struct HeldBytes {
     total: Arc<AtomicUsize>,
     bytes: usize,
 }

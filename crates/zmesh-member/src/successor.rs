@@ -6,7 +6,7 @@
 //! diverge from the new one, so it stops.
 
 use uuid::Uuid;
-use zmesh_mesh::{Event, Node};
+use zmesh_mesh::{Event, Mesh};
 use zmesh_protocol::labels::Labels;
 use zmesh_protocol::replica::labels::{cluster_label, clusters, former_label};
 
@@ -14,7 +14,7 @@ use zmesh_protocol::replica::labels::{cluster_label, clusters, former_label};
 /// cluster's id.
 ///
 /// Cancel safe.
-pub(super) async fn successor(node: &Node, name: &str, cluster: Uuid) -> Uuid {
+pub(crate) async fn successor(node: &Mesh, name: &str, cluster: Uuid) -> Uuid {
     let former = former_label(name);
     let theirs = cluster_label(name);
     let successor = |labels: &Labels| {

@@ -13,16 +13,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The latest of a task's consecutive failures.
 #[derive(Debug)]
-pub(crate) struct TaskFailure {
-    pub(crate) task: &'static str,
-    pub(crate) failures: u32,
-    pub(crate) error: String,
+pub struct TaskFailure {
+    /// The name of the task.
+    pub task: &'static str,
+    /// How often it has failed in a row.
+    pub failures: u32,
+    /// Its latest error.
+    pub error: String,
 }
 
 /// The latest failure under each task name. Subtasks share a name, so their number adds neither
 /// entries nor warnings.
 #[derive(Debug, Default)]
-pub(super) struct TaskFailures(Mutex<SmallMap<&'static str, TaskRecord>>);
+pub(crate) struct TaskFailures(Mutex<SmallMap<&'static str, TaskRecord>>);
 
 #[derive(Debug, Default)]
 struct TaskRecord {
@@ -33,7 +36,7 @@ struct TaskRecord {
 
 impl TaskFailures {
     /// Lists a failure until the result is dropped, and logs a warning if one is due.
-    pub(super) fn report(
+    pub(crate) fn report(
         &self,
         service: &str,
         now: Time,
@@ -48,7 +51,7 @@ impl TaskFailures {
     }
 
     /// The current failures, in the order of the tasks' names.
-    pub(super) fn current(&self) -> Vec<Arc<TaskFailure>> {
+    pub(crate) fn current(&self) -> Vec<Arc<TaskFailure>> {
         self.0.lock().values().filter_map(|record| record.latest.upgrade()).collect()
     }
 

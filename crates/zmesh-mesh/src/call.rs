@@ -32,10 +32,10 @@ pub use wire::fuzz;
 pub use zmesh_protocol::payload::Format;
 
 pub use crate::handler::context::Context;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::body::MessageBody;
 
-impl Node {
+impl Mesh {
     /// Sends a request to one server of `subject`; await the result to get the reply. The
     /// [module](crate::call) describes how the server is chosen.
     ///

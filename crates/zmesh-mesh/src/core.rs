@@ -7,9 +7,8 @@
 //!
 //! Invariant: a peer is routable exactly while at least one of its links has joined and not left.
 
-pub(super) mod drop_log;
-mod gossip;
-pub(super) mod outputs;
+pub(crate) mod drop_log;
+pub(crate) mod outputs;
 mod timers;
 
 use std::collections::VecDeque;
@@ -28,10 +27,10 @@ use zmesh_transport::transport;
 use zmesh_transport::transport::{Address, LinkId, Route, RoutingId, SendError};
 
 use self::drop_log::DropLog;
-use self::gossip::Gossip;
 use self::outputs::OutputQueue;
 use crate::discovery;
 use crate::discovery::Discovery;
+use crate::discovery::gossip::Gossip;
 use crate::discovery::unreached::Unreached;
 use crate::error::{HandlerError, RequestError};
 use crate::event::{Event, Source};
@@ -50,7 +49,7 @@ use crate::link::{dialer, listener};
 use crate::message::in_flight::RequestTable;
 use crate::message::peer_choice::Chooser;
 use crate::message::recipients::barred::BarredNodes;
-use crate::message::{Inbound, Message, Reply, ReplyTo};
+use crate::message::{Inbound, Reply, ReplyTo};
 use crate::peers::Peers;
 use crate::relay::tunnels::{Tunnels, tunnel_of};
 use crate::rights::authority::Authority;
@@ -119,36 +118,36 @@ pub(crate) const SYSTEM_BYTES_EXTRA: usize = 64 * 1024;
 /// The I/O-free state machine of a node. Its [parts](state) own the state; its methods, which are
 /// grouped into files by what happens, pass values between them.
 pub(crate) struct Core<T> {
-    settings: Settings,
+    pub(crate) settings: Settings,
     // How links come and go.
-    listener: Listener,
-    dialers: Dialers,
-    discovery: Discovery,
-    gossip: Gossip,
-    name_conflicts: NameConflicts,
-    silence: Silence,
-    unreached: Unreached,
+    pub(crate) listener: Listener,
+    pub(crate) dialers: Dialers,
+    pub(crate) discovery: Discovery,
+    pub(crate) gossip: Gossip,
+    pub(crate) name_conflicts: NameConflicts,
+    pub(crate) silence: Silence,
+    pub(crate) unreached: Unreached,
     // Who is linked, and what is under way.
-    links: Links,
-    tunnels: Tunnels,
-    peers: Peers,
-    requests: RequestTable<T>,
-    outputs: OutputQueue<T>,
+    pub(crate) links: Links,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) peers: Peers,
+    pub(crate) requests: RequestTable<T>,
+    pub(crate) outputs: OutputQueue<T>,
     // Who may do what.
-    authority: Authority,
-    principals: Principals,
+    pub(crate) authority: Authority,
+    pub(crate) principals: Principals,
     // The choice among the nodes that match a filter.
-    chooser: Chooser,
-    barred: BarredNodes,
+    pub(crate) chooser: Chooser,
+    pub(crate) barred: BarredNodes,
     // Diagnostics.
-    counters: Counters,
-    drop_log: DropLog,
-    isolation: Isolation,
-    missing_links: MissingLinks,
+    pub(crate) counters: Counters,
+    pub(crate) drop_log: DropLog,
+    pub(crate) isolation: Isolation,
+    pub(crate) missing_links: MissingLinks,
     /// The last headers that were received. A port sends the same with each message of a client.
-    last_headers: Headers,
-    rng: fastrand::Rng,
-    stopped: bool,
+    pub(crate) last_headers: Headers,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) stopped: bool,
 }
 
 impl<T> Core<T> {
@@ -228,7 +227,7 @@ impl<T> Core<T> {
         self.announce_identity(now);
     }
 
-    fn announce_identity(&mut self, now: Time) {
+    pub(crate) fn announce_identity(&mut self, now: Time) {
         self.peers.revise();
         let identity = Arc::clone(&self.settings.identity);
         self.listener_input(now, listener::Input::Identity(identity));

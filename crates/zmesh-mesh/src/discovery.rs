@@ -14,7 +14,8 @@
 //! address is dialed at most once between its `Dial` and its `HangUp`; we dial neither our own
 //! address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
-pub(super) mod unreached;
+pub(crate) mod gossip;
+pub(crate) mod unreached;
 
 use std::collections::VecDeque;
 use std::time::Duration;

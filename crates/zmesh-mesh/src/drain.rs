@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::core::Core;
 use crate::lifecycle::{Item, Phase, Stage};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::recipients::DRAINING_LABEL;
 use crate::shared::Shared;
 
@@ -28,7 +28,7 @@ const GUARD_GRACE: Duration = Duration::from_secs(2);
 /// be confirmed.
 const RELEASE_LIMIT: Duration = Duration::from_millis(800);
 
-impl Node {
+impl Mesh {
     /// Completes the work that the node holds, and then [stops](Self::stop) it. Waits at most
     /// `limit` for these steps:
     ///
@@ -249,7 +249,7 @@ impl Node {
     }
 }
 
-/// Stops the node even if the future of [`Node::stop`] is dropped.
+/// Stops the node even if the future of [`Mesh::stop`] is dropped.
 struct StopOnDrop<'a>(&'a Shared);
 
 impl Drop for StopOnDrop<'_> {

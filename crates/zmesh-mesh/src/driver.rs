@@ -28,7 +28,7 @@ use crate::event::Event;
 use crate::handler::dispatch::Dispatcher;
 use crate::lifecycle::pending_count::Counted;
 use crate::link::send_queue::QueueLimits;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::shared::{Shared, Ticket};
 
 /// Transport events per turn. Kept small, so that the replies to the first events of a batch are
@@ -83,7 +83,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(
-        node: Node,
+        node: Mesh,
         transport: Box<dyn Transport>,
         queue: QueueLimits,
         busy_poll: Duration,

@@ -83,13 +83,13 @@ pub enum RequestError {
         /// The timeout of the call.
         after: Duration,
     },
-    /// No reachable node serves the subject of a [call](crate::mesh::Node::call). No handler has run.
+    /// No reachable node serves the subject of a [call](crate::mesh::Mesh::call). No handler has run.
     #[error("no reachable node serves {subject}")]
     NotServed {
         /// The subject.
         subject: String,
     },
-    /// The deadline that a [call](crate::mesh::Node::call) inherits has passed. Nothing was sent.
+    /// The deadline that a [call](crate::mesh::Mesh::call) inherits has passed. Nothing was sent.
     #[error("the inherited deadline has passed, so the call was not sent")]
     Expired,
 }
@@ -252,18 +252,19 @@ impl HandlerError {
     }
 
     /// Leaves the request to another handler: this one changed nothing. A
-    /// [call](crate::mesh::Node::call) or a request to any node then goes elsewhere.
+    /// [call](crate::mesh::Mesh::call) or a request to any node then goes elsewhere.
     pub fn declined(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::NoHandler, message)
     }
 
     /// The refusal of a request that arrives during a drain.
-    pub(super) fn draining() -> Self {
+    pub(crate) fn draining() -> Self {
         Self::new(ErrorCode::ShuttingDown, "the node is draining and accepts no new requests")
     }
 
     /// A failure with the text of an error and of its causes.
-    pub(crate) fn caused(error: &(dyn Error + 'static)) -> Self {
+    #[doc(hidden)]
+    pub fn caused(error: &(dyn Error + 'static)) -> Self {
         let mut message = error.to_string();
         let mut next = error.source();
         while let Some(cause) = next {

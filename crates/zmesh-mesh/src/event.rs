@@ -1,7 +1,7 @@
 //! The events that a node reports about itself and its peers.
 
-pub(super) mod stream;
-pub(super) mod unlinked;
+pub(crate) mod stream;
+pub(crate) mod unlinked;
 
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Incarnation, NodeId};
@@ -9,7 +9,7 @@ use zmesh_protocol::labels::Labels;
 use zmesh_transport::transport::Address;
 
 use self::unlinked::Unlinked;
-pub use crate::link::Direction;
+pub(crate) use crate::link::Direction;
 use crate::link::dialer::DialerEvent;
 use crate::link::identity::{LeaveReason, PeerInfo};
 use crate::link::listener::ListenerEvent;
@@ -118,7 +118,7 @@ pub enum Event {
     },
     /// A configured address has no link, and the failure has persisted or is not transient.
     /// Repeated once a minute, and when the cause changes.
-    /// [`Node::unlinked`](crate::mesh::Node::unlinked) lists all such addresses.
+    /// [`Mesh::unlinked`](crate::mesh::Mesh::unlinked) lists all such addresses.
     Unlinked(Unlinked),
     /// A transport can send and receive.
     TransportReady(Source),

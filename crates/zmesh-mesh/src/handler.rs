@@ -4,15 +4,13 @@ pub(crate) mod context;
 pub(crate) mod dispatch;
 pub mod journal;
 pub mod pattern_index;
-pub(super) mod queue;
-pub(super) mod register;
-pub(super) mod registry;
-#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
+pub(crate) mod queue;
+pub(crate) mod register;
+pub(crate) mod registry;
 mod replicas;
 pub(crate) mod served;
-#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas have shortcuts"))]
 pub mod shortcut;
-pub(super) mod unfinished;
+pub(crate) mod unfinished;
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -37,7 +35,7 @@ use zmesh_transport::transport::Route;
 
 use self::context::Context;
 use crate::error::HandlerError;
-use crate::mesh::{Handle, Node};
+use crate::mesh::{Extends, Handle, Mesh};
 use crate::message::{Inbound, LOOPBACK};
 use crate::rights::permissions::Principal;
 
@@ -60,7 +58,7 @@ pub struct Peer {
     pub(crate) deadline: Option<Time>,
     headers: Headers,
     pub(crate) clock: Clock,
-    pub(super) route: Route,
+    pub(crate) route: Route,
     request: RequestId,
     /// For an addressed call, the caller's id for the stream of replies, or 0.
     pub(crate) stream: Option<u64>,
@@ -70,8 +68,9 @@ pub struct Peer {
 
 impl Peer {
     /// The sender of a publication, which expects no reply.
-    pub(crate) fn publisher(
-        receiver: &Node,
+    #[doc(hidden)]
+    pub fn publisher(
+        receiver: &Mesh,
         node: NodeId,
         sender: Principal,
         subject: Subject,
@@ -97,7 +96,7 @@ impl Peer {
     }
 
     /// The sender's authenticated identity: the owner of its key, or whom a gateway with the role
-    /// `peer` or `admin` sent the message [on behalf of](Node::on_behalf_of). Unlike the
+    /// `peer` or `admin` sent the message [on behalf of](Mesh::on_behalf_of). Unlike the
     /// [id](Self::id), the sender cannot choose it.
     ///
     /// `None` if the sender is this node, if this node has no keys, or if it has no allow-list and
@@ -111,13 +110,23 @@ impl Peer {
         self.sender.rights()
     }
 
-    pub(crate) fn sender(&self) -> &Principal {
+    #[doc(hidden)]
+    pub fn sender(&self) -> &Principal {
         &self.sender
     }
 
-    /// A [weak](Node::weak) handle to the node that received the message.
-    pub fn node(&self) -> Node {
-        Node { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
+    /// A [weak](Mesh::weak) handle to the `Node` that received the message.
+    pub fn node<N>(&self) -> N
+    where
+        Mesh: Extends<N>,
+    {
+        self.mesh().extend()
+    }
+
+    /// A weak handle to the mesh of that node.
+    #[doc(hidden)]
+    pub fn mesh(&self) -> Mesh {
+        Mesh { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
     }
 
     /// The actual subject of the message, not the pattern that matched it.
@@ -126,7 +135,7 @@ impl Peer {
     }
 
     /// The headers of the message. To propagate them with everything that the handler sends, use
-    /// [`Node::with_headers`](crate::mesh::Node::with_headers).
+    /// [`Mesh::with_headers`](crate::mesh::Mesh::with_headers).
     ///
     /// ```
     /// use zmesh::{HandlerError, Peer};
@@ -209,7 +218,7 @@ pub struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(receiver: &Node, verb: Verb, delivery: Inbound) -> Self {
+    pub(crate) fn new(receiver: &Mesh, verb: Verb, delivery: Inbound) -> Self {
         let peer = Peer {
             node: delivery.peer,
             sender: delivery.sender,
@@ -268,7 +277,8 @@ pub struct Next {
 }
 
 impl Next {
-    pub(crate) fn new(middleware: Arc<[Arc<dyn Middleware>]>, handler: HandlerFn) -> Self {
+    #[doc(hidden)]
+    pub fn new(middleware: Arc<[Arc<dyn Middleware>]>, handler: HandlerFn) -> Self {
         Self { middleware, position: 0, handler }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A handle that holds work registers a [`Participant`]. A drain runs the [`Stage`]s in order, and
 //! starts each one when all participants have completed the previous one. Short-lived items are too
-//! numerous for that, and are only [counted](Node::hold).
+//! numerous for that, and are only [counted](Mesh::hold).
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
@@ -26,10 +26,10 @@ use zmesh_base::future::boxed;
 use zmesh_base::{NodeId, SmallMap, watch};
 
 use self::pending_count::{Counted, Tally};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
 tokio::task_local! {
-    /// Set within [`Node::internal`].
+    /// Set within [`Mesh::internal`].
     static INTERNAL: ();
 }
 
@@ -42,7 +42,7 @@ pub trait Participant: Send + Sync + 'static {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining;
 
     /// How many items of `stage` a stop would interrupt now, other than those that the node
-    /// [counts](Node::hold). They are added to the result of the drain.
+    /// [counts](Mesh::hold). They are added to the result of the drain.
     fn unfinished(&self, _stage: Stage) -> usize {
         0
     }
@@ -55,12 +55,12 @@ pub trait Participant: Send + Sync + 'static {
 
     /// Waits at most `limit` for the peers to confirm what was sent, because `node` is about to
     /// stop. `None` if there is nothing to confirm.
-    fn settle(self: Arc<Self>, _node: Node, _limit: Duration) -> Option<Draining> {
+    fn settle(self: Arc<Self>, _node: Mesh, _limit: Duration) -> Option<Draining> {
         None
     }
 
     /// The system ticks to send just before the node's goodbye. Called when the node
-    /// stops; its last handle may already be gone. Dropping a [`Node`] can call
+    /// stops; its last handle may already be gone. Dropping a [`Mesh`] can call
     /// this, so never drop one while holding a lock that this takes.
     fn last_ticks(&self) -> Vec<LastTick> {
         Vec::new()
@@ -74,9 +74,9 @@ pub type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub type LastTick = (NodeId, &'static str, Bytes);
 
 /// The runtimes of the replicas that do not run on their node's, by name.
-pub(super) type ReplicaRuntimes = Mutex<SmallMap<&'static str, runtime::Handle>>;
+pub(crate) type ReplicaRuntimes = Mutex<SmallMap<&'static str, runtime::Handle>>;
 
-/// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
+/// The stages of a drain, in order. [`Mesh::finish`] runs only `Intake` and `Output`, and waits for
 /// handlers between them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stage {
@@ -93,6 +93,7 @@ pub enum Stage {
 /// How far a shutdown has come. Each phase also refuses what the earlier ones refuse.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Phase {
+    /// The node accepts new work.
     Running,
     /// Peers choose other nodes.
     Draining,
@@ -102,6 +103,7 @@ pub enum Phase {
     Releasing,
     /// Writes are refused.
     Closing,
+    /// The node has stopped.
     Stopped,
 }
 
@@ -120,8 +122,8 @@ pub enum Item {
 
 /// The lifecycle state of one node.
 pub(crate) struct Lifecycle {
-    pub(super) runtime: runtime::Handle,
-    pub(super) replica_runtimes: ReplicaRuntimes,
+    pub(crate) runtime: runtime::Handle,
+    pub(crate) replica_runtimes: ReplicaRuntimes,
     phase: watch::Sender<Phase>,
     /// A copy of `phase` that can be read without a lock.
     phase_number: AtomicU8,
@@ -131,7 +133,7 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new(runtime: runtime::Handle) -> Self {
+    pub(crate) fn new(runtime: runtime::Handle) -> Self {
         Self {
             runtime,
             replica_runtimes: Mutex::default(),
@@ -143,18 +145,18 @@ impl Lifecycle {
     }
 
     /// Enters `next`, unless the node has already reached it.
-    pub(super) fn advance(&self, next: Phase) {
+    pub(crate) fn advance(&self, next: Phase) {
         if self.phase_number.fetch_max(next as u8, Ordering::SeqCst) < next as u8 {
             self.phase.send_modify(|phase| *phase = next.max(*phase));
         }
     }
 
-    pub(super) fn tally(&self, item: Item) -> &Arc<Tally> {
+    pub(crate) fn tally(&self, item: Item) -> &Arc<Tally> {
         &self.tallies[item as usize]
     }
 
     /// The participants that still exist, in the order of their registration.
-    pub(super) fn participants(&self) -> Vec<Arc<dyn Participant>> {
+    pub(crate) fn participants(&self) -> Vec<Arc<dyn Participant>> {
         self.participants.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -177,13 +179,14 @@ pub struct PendingWrite {
     _counted: Option<Counted>,
 }
 
-impl Node {
+impl Mesh {
     /// Starts a background task of the node or of one of its handles, as [internal](Self::internal)
     /// work. It is cancelled when the node stops, and then returns `None`.
     ///
     /// A task that holds a [weak](Self::weak) handle does not keep the node running. Its subtasks
     /// belong in a `JoinSet`, so that they end with it.
-    pub(crate) fn spawn_task<F>(&self, future: F) -> JoinHandle<Option<F::Output>>
+    #[doc(hidden)]
+    pub fn spawn_task<F>(&self, future: F) -> JoinHandle<Option<F::Output>>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
@@ -233,12 +236,14 @@ impl Node {
         self.has_reached(Phase::Draining)
     }
 
-    pub(crate) fn has_reached(&self, phase: Phase) -> bool {
+    #[doc(hidden)]
+    pub fn has_reached(&self, phase: Phase) -> bool {
         self.handle.shared.lifecycle.phase_number.load(Ordering::SeqCst) >= phase as u8
     }
 
     /// Runs `future`, or drops it and returns `None` when the node reaches `phase`.
-    pub(crate) fn until<F: Future>(
+    #[doc(hidden)]
+    pub fn until<F: Future>(
         &self,
         phase: Phase,
         future: F,
@@ -257,7 +262,8 @@ impl Node {
 
     /// Runs a handle's own work until the node stops. A drain neither counts nor refuses its
     /// writes, because the handle accounts for that work itself.
-    pub(crate) fn internal<F: Future>(
+    #[doc(hidden)]
+    pub fn internal<F: Future>(
         &self,
         future: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
@@ -265,13 +271,15 @@ impl Node {
     }
 
     /// Counts one item as unfinished until the result is dropped.
-    pub(crate) fn hold(&self, item: Item) -> Counted {
+    #[doc(hidden)]
+    pub fn hold(&self, item: Item) -> Counted {
         self.handle.shared.lifecycle.tally(item).hold()
     }
 
     /// Admits a write, which is pending until the result is dropped. Returns `None` if the node
     /// accepts no more writes.
-    pub(crate) fn admit_write(&self) -> Option<PendingWrite> {
+    #[doc(hidden)]
+    pub fn admit_write(&self) -> Option<PendingWrite> {
         if INTERNAL.try_with(|()| ()).is_ok() {
             return Some(PendingWrite { _counted: None });
         }
@@ -282,7 +290,8 @@ impl Node {
 
     /// Includes `participant` in every drain until it is dropped. It misses the stages that have
     /// already begun, so check [`is_draining`](Self::is_draining) after registering.
-    pub(crate) fn take_part<P: Participant>(&self, participant: &Arc<P>) {
+    #[doc(hidden)]
+    pub fn take_part<P: Participant>(&self, participant: &Arc<P>) {
         let participant: Weak<P> = Arc::downgrade(participant);
         let mut all = self.handle.shared.lifecycle.participants.lock();
         // Removing the dropped ones only before the list grows keeps the amortized cost constant.

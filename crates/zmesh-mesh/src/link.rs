@@ -1,18 +1,18 @@
-//! Links between nodes: dialing, listening, failure detection and send queues.
+//! Links between nodes: the handshake, pings, the ghost timeout and send queues.
 //!
-//! A node dials the addresses that [`discovery`](crate::discovery) chooses, and is dialed by others. On either side a
-//! link is up from the [handshake] until a goodbye, a heartbeat timeout, or a new
-//! incarnation of the peer.
+//! A link has two ends: a [`dialer`] on the node that connects, and the [`listener`] of the node that
+//! has bound the address. It is up from the handshake until a goodbye, a ghost timeout, or a new
+//! incarnation of the peer. `wiring` connects both ends to the rest of the core.
 //!
 //! Pure: time enters as `now`.
 
 #[doc(hidden)]
 pub mod assembly;
 pub mod dialer;
-pub(super) mod dialers;
+pub(crate) mod dialers;
 mod handshake;
 pub mod heartbeat;
-pub(super) mod held_replies;
+pub(crate) mod held_replies;
 pub mod identity;
 pub mod listener;
 pub(crate) mod name_conflicts;
@@ -20,7 +20,7 @@ mod route_map;
 #[doc(hidden)]
 pub mod send_queue;
 pub(crate) mod silence;
-pub(super) mod table;
+pub(crate) mod table;
 #[doc(hidden)]
 pub mod tick_count;
 pub mod trust;

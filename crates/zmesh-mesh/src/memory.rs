@@ -29,10 +29,10 @@ const _: () = assert!(BUDGET_PARTS + 3 * QUEUE_PARTS + HELD_PARTS + REPLICATION_
 /// The number of peers that can fill their queues, so that one or two cannot block the others.
 const FULL_PEERS: usize = 3;
 /// The space that a queue keeps for other traffic beside a large message.
-pub(super) const HEADROOM_BYTES: usize = 1 << 20;
+pub(crate) const HEADROOM_BYTES: usize = 1 << 20;
 /// The memory of a message that waits for its handler, besides its payload. The default number of
 /// messages in a queue follows from this.
-pub(super) const QUEUED_MESSAGE_BYTES: usize = 512;
+pub(crate) const QUEUED_MESSAGE_BYTES: usize = 512;
 /// The budget of a node without a total, which only its ports use.
 const DEFAULT_BUDGET_BYTES: usize = 1 << 30;
 /// The largest total at which a node asks for parts, which cost a copy on each side.
@@ -40,8 +40,8 @@ const PARTED_TOTAL_MAX: usize = 2 << 30;
 
 /// The memory of one node.
 #[derive(Debug)]
-pub(crate) struct Memory {
-    pub(super) budget: Budget,
+pub struct Memory {
+    pub(crate) budget: Budget,
     /// What large responses are charged to. It is unlimited for a node without a total.
     responses: Budget,
     /// The size of one part, if there is a total.
@@ -51,11 +51,11 @@ pub(crate) struct Memory {
     held: Arc<AtomicUsize>,
     replicas: AtomicUsize,
     /// The account of the replicated state, which has a total of its own.
-    pub(crate) state: StateAccount,
+    pub state: StateAccount,
 }
 
 impl Memory {
-    pub(super) fn new(total: Option<usize>, message_bytes_max: usize) -> Self {
+    pub(crate) fn new(total: Option<usize>, message_bytes_max: usize) -> Self {
         let part = total.map(|total| total / PARTS);
         let budget = Budget::new(part.map_or(DEFAULT_BUDGET_BYTES, |part| part * BUDGET_PARTS));
         Self {
@@ -71,17 +71,17 @@ impl Memory {
 
     /// Whether large messages should arrive in parts. A transport buffers a whole frame for each
     /// connection, which no limit counts, so a few hundred senders would exceed a small total.
-    pub(super) fn wants_parts(total: Option<usize>) -> bool {
+    pub(crate) fn wants_parts(total: Option<usize>) -> bool {
         total.is_some_and(|total| total <= PARTED_TOTAL_MAX)
     }
 
     /// The budget, if the node has a total.
-    pub(crate) fn limited(&self) -> Option<&Budget> {
+    pub fn limited(&self) -> Option<&Budget> {
         self.part.map(|_| &self.budget)
     }
 
     /// Lowers the limits of the send queues and handler queues to their part.
-    pub(super) fn fit(&self, limits: QueueLimits) -> QueueLimits {
+    pub(crate) fn fit(&self, limits: QueueLimits) -> QueueLimits {
         let Some(part) = self.part else { return limits };
         let per_peer = (part * QUEUE_PARTS / FULL_PEERS).max(self.queue_bytes_min);
         QueueLimits {
@@ -92,7 +92,7 @@ impl Memory {
     }
 
     /// Shares a response with its other readers, if it is large.
-    pub(crate) fn share(&self, response: Bytes) -> Result<Bytes, Exhausted> {
+    pub fn share(&self, response: Bytes) -> Result<Bytes, Exhausted> {
         if response.len() > SMALL_BYTES_MAX {
             self.responses.share(response, Priority::Reply)
         } else {
@@ -101,22 +101,21 @@ impl Memory {
     }
 }
 
-#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
 impl Memory {
     /// The budget for [shared](Budget::share) responses.
-    pub(crate) fn responses(&self) -> &Budget {
+    pub fn responses(&self) -> &Budget {
         &self.responses
     }
 
     /// Counts a new replica. If the node has a total, returns the counter of the bytes that its
     /// replicas hold for clients, and its limit.
-    pub(crate) fn add_replica(&self) -> Option<(Arc<AtomicUsize>, usize)> {
+    pub fn add_replica(&self) -> Option<(Arc<AtomicUsize>, usize)> {
         self.replicas.fetch_add(1, Ordering::Relaxed);
         Some((Arc::clone(&self.held), self.part? * HELD_PARTS))
     }
 
     /// The bytes of proposals, or of Raft messages, that one replica may queue.
-    pub(crate) fn replication_bytes_max(&self) -> usize {
+    pub fn replication_bytes_max(&self) -> usize {
         let replicas = self.replicas.load(Ordering::Relaxed).max(1);
         let each = self.part.map_or(usize::MAX, |part| part * REPLICATION_PARTS / replicas);
         each.max(self.queue_bytes_min)

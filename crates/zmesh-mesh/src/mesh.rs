@@ -1,12 +1,11 @@
-//! Shell: A node is a participant in the mesh. It sends requests and ticks (one-way messages) to
-//! its peers, and handles the ones that they send.
+//! Shell: [`Mesh`], the handle through which a program uses its node.
 //!
-//! [`Node`] is a cheap handle; [`Builder`] starts one. `core` is the pure state machine, which
-//! `shared` puts behind a lock. A message leaves through `send`, `driver` moves it between the core
-//! and the transport, and `dispatch` passes it to its `handler`.
+//! This file has the methods for the node itself, its labels and its peers. The methods that send
+//! are in `message`, and those that register handlers in `handler`.
 
 use std::any::Any as AnyType;
 use std::fmt;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,72 +21,73 @@ use zmesh_transport::transport::Address;
 
 use crate::error::{InvalidLabels, InvalidMessage, WaitError};
 use crate::event::Event;
-use crate::event::stream::{Events, Lagged};
+use crate::event::stream::Events;
 use crate::link::identity::labels_within_limits;
 use crate::link::send_queue::SendQueue;
 use crate::link::trust::NotDialed;
 use crate::memory::Memory;
 use crate::message::Message;
 use crate::message::peer_choice::Filter;
-use crate::options::Builder;
 use crate::peers::{PUBLISH_LABEL, PeerView};
 use crate::rights::permissions::Behalf;
 use crate::shared::Shared;
 use crate::status::NodeStatus;
 use crate::wire::part::PARTS_LABEL;
 
-/// A handle to a running node. Clones are cheap and refer to the same node.
+/// The messaging of a node: its peers, requests, ticks, calls and handlers. Clones are cheap and
+/// refer to the same node.
 ///
-/// Dropping the last handle stops the node, as [`stop`](Self::stop) does, without waiting. Clients
-/// such as `Kv` contain a handle, so one that a handler owns should be made from a
-/// [`weak`](Self::weak) handle.
-///
-/// The node also stops when its runtime ends, as it does when `main` returns. The end of the
-/// runtime then waits until the queued messages are sent, for at most 5 s.
-///
-/// # Examples
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::time::Duration;
-/// use zmesh::{HandlerError, Node, Peer, route::Filter};
-///
-/// async fn sum(_from: Peer, numbers: Vec<u64>) -> Result<u64, HandlerError> {
-///     Ok(numbers.iter().sum())
-/// }
-///
-/// let adder = Node::builder("adder").bind("tcp://127.0.0.1:0").start()?;
-/// adder.serve("math.sum", sum)?;
-///
-/// let asker = Node::builder("asker").connect(adder.address().expect("bound")).start()?;
-/// asker.wait_for_peers(&Filter::any(), 1, Duration::from_secs(5)).await?;
-/// let total: u64 = asker.request("adder", "math.sum", &[1_u64, 2, 3]).await?;
-/// assert_eq!(total, 6);
-/// # Ok(()) }
-/// ```
+/// A `Node` dereferences to its `Mesh`, so it has all of these methods.
 #[derive(Clone)]
-pub struct Node {
-    handle: Arc<Handle>,
+pub struct Mesh {
+    pub(crate) handle: Arc<Handle>,
     /// Headers added to every message sent through this handle.
-    headers: Headers,
+    pub(crate) headers: Headers,
     /// Whom this handle acts for, besides the node.
-    behalf: Option<Behalf>,
+    pub(crate) behalf: Option<Behalf>,
+}
+
+/// A `Node`, a [`Mesh`], or a pointer to one, such as an `Arc<Node>`.
+///
+/// A parameter of the type `&Mesh` would refuse `&builder.start()?`, because the compiler does not
+/// dereference such an expression.
+pub trait AsMesh {
+    /// The mesh.
+    fn as_mesh(&self) -> &Mesh;
+}
+
+impl AsMesh for Mesh {
+    fn as_mesh(&self) -> &Mesh {
+        self
+    }
+}
+
+impl<T: Deref<Target: AsMesh>> AsMesh for T {
+    fn as_mesh(&self) -> &Mesh {
+        (**self).as_mesh()
+    }
+}
+
+/// Names the type that a higher crate builds on a [`Mesh`]. `Node` is the only one, so the compiler
+/// infers it as the result of [`Peer::node`](crate::Peer::node).
+pub trait Extends<N> {
+    /// Converts the handle.
+    fn extend(self) -> N;
 }
 
 pub(crate) struct Handle {
-    shared: Arc<Shared>,
-    node: NodeId,
-    incarnation: Incarnation,
-    request_timeout: Duration,
-    wall: Wall,
-    memory: Arc<Memory>,
-    own_keys: Arc<crate::rights::credentials::OwnKeys>,
-    finished: watch::Receiver<bool>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) request_timeout: Duration,
+    pub(crate) wall: Wall,
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) own_keys: Arc<crate::rights::credentials::OwnKeys>,
+    pub(crate) finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 8]>,
+    pub(crate) attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 8]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
-    weak: Option<Arc<Self>>,
+    pub(crate) weak: Option<Arc<Self>>,
 }
 
 impl Drop for Handle {
@@ -98,12 +98,7 @@ impl Drop for Handle {
     }
 }
 
-impl Node {
-    /// Configures a node with this id; [`Builder::start`] starts it.
-    pub fn builder(id: impl Into<String>) -> Builder {
-        Builder::new(id.into())
-    }
-
+impl Mesh {
     /// The node's id.
     pub fn id(&self) -> &NodeId {
         &self.handle.node
@@ -125,7 +120,8 @@ impl Node {
         &self.handle.memory.budget
     }
 
-    pub(crate) fn memory(&self) -> &Memory {
+    #[doc(hidden)]
+    pub fn memory(&self) -> &Memory {
         &self.handle.memory
     }
 
@@ -135,45 +131,13 @@ impl Node {
         self.handle.shared.read(|core| core.queue_total())
     }
 
-    /// Returns another handle to this node that adds `headers` to every request, tick and published
-    /// message. The new handle does not inherit this handle's headers. [`Request::header`] adds
-    /// headers to a single message.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
-    /// use zmesh::{HandlerError, Peer};
-    ///
-    /// // Propagate the request's headers, such as `traceparent`, to downstream calls.
-    /// node.serve("price", |from: Peer, item: String| {
-    ///     let node = from.node().with_headers(from.headers().clone());
-    ///     async move { Ok::<u64, HandlerError>(node.request("stock", "price", &item).await?) }
-    /// })?;
-    /// # Ok(()) }
-    /// ```
+    /// Returns another handle to this node that adds `headers` to every message.
     #[must_use]
     pub fn with_headers(&self, headers: Headers) -> Self {
         Self { handle: Arc::clone(&self.handle), headers, behalf: self.behalf.clone() }
     }
 
-    /// Returns a handle that does not keep the node running, and neither do its clones or the
-    /// clients made from it. It works like any other until the node stops.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # fn example(node: zmesh::Node) -> Result<(), zmesh::RegisterError> {
-    /// use zmesh::{HandlerError, Peer, kv::Kv};
-    ///
-    /// let kv = Kv::new(&node.weak());
-    /// node.serve("exists", move |_: Peer, key: String| {
-    ///     let kv = kv.clone();
-    ///     async move { Ok::<_, HandlerError>(kv.get(key).await?.is_some()) }
-    /// })?;
-    /// drop(node); // Stops the node, although its handler owns a client.
-    /// # Ok(()) }
-    /// ```
+    /// Returns a handle that does not keep the node running.
     #[must_use]
     pub fn weak(&self) -> Self {
         let handle = Arc::clone(self.handle.weak.as_ref().unwrap_or(&self.handle));
@@ -181,7 +145,8 @@ impl Node {
     }
 
     /// A [weak](Self::weak) handle without headers that acts for nobody, for the node's own work.
-    pub(crate) fn bare(&self) -> Self {
+    #[doc(hidden)]
+    pub fn bare(&self) -> Self {
         Self { headers: Headers::new(), behalf: None, ..self.weak() }
     }
 
@@ -257,11 +222,8 @@ impl Node {
     }
 
     /// Changes a system label. `change` gets its current value, or an empty string if it is unset.
-    pub(crate) fn change_system_label(
-        &self,
-        name: &str,
-        change: impl FnOnce(&str) -> Option<String>,
-    ) {
+    #[doc(hidden)]
+    pub fn change_system_label(&self, name: &str, change: impl FnOnce(&str) -> Option<String>) {
         self.handle.shared.with(|core, now| {
             let before = core.identity().labels.get(name);
             let value = change(before.map_or("", String::as_str));
@@ -291,7 +253,8 @@ impl Node {
     }
 
     /// Whether any peer has joined.
-    pub(crate) fn has_peers(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_peers(&self) -> bool {
         self.handle.shared.peek(|core| core.peers().linked().next().is_some())
     }
 
@@ -311,7 +274,8 @@ impl Node {
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn for_each_peer(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+    #[doc(hidden)]
+    pub fn for_each_peer(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.peers().announcing().for_each(|(node, labels)| see(node, labels));
             core.peers().revision()
@@ -383,17 +347,29 @@ impl Node {
     }
 
     /// Stores a value for the lifetime of the node.
-    pub(crate) fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
-        let free = self.handle.attached.iter().find(|place| place.get().is_none());
-        let is_kept = free.is_some_and(|place| place.set(kept).is_ok());
-        debug_assert!(is_kept, "each module attaches one value, when the node starts");
+    #[doc(hidden)]
+    pub fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
+        let is_kept = self.handle.attached.iter().any(|place| place.set(Arc::clone(&kept)).is_ok());
+        debug_assert!(is_kept, "there is a place for each type that is attached");
     }
 
     /// The value of type `T` that was passed to [`attach`](Self::attach).
-    pub(crate) fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+    #[doc(hidden)]
+    pub fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         // The services on the hot paths are attached last.
         let kept = self.handle.attached.iter().rev().filter_map(OnceLock::get);
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
+    }
+
+    /// The node's value of type `T`, which the first caller creates.
+    #[doc(hidden)]
+    pub fn attached_or_default<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        // Concurrent callers try the places in the same order, so all find the same value.
+        let value = self.handle.attached.iter().find_map(|place| {
+            let kept = place.get_or_init(|| Arc::new(T::default()));
+            Arc::clone(kept).downcast().ok()
+        });
+        value.expect("there is a place for each type that is attached")
     }
 
     /// Checks that an application may send this message.
@@ -403,7 +379,8 @@ impl Node {
     }
 
     /// Returns a nonzero random number that is unique in practice.
-    pub(crate) fn random_nonzero(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn random_nonzero(&self) -> u64 {
         self.handle.shared.with(|core, _| core.random_nonzero())
     }
 
@@ -421,7 +398,8 @@ impl Node {
     }
 
     /// The node's policy, and its accounts of denials and rates.
-    pub(crate) fn guard(&self) -> &Arc<crate::rights::guard::PolicyGuard> {
+    #[doc(hidden)]
+    pub fn guard(&self) -> &Arc<crate::rights::guard::PolicyGuard> {
         &self.handle.shared.guard
     }
 
@@ -432,7 +410,8 @@ impl Node {
     }
 
     /// The maximum payload size of a system message, in bytes.
-    pub(crate) fn system_bytes_max(&self) -> usize {
+    #[doc(hidden)]
+    pub fn system_bytes_max(&self) -> usize {
         self.handle.shared.read(|core| core.payload_bytes_max(true))
     }
 
@@ -463,7 +442,8 @@ impl Node {
     }
 
     /// The number of those handlers that have failed.
-    pub(crate) fn handler_errors(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn handler_errors(&self) -> u64 {
         self.handle.shared.handler_errors.load(std::sync::atomic::Ordering::Relaxed)
     }
 
@@ -473,7 +453,7 @@ impl Node {
     }
 }
 
-impl fmt::Debug for Node {
+impl fmt::Debug for Mesh {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("id", &self.handle.node).finish_non_exhaustive()
     }

@@ -1,18 +1,22 @@
-//! The messages that enter and leave the core, and the system subjects that it knows.
+//! Requests and ticks: how a node sends and receives them, and how it chooses their recipients.
+//!
+//! `send` has the methods of a program. Within the core, a message leaves through `outgoing` and
+//! arrives through `incoming`. This file has the messages that enter and leave the core, and the
+//! system subjects that it knows.
 
-pub(super) mod any_peer;
+pub(crate) mod any_peer;
 pub mod body;
 pub mod burst;
 pub mod distance;
-pub(super) mod failover;
-pub(super) mod flow_control;
+pub(crate) mod failover;
+pub(crate) mod flow_control;
 pub mod in_flight;
 pub(crate) mod incoming;
 mod loopback;
 mod outgoing;
 pub mod peer_choice;
 pub mod recipients;
-pub(super) mod request;
+pub(crate) mod request;
 mod send;
 pub mod stalls;
 
@@ -79,9 +83,9 @@ pub(crate) struct ReplyTo {
     pub(crate) route: Route,
     pub(crate) request: RequestId,
     /// Whether it was a system request; system messages may be a little larger.
-    pub(super) system: bool,
+    pub(crate) system: bool,
     /// Whether such requests wait while replies are held for their link.
-    pub(super) is_paced: bool,
+    pub(crate) is_paced: bool,
 }
 
 /// The reply of a handler on another node.
@@ -121,12 +125,12 @@ impl<'a> Message<'a> {
     }
 
     /// Whether it carries data of the application, whose order is guaranteed.
-    pub(super) fn is_ordered(self) -> bool {
+    pub(crate) fn is_ordered(self) -> bool {
         self.application_subject().is_some() || ORDERED_SUBJECTS.contains(&self.subject)
     }
 
     /// The subject that the access policy applies to.
-    pub(super) fn application_subject(self) -> Option<&'a str> {
+    pub(crate) fn application_subject(self) -> Option<&'a str> {
         if self.system { self.wraps } else { Some(self.subject) }
     }
 }
@@ -146,7 +150,7 @@ pub(crate) struct OutgoingResponse<'a> {
 
 /// Returns `headers` without the reserved one, if an application has set it.
 #[inline]
-pub(super) fn without_behalf(headers: &Headers) -> Option<Headers> {
+pub(crate) fn without_behalf(headers: &Headers) -> Option<Headers> {
     let is_set = !headers.is_empty() && headers.get(BEHALF_HEADER).is_some();
     is_set.then(|| headers.without(BEHALF_HEADER))
 }

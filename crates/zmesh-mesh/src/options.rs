@@ -1,4 +1,4 @@
-//! Shell: Configures and starts a node.
+//! Shell: The options of a node with their defaults and checks, and the construction of its [`Mesh`].
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::link::identity::Identity;
 use crate::link::send_queue::QueueLimits;
 use crate::link::trust::Trust;
 use crate::memory::{Memory, QUEUED_MESSAGE_BYTES};
-use crate::mesh::{Handle, Node};
+use crate::mesh::{Handle, Mesh};
 use crate::message::peer_choice::Filter;
 use crate::peers::{PUBLISH_LABEL, publish_label};
 use crate::rights::credentials::OwnKeys;
@@ -37,40 +37,6 @@ mod token;
 /// bytes.
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
 
-/// A value that can be converted to an [`Address`].
-pub trait IntoAddress {
-    /// Converts the value to an address.
-    ///
-    /// # Errors
-    ///
-    /// [`InvalidAddress`]: the value is not a valid address.
-    fn into_address(self) -> Result<Address, InvalidAddress>;
-}
-
-impl IntoAddress for Address {
-    fn into_address(self) -> Result<Address, InvalidAddress> {
-        Ok(self)
-    }
-}
-
-impl IntoAddress for &Address {
-    fn into_address(self) -> Result<Address, InvalidAddress> {
-        Ok(self.clone())
-    }
-}
-
-impl IntoAddress for &str {
-    fn into_address(self) -> Result<Address, InvalidAddress> {
-        self.parse()
-    }
-}
-
-impl IntoAddress for String {
-    fn into_address(self) -> Result<Address, InvalidAddress> {
-        self.parse()
-    }
-}
-
 /// The error for a libzmq without CURVE encryption. Cargo ignores the `[patch]` section of a
 /// dependency, so a downstream program gets the stock libzmq, which lacks CURVE.
 const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
@@ -79,13 +45,13 @@ const NO_CURVE: &str = "this libzmq was built without encryption, so it would ig
 
 /// The settings that the `site` module needs when a node starts.
 #[derive(Debug)]
-pub(crate) struct SiteSettings {
+pub struct SiteSettings {
     /// Hubs in the order in which they are tried.
-    pub(crate) uplinks: Vec<Result<Address, InvalidAddress>>,
+    pub uplinks: Vec<Result<Address, InvalidAddress>>,
     /// Maximum number of nodes that may use this node as their hub.
-    pub(crate) joined_max: usize,
+    pub joined_max: usize,
     /// Which nodes may use this node as their hub.
-    pub(crate) admits: Filter,
+    pub admits: Filter,
 }
 
 impl Default for SiteSettings {
@@ -94,42 +60,41 @@ impl Default for SiteSettings {
     }
 }
 
-/// The configuration of a node. See [`Node`] for an example.
-#[must_use = "a builder does nothing until it is started"]
-pub struct Builder {
-    id: String,
-    cluster: String,
-    bind: Option<Result<Address, InvalidAddress>>,
-    advertise: Option<Result<Address, InvalidAddress>>,
-    listens: bool,
-    seeds: Vec<Result<Address, InvalidAddress>>,
-    labels: Labels,
-    heartbeat: Heartbeat,
-    request_timeout: Duration,
-    payload_bytes_max: usize,
-    queue: QueueLimits,
-    memory_max: Option<usize>,
-    in_flight_max: usize,
-    peers_max: usize,
-    peer_rate: Option<NonZeroU32>,
-    events_max: usize,
-    gossip: bool,
-    seed: Option<u64>,
-    wall: Wall,
-    transport: Option<Box<dyn Transport>>,
-    transport_kind: Option<transport::Kind>,
-    busy_poll: Option<Duration>,
-    keys: Option<KeyPair>,
-    allowed: Option<AllowList>,
-    insecure: bool,
-    token: Option<zmesh_protocol::join::Token>,
-    pub(crate) token_file: Option<std::path::PathBuf>,
-    pub(crate) sites: SiteSettings,
-    pub(crate) policy_file: Option<std::path::PathBuf>,
+/// What a node starts with.
+#[allow(missing_docs, reason = "the methods of `zmesh::Options` document the fields")]
+pub struct Options {
+    pub id: String,
+    pub cluster: String,
+    pub bind: Option<Result<Address, InvalidAddress>>,
+    pub advertise: Option<Result<Address, InvalidAddress>>,
+    pub listens: bool,
+    pub seeds: Vec<Result<Address, InvalidAddress>>,
+    pub labels: Labels,
+    pub heartbeat: Heartbeat,
+    pub request_timeout: Duration,
+    pub payload_bytes_max: usize,
+    pub queue: QueueLimits,
+    pub memory_max: Option<usize>,
+    pub in_flight_max: usize,
+    pub peers_max: usize,
+    pub peer_rate: Option<NonZeroU32>,
+    pub events_max: usize,
+    pub gossip: bool,
+    pub seed: Option<u64>,
+    pub wall: Wall,
+    pub transport: Option<Box<dyn Transport>>,
+    pub transport_kind: Option<transport::Kind>,
+    pub busy_poll: Option<Duration>,
+    pub keys: Option<KeyPair>,
+    pub allowed: Option<AllowList>,
+    pub insecure: bool,
+    pub token: Option<zmesh_protocol::join::Token>,
+    pub sites: SiteSettings,
 }
 
-impl Builder {
-    pub(super) fn new(id: String) -> Self {
+impl Options {
+    /// The defaults for a node with this id.
+    pub fn new(id: String) -> Self {
         Self {
             id,
             cluster: "zmesh".to_owned(),
@@ -161,207 +126,13 @@ impl Builder {
             allowed: None,
             insecure: false,
             token: None,
-            token_file: None,
             sites: SiteSettings::default(),
-            policy_file: None,
         }
     }
 
-    /// The name of the node's mesh [default: `zmesh`]. Nodes with different cluster names refuse
-    /// each other.
-    pub fn cluster(mut self, name: impl Into<String>) -> Self {
-        self.cluster = name.into();
-        self
-    }
-
-    /// The address to listen on, such as `tcp://127.0.0.1:7700` [default: do not listen]. Port 0
-    /// selects any free port.
-    pub fn bind(mut self, address: impl IntoAddress) -> Self {
-        self.bind = Some(address.into_address());
-        self
-    }
-
-    /// The address advertised to peers [default: the bound address]. Required when the bound
-    /// address is a wildcard.
-    pub fn advertise(mut self, address: impl IntoAddress) -> Self {
-        self.advertise = Some(address.into_address());
-        self
-    }
-
-    /// Adds an address to dial. One address is enough: gossip finds the rest of the mesh.
-    ///
-    /// All nodes can be given the same list: each skips its own address, even under an alias.
-    ///
-    /// A node that only dials is linked to the nodes that [listen](Self::listen). It
-    /// reaches others like itself through one of those, which costs a further hop.
-    /// [`Node::unlinked`] reports which addresses have no link, and why.
-    pub fn connect(mut self, address: impl IntoAddress) -> Self {
-        self.seeds.push(address.into_address());
-        self
-    }
-
-    /// A label to announce to peers, which can filter by it.
-    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.labels.insert(name.into(), value.into());
-        self
-    }
-
-    /// The heartbeat settings, which determine when a silent peer is considered dead
-    /// [default: [`Heartbeat::balanced`]].
-    pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
-        self.heartbeat = heartbeat;
-        self
-    }
-
-    /// How long an idle node keeps polling before it sleeps
-    /// [default: 200 µs with a [native](transport::Kind::Native) transport, else zero, which
-    /// disables busy polling].
-    ///
-    /// The node polls only on a current-thread runtime, where no other thread waits on its sockets,
-    /// and only while most messages arrive within the limit. Other tasks run between polls. Time
-    /// that a replica on the node spends waiting for a fast disk does not count towards the limit.
-    /// A larger limit avoids the wake-up for slower replies too, but keeps a CPU busy while the
-    /// node waits for them.
-    pub fn busy_poll(mut self, limit: Duration) -> Self {
-        self.busy_poll = Some(limit);
-        self
-    }
-
-    /// How long a request waits for its reply, unless it sets its own timeout [default: 5 s].
-    pub fn request_timeout(mut self, timeout: Duration) -> Self {
-        self.request_timeout = timeout;
-        self
-    }
-
-    /// The maximum payload size, in both directions [default: 8 MiB; at most 1 GiB]. With a larger
-    /// limit, one message may block a link for longer and use more memory. Use the same limit on
-    /// all nodes.
-    pub fn payload_bytes_max(mut self, bytes: usize) -> Self {
-        self.payload_bytes_max = bytes;
-        self
-    }
-
-    /// The maximum number of messages and bytes queued for sending to one peer
-    /// [default: 131,072 and 64 MiB]. The same limits apply separately to that peer's messages
-    /// queued for local handlers. With larger limits, a slow peer or handler costs more memory.
-    /// With smaller limits, bursts are refused sooner.
-    pub fn queue(mut self, messages_max: usize, bytes_max: usize) -> Self {
-        self.queue = QueueLimits { messages_max, bytes_max, ..self.queue };
-        self
-    }
-
-    /// The maximum number of bytes queued for sending to all peers together [default: 1 GiB]. The
-    /// same limit applies separately to messages queued for local handlers. With a larger limit,
-    /// many slow peers cost more memory. With a smaller limit, they block messages to other peers
-    /// sooner.
-    pub fn queue_total(mut self, bytes_max: usize) -> Self {
-        self.queue.total_bytes_max = bytes_max;
-        self
-    }
-
-    /// The memory that the node may use for messages, in bytes [default: no overall limit].
-    ///
-    /// A little over half of it is the node's [budget](Node::budget). The limits of the send
-    /// queues, the handler queues and the queues of replicas are lowered to fit into the rest, but
-    /// each can always hold the largest payload. The data of replicas is not included.
-    ///
-    /// Large values that were read from the store or the log count for as long as the program
-    /// holds them. When the budget is exhausted, reads of more fail with
-    /// [`ErrorCode::Busy`](zmesh_base::error::ErrorCode::Busy), and subscriptions treat their queues as
-    /// full. One that makes publishers wait instead queues a quarter of the subscriptions' budget
-    /// for each.
-    pub fn memory_max(mut self, bytes: usize) -> Self {
-        self.memory_max = Some(bytes);
-        self
-    }
-
-    /// The maximum number of outgoing requests in flight [default: 65,536].
-    pub fn in_flight_max(mut self, requests: usize) -> Self {
-        self.in_flight_max = requests;
-        self
-    }
-
-    /// The maximum number of peers that may dial this node [default: 4,096]; more are refused.
-    pub fn peers_max(mut self, peers: usize) -> Self {
-        self.peers_max = peers;
-        self
-    }
-
-    /// The maximum number of requests and ticks that a peer may send per second on one link, which
-    /// is also the burst size [default: no limit]. Further requests are answered with `BUSY`;
-    /// further ticks are dropped and counted. Messages between members of replicated services have
-    /// no limit.
-    pub fn peer_rate(mut self, per_second: Option<NonZeroU32>) -> Self {
-        self.peer_rate = per_second;
-        self
-    }
-
-    /// Whether to dial addresses that peers announce or gossip [default: yes]. If not, the node
-    /// dials only the configured addresses.
-    pub fn gossip(mut self, gossip: bool) -> Self {
-        self.gossip = gossip;
-        self
-    }
-
-    /// Makes random choices repeatable [default: seeded by the system]. For tests and simulations.
-    pub fn seed(mut self, seed: u64) -> Self {
-        self.seed = Some(seed);
-        self
-    }
-
-    /// The wall clock, for record timestamps and the store's time [default: the system clock]. For
-    /// simulations.
-    pub fn wall(mut self, wall: Wall) -> Self {
-        self.wall = wall;
-        self
-    }
-
-    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`].
-    /// Nodes with different transports interoperate.
-    pub fn transport_kind(mut self, kind: transport::Kind) -> Self {
-        self.transport_kind = Some(kind);
-        self
-    }
-
-    /// Uses this transport, overriding [`Builder::transport_kind`].
-    pub fn transport(mut self, transport: impl Transport + 'static) -> Self {
-        self.transport = Some(Box::new(transport));
-        self
-    }
-
-    /// The keys of this node [default: none]. With keys every link is encrypted, and every address
-    /// that the node dials must contain the key of its listener: `tcp://HOST:PORT#KEY`.
-    pub fn keys(mut self, keys: KeyPair) -> Self {
-        self.keys = Some(keys);
-        self
-    }
-
-    /// The allow-list of a node with keys: which keys may connect, and their roles [default: none].
-    /// With a list, the node dials only keys that have the peer role. Without a list, it dials the
-    /// configured addresses and the addresses learned from those peers. [`Node::allow`] replaces
-    /// the list.
-    pub fn allow(mut self, allowed: AllowList) -> Self {
-        self.allowed = Some(allowed);
-        self
-    }
-
-    /// Allows a node without keys to listen where other machines can reach it, and to dial them
-    /// [default: no]. Anyone on the network between them can then read, change and forge every
-    /// message.
-    pub fn insecure(mut self, insecure: bool) -> Self {
-        self.insecure = insecure;
-        self
-    }
-
-    pub(crate) fn timing(&self) -> (Heartbeat, Duration) {
-        (self.heartbeat, self.request_timeout)
-    }
-
-    /// Builds the bare node and its driver, which the caller must spawn. Programs call
-    /// [`start`](Self::start), which adds the built-in services.
-    pub(crate) fn build_node(
-        mut self,
-    ) -> Result<(Node, impl Future<Output = ()> + Send), StartError> {
+    /// Builds the bare node and its driver, which the caller must spawn. The caller first
+    /// registers its services, so that no peer finds one missing.
+    pub fn build(mut self) -> Result<(Mesh, impl Future<Output = ()> + Send), StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;
         self.check()?;
@@ -426,7 +197,7 @@ impl Builder {
             weak,
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
-        let node = Node { handle, headers: Headers::new(), behalf: None };
+        let node = Mesh { handle, headers: Headers::new(), behalf: None };
         // A relay that got this only after the handshake would first send no routes.
         if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
             node.set_system_label(crate::peers::RELAYED_LABEL, Some("1".to_owned()));
@@ -537,7 +308,7 @@ impl Builder {
     }
 
     /// The kind of transport that the node will use.
-    pub(crate) fn kind(&self) -> transport::Kind {
+    pub fn kind(&self) -> transport::Kind {
         let addresses = self.bind.iter().chain(&self.seeds).chain(&self.sites.uplinks).flatten();
         self.transport_kind.unwrap_or_else(|| transport::Kind::for_addresses(addresses))
     }
@@ -605,12 +376,6 @@ fn entropy() -> u64 {
     high ^ low
 }
 
-impl std::fmt::Debug for Builder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Builder").field("id", &self.id).finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -619,11 +384,12 @@ mod tests {
     /// builds always include CURVE, so the test simulates a build that lacks it.
     #[test]
     fn build_without_curve_refuses_keys() {
-        let builder = || Node::builder("a").bind("tcp://127.0.0.1:0");
-        let keys = KeyPair::generate().unwrap();
-        let keyed = builder().keys(keys).allow(AllowList::default());
+        let bind = Some("tcp://127.0.0.1:0".parse::<Address>());
+        let plain = || Options { bind: bind.clone(), ..Options::new("a".to_owned()) };
+        let keys = Some(KeyPair::generate().unwrap());
+        let keyed = Options { keys, allowed: Some(AllowList::default()), ..plain() };
         assert!(keyed.check_keys(true).is_ok());
         assert_eq!(keyed.check_keys(false).unwrap_err().to_string(), NO_CURVE);
-        assert!(builder().check_keys(false).is_ok(), "without keys there is nothing to encrypt");
+        assert!(plain().check_keys(false).is_ok(), "without keys there is nothing to encrypt");
     }
 }

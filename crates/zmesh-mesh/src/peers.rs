@@ -57,7 +57,7 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 pub const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 /// The value of [`PUBLISH_LABEL`].
-pub(super) fn publish_label(incarnation: Incarnation) -> String {
+pub(crate) fn publish_label(incarnation: Incarnation) -> String {
     format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD} {ACKS_WORD}")
 }
 
@@ -107,12 +107,14 @@ pub(crate) struct Remote {
 
 /// A linked node as the module `site` sees it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Linked<'a> {
-    pub(crate) node: &'a NodeId,
+pub struct Linked<'a> {
+    /// The peer's id.
+    pub node: &'a NodeId,
     pub(crate) incarnation: Incarnation,
-    pub(crate) labels: &'a Labels,
+    /// The labels that the peer announces.
+    pub labels: &'a Labels,
     /// The dialed address, if the link is an uplink to another site.
-    pub(crate) uplink: Option<&'a Address>,
+    pub uplink: Option<&'a Address>,
     /// The node's listen address.
     pub(crate) address: Option<&'a Address>,
 }
@@ -127,7 +129,7 @@ pub(crate) enum RemoteChange {
 }
 
 /// A remote node, which is reached through another node. See
-/// [`Node::reachable`](crate::mesh::Node::reachable).
+/// [`Mesh::reachable`](crate::mesh::Mesh::reachable).
 #[derive(Clone, Debug, Eq, PartialEq, serde::Serialize)]
 #[non_exhaustive]
 pub struct FarView {
@@ -199,8 +201,10 @@ pub(crate) struct Peers {
 /// A label and value that a peer must announce in order to be sent a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RequiredLabel {
-    pub(crate) label: Arc<str>,
-    pub(crate) value: Arc<str>,
+    /// The name of the label.
+    pub label: Arc<str>,
+    /// The value that the label must have.
+    pub value: Arc<str>,
 }
 
 /// A point-in-time view of one peer.

@@ -1,7 +1,7 @@
 //! Shell: The state shared by a node's handles and its [driver](crate::driver): the core behind a
 //! lock, and the driver's waker.
 
-pub(super) mod blocked_worker;
+pub(crate) mod blocked_worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -54,13 +54,13 @@ impl Ticket {
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) guard: Arc<PolicyGuard>,
-    pub(super) lifecycle: Lifecycle,
+    pub(crate) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
     /// Notified when the servers in the registry change.
-    pub(super) served_changed: Notify,
+    pub(crate) served_changed: Notify,
     /// Signals a change of the policy or the allow-list.
-    pub(super) rights_changed: watch::Sender<()>,
+    pub(crate) rights_changed: watch::Sender<()>,
     pub(crate) events: broadcast::Sender<Event>,
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
@@ -73,22 +73,22 @@ pub(crate) struct Shared {
     /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
     /// A copy of [`Core::holds_replies`], which spares each request a lock.
-    pub(super) holds_replies: AtomicBool,
+    pub(crate) holds_replies: AtomicBool,
     moved: Notify,
     /// The number of tasks waiting for `moved`.
     waits: AtomicUsize,
 }
 
-pub(super) struct State {
-    pub(super) core: Core<Ticket>,
+pub(crate) struct State {
+    pub(crate) core: Core<Ticket>,
     burst: Option<Burst>,
     /// The driver's waker, while it sleeps.
-    pub(super) waker: Option<Waker>,
+    pub(crate) waker: Option<Waker>,
     /// When the driver's timer fires.
-    pub(super) wakes_at: Option<Time>,
-    /// The pause set by [`Node::expect_pause`](crate::mesh::Node::expect_pause), until the driver's next
+    pub(crate) wakes_at: Option<Time>,
+    /// The pause set by [`Mesh::expect_pause`](crate::mesh::Mesh::expect_pause), until the driver's next
     /// turn.
-    pub(super) pause: Option<Duration>,
+    pub(crate) pause: Option<Duration>,
 }
 
 impl State {
@@ -139,7 +139,7 @@ impl Shared {
     }
 
     /// Stops the node: queues the participants' last ticks and the goodbyes, and wakes every waiter.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         if !self.read(Core::is_stopped) {
             let participants = self.lifecycle.participants();
             let ticks: Vec<_> = participants.iter().flat_map(|it| it.last_ticks()).collect();
@@ -208,7 +208,7 @@ impl Shared {
 
     /// Locks the state, after queueing any pending burst in the core.
     #[inline]
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if state.burst.is_some() {
             self.send_burst(&mut state);
@@ -223,8 +223,8 @@ impl Shared {
         }
     }
 
-    /// See [`Node::begin_burst`](crate::mesh::Node::begin_burst).
-    pub(super) fn begin_burst(&self, burst: Burst) -> bool {
+    /// See [`Mesh::begin_burst`](crate::mesh::Mesh::begin_burst).
+    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
         let mut state = self.lock();
         if !burst.fits(&state.core) {
             return false;
@@ -238,8 +238,8 @@ impl Shared {
         true
     }
 
-    /// See [`Node::extend_burst`](crate::mesh::Node::extend_burst).
-    pub(super) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+    /// See [`Mesh::extend_burst`](crate::mesh::Mesh::extend_burst).
+    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         let mut state = self.state.lock();
         let burst = state.burst.as_mut().filter(|it| it.tail.len() + bytes <= BURST_BYTES_MAX);
         burst.map(|burst| write(&mut burst.tail)).is_some()
@@ -251,7 +251,7 @@ impl Shared {
     }
 
     /// Like [`read`](Self::read), for what a pending burst cannot change. The burst stays open.
-    pub(super) fn peek<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
+    pub(crate) fn peek<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
         call(&self.state.lock().core)
     }
 
@@ -265,7 +265,7 @@ impl Shared {
     }
 
     #[inline]
-    pub(super) fn note_held_replies(&self, core: &Core<Ticket>) {
+    pub(crate) fn note_held_replies(&self, core: &Core<Ticket>) {
         self.holds_replies.store(core.holds_replies(), Ordering::Relaxed);
     }
 

@@ -20,39 +20,10 @@ use zmesh_transport::transport::Address;
 
 use crate::error::StartError;
 use crate::handler::register::RegisterError;
-use crate::mesh::Node;
-use crate::message::peer_choice::Filter;
-use crate::options::{Builder, IntoAddress, SiteSettings};
+use crate::mesh::Mesh;
+use crate::options::{Options, SiteSettings};
 
-impl Builder {
-    /// Adds a hub: a node in another site that this node dials. Other sites reach this node and its
-    /// site through the hub.
-    ///
-    /// With several hubs, the next is tried when one is lost or refuses. All nodes of a site may be
-    /// given the same hubs: one node connects and the others stand by. [`Node::uplink`] reports the
-    /// state.
-    ///
-    /// Do not also pass a hub to [`connect`](Self::connect): that would merge the two sites.
-    pub fn uplink(mut self, hub: impl IntoAddress) -> Self {
-        self.sites.uplinks.push(hub.into_address());
-        self
-    }
-
-    /// The maximum number of nodes that may use this node as their hub [default: 64]. Further nodes
-    /// are refused and referred to other hubs. With 0, this node is never a hub.
-    pub fn uplinks_max(mut self, nodes: usize) -> Self {
-        self.sites.joined_max = nodes;
-        self
-    }
-
-    /// Which nodes may use this node as their hub [default: all that may connect].
-    pub fn admit_uplinks(mut self, filter: &Filter) -> Self {
-        self.sites.admits = filter.clone();
-        self
-    }
-}
-
-impl Node {
+impl Mesh {
     /// The state of this node's uplink; `None` if it has no uplink configured.
     pub fn uplink(&self) -> Option<Uplink> {
         self.attached::<Service>()?.uplink()
@@ -68,7 +39,7 @@ impl Node {
     }
 }
 
-/// A node's links to other sites. See [`Node::sites`].
+/// A node's links to other sites. See [`Mesh::sites`].
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -82,16 +53,16 @@ pub struct Sites {
 }
 
 /// Validates and returns the hub addresses of a node that is about to start.
-pub fn hubs(builder: &Builder, sites: &SiteSettings) -> Result<Vec<Address>, StartError> {
+pub fn hubs(options: &Options, sites: &SiteSettings) -> Result<Vec<Address>, StartError> {
     let hubs = sites.uplinks.iter().cloned().collect::<Result<Vec<_>, _>>()?;
-    hubs.iter().try_for_each(|hub| builder.may_dial_outside(hub))?;
+    hubs.iter().try_for_each(|hub| options.may_dial_outside(hub))?;
     Ok(hubs)
 }
 
 /// Starts inter-site routing on a new node. Every node can be a hub, and learns routes from the
 /// other nodes of its site.
 pub fn start_service(
-    node: &Node,
+    node: &Mesh,
     hubs: Vec<Address>,
     sites: SiteSettings,
 ) -> Result<(), RegisterError> {

@@ -112,26 +112,25 @@ impl Span {
     }
 
     /// The span of publishing a message.
-    pub(crate) fn publication(subject: &str, headers: &mut Headers) -> Self {
+    pub fn publication(subject: &str, headers: &mut Headers) -> Self {
         messaging_span!("publish", "producer", "publish", "send", subject).injected_into(headers)
     }
 
     /// Adds the current trace to the headers of a record. Unlike a message, a record starts none.
-    pub(crate) fn continue_in(headers: &mut Headers) {
+    pub fn continue_in(headers: &mut Headers) {
         if is_tracing_enabled() && headers.get(TRACEPARENT).is_none() {
             Self::of(tracing::Span::current()).injected_into(headers);
         }
     }
 
     /// The span of a worker's handler.
-    pub(crate) fn job(topic: &str, headers: &Headers) -> Self {
+    pub fn job(topic: &str, headers: &Headers) -> Self {
         messaging_span!("job", "consumer", "process", "process", topic)
             .with_parent_from(|| headers.clone())
     }
 
     /// The span from a command's proposal to its commit.
-    #[cfg(feature = "replica")]
-    pub(crate) fn commit() -> Self {
+    pub fn commit() -> Self {
         if is_traced("_") { span!("commit", "internal", "commit") } else { Self::default() }
     }
 
@@ -161,7 +160,7 @@ impl Span {
     }
 
     /// Marks the span as failed.
-    pub(crate) fn failed(&self, error: &dyn Display) {
+    pub fn failed(&self, error: &dyn Display) {
         if let Some(span) = &self.0 {
             span.record("otel.status_code", "ERROR");
             span.record("otel.status_description", display(error));
@@ -234,11 +233,11 @@ mod context {
     use tracing_opentelemetry::OpenTelemetrySpanExt;
     use zmesh_protocol::headers::Headers;
 
-    pub(super) fn inject(span: &tracing::Span, headers: &mut Headers) {
+    pub(crate) fn inject(span: &tracing::Span, headers: &mut Headers) {
         TraceContextPropagator::new().inject_context(&span.context(), &mut Into(headers));
     }
 
-    pub(super) fn extract_parent(span: &tracing::Span, headers: &Headers) {
+    pub(crate) fn extract_parent(span: &tracing::Span, headers: &Headers) {
         if headers.get(super::TRACEPARENT).is_some() {
             let propagator = TraceContextPropagator::new();
             let nothing = Context::new();

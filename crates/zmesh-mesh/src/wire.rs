@@ -1,6 +1,7 @@
-//! The node-to-node protocol: frames, envelopes, payloads, in-flight requests and handler routing.
+//! The bytes that nodes exchange. A [`frame`] has one or more [`envelope`]s. Each carries a request, a
+//! reply, a tick, or a [`system`] message such as the [`handshake`] or a ping.
 //!
-//! Pure throughout. `docs/internals/wire.md` describes the bytes for other languages.
+//! Pure. `docs/internals/wire.md` describes the bytes for other languages.
 
 pub mod envelope;
 pub mod frame;

@@ -3,14 +3,13 @@
 use zmesh_base::erased;
 use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
 use zmesh_commands::log::health::TopicHealth;
-use zmesh_mesh::Builder;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::codec::Wire;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict};
 #[cfg(feature = "replica")]
 use zmesh_replica::__private::PinnedCuts;
 
-use crate::access;
 use crate::access::{Access, Change};
 pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
@@ -21,6 +20,7 @@ pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
 pub use crate::status::replicas::{backlogs, redis_limited};
+use crate::{Builder, access};
 
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &zmesh_client::replica::Client) -> bool {
@@ -45,7 +45,7 @@ pub async fn health_of(
 }
 
 /// Whether no rule of the policy applies to the node itself.
-pub fn is_unrestricted(node: &zmesh_mesh::Node) -> bool {
+pub fn is_unrestricted(node: &crate::Node) -> bool {
     node.own_rights().of(None).is_unrestricted()
 }
 
@@ -61,7 +61,7 @@ pub fn is_catching_up(client: &zmesh_client::replica::Client) -> bool {
 
 /// The heartbeat settings and the request timeout that a builder has so far.
 pub fn timing(builder: &Builder) -> (zmesh_mesh::link::heartbeat::Heartbeat, std::time::Duration) {
-    builder.timing()
+    (builder.options.heartbeat, builder.options.request_timeout)
 }
 
 /// Like [`Job::lost`], for a job whose delivery is about to be taken.
@@ -96,7 +96,7 @@ pub async fn workers_of(
 }
 
 /// The account of a node's replicated state.
-pub fn state_account(node: &zmesh_mesh::Node) -> &zmesh_base::account::StateAccount {
+pub fn state_account(node: &crate::Node) -> &zmesh_base::account::StateAccount {
     &node.memory().state
 }
 
@@ -164,7 +164,7 @@ pub async fn amend_policy(
 }
 
 /// The oldest key of the cluster, if the node is a member.
-pub fn cluster_key(node: &zmesh_mesh::Node) -> Option<zmesh_transport::keys::PublicKey> {
+pub fn cluster_key(node: &crate::Node) -> Option<zmesh_transport::keys::PublicKey> {
     node.access().cluster_key()
 }
 
@@ -193,7 +193,7 @@ pub async fn processed_rows(
 }
 
 /// Waits until a node that has just started has the links that it can expect.
-pub async fn linked(node: &zmesh_mesh::Node) {
+pub async fn linked(node: &crate::Node) {
     node.linked().await;
 }
 
@@ -234,7 +234,7 @@ pub fn listening(options: zmesh_mesh::call::OfferOptions) -> zmesh_mesh::call::O
 }
 
 /// The silence after which the node gives up a peer.
-pub fn ghost_timeout(node: &zmesh_mesh::Node) -> std::time::Duration {
+pub fn ghost_timeout(node: &crate::Node) -> std::time::Duration {
     node.ghost_timeout()
 }
 
@@ -258,13 +258,13 @@ pub async fn queue_options_to_change(
 }
 
 /// Whether any peer has joined.
-pub fn has_peers(node: &zmesh_mesh::Node) -> bool {
+pub fn has_peers(node: &crate::Node) -> bool {
     node.has_peers()
 }
 
-/// The nodes that [`Node::request_all`](zmesh_mesh::Node::request_all) would ask.
+/// The nodes that [`Node::request_all`](crate::Node::request_all) would ask.
 pub fn recipients(
-    node: &zmesh_mesh::Node,
+    node: &crate::Node,
     filter: &zmesh_mesh::message::peer_choice::Filter,
     subject: &str,
 ) -> Vec<zmesh_base::NodeId> {
@@ -272,7 +272,7 @@ pub fn recipients(
 }
 
 /// Waits for the node's first copy of the access policy, if one is on its way.
-pub async fn first_policy(node: &zmesh_mesh::Node, limit: std::time::Duration) {
+pub async fn first_policy(node: &crate::Node, limit: std::time::Duration) {
     node.guard().first_policy(limit).await;
 }
 

@@ -14,7 +14,8 @@ use zmesh_base::{NodeId, erased};
 use zmesh_client::kv;
 use zmesh_client::kv::Kv;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
-use zmesh_mesh::{Builder, Node, RegisterError};
+use zmesh_mesh::Mesh;
+use zmesh_mesh::RegisterError;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -26,6 +27,8 @@ pub use zmesh_protocol::access::{
 use zmesh_protocol::join::addresses::MemberAddress;
 pub use zmesh_protocol::join::addresses::StaleToken;
 use zmesh_transport::keys::PublicKey;
+
+use crate::Node;
 
 mod audit;
 mod clock;
@@ -83,16 +86,6 @@ pub struct Access {
     forced: BTreeSet<NodeId>,
 }
 
-impl Builder {
-    /// The file in which the node keeps its last copy of the access policy [default: none, or in the
-    /// data directory of its replicas]. With it, the node applies the policy from its start, even if
-    /// no member is reachable. Whoever can write the file decides who may connect.
-    pub fn policy_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.policy_file = Some(path.into());
-        self
-    }
-}
-
 /// Makes a new node follow the policy and report its denials.
 pub(crate) fn start_service(node: &Node, file: Option<PathBuf>) -> Result<(), RegisterError> {
     let follower = PolicyFollower::start(node)?;
@@ -107,11 +100,18 @@ pub(crate) fn start_service(node: &Node, file: Option<PathBuf>) -> Result<(), Re
 impl Node {
     /// Returns a handle to the access policy.
     pub fn access(&self) -> Access {
-        Access { node: self.clone(), timeout: Duration::from_secs(5), forced: BTreeSet::new() }
+        Access::of(self)
     }
 }
 
 impl Access {
+    /// Like [`Node::access`], for a crate that has only the node's mesh.
+    #[doc(hidden)]
+    pub fn of(mesh: &Mesh) -> Self {
+        let node = Node::from(mesh.clone());
+        Self { node, timeout: Duration::from_secs(5), forced: BTreeSet::new() }
+    }
+
     /// Sets the timeout of operations on the store, including retries [default: 5 s].
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {

@@ -7,7 +7,6 @@
 use std::time::{Duration, SystemTime};
 
 use zmesh_base::NodeId;
-use zmesh_mesh::Node;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, StoredPolicy, key_holders};
 use zmesh_protocol::access::{Change, JoinToken, Rule};
@@ -16,7 +15,8 @@ pub use zmesh_protocol::join::{Admission, Contact};
 pub use zmesh_protocol::join::{InvalidToken, Token};
 use zmesh_transport::keys::{InvalidKey, KeyPair, Role, Secret};
 
-use crate::access;
+use crate::access::contacts::linked_members;
+use crate::{Node, access};
 
 mod applicant;
 mod program;

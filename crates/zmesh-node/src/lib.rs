@@ -1,16 +1,20 @@
-//! The zmesh node: messaging, publish/subscribe, and clients of the store and the log.
+//! [`Node`]: the mesh with the services that also need the clients of the data.
 //!
-//! The `client`s of the data import the `mesh`, and never the other way round. The other modules use
-//! both: a subscription can replay a topic, and the access policy is in the store. All share a crate
-//! because `Node` has released methods that name their types.
+//! A subscription can replay a topic ([`publish`]), the access policy is in the store ([`access`]), and
+//! a join token adds a key to that policy ([`join`]). [`Builder`] starts a node with all of them.
+//! Without the feature `replica`, this is the light library, which has no storage.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod __private;
 pub mod access;
+mod builder;
 pub mod join;
 mod nats_streams;
+mod node;
 pub mod publish;
 mod redis_clients;
-mod start;
 pub mod status;
+
+pub use builder::{Builder, IntoAddress};
+pub use node::Node;

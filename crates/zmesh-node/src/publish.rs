@@ -39,7 +39,9 @@ use service::Service;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 use zmesh_base::NodeId;
-use zmesh_mesh::Node;
+
+use crate::Node;
+use zmesh_mesh::Mesh;
 
 impl Node {
     /// Sends a message to all subscribers of its subject. Await the result to get the number of
@@ -58,12 +60,12 @@ impl Node {
     /// Dropping the future skips the subscribers that it is still waiting for, and counts that as a
     /// loss.
     pub fn publish<P: Serialize + ?Sized>(&self, subject: &str, payload: &P) -> Publish {
-        Publish::new(self.clone(), subject, self.message_pack(payload))
+        Publish::new(Mesh::clone(self), subject, self.message_pack(payload))
     }
 
     /// Like [`publish`](Self::publish), with a payload of raw bytes.
     pub fn publish_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Publish {
-        Publish::new(self.clone(), subject, self.raw(payload))
+        Publish::new(Mesh::clone(self), subject, self.raw(payload))
     }
 
     /// Waits until the known subscribers' nodes have acknowledged what this node has published so far.
@@ -92,7 +94,7 @@ impl Node {
     ///
     /// [`SubscribeError`]: no subscription was created.
     pub fn subscribe(&self, pattern: &str) -> Subscribe {
-        Subscribe::new(self.clone(), pattern)
+        Subscribe::new(Mesh::clone(self), pattern)
     }
 
     /// The subscriptions that this node serves, with their counts of sent and lost messages.

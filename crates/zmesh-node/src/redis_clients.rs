@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::NodeId;
-use zmesh_mesh::{Call, HandlerId, Node, RegisterError, RequestError};
+use zmesh_mesh::{Call, HandlerId, RegisterError, RequestError};
 use zmesh_transport::keys::Role;
+
+use crate::Node;
 
 const SUBJECT: &str = "_redis.clients";
 

@@ -18,11 +18,12 @@ use zmesh_client::service::Service;
 use zmesh_commands::kv::{Eviction, Usage};
 use zmesh_mesh::peers::UPLINK_LABEL;
 use zmesh_mesh::site::Sites;
-use zmesh_mesh::{Direction, Node, RequestError, Unlinked};
+use zmesh_mesh::{Direction, RequestError, Unlinked};
 use zmesh_protocol::labels::Labels;
 use zmesh_protocol::replica::error::Stopped;
 use zmesh_transport::transport::{Address, Kind};
 
+use crate::Node;
 use crate::publish::Publications;
 
 mod answer;

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use crate::host::Host;
 use crate::port::listen::{ListenError, Listening, host_and_port};

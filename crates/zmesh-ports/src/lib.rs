@@ -37,4 +37,6 @@ use zmesh_node::status;
 use zmesh_node::{access, publish};
 use zmesh_protocol::codec;
 use zmesh_server::{host, kv, log};
-use zmesh_transport::keys;
+#[cfg(feature = "http")]
+use zmesh_storage::wal;
+use zmesh_transport::{keys, transport};

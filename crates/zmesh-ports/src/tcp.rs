@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use crate::host::Host;
 #[doc(hidden)]

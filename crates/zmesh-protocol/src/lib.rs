@@ -1,4 +1,5 @@
-//! The zmesh wire protocol and the state machines of a link. Nothing here does I/O.
+//! What the mesh, the clients and the replicas share: payloads, subjects, headers and labels, the
+//! access policy, join tokens, and the codec of commands. Nothing here does I/O.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 

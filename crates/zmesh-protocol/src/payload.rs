@@ -21,6 +21,16 @@ use std::fmt::Display;
 use encoder::Encoder;
 use serde::{Deserialize, Serialize};
 
+/// How the payload is encoded.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub enum Format {
+    /// One MessagePack value.
+    #[default]
+    MessagePack,
+    /// Bytes that only the application understands.
+    Raw,
+}
+
 /// Maximum nesting depth of arrays, maps and enum variants.
 pub const DEPTH_MAX: usize = 128;
 /// Maximum total number of elements in all arrays and maps; a map entry counts twice.
@@ -290,17 +300,5 @@ impl<'a> Scan<'a> {
 
 #[cfg(test)]
 mod shapes;
-
-use bytes::Buf;
-
-/// How the payload is encoded.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-pub enum Format {
-    /// One MessagePack value.
-    #[default]
-    MessagePack,
-    /// Bytes that only the application understands.
-    Raw,
-}
 #[cfg(test)]
 mod tests;

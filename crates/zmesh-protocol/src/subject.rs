@@ -89,7 +89,7 @@ impl Subject {
 
     /// Validates the subject bytes of a received frame and keeps them without copying.
     #[inline]
-    pub(super) fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
+    pub fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
         Self::check(&bytes)?;
         Ok(Self(bytes))
     }

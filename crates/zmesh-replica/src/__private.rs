@@ -14,7 +14,7 @@ pub use crate::sessions::{PinnedCuts, PinnedState};
 pub use crate::status::{hash_report, roster};
 
 /// Sessions that pin the cuts which `cuts` expects.
-pub fn pinning<M: crate::machine::Machine>(
+pub fn pinning<M: crate::machine::StateMachine>(
     machine: M,
     cuts: PinnedCuts,
 ) -> crate::sessions::Sessions<M> {

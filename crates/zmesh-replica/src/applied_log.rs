@@ -14,7 +14,7 @@ use crate::wal::EntryKind;
 ///
 /// A state machine wrapped in [`Sessions`](super::Sessions) sees its own commands without the
 /// session envelopes. This includes commands that were rejected or deduplicated, which are reported
-/// to [`Machine::skip`](super::Machine::skip).
+/// to [`StateMachine::skip`](super::StateMachine::skip).
 pub trait AppliedLog {
     /// Returns commands in order, starting at index `from`, up to `bytes_max` bytes. At least one
     /// entry is read if any exists. Entries without a command for this state machine are omitted,

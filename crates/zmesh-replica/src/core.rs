@@ -18,26 +18,10 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::ack::Applied;
-use super::applied_log::LogReader;
-use super::disk::store::SharedLog;
-use super::error::ReplicaError;
-use super::machine::Machine;
-use super::options::Options;
-use super::status::{Status, Waiting};
-use crate::consensus::membership::{Bootstrap, Change};
-use crate::consensus::wire::Envelope;
-use crate::consensus::{self, Consensus, Log, Persist, ProposeError, Refusal, Role, StartError};
-use crate::hashes::StateHash;
-use crate::id::NodeId;
-use crate::setup::Setup;
-use crate::time::{Time, earliest};
-use crate::wal;
 use accounting::Accounting;
 use acks::Acknowledgements;
 use applying::Applier;
+use bytes::Bytes;
 use catch_up::CatchUpMeter;
 use damage::KnownDamage;
 use free_space::FreeSpace;
@@ -54,6 +38,22 @@ use state_hashes::Marks;
 use stopwatch::TurnStopwatch;
 use timers::AlarmQueue;
 use transfer::{FrameContent, PeerFrame};
+
+use super::ack::Applied;
+use super::applied_log::LogReader;
+use super::disk::store::SharedLog;
+use super::error::ReplicaError;
+use super::machine::StateMachine;
+use super::options::Options;
+use super::status::{Status, Waiting};
+use crate::consensus::membership::{Bootstrap, Change};
+use crate::consensus::wire::Envelope;
+use crate::consensus::{self, Consensus, Log, Persist, ProposeError, Refusal, Role, StartError};
+use crate::hashes::StateHash;
+use crate::id::NodeId;
+use crate::setup::Setup;
+use crate::time::{Time, earliest};
+use crate::wal;
 
 mod accounting;
 mod acks;
@@ -145,7 +145,7 @@ pub struct Event {
     pub leader: Option<NodeId>,
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Creates a core from the persisted state. Committed entries are applied during the first
     /// turns.
     ///

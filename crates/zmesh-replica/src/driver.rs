@@ -6,8 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use handle::{DriverHandle, DriverInput, Leadership};
+use mesh::{NodeAccess, Resources};
+use throttle::throttled;
+use ticket::ReplyTicket;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
+use writes::ProgressPublisher;
 
 use super::core::{Core, Event, SlowCommand, SlowReadDone};
 use super::disk::scrub::{RateLimiter, ScrubStep, Scrubber};
@@ -15,7 +20,7 @@ use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
 use super::disk::writer::{DiskWaiter, FinishedWrite, Syncing, spawn_background};
 use super::disk::{promise, stop_cause};
-use super::machine::Machine;
+use super::machine::StateMachine;
 use super::options::{Options, SyncMode};
 use super::preparation::Attempt;
 use super::status::{InSync, Status};
@@ -26,11 +31,6 @@ use crate::error::{StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
 use crate::setup::Setup;
 use crate::time::{Time, earliest};
-use handle::{DriverHandle, DriverInput, Leadership};
-use mesh::{NodeAccess, Resources};
-use throttle::throttled;
-use ticket::ReplyTicket;
-use writes::ProgressPublisher;
 
 pub(super) mod handle;
 mod inputs;
@@ -55,7 +55,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// [`Stopped`]: why the replica ended without being asked to.
-pub async fn run<M: Machine + Send + 'static>(
+pub async fn run<M: StateMachine + Send + 'static>(
     mesh: impl NodeAccess,
     name: &'static str,
     mut options: Options,
@@ -245,7 +245,7 @@ impl<M, N> Drop for ReplicaDriver<'_, M, N> {
     }
 }
 
-impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: StateMachine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         while !self.shared.is_closed() {

@@ -6,7 +6,7 @@
 //! be trusted.
 //!
 //! A different build may encode the same state differently, so hashes of different
-//! [formats](super::Machine::format) are not compared.
+//! [formats](super::StateMachine::format) are not compared.
 //!
 //! Pure. Memory: a few numbers for each member.
 

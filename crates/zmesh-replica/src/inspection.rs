@@ -16,7 +16,7 @@ pub type Checked = Result<Option<Bytes>, Denied>;
 /// Knows which rights the operations of a state machine need. It must deny those that it does not
 /// know.
 #[doc(hidden)]
-pub trait Inspector: Sync {
+pub trait Inspector: Debug + Sync {
     /// Checks a command. A policy exists, but it may not be enforced.
     fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked;
 

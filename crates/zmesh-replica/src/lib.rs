@@ -22,8 +22,6 @@ mod setup;
 mod status;
 mod turn;
 
-pub use self::core::transfer::FileWork;
-pub use self::core::{Core, Done, Event, MemberChange, Reply};
 pub use account::{DiskUse, Footprint, Growth, Horizon, StateFull, StatePart};
 pub use applied_log::{AppliedCommands, AppliedLog, AppliedLogError, LogReader, NoAppliedLog};
 pub use disk::StoreError;
@@ -41,7 +39,8 @@ pub use driver::handle::{Leadership, Progress};
 pub use hashes::StateHash;
 pub use inspection::{Checked, Inspection, Inspector};
 pub use machine::{
-    Alarm, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine, image_bytes, understand_only,
+    Alarm, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine, StateMachine, image_bytes,
+    understand_only,
 };
 pub use options::{Options, ReplicaSettings, SyncMode};
 pub use preparation::{Attempt, Preparer, Stage};
@@ -52,7 +51,9 @@ pub use status::{
     Acknowledging, Hashes, InSync, Repair, Scrub, Snapshots, Status, Transfer, Waiting,
 };
 pub use turn::{do_file_work, settle};
-
 use zmesh_base::{account, feature, id, limit, memory, time};
 use zmesh_protocol::replica::{ack, error, merged, operation, owner, roster, stamp, submission};
 use zmesh_storage::{consensus, cow, wal};
+
+pub use self::core::transfer::FileWork;
+pub use self::core::{Core, Done, Event, MemberChange, Reply};

@@ -19,15 +19,15 @@ use crate::account::{DiskUse, Footprint, Growth, Horizon};
 use crate::feature::{Feature, LEVEL_FLOOR, LEVEL_MAX, LEVEL_MIN};
 
 mod copying;
+mod custom;
 
 pub use copying::Copying;
+pub use custom::Machine;
 
-/// A state that only changes by committed commands.
-///
-/// The state must not depend on time, randomness, hash map iteration order or the replica it runs
-/// on. An invalid command must produce an error response, not a panic, which would recur on every
-/// restart.
-pub trait Machine {
+/// A [`Machine`] with all that a replica can ask of it: sessions, the replicated clock, access checks,
+/// limits and copies. The store and the log implement this trait, and every [`Machine`] has it with
+/// the defaults.
+pub trait StateMachine {
     /// Applies a command, once per index and in order, and returns the response, which the replica
     /// that proposed the command passes to its caller.
     ///
@@ -114,14 +114,12 @@ pub trait Machine {
     }
 
     /// Like [`inquire`](Self::inquire), for a caller that sees only the commands of `owner`.
-    #[doc(hidden)]
     fn inquire_as(&self, id: CommandId, _owner: u64, is_in_flight: bool) -> Bytes {
         self.inquire(id, is_in_flight)
     }
 
     /// Which rights the commands and queries need. Without an inspector, all need the right to call
     /// the service's name.
-    #[doc(hidden)]
     fn inspector(&self) -> Option<&'static dyn Inspector> {
         None
     }
@@ -133,47 +131,39 @@ pub trait Machine {
 
     /// The replicated clock as of the last applied [`Stamp`], or `None` if the state machine does
     /// not use it.
-    #[doc(hidden)]
     fn log_time(&self) -> Option<Logged> {
         None
     }
 
     /// Whether [`apply`](Self::apply) detaches stamps from commands, and passes them to
     /// [`advance`](Self::advance) and [`tick`](Self::tick). Only then does a leader attach them.
-    #[doc(hidden)]
     fn takes_stamps(&self) -> bool {
         false
     }
 
     /// Whether a command may start a TTL, which then runs from the command's stamp.
-    #[doc(hidden)]
     fn may_start_ttl(&self, _command: &Bytes) -> bool {
         false
     }
 
     /// Sets the clock, before the stamped command is applied. The clock must never decrease.
-    #[doc(hidden)]
     fn advance(&mut self, _stamp: Stamp, _effects: &mut Effects) {}
 
     /// Runs some of the timers that are due. The leader proposes ticks until none is left.
-    #[doc(hidden)]
     fn tick(&mut self, _index: u64, _effects: &mut Effects) {}
 
     /// The first log time later than `after` at which a tick has work to do.
-    #[doc(hidden)]
     fn next_timer(&self, _after: u64) -> Option<u64> {
         None
     }
 
     /// Whether the leader rewrites a command. Only for state machines that use the replicated clock.
-    #[doc(hidden)]
     fn stage(&self, _command: &Bytes) -> Stage {
         Stage::Plain
     }
 
     /// Captures the current state for commands that run at the log time `now`. This must be cheap.
     /// A prepared command has at most `bytes_max` bytes, unless it can be [split](Self::split).
-    #[doc(hidden)]
     fn preparer(&self, _now: u64, _bytes_max: usize) -> Preparer {
         Box::new(|command, _| Some(Attempt::Prepared(command.clone())))
     }

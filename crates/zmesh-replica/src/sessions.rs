@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::machine::{Alarm, Effects, Machine};
+use super::machine::{Alarm, Effects, StateMachine};
 use super::owner;
 use super::preparation::Stage;
 use super::submission::{
@@ -64,7 +64,7 @@ use responses::{KeptResponse, ResponseCache};
 use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
 use standby::StandbyProgress;
 
-/// How far a [leap](Machine::leap) or a promotion raises the assigned numbers: more than a cluster
+/// How far a [leap](StateMachine::leap) or a promotion raises the assigned numbers: more than a cluster
 /// uses in years.
 const LEAP: u64 = 1 << 40;
 /// The largest response of a named command that is copied.
@@ -102,7 +102,7 @@ impl Default for SessionLimits {
 /// A state machine wrapper that makes commands safe to retry. See the `session` module.
 ///
 /// Its commands are [`Submission`]s and its responses are [`Outcome`]s; queries go directly to the
-/// inner state machine. The inner state machine [skips](Machine::skip) commands that the session
+/// inner state machine. The inner state machine [skips](StateMachine::skip) commands that the session
 /// deduplicated or rejected.
 ///
 /// A session ends when its client closes it, when it is evicted for a new one, or when its idle
@@ -160,7 +160,7 @@ impl<M> Sessions<M> {
     }
 }
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     /// Wraps a state machine, with default limits.
     pub fn new(inner: M) -> Self {
         Self::with_limits(inner, SessionLimits::default())

@@ -11,7 +11,7 @@ use super::disk::StoreError;
 use super::disk::snapshot::SnapshotError;
 use super::disk::store::Store;
 use super::disk::writer::Writer;
-use super::machine::Machine;
+use super::machine::StateMachine;
 use crate::consensus::Persist;
 use crate::wal::{Point, Wal, WalError};
 
@@ -20,7 +20,7 @@ use crate::wal::{Point, Wal, WalError};
 ///
 /// If the disk is full, the core starts rejecting proposals, and a later call writes the remainder.
 /// Any other failure stops the core.
-pub fn settle<M: Machine, T>(
+pub fn settle<M: StateMachine, T>(
     core: &mut Core<M, T>,
     store: &mut Store,
     unwritten: &mut Option<Persist>,
@@ -123,7 +123,7 @@ impl TurnWork {
     ///
     /// A leader applies before it writes, because its clients are waiting for their results. A
     /// follower writes first, because the leader is waiting for its acknowledgement.
-    pub(super) fn next<M: Machine, T>(
+    pub(super) fn next<M: StateMachine, T>(
         &mut self,
         core: &mut Core<M, T>,
         store: &mut Store,
@@ -175,7 +175,7 @@ impl TurnWork {
     }
 
     /// Performs the snapshot file work and checks for free space.
-    fn next_file_step<M: Machine, T>(
+    fn next_file_step<M: StateMachine, T>(
         &mut self,
         core: &mut Core<M, T>,
         store: &mut Store,
@@ -206,7 +206,7 @@ impl TurnWork {
     }
 
     /// Handles the result of a task.
-    pub(super) fn done<M: Machine, T>(
+    pub(super) fn done<M: StateMachine, T>(
         &mut self,
         core: &mut Core<M, T>,
         store: &Store,
@@ -234,7 +234,7 @@ impl TurnWork {
 
 /// Performs all pending snapshot file work and installs a snapshot that is ready. Returns whether
 /// there was any work. A custom driver calls this once all writes are persisted.
-pub fn do_file_work<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
+pub fn do_file_work<M: StateMachine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let mut any = false;
     while let Some(work) = core.take_file_work() {
         any = true;
@@ -246,7 +246,7 @@ pub fn do_file_work<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> 
 
 /// Tells the core how much space is left, and the WAL what the core needs. Nothing fits behind a
 /// write that `is_blocked`.
-fn exchange_space<M: Machine, T>(core: &mut Core<M, T>, wal: &mut Wal, is_blocked: bool) {
+fn exchange_space<M: StateMachine, T>(core: &mut Core<M, T>, wal: &mut Wal, is_blocked: bool) {
     let mut space = wal.space();
     if is_blocked {
         space.remainder = 0;
@@ -295,7 +295,7 @@ fn file(writer: &Writer, work: FileWork) -> FileResult {
     }
 }
 
-fn report<M: Machine, T>(core: &mut Core<M, T>, result: FileResult) {
+fn report<M: StateMachine, T>(core: &mut Core<M, T>, result: FileResult) {
     match result {
         FileResult::Done => {}
         FileResult::Failed(error) => core.fail(error.to_string()),
@@ -304,7 +304,7 @@ fn report<M: Machine, T>(core: &mut Core<M, T>, result: FileResult) {
     }
 }
 
-fn install<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
+fn install<M: StateMachine, T>(core: &mut Core<M, T>, store: &mut Store) -> bool {
     let Some(snapshot) = core.installable() else { return false };
     let point = snapshot.point;
     let level = snapshot.membership.level();

@@ -16,3 +16,5 @@ use zmesh_base::{error, id, text};
 use zmesh_client::{replica, service};
 use zmesh_protocol::codec;
 use zmesh_storage::wal;
+#[cfg(feature = "testing")]
+use zmesh_transport::transport;

@@ -17,7 +17,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::future::boxed;
 use zmesh_member::Replica;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use crate::codec::Row;
 use crate::kv::command::outbox::{Backlog, BacklogList, Lane};

@@ -13,9 +13,10 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 use zmesh_base::member::Role;
 use zmesh_member::Replica;
+use zmesh_mesh::WaitError;
 use zmesh_mesh::link::heartbeat::Heartbeat;
 use zmesh_mesh::message::peer_choice::Filter;
-use zmesh_mesh::{Node, WaitError};
+use zmesh_node::Node;
 use zmesh_replica::Progress;
 
 use crate::host::{Host, HostError};
@@ -24,7 +25,7 @@ use crate::kv::{Kv, SERVICE};
 use crate::log::Log;
 use crate::transport::Address;
 use crate::transport::memory::Network;
-use crate::{replica, transport, wal};
+use crate::{transport, wal};
 
 mod health;
 mod levels;
@@ -193,7 +194,7 @@ impl TestClusterBuilder {
 
     /// Also runs a replica of a custom state machine on every node, as the service `name`. Its
     /// client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
-    pub fn service<M: zmesh_replica::Machine + Send + 'static>(
+    pub fn service<M: zmesh_replica::StateMachine + Send + 'static>(
         mut self,
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
@@ -554,7 +555,7 @@ impl SharedConfig {
         self.on_network(builder).start().map_err(|source| TestError::Start { node: id, source })
     }
 
-    fn on_network(&self, builder: zmesh_mesh::Builder) -> zmesh_mesh::Builder {
+    fn on_network(&self, builder: zmesh_node::Builder) -> zmesh_node::Builder {
         match &self.network {
             Some(network) => builder.transport(network.transport(transport::Options::default())),
             None => builder,

@@ -1,4 +1,4 @@
-//! What a member needs of its store beyond [`Machine`](crate::replica::Machine).
+//! What a member needs of its store beyond [`StateMachine`](crate::replica::StateMachine).
 //!
 //! `zmesh` re-exports [`KvMachine`], so a public method of it would be API. This trait is not.
 

@@ -42,7 +42,7 @@ use crate::kv::table::{StoreCommand, StoreQuery, TransactOutbox};
 use crate::replica::Preparer;
 use crate::replica::{
     Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
-    Logged, Machine, Stage, Stamp,
+    Logged, Stage, Stamp, StateMachine,
 };
 
 mod capacity;
@@ -368,7 +368,7 @@ impl PartialEq for KvMachine {
     }
 }
 
-impl Machine for KvMachine {
+impl StateMachine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
         self.level = effects.level();

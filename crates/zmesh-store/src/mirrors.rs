@@ -77,14 +77,15 @@ fn mark<'a>(store: &'a KeyStore, key: &[u8]) -> Option<&'a [u8]> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::KvMachine;
     use crate::codec::Row;
     use crate::kv::table::{ClearKey, SetKey, Transact};
     use crate::kv::{Operation, Response, Transaction};
     use crate::mvcc::NewValue;
-    use crate::replica::{Effects, Machine, image_bytes};
-    use proptest::prelude::*;
+    use crate::replica::{Effects, StateMachine, image_bytes};
 
     fn store(prefixes: &[String]) -> KeyStore {
         let mut store = KeyStore::default();

@@ -31,6 +31,7 @@ use crate::restricted::DENIED;
 use crate::rows::mirror::MARKS;
 
 /// The checks of the store.
+#[derive(Debug)]
 pub(crate) struct StoreInspector;
 
 /// The check of one command or query.

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use zmesh::Incarnation;
-use zmesh::replica::{Machine, Options};
+use zmesh::replica::Options;
 use zmesh_base::Time;
-use zmesh_replica::{Core, Setup, Store};
+use zmesh_replica::{Core, Setup, StateMachine, Store};
 use zmesh_storage::consensus::membership::{Bootstrap, Member};
 use zmesh_storage::wal;
 use zmesh_storage::wal::MemoryDisk;
@@ -22,7 +22,7 @@ pub fn members(count: u64) -> Bootstrap {
 }
 
 /// Creates the core and the store of one initial member.
-pub fn replica<M: Machine, T>(
+pub fn replica<M: StateMachine, T>(
     raft_id: u64,
     bootstrap: &Bootstrap,
     machine: M,
@@ -40,7 +40,7 @@ pub(crate) fn store(raft_id: u64, bootstrap: &Bootstrap, options: wal::Options) 
     store.expect("an in-memory disk")
 }
 
-pub(crate) fn core<M: Machine, T>(store: &Store, machine: M, now: Time) -> Core<M, T> {
+pub(crate) fn core<M: StateMachine, T>(store: &Store, machine: M, now: Time) -> Core<M, T> {
     let raft_id = store.identity().raft_id;
     let core = Core::new(Setup {
         raft_id,

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh::config::{PeerAddress, Period, Size, Written};
 use zmesh::keys::{AllowList, PublicKey};
-use zmesh::kv::{self, KvMachine};
-use zmesh::replica::{Effects, Machine};
+use zmesh::kv::KvMachine;
+use zmesh::replica::Effects;
 use zmesh::{Address, NodeId};
 use zmesh_base::Time;
 use zmesh_base::feature::{Feature, LEVEL_MAX};
@@ -39,7 +39,7 @@ use zmesh_protocol::payload::Format;
 use zmesh_protocol::replica::stamp::Stamp;
 use zmesh_protocol::subject::Subject;
 use zmesh_protocol::{json, payload};
-use zmesh_replica::{Core, NoAppliedLog, Sessions, Store, image_bytes, settle};
+use zmesh_replica::{Core, NoAppliedLog, Sessions, StateMachine, Store, image_bytes, settle};
 use zmesh_storage::consensus::Persist;
 use zmesh_storage::consensus::membership::{Bootstrap, encode_level};
 use zmesh_storage::wal;
@@ -88,7 +88,7 @@ pub fn effects() -> Effects {
 }
 
 /// A new state machine with all features, many of which wait for the first stamp.
-pub fn started<M: Default + Machine>() -> M {
+pub fn started<M: Default + StateMachine>() -> M {
     let mut machine = M::default();
     machine.advance(START, &mut effects());
     machine
@@ -310,7 +310,7 @@ pub fn snapshot(data: &[u8]) {
     }
 }
 
-fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
+fn restore<M: StateMachine>(mut machine: M, again: M, mut bytes: &[u8]) {
     let before = image_bytes(machine.snapshot());
     if machine.restore(&mut bytes).is_err() {
         assert_eq!(

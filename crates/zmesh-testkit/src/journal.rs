@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine};
-use zmesh_replica::AppliedLogError;
+use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot};
+use zmesh_replica::{AppliedLogError, StateMachine};
 
 /// The command that releases all messages. Every other command is a message.
 pub const CLEAR: &[u8] = b"clear";
@@ -98,7 +98,7 @@ impl Journal {
     }
 }
 
-impl Machine for Journal {
+impl StateMachine for Journal {
     fn apply(&mut self, index: u64, command: &Bytes, _: &mut Effects) -> Bytes {
         self.record(index, command);
         Bytes::new()

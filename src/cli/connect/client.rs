@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use zmesh::__private::heartbeat_from_env;
+use zmesh::link::dialer::DialerEvent;
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
 use zmesh::{
-    Address, Builder, DialerEvent, Direction, Effect, ErrorCode, Event, Events, FarView, Heartbeat,
-    Labels, Node, NodeId, NotDialed, RelayReason, RequestError, StartError,
+    Address, Builder, Direction, Effect, ErrorCode, Event, Events, FarView, Heartbeat, Labels,
+    Node, NodeId, NotDialed, RelayReason, RequestError, StartError,
 };
 use zmesh_base::future::boxed;
 use zmesh_base::{Clock, SmallMap, SmallSet, Time, erased};

@@ -19,7 +19,7 @@ use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
 use crate::join::Token;
 use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role};
-use crate::{Node, NodeId, join};
+use crate::{Node, NodeId};
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -11,7 +11,6 @@ use zmesh::Incarnation;
 use zmesh::call::Format;
 use zmesh::kv::KvMachine;
 use zmesh::log::TopicOptions;
-use zmesh::replica::Machine;
 use zmesh_base::{RequestId, Time};
 use zmesh_commands::kv::table::{
     AtLeast, ClearKey, CompactHistory, GetEntry, GetValue, GrantLease, KeepLease, ListLeases,
@@ -26,7 +25,7 @@ use zmesh_mesh::wire::envelope::{Kind, Outgoing};
 use zmesh_mesh::wire::handshake::{Refusal, RefuseReason};
 use zmesh_mesh::wire::system::{KnownPeer, KnownPeers, LabelsUpdate, Ping, System};
 use zmesh_protocol::codec::Row;
-use zmesh_replica::{Sessions, image_bytes, settle};
+use zmesh_replica::{Sessions, StateMachine, image_bytes, settle};
 use zmesh_testkit::fuzz::{effects, replica, started};
 
 #[test]

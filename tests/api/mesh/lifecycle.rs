@@ -1,7 +1,8 @@
 //! Nodes that join, leave, crash, stall and reuse each other's names.
 
 use tokio::runtime::Runtime;
-use zmesh::{Address, DialerEvent};
+use zmesh::Address;
+use zmesh::link::dialer::DialerEvent;
 
 use super::*;
 

@@ -19,7 +19,7 @@ const ROLES: &str = "
 /// Names of types that are released, and so cannot be renamed. Each mention allows one more type.
 const RELEASED: &str = "
     Change Change Checked Counts Envelope Events Follower Identity Identity InvalidCommand
-    InvalidOptions Job Keep Log Machine Membership Offer Page Part Peer PolicyStatus
+    InvalidOptions Job Keep Log StateMachine Membership Offer Page Part Peer PolicyStatus
     Progress Recovered Replies Revision Role Server Setup Span StartError Store Subject Token
     Usage Verb Verdict WireError Written";
 

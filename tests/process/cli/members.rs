@@ -224,7 +224,7 @@ fn command_does_not_wait_for_a_node_that_has_just_crashed() {
     let added = served.run(&["member", "add", "b"]);
     assert_eq!(added.exit, 0, "{}", added.stderr);
     drop(second);
-    let clock = zmesh::Clock::start();
+    let clock = zmesh_base::Clock::start();
     let list = served.run(&["member", "list"]);
     assert_eq!(list.exit, 0, "{}", list.stderr);
     let took = clock.now().since_start();

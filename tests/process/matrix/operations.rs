@@ -7,9 +7,10 @@ use zmesh::dump::{Import, Reader};
 use zmesh::kv::{self, Failure, Limits};
 use zmesh::log::Record;
 use zmesh::mirror::{self, ClusterMirror, State};
-use zmesh::replica::{Admin, FEATURE_LEVEL, Options, Replica};
+use zmesh::replica::{Admin, Options, Replica};
 use zmesh::testing::TestCluster;
-use zmesh::wal;
+use zmesh_replica::FEATURE_LEVEL;
+use zmesh_storage::wal;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 use super::data::{Reading, TTL, read_all, write_all};
@@ -130,13 +131,13 @@ async fn failover() -> Evidence {
     until("the copies", async || {
         let exited = running.try_join_next();
         assert!(exited.is_none(), "a mirror has exited: {exited:?}");
-        let reports = mirror::reports(node).await.unwrap();
+        let reports = zmesh_copies::mirror::reports(node).await.unwrap();
         let current =
             reports.iter().filter(|it| it.state == State::Following && it.status.lag == 0);
         (current.count() == topics.len() + 1).then_some(())
     })
     .await;
-    let comparison = mirror::compare(source.cluster.client(), node).await.unwrap();
+    let comparison = zmesh_copies::mirror::compare(source.cluster.client(), node).await.unwrap();
     assert!(comparison.differing.is_empty() && comparison.is_same_moment, "{comparison:?}");
     source.cluster.kill(0);
     for promotion in mirror::promote_all(node).await.unwrap().mirrors.into_values() {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use zmesh::Node;
 use zmesh::host::Host;
 use zmesh::kv::{Guard, Kv};
-use zmesh::link::greeting::Heartbeat;
-use zmesh::log::{Log, Upkeep};
-use zmesh::tcp::Server;
+use zmesh::log::Log;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
+use zmesh::{Heartbeat, Node};
+use zmesh_ports::tcp::Server;
+use zmesh_server::log::Upkeep;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// Compacts topics and relocates records within the time of a test.
@@ -44,7 +44,7 @@ impl Site {
         // No column waits for a silent peer, and quick heartbeats keep a dozen idle clusters busy.
         let cluster = builder.heartbeat(Heartbeat::default()).log_groups(1).start().await.unwrap();
         for member in 0..cluster.nodes() {
-            zmesh::log::keep(&cluster.log_replicas(member)[0], UPKEEP);
+            zmesh_server::log::keep(&cluster.log_replicas(member)[0], UPKEEP);
         }
         Self { clients: Clients::of(cluster.client(), None), cluster }
     }

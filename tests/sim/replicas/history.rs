@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use zmesh::Effect;
 use zmesh::kv::{Comparison, Condition, Field, Operation as Step, Transaction};
-use zmesh::replica::{Acks, Effects, Machine, ReplicaError};
+use zmesh::replica::{Acks, Effects, ReplicaError};
 use zmesh_commands::kv::Response;
 use zmesh_commands::kv::table::{SetKey, Transact};
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::Submission;
-use zmesh_replica::Reply;
+use zmesh_replica::{Reply, StateMachine};
 use zmesh_storage::consensus::membership::Membership;
 use zmesh_storage::wal::{Entry, EntryKind, Point};
 

@@ -6,8 +6,8 @@ use std::io::Read;
 
 use bytes::Bytes;
 use zmesh::kv::{KvMachine, Limits};
-use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot, Machine};
-use zmesh_replica::{SessionLimits, Sessions, image_bytes};
+use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot};
+use zmesh_replica::{SessionLimits, Sessions, StateMachine, image_bytes};
 use zmesh_testkit::journal::{CLEAR, Journal};
 
 /// The query that checks that the log has every entry the state machine refers to.
@@ -65,12 +65,12 @@ pub(crate) fn store() -> KvMachine {
 }
 
 /// Wraps `machine` in a session layer whose limits are so low that every run evicts command ids.
-pub(crate) fn in_sessions<M: Machine>(machine: M) -> Sessions<M> {
+pub(crate) fn in_sessions<M: StateMachine>(machine: M) -> Sessions<M> {
     let limits = SessionLimits { sessions: 64, result_bytes: 20, ..SessionLimits::default() };
     Sessions::with_limits(machine, limits)
 }
 
-impl Machine for Ledger {
+impl StateMachine for Ledger {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         if self.counts_commands {
             let count = self.counts.entry(command.clone()).or_default();

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh::Incarnation;
-use zmesh::replica::{AckLevel, Acks, Applied, Machine, Options, Role};
+use zmesh::replica::{AckLevel, Acks, Applied, Options, Role};
 use zmesh_base::Time;
 use zmesh_commands::kv::table::GetValue;
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::Submission;
-use zmesh_replica::{Core, Job, Sessions, Setup, Snapshots, Store, do_file_work, image_bytes};
+use zmesh_replica::{
+    Core, Job, Sessions, Setup, Snapshots, StateMachine, Store, do_file_work, image_bytes,
+};
 use zmesh_storage::consensus::membership::{Bootstrap, Member, Membership};
 use zmesh_storage::consensus::{Log, wire};
 use zmesh_storage::wal;

@@ -19,7 +19,7 @@ fn elected(voters: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-impl<M: Machine> ClusterOf<M> {
+impl<M: StateMachine> ClusterOf<M> {
     /// Starts another replica with a new directory.
     pub(super) fn join(&mut self, voters: u64) -> u64 {
         let raft_id = self.nodes.len() as u64 + 1;

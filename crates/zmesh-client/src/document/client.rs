@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use zmesh_commands::kv::{KeyRange, StepResult};
 use zmesh_commands::log::is_name;
-use zmesh_mesh::Node;
+use zmesh_mesh::AsMesh;
 
 use super::changes::Changes;
 use super::difference::edited;
@@ -80,7 +80,7 @@ pub struct Edit {
 
 impl Documents {
     /// Creates a handle to the documents reachable through `node`.
-    pub fn new(node: &Node) -> Self {
+    pub fn new(node: &impl AsMesh) -> Self {
         Self::over(Kv::new(node))
     }
 

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{erased, watch};
 use zmesh_commands::kv::StepResult;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::error::Error;
@@ -92,7 +92,7 @@ impl DocumentFollower {
         read(&self.shared.state.lock().holder)
     }
 
-    pub(super) fn node(&self) -> &Node {
+    pub(super) fn node(&self) -> &Mesh {
         self.shared.kv.client().node()
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::feature::Feature;
 use zmesh_base::{NodeId, erased};
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::replica::ack::{AckLevel, Acks, Applied};
 use zmesh_protocol::replica::submission::{CommandId, IdempotencyKey, Inquiry};
@@ -21,7 +21,7 @@ use super::table::{
     StoreCommand, StoreQuery,
 };
 use crate::paged::{ListPart, PagedList, page_size};
-use crate::replica::{Client, ClientError, LocalReplica};
+use crate::replica::{AsLocalReplica, Client, ClientError, LocalReplica};
 
 mod capacity;
 mod get_many;
@@ -122,22 +122,22 @@ pub struct Written {
 
 impl Kv {
     /// Creates a handle that accesses the store through `node`, with a 5 s operation timeout.
-    pub fn new(node: &Node) -> Self {
+    pub fn new(node: &impl AsMesh) -> Self {
         Self::with(Client::new(node, SERVICE))
     }
 
     /// Creates a handle for a node that runs a replica. Operations try that replica first.
-    #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replica: &zmesh_member::Replica) -> Self {
-        Self::with_local_replica(node, Some(replica.as_local()))
+    pub fn local(node: &impl AsMesh, replica: &impl AsLocalReplica) -> Self {
+        Self::with_local_replica(node.as_mesh(), Some(replica.as_local()))
     }
 
-    pub(crate) fn with_local_replica(node: &Node, local: Option<Arc<dyn LocalReplica>>) -> Self {
+    #[doc(hidden)]
+    pub fn with_local_replica(node: &Mesh, local: Option<Arc<dyn LocalReplica>>) -> Self {
         Self::with(Client::with_local_replica(node, SERVICE, local))
     }
 
     /// A handle that sends each operation alone.
-    pub(crate) fn unmerged(node: &Node, local: Option<Arc<dyn LocalReplica>>) -> Self {
+    pub(crate) fn unmerged(node: &Mesh, local: Option<Arc<dyn LocalReplica>>) -> Self {
         Self::of_client(Client::with_local_replica(node, SERVICE, local))
     }
 
@@ -205,11 +205,13 @@ impl Kv {
         Self { sees_rows: true, ..self.clone() }
     }
 
-    pub(crate) fn always_in_session(self) -> Self {
+    #[doc(hidden)]
+    pub fn always_in_session(self) -> Self {
         Self { client: self.client.always_in_session(), ..self }
     }
 
-    pub(crate) fn restoring(&self) -> Self {
+    #[doc(hidden)]
+    pub fn restoring(&self) -> Self {
         Self { is_restoring: true, ..self.clone() }
     }
 
@@ -495,7 +497,8 @@ impl Kv {
     }
 
     /// Waits briefly for the members to agree on a feature.
-    pub(crate) async fn require(&self, feature: Feature) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn require(&self, feature: Feature) -> Result<(), Error> {
         if self.client.is_connected_at(feature.level()) {
             return Ok(());
         }

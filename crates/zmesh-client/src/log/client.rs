@@ -7,8 +7,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::{Effect, erased};
 use zmesh_commands::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
-use zmesh_mesh::Node;
 use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::replica::ack::Acks;
 
@@ -17,12 +17,12 @@ use super::error::Error;
 use super::request;
 use super::table::ListTopics;
 use crate::paged::{ListPart, PagedList, page_size};
-use crate::replica::{Client, ClientError, ClientErrorExt, LocalReplica};
+use crate::replica::{AsLocalReplica, Client, ClientError, ClientErrorExt, LocalReplica};
 
 mod appended;
 mod appending;
 mod batch;
-pub(super) mod consumers;
+pub mod consumers;
 mod cursor;
 mod discarding;
 mod discards;
@@ -80,7 +80,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Log {
-    pub(crate) node: Node,
+    pub(crate) node: Mesh,
     pub(crate) timeout: Duration,
     /// The level that writes wait for.
     acks: Acks,
@@ -98,9 +98,9 @@ impl Log {
     /// Creates a handle that accesses the log through `node`, with a 5 s operation timeout.
     ///
     /// The number of Raft groups is taken from the replicas' labels once a replica is linked.
-    pub fn new(node: &Node) -> Self {
+    pub fn new(node: &impl AsMesh) -> Self {
         Self {
-            node: node.clone(),
+            node: node.as_mesh().clone(),
             timeout: TIMEOUT,
             acks: Acks::Quorum,
             local: Arc::default(),
@@ -113,12 +113,14 @@ impl Log {
 
     /// Creates a handle for a node that runs a replica of every Raft group, given in group order.
     /// Operations try these replicas first, and tails are served without network I/O.
-    #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replicas: Vec<zmesh_member::Replica>) -> Self {
-        Self::with_local_replicas(node, replicas.iter().map(|replica| replica.as_local()).collect())
+    pub fn local(node: &impl AsMesh, replicas: Vec<impl AsLocalReplica>) -> Self {
+        Self::with_local_replicas(
+            node.as_mesh(),
+            replicas.iter().map(AsLocalReplica::as_local).collect(),
+        )
     }
 
-    pub(crate) fn with_local_replicas(node: &Node, local: Vec<Arc<dyn LocalReplica>>) -> Self {
+    pub(crate) fn with_local_replicas(node: &Mesh, local: Vec<Arc<dyn LocalReplica>>) -> Self {
         let groups = u16::try_from(local.len()).unwrap_or(GROUPS_MAX);
         Self { local: Arc::new(local), ..Self::new(node) }.with_groups(groups)
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, SmallSet, erased};
-use zmesh_mesh::Node;
 use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::submission::Submission;
@@ -42,22 +42,23 @@ mod enroll;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Admin {
-    node: Node,
+    node: Mesh,
     service: String,
     clock: Clock,
 }
 
 impl Admin {
     /// Manages the members of `service`, such as `kv`.
-    pub fn new(node: &Node, service: &str) -> Self {
+    pub fn new(node: &impl AsMesh, service: &str) -> Self {
+        let node = node.as_mesh();
         Self { node: node.clone(), service: service.to_owned(), clock: node.clock() }
     }
 
     /// The replicated services that this node and its peers run, sorted by name. A node that has
     /// just started may not have discovered all of its peers.
-    pub fn services(node: &Node) -> Vec<String> {
+    pub fn services(node: &impl AsMesh) -> Vec<String> {
         let mut services = SmallSet::new();
-        node.for_each_node(|_, labels| {
+        node.as_mesh().for_each_node(|_, labels| {
             services.extend(labels.keys().filter_map(|label| {
                 let service = label.strip_prefix('_')?.strip_suffix(".cluster")?;
                 (!service.is_empty()).then(|| service.to_owned())

@@ -19,8 +19,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use uuid::Uuid;
 use zmesh_base::{Clock, NodeId, Time, erased};
-use zmesh_mesh::Node;
 use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::replica::operation::OperationKind;
 use zmesh_protocol::replica::submission;
@@ -30,6 +30,7 @@ use zmesh_protocol::replica::submission::{
 
 use super::ack::{self, Acknowledged, Acks, Applied};
 use super::error::{ClientError, ClientErrorExt};
+use crate::replica::AsLocalReplica;
 
 mod attempts;
 mod binding;
@@ -98,7 +99,7 @@ const DELEGATED_MAX: usize = 1_024;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Client {
-    node: Node,
+    node: Mesh,
     name: &'static str,
     local: Option<Arc<dyn LocalReplica>>,
     timeout: Duration,
@@ -148,7 +149,8 @@ struct ClientState {
 
 impl Client {
     /// Creates a client that reaches the service `name` through `node`, with a timeout of 5 s.
-    pub fn new(node: &Node, name: &'static str) -> Self {
+    pub fn new(node: &impl AsMesh, name: &'static str) -> Self {
+        let node = node.as_mesh();
         Self {
             node: node.clone(),
             name,
@@ -168,14 +170,13 @@ impl Client {
 
     /// Creates a client for a node that runs a replica itself. Operations are passed to that replica
     /// directly, which is faster than the requests that a [`new`](Self::new) client sends to it.
-    #[cfg(feature = "replica")]
-    pub fn local(node: &Node, name: &'static str, replica: &zmesh_member::Replica) -> Self {
-        Self::with_local_replica(node, name, Some(replica.as_local()))
+    pub fn local(node: &impl AsMesh, name: &'static str, replica: &impl AsLocalReplica) -> Self {
+        Self::with_local_replica(node.as_mesh(), name, Some(replica.as_local()))
     }
 
     /// Creates a client that sends operations to the local replica first, if there is one.
     pub(crate) fn with_local_replica(
-        node: &Node,
+        node: &Mesh,
         name: &'static str,
         local: Option<Arc<dyn LocalReplica>>,
     ) -> Self {
@@ -336,7 +337,7 @@ impl Client {
     }
 
     /// The node through which the client reaches the service.
-    pub fn node(&self) -> &Node {
+    pub fn node(&self) -> &Mesh {
         &self.node
     }
 
@@ -519,7 +520,8 @@ impl Client {
 
     /// Submits something other than a command, until it is answered or refused with `final_code`.
     #[erased]
-    pub(crate) async fn submit_repeatable(
+    #[doc(hidden)]
+    pub async fn submit_repeatable(
         &self,
         bytes: Bytes,
         final_code: Option<zmesh_base::error::ErrorCode>,
@@ -537,7 +539,8 @@ impl Client {
     }
 
     /// Whether the local replica knows a leader or, without one, a connected replica leads.
-    pub(crate) fn has_leader(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_leader(&self) -> bool {
         match &self.local {
             Some(replica) => replica.has_leader(),
             None => self.current_route().is_ok_and(|route| !route.leaders.is_empty()),
@@ -545,11 +548,13 @@ impl Client {
     }
 
     /// The replicas that claim leadership. One that is cut off does so until it is given up.
-    pub(crate) fn claimed_leaders(&self) -> Vec<NodeId> {
+    #[doc(hidden)]
+    pub fn claimed_leaders(&self) -> Vec<NodeId> {
         self.current_route().map(|route| route.leaders.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn local_replica(&self) -> Option<&dyn LocalReplica> {
+    #[doc(hidden)]
+    pub fn local_replica(&self) -> Option<&dyn LocalReplica> {
         self.local.as_deref()
     }
 

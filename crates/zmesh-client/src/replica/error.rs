@@ -3,7 +3,7 @@
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, NodeId};
-use zmesh_mesh::{HandlerError, Node, RequestError};
+use zmesh_mesh::{HandlerError, Mesh, RequestError};
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::submission::{CommandId, SessionError, is_name};
 
@@ -121,11 +121,12 @@ impl From<ReplicaError> for ClientError {
 /// The methods of [`ClientError`] that are no API.
 pub trait ClientErrorExt: Sized {
     /// Replaces [`ClientError::NoReplica`] with a permanent error if the members refuse `node`.
-    fn or_shut_out(self, node: &Node) -> Self;
+    fn or_shut_out(self, node: &Mesh) -> Self;
 
     /// Converts an error response from a replica.
     fn answered(code: ErrorCode, message: String) -> Self;
 
+    /// The error for a command that its session has refused.
     fn refused_by_session(error: SessionError) -> Self;
 
     /// The error for a command whose last submission was rejected, although an earlier submission
@@ -150,7 +151,7 @@ pub trait ClientErrorExt: Sized {
 }
 
 impl ClientErrorExt for ClientError {
-    fn or_shut_out(self, node: &Node) -> Self {
+    fn or_shut_out(self, node: &Mesh) -> Self {
         if self != Self::NoReplica || !node.is_refused_for_good() {
             return self;
         }

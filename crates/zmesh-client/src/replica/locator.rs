@@ -22,7 +22,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, SmallMap, Time};
 use zmesh_mesh::message::stalls::mark::{Kind, RequestMark};
 use zmesh_mesh::peers::RequiredLabel;
-use zmesh_mesh::{Node, RequestError, Response};
+use zmesh_mesh::{Mesh, RequestError, Response};
 use zmesh_protocol::labels::Labels;
 
 use super::operation::{self, OperationKind};
@@ -73,16 +73,13 @@ struct LocatorState {
 type Probes = Vec<(NodeId, Response<Bytes>)>;
 
 impl Locators {
-    /// Gives a starting node its locators.
-    pub(crate) fn attach(node: &Node) {
-        node.attach(Arc::new(Self::default()));
+    /// The locators of a node.
+    pub fn of(node: &Mesh) -> Arc<Self> {
+        node.attached_or_default()
     }
 
-    pub(super) fn of(node: &Node) -> Arc<Self> {
-        node.attached().expect("every node gets its locators when it starts")
-    }
-
-    pub(super) fn get(&self, service: &str, cluster: Option<Uuid>) -> Arc<Locator> {
+    /// The locator of a service, in one cluster or in any.
+    pub fn get(&self, service: &str, cluster: Option<Uuid>) -> Arc<Locator> {
         let group = (service.into(), cluster);
         let mut all = self.all.lock();
         if let Some(locator) = all.get(&group) {
@@ -111,9 +108,9 @@ impl Locators {
 impl Locator {
     /// Sends a request to a replica of the cluster. Unless it is of the kind [`Kind::Once`], it
     /// times out early if the replica becomes a suspect.
-    pub(super) fn request(
+    pub fn request(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         to: &NodeId,
         subject: &str,
         bytes: Bytes,
@@ -129,7 +126,7 @@ impl Locator {
     }
 
     /// The label that the replicas of the cluster announce.
-    pub(super) fn announced(&self) -> Option<&RequiredLabel> {
+    pub fn announced(&self) -> Option<&RequiredLabel> {
         self.announced.as_ref()
     }
 
@@ -146,7 +143,7 @@ impl Locator {
     }
 
     /// See [`ReplicaSelector::choose`].
-    pub(super) fn choose(&self, node: &Node, except: Option<&NodeId>) -> Option<NodeId> {
+    pub(super) fn choose(&self, node: &Mesh, except: Option<&NodeId>) -> Option<NodeId> {
         let mut state = self.state.lock();
         if state.revision != Some(node.peers_revision()) {
             self.observe(node, &mut state);
@@ -155,8 +152,7 @@ impl Locator {
     }
 
     /// See [`ReplicaSelector::relay`]. If there is none yet, the search continues in the background.
-    #[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas relay"))]
-    pub(super) fn relay(self: &Arc<Self>, node: &Node, since: Time) -> Option<NodeId> {
+    pub fn relay(self: &Arc<Self>, node: &Mesh, since: Time) -> Option<NodeId> {
         let relay = self.state.lock().selector.relay(node.clock().now(), node.id(), since);
         if relay.is_none() {
             self.wake.notify_one();
@@ -167,12 +163,11 @@ impl Locator {
 
     /// Abandons the requests to a leader that this node's own replica has stopped following. They
     /// include the probes of other nodes, which no probe from here could release.
-    #[cfg(feature = "replica")]
-    pub(super) fn leave(&self, node: &Node, former_leader: &NodeId) {
+    pub fn leave(&self, node: &Mesh, former_leader: &NodeId) {
         node.abandon(self.watcher, former_leader, node.clock().now());
     }
 
-    fn ensure_watching(self: &Arc<Self>, node: &Node) {
+    fn ensure_watching(self: &Arc<Self>, node: &Mesh) {
         if !self.is_watching.load(Ordering::SeqCst)
             && !self.is_watching.swap(true, Ordering::SeqCst)
         {
@@ -181,7 +176,7 @@ impl Locator {
     }
 
     /// Steps the selector until the locator is idle or the node stops.
-    async fn watch(self: Arc<Self>, node: Node) {
+    async fn watch(self: Arc<Self>, node: Mesh) {
         let mut probes = Probes::new();
         let mut used = None;
         loop {
@@ -208,7 +203,7 @@ impl Locator {
     }
 
     /// Runs one step of the selector. Returns whether the locator is in use.
-    fn step(&self, node: &Node, probed: Option<(NodeId, Probed)>, probes: &mut Probes) -> bool {
+    fn step(&self, node: &Mesh, probed: Option<(NodeId, Probed)>, probes: &mut Probes) -> bool {
         let mut state = self.state.lock();
         let is_in_use = self.observe(node, &mut state);
         let now = node.clock().now();
@@ -233,7 +228,7 @@ impl Locator {
     }
 
     /// Passes the current replicas to the selector. Returns whether the locator is in use.
-    fn observe(&self, node: &Node, state: &mut LocatorState) -> bool {
+    fn observe(&self, node: &Mesh, state: &mut LocatorState) -> bool {
         let [raft_id, cluster, role] =
             [labels::raft_id_label, labels::cluster_label, labels::role_label]
                 .map(|label| label(&self.service));

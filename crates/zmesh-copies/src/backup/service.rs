@@ -12,7 +12,8 @@ use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_client::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
 use zmesh_member::Replica;
-use zmesh_mesh::{HandlerError, Node, RegisterError};
+use zmesh_mesh::Mesh;
+use zmesh_mesh::{HandlerError, RegisterError};
 use zmesh_replica::Progress;
 
 use super::attempt;
@@ -53,7 +54,7 @@ pub struct BackupOptions {
 /// The backups of one member. Dropping this cancels a backup in progress without waiting for it.
 #[derive(Debug)]
 pub struct Backups {
-    node: Node,
+    node: Mesh,
     store: Replica,
     has_log: bool,
     target: Arc<BackupTarget>,
@@ -71,7 +72,7 @@ impl Backups {
     ///
     /// [`RegisterError::Taken`]: the node already takes backups.
     pub fn new(
-        node: &Node,
+        node: &Mesh,
         store: &Replica,
         has_log: bool,
         target: BackupTarget,

@@ -15,7 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use zmesh_member::Replica;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::HandlerError;
+use zmesh_mesh::Mesh;
 use zmesh_node::__private::{pinned_cuts, submit_copy};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyQuery, StandbyState};
 use zmesh_replica::__private::PinnedState;
@@ -44,7 +45,7 @@ const ATTEMPTS_MAX: u64 = 16;
 /// Takes cuts through the replicas of one member. The store is the first of its `groups`.
 #[derive(Debug)]
 pub(super) struct Cutter {
-    pub(super) node: Node,
+    pub(super) node: Mesh,
     groups: Vec<(Replica, Client)>,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct ClusterCut {
 }
 
 impl Cutter {
-    pub(super) fn new(node: &Node, replicas: &[(Service, Replica)]) -> Self {
+    pub(super) fn new(node: &Mesh, replicas: &[(Service, Replica)]) -> Self {
         let group = |(service, replica): &(Service, Replica)| {
             let client = Client::local(node, service.name(), replica).with_timeout(STEP_TIMEOUT);
             (replica.clone(), client)

@@ -16,7 +16,8 @@ use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
 use zmesh_client::cut_clients::{CutSource, cut_clients};
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::HandlerError;
+use zmesh_mesh::Mesh;
 use zmesh_node::__private::copy_request;
 
 use super::wire::{CopyRequest, CutInfo, SessionInfo};
@@ -46,7 +47,7 @@ pub(crate) struct HeldCut {
 
 #[derive(Debug)]
 struct CutHolders {
-    node: Node,
+    node: Mesh,
     cut: CutInfo,
     /// Each member with its session. Queries go to the first member, which moves to the back if it
     /// fails.
@@ -55,7 +56,7 @@ struct CutHolders {
 
 impl HeldCut {
     /// Has one of the connected members take a cut. A member that lags cannot, so each gets a turn.
-    pub(crate) async fn take(node: &Node) -> Result<Self, HandlerError> {
+    pub(crate) async fn take(node: &Mesh) -> Result<Self, HandlerError> {
         let mut members = copy_request::members(node, BRIEF_TIMEOUT).await;
         let mut error = HandlerError::new(ErrorCode::NoHandler, "no member runs the log");
         let mut turn = 0;
@@ -96,7 +97,7 @@ impl HeldCut {
 }
 
 impl CutHolders {
-    async fn take(node: &Node, members: &[NodeId]) -> Result<Self, HandlerError> {
+    async fn take(node: &Mesh, members: &[NodeId]) -> Result<Self, HandlerError> {
         let name = node.unique_id();
         let expect = |member| send(node, member, CopyRequest::Expect { name }, BRIEF_TIMEOUT);
         // A member pins only the cuts that it expects, so all are notified before one takes the
@@ -176,7 +177,7 @@ impl CutSource for CutHolders {
 
 /// Opens a session for a cut that another member has taken. `member` expects the cut, but may not
 /// have applied it yet.
-async fn join(node: &Node, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
+async fn join(node: &Mesh, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
     for _ in 0..ASKS_MAX {
         let request = CopyRequest::Hold { cut: Some(cut), wants_digests: false };
         match open(node, member, request, BRIEF_TIMEOUT).await {
@@ -191,7 +192,7 @@ async fn join(node: &Node, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
 }
 
 async fn open(
-    node: &Node,
+    node: &Mesh,
     member: &NodeId,
     request: CopyRequest,
     timeout: Duration,
@@ -202,7 +203,7 @@ async fn open(
 
 #[erased]
 async fn send(
-    node: &Node,
+    node: &Mesh,
     member: &NodeId,
     request: CopyRequest,
     timeout: Duration,

@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::task::JoinSet;
 use zmesh_base::time::Time;
+use zmesh_mesh::HandlerError;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::message::peer_choice::Filter;
-use zmesh_mesh::{HandlerError, Node};
 use zmesh_node::__private::copy_request;
 
 pub(crate) use super::digests::LOG_KEYS;
@@ -29,7 +30,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The member through which a cluster is read.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyMember {
-    node: Node,
+    node: Mesh,
     pub(crate) id: NodeId,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct SessionReader {
 
 impl CopyMember {
     /// Chooses a connected member. Successive values of `turn` rotate through the members.
-    pub(crate) async fn choose(node: &Node, turn: usize) -> Result<Self, HandlerError> {
+    pub(crate) async fn choose(node: &Mesh, turn: usize) -> Result<Self, HandlerError> {
         let members = copy_request::members(node, CONNECT_TIMEOUT).await;
         let id = members.get(turn % members.len().max(1)).cloned();
         let id =
@@ -61,7 +62,7 @@ impl CopyMember {
     }
 
     /// Gives a member time to connect, since a new node knows only those whose addresses it has.
-    pub(crate) async fn named(node: &Node, id: NodeId) -> Self {
+    pub(crate) async fn named(node: &Mesh, id: NodeId) -> Self {
         if id != *node.id() {
             let wanted = id.clone();
             let is_member = Filter::predicate(move |it| it.up && *it.node == wanted);

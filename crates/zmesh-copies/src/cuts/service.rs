@@ -16,7 +16,8 @@ use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_base::future::boxed;
 use zmesh_base::limit;
 use zmesh_member::Replica;
-use zmesh_mesh::{HandlerError, Node, RegisterError};
+use zmesh_mesh::Mesh;
+use zmesh_mesh::{HandlerError, RegisterError};
 use zmesh_node::__private::copy_request;
 
 use super::changes::ChangeStream;
@@ -76,7 +77,7 @@ impl CopyService {
     /// # Errors
     ///
     /// [`RegisterError::Taken`]: the node already serves cuts.
-    pub fn start(node: &Node, replicas: &[(Service, Replica)]) -> Result<Arc<Self>, RegisterError> {
+    pub fn start(node: &Mesh, replicas: &[(Service, Replica)]) -> Result<Arc<Self>, RegisterError> {
         let (sessions, tasks, timers, kept) = Default::default();
         let service = Arc::new(Self {
             cutter: Arc::new(Cutter::new(node, replicas)),

@@ -23,7 +23,7 @@ use cut::Cut;
 use outbox::OutboxExport;
 use zmesh_base::feature::Feature;
 use zmesh_log::payloads::id_in;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::{AsMesh, HandlerError};
 use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -132,12 +132,13 @@ pub enum ExportError {
 
 impl Export {
     /// Creates an export of everything in the cluster called `cluster`, reached through `node`.
-    pub fn new(node: &Node, cluster: impl Into<String>) -> Self {
+    pub fn new(node: &impl AsMesh, cluster: impl Into<String>) -> Self {
+        let node = node.as_mesh();
         let kv = Kv::new(node).with_timeout(OPERATION_MAX);
         let log = Log::new(node);
         let cluster = cluster.into();
         let range = KeyRange::all();
-        let access = Some(node.access().with_timeout(OPERATION_MAX));
+        let access = Some(Access::of(node).with_timeout(OPERATION_MAX));
         Self { kv, log: Some(log.with_timeout(OPERATION_MAX)), access, cluster, range, revision: 0 }
     }
 

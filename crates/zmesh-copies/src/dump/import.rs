@@ -8,7 +8,8 @@ use std::io::BufRead;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
+use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::line::TopicPlace;
@@ -76,7 +77,7 @@ const NUMBERS_AFTER_DUMP: u64 = 1 << 40;
 /// ```
 #[derive(Debug)]
 pub struct Import {
-    node: Node,
+    node: Mesh,
     kv: Kv,
     log: Log,
     mode: ImportMode,
@@ -103,7 +104,8 @@ impl Import {
 
     /// Creates an import into the cluster reached through `node`. The cluster must be empty, unless
     /// one of the next four methods is called.
-    pub fn new(node: &Node) -> Self {
+    pub fn new(node: &impl AsMesh) -> Self {
+        let node = node.as_mesh();
         let kv = Kv::new(node).with_timeout(OPERATION_MAX);
         let log = Log::new(node);
         Self {
@@ -355,7 +357,7 @@ impl Import {
 
     async fn restore_policy(&mut self, backup: Option<StoredPolicy>) -> Result<(), ImportError> {
         let Some(backup) = backup else { return Ok(()) };
-        let access = self.node.access().with_timeout(OPERATION_MAX);
+        let access = Access::of(&self.node).with_timeout(OPERATION_MAX);
         let is_merge = self.mode != ImportMode::Empty;
         let revived = policy_copy::restore(&access, backup, &self.credentials, is_merge).await?;
         self.has_restored_policy = Some(revived.is_some());

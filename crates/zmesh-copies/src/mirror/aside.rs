@@ -9,7 +9,7 @@
 //! group, which depends on its name.
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use super::checkpoint::{self, Promoted};
 use super::{MirrorError, What, target};
@@ -211,7 +211,7 @@ fn stem(name: &str) -> String {
 /// Describes what the target's topic holds, for the operator who replaces it.
 #[erased]
 pub(super) async fn describe(
-    source: &Node,
+    source: &Mesh,
     topic: &Topic,
     view: &TopicView,
 ) -> Result<String, MirrorError> {

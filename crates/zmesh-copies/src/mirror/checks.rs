@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use uuid::Uuid;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, target, upstream};
 use crate::kv::mirror::is_of_system;
@@ -70,7 +70,7 @@ pub(super) async fn check_start(mirror: &Mirror, clusters: &Clusters) -> Result<
 }
 
 /// Returns whether a cluster has keys with the prefix, or has had records in the topic.
-pub(super) async fn has_data(node: &Node, what: &What) -> Result<bool, MirrorError> {
+pub(super) async fn has_data(node: &Mesh, what: &What) -> Result<bool, MirrorError> {
     let prefix = match what {
         What::Keys(prefix) => KeyRange::prefix(prefix.clone()),
         What::Topic(name) => {
@@ -99,7 +99,7 @@ pub(super) async fn first_contact<T>(mirror: &Mirror, contact: impl Future<Outpu
 /// Returns the first topic that has had a record. Mirrored topics are skipped unless
 /// `mirrors_count`.
 pub(super) async fn first_own(
-    node: &Node,
+    node: &Mesh,
     mirrors_count: bool,
 ) -> Result<Option<What>, log::Error> {
     for name in list(node).await? {
@@ -114,12 +114,12 @@ pub(super) async fn first_own(
 }
 
 /// The topics of a cluster that are mirrored with it.
-pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
+pub(super) async fn list(node: &Mesh) -> Result<BTreeSet<String>, log::Error> {
     Ok(views(node).await?.into_keys().filter(|name| is_of_cluster(name)).collect())
 }
 
 /// All topics of a cluster.
-pub(super) async fn views(node: &Node) -> Result<BTreeMap<String, TopicView>, log::Error> {
+pub(super) async fn views(node: &Mesh) -> Result<BTreeMap<String, TopicView>, log::Error> {
     let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
     Ok(log.topics("", "", None).await?.into_iter().collect())
 }

@@ -1,7 +1,7 @@
 //! Shell: Keeps a standby of a whole cluster.
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_transport::keys::KeyPair;
 
 use super::whole::start::WholeMirror;
@@ -20,8 +20,8 @@ use crate::policy_copy::RestoredCredentials;
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClusterMirror {
-    source: Node,
-    target: Node,
+    source: Mesh,
+    target: Mesh,
     replaces: bool,
     credentials: RestoredCredentials,
 }
@@ -29,9 +29,14 @@ pub struct ClusterMirror {
 impl ClusterMirror {
     /// Creates a mirror from the cluster reached through `source` to the one reached through
     /// `target`. Both nodes need the rights of an administrator.
-    pub fn new(source: &Node, target: &Node) -> Self {
+    pub fn new(source: &impl AsMesh, target: &impl AsMesh) -> Self {
         let credentials = RestoredCredentials::default();
-        Self { source: source.clone(), target: target.clone(), replaces: false, credentials }
+        Self {
+            source: source.as_mesh().clone(),
+            target: target.as_mesh().clone(),
+            replaces: false,
+            credentials,
+        }
     }
 
     /// Does what [`Mirror::replace`](super::Mirror::replace) does, for the keys and for each topic of

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
+use zmesh_node::access::Access;
 
 use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;
@@ -47,8 +48,12 @@ impl ClusterPromotion {
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
+pub async fn promote_all(target: &impl AsMesh) -> Result<ClusterPromotion, MirrorError> {
+    promote_all_erased(target.as_mesh()).await
+}
+
 #[erased]
-pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
+async fn promote_all_erased(target: &Mesh) -> Result<ClusterPromotion, MirrorError> {
     standby_promotion::check_whole(&Kv::new(target).with_timeout(OPERATION_TIMEOUT)).await?;
     force_promote_all(target).await
 }
@@ -63,7 +68,7 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
 ///
 /// Dropping the future is like an error.
 #[erased]
-pub async fn force_promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
+pub async fn force_promote_all(target: &Mesh) -> Result<ClusterPromotion, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     let mut promotion = ClusterPromotion::default();
     let standby = standby_promotion::promote(target, false).await?;
@@ -121,7 +126,7 @@ async fn apply_notes(
     promotion.omitted.extend(Vec::from_iter(omitted));
     if let Some(policy) = policy {
         let node = store.client().node();
-        let access = node.access().with_timeout(OPERATION_TIMEOUT);
+        let access = Access::of(node).with_timeout(OPERATION_TIMEOUT);
         if notes.replaces {
             let roster = Admin::new(node, kv::SERVICE).members(OPERATION_TIMEOUT).await;
             let members = roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node);

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use zmesh_client::log::discarding;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use crate::kv::Kv;
 use crate::log::scope::replaced_name;
@@ -26,18 +26,18 @@ struct ReplacedTopics {
 }
 
 /// Deletes the duplicates of a standby that has caught up.
-pub(super) async fn delete(standby: &Node) -> Result<(), MirrorError> {
+pub(super) async fn delete(standby: &Mesh) -> Result<(), MirrorError> {
     ReplacedTopics::of(standby).await?.delete_duplicates().await
 }
 
 /// Like [`delete`], but only if every topic that was set aside is a duplicate.
-pub(super) async fn delete_if_nothing_else(standby: &Node) -> Result<(), MirrorError> {
+pub(super) async fn delete_if_nothing_else(standby: &Mesh) -> Result<(), MirrorError> {
     let replaced = ReplacedTopics::of(standby).await?;
     if replaced.has_others { Ok(()) } else { replaced.delete_duplicates().await }
 }
 
 impl ReplacedTopics {
-    async fn of(standby: &Node) -> Result<Self, MirrorError> {
+    async fn of(standby: &Mesh) -> Result<Self, MirrorError> {
         let store = Kv::new(standby).with_timeout(OPERATION_TIMEOUT);
         let mut replaced = Self::default();
         for (aside, view) in views(standby).await? {

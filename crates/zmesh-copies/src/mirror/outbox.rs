@@ -5,7 +5,7 @@
 //! [`standby`](super::standby).
 
 use bytes::BytesMut;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use super::REPORT_INTERVAL;
 use super::checkpoint::{NotedJobs, OutboxCheckpoint};
@@ -99,7 +99,7 @@ pub(super) async fn note_jobs(
     notes: &mut OutboxCheckpoint,
     view: &PinnedView,
     standby: &Standby,
-    source: &Node,
+    source: &Mesh,
 ) -> Result<(), kv::Error> {
     let (own, has_more) = view.newest_processed().await?;
     let copied = standby.jobs(source).await?;

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::replica::copy::StandbyPhase;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -127,8 +127,12 @@ pub struct Undone {
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
+pub async fn promote(target: &impl AsMesh, what: &What) -> Result<Option<Promotion>, MirrorError> {
+    promote_erased(target.as_mesh(), what).await
+}
+
 #[erased]
-pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
+async fn promote_erased(target: &Mesh, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
     if is_of_standby(&store, what).await? {
         standby_promotion::check_whole(&store).await?;
@@ -158,7 +162,7 @@ pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, Mi
 /// # Cancel safety
 ///
 /// Dropping the future is like an error.
-pub async fn undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
+pub async fn undo(target: &Mesh, what: &What) -> Result<Undone, MirrorError> {
     bring_back(target, what, false).await
 }
 
@@ -173,12 +177,12 @@ pub async fn undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
 /// # Cancel safety
 ///
 /// As [`undo`].
-pub async fn force_undo(target: &Node, what: &What) -> Result<Undone, MirrorError> {
+pub async fn force_undo(target: &Mesh, what: &What) -> Result<Undone, MirrorError> {
     bring_back(target, what, true).await
 }
 
 #[erased]
-async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
+async fn bring_back(target: &Mesh, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
     let store = Kv::new(target);
     let nothing = MirrorError::NothingSetAside(what.clone());
     if is_of_standby(&store, what).await? {

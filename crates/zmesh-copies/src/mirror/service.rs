@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use zmesh_client::mirror::MirrorRequest;
-use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
+use zmesh_mesh::Mesh;
+use zmesh_mesh::{Call, HandlerError, RegisterError};
+use zmesh_node::access::Access;
 use zmesh_node::access::Verb;
 
 use super::{MirrorError, Report, promote_all, reports};
@@ -15,7 +17,7 @@ use crate::error::ErrorCode;
 /// # Errors
 ///
 /// [`RegisterError`]: the node already answers them.
-pub fn serve_requests(node: &Node) -> Result<(), RegisterError> {
+pub fn serve_requests(node: &Mesh) -> Result<(), RegisterError> {
     MirrorRequest::Status.serve(node, status)?;
     MirrorRequest::Promote.serve(node, promote)
 }
@@ -43,10 +45,10 @@ async fn promote(call: Call) -> Result<Bytes, HandlerError> {
 }
 
 /// Checks the caller's rights, and returns this node, which does the work with its own rights.
-fn authorized(call: &Call) -> Result<Node, HandlerError> {
-    let node = call.peer.node();
+fn authorized(call: &Call) -> Result<Mesh, HandlerError> {
+    let node = call.peer.mesh();
     call.peer.rights().check_unrestricted(Verb::Manage, "all mirrors").map_err(|denied| {
-        node.access().denied(&denied);
+        Access::of(&node).denied(&denied);
         HandlerError::new(denied.code(), denied.to_string())
     })?;
     Ok(node)

@@ -15,7 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use uuid::Uuid;
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -174,7 +174,7 @@ impl Standby {
 
     /// The processed jobs of the topics that are not promoted yet. For a promoted topic, the
     /// store's own rows have them.
-    pub(crate) async fn jobs(&self, node: &Node) -> Result<CopiedJobs, kv::Error> {
+    pub(crate) async fn jobs(&self, node: &Mesh) -> Result<CopiedJobs, kv::Error> {
         let pairs = self.pairs(|what, it| matches!(what, What::Topic(_)) && !it.is_promoted);
         CopiedJobs::of(node, &pairs, |_| u64::MAX).await
     }
@@ -184,7 +184,7 @@ impl CopiedJobs {
     /// Translates the processed jobs of each pair from the source's consumer groups to those of the
     /// copy. Only jobs below the offset that `end_of` returns for the topic count.
     pub(super) async fn of(
-        node: &Node,
+        node: &Mesh,
         pairs: &[MirrorPair<'_>],
         end_of: impl Fn(&Promoted) -> u64,
     ) -> Result<Self, kv::Error> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_base::feature::LEVEL_FLOOR;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_node::__private::submit_copy;
 use zmesh_protocol::replica::copy::{self, CopyCommand, CopyQuery, CopyVerdict, StandbyState};
 
@@ -24,7 +24,7 @@ pub(super) struct StandbyGroups(Vec<Client>);
 
 impl StandbyGroups {
     #[erased]
-    pub(super) async fn of(node: &Node) -> Result<Self, kv::Error> {
+    pub(super) async fn of(node: &Mesh) -> Result<Self, kv::Error> {
         let client = |it: Service| Client::new(node, it.name()).with_timeout(OPERATION_TIMEOUT);
         let store = client(Service::Store).pinned().await?;
         // The store has answered, so a member is connected, and has announced the number of Raft

@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_node::__private::stored_policy;
+use zmesh_node::access::Access;
 use zmesh_node::access::{Definition, Error as AccessError, JoinToken, Rejected};
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
 use zmesh_transport::keys::{PublicKey, Role};
@@ -42,8 +43,8 @@ struct PolicyMemo {
 
 /// Copies the policy from a source to its standby.
 pub(super) struct StandbyPolicy<'a> {
-    source: &'a Node,
-    target: &'a Node,
+    source: &'a Mesh,
+    target: &'a Mesh,
     credentials: &'a RestoredCredentials,
     /// The key or join token with which the mirror has entered the source, the name of its identity
     /// there, and its credential for the target.
@@ -54,8 +55,8 @@ pub(super) struct StandbyPolicy<'a> {
 
 impl<'a> StandbyPolicy<'a> {
     pub(super) async fn new(
-        source: &'a Node,
-        target: &'a Node,
+        source: &'a Mesh,
+        target: &'a Mesh,
         credentials: &'a RestoredCredentials,
     ) -> Result<Self, MirrorError> {
         let (at_source, name_at_source) = credential_of(source).await?;
@@ -67,7 +68,7 @@ impl<'a> StandbyPolicy<'a> {
     /// for an undo. The target's client identities count as copied from the source. Their keys do
     /// not, because a copied key is dropped if the source lacks it, and that could not be undone.
     pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {
-        let own = self.target.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+        let own = Access::of(&self.target).with_timeout(OPERATION_TIMEOUT).read().await?;
         let clients = own.identities.iter().filter(|(_, it)| it.role == Role::Client);
         let adopted =
             AdoptedKeys(clients.map(|(name, _)| (name.clone(), BTreeSet::new())).collect());
@@ -113,8 +114,12 @@ impl<'a> StandbyPolicy<'a> {
             unwanted.filter(is_copied).into_iter().for_each(|key| withhold(&mut next, key));
             Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
         };
-        policy_copy::rewrite(&self.target.access().with_timeout(OPERATION_TIMEOUT), &ledger, next)
-            .await?;
+        policy_copy::rewrite(
+            &Access::of(&self.target).with_timeout(OPERATION_TIMEOUT),
+            &ledger,
+            next,
+        )
+        .await?;
         if own_key.is_some_and(|key| source.revoked_keys.contains(&key)) {
             tracing::warn!(
                 "the source has revoked the key with which this mirror reaches the target: replace it there"
@@ -126,9 +131,9 @@ impl<'a> StandbyPolicy<'a> {
 }
 
 /// The join token that has admitted a node, or else its key; and the name of its identity.
-async fn credential_of(node: &Node) -> Result<(Option<CredentialId>, Option<NodeId>), MirrorError> {
+async fn credential_of(node: &Mesh) -> Result<(Option<CredentialId>, Option<NodeId>), MirrorError> {
     let Some(key) = node.keys().map(|keys| keys.public()) else { return Ok((None, None)) };
-    let policy = stored_policy(&node.access().with_timeout(OPERATION_TIMEOUT)).await?;
+    let policy = stored_policy(&Access::of(node).with_timeout(OPERATION_TIMEOUT)).await?;
     let token = token_of_guest(&policy.definition, key);
     let account = policy.definition.identities.iter().find(|(_, it)| it.keys.contains(&key));
     Ok(match token {
@@ -152,15 +157,16 @@ fn withhold(policy: &mut Definition, credential: CredentialId) {
 }
 
 /// Whether a standby with this memo has the current credentials and revocations of its source.
-pub(super) async fn is_current(source: &Node, memo: &[u8]) -> Result<bool, MirrorError> {
-    let policy = source.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+pub(super) async fn is_current(source: &Mesh, memo: &[u8]) -> Result<bool, MirrorError> {
+    let policy = Access::of(source).with_timeout(OPERATION_TIMEOUT).read().await?;
     Ok(policy.revision == PolicyMemo::of(memo).revision)
 }
 
 /// Fails if the source's policy would expose the data that the target sets aside, or would end a
 /// credential that an undo cannot restore.
-pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<(), MirrorError> {
-    let [source, target] = [source, target].map(|it| it.access().with_timeout(OPERATION_TIMEOUT));
+pub(super) async fn check_replacement(source: &Mesh, target: &Mesh) -> Result<(), MirrorError> {
+    let [source, target] =
+        [source, target].map(|it| Access::of(it).with_timeout(OPERATION_TIMEOUT));
     let source = source.read().await?;
     let target = target.read().await?;
     if target.enforced && source.revision > 0 && !source.enforced {
@@ -189,12 +195,12 @@ fn role_conflict<'a>(own: &'a Definition, source: &Definition) -> Option<&'a Nod
 
 /// Restores the policy from before a replacement, if the memo has one. Revoked credentials stay
 /// revoked.
-pub(super) async fn undo(target: &Node, memo: &[u8]) -> Result<(), MirrorError> {
+pub(super) async fn undo(target: &Mesh, memo: &[u8]) -> Result<(), MirrorError> {
     let PolicyMemo { adopted, replaced: Some(former), .. } = PolicyMemo::of(memo) else {
         return Ok(());
     };
     let next = |own: &Definition| Ok(Some((undone(own, &former, &adopted), Vec::new())));
-    let access = target.access().with_timeout(OPERATION_TIMEOUT);
+    let access = Access::of(target).with_timeout(OPERATION_TIMEOUT);
     Ok(policy_copy::rewrite(&access, &CredentialLedger::default(), next).await.map(drop)?)
 }
 

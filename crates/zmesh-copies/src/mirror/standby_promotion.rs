@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::all_keys;
@@ -39,7 +39,7 @@ pub(super) async fn check_whole(store: &Kv) -> Result<(), MirrorError> {
 
 /// Promotes the cluster if it is a standby, and records that for each of its parts.
 #[erased]
-pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStandby, MirrorError> {
+pub(super) async fn promote(target: &Mesh, is_undo: bool) -> Result<PromotedStandby, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
     if state_of(&store).await?.phase == StandbyPhase::Independent {
         return Ok(PromotedStandby::default());

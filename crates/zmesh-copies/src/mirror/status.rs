@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use zmesh_base::erased;
 use zmesh_member::Replica;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
 
 use super::What;
@@ -141,7 +141,7 @@ fn progress(what: What, Promoted { position, end, told, .. }: Promoted, now: u64
 /// # Cancel safety
 ///
 /// Dropping the future has no effect.
-pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
+pub async fn status(target: &Mesh) -> Result<Vec<Status>, kv::Error> {
     let present = reports(target).await?.into_iter().filter(|it| it.state != State::Promoted);
     Ok(present.map(|report| report.status).collect())
 }
@@ -156,7 +156,7 @@ pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
 ///
 /// Dropping the future has no effect.
 #[erased]
-pub async fn reports(target: &Node) -> Result<Vec<Report>, kv::Error> {
+pub async fn reports(target: &Mesh) -> Result<Vec<Report>, kv::Error> {
     let store = Kv::new(target);
     let standby = state_of(&store).await?;
     if standby.phase != StandbyPhase::Independent {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::headers::Headers;
 
 use super::OPERATION_TIMEOUT;
@@ -53,7 +53,7 @@ impl<'a> RecordPages<'a> {
 }
 
 /// Returns a handle with the mirror's timeout.
-pub(super) fn topic(node: &Node, name: &str) -> Topic {
+pub(super) fn topic(node: &Mesh, name: &str) -> Topic {
     Log::new(node).with_timeout(OPERATION_TIMEOUT).topic(name)
 }
 

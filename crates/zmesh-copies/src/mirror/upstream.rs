@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::standby_groups::state_of;
@@ -50,7 +50,7 @@ pub(super) async fn trace(
 }
 
 /// The clusters from which `source` has itself received some of the data `what`.
-pub(super) async fn of_source(source: &Node, what: &What) -> Result<Vec<Uuid>, MirrorError> {
+pub(super) async fn of_source(source: &Mesh, what: &What) -> Result<Vec<Uuid>, MirrorError> {
     let all = beyond(&Kv::new(source).with_timeout(OPERATION_TIMEOUT), what).await?;
     Ok(all.iter().filter_map(|upstream| upstream.cluster.parse().ok()).collect())
 }

@@ -14,7 +14,7 @@ use crate::consumers::table::ConsumerCommand;
 use crate::index::points::ENCODED_BYTES;
 use crate::log::Append;
 use crate::log::table::{DiskReport, LogCommand};
-use crate::replica::{DiskUse, Footprint, Growth, Machine, StatePart};
+use crate::replica::{DiskUse, Footprint, Growth, StateMachine, StatePart};
 use crate::topic::TopicState;
 
 /// The memory of an empty topic, of a cursor, of a scheduled record, of an empty consumer group and

@@ -13,9 +13,10 @@ use super::{LogMachine, scan};
 use crate::codec::{Encoding, Row};
 use crate::log::Refusal;
 use crate::log::relayed::RelayedOffset;
-use crate::log::table::{AcknowledgeJobs, AsRefusal, AsRelayedNumber, LogCommand, LogQuery};
-use crate::log::table::{ListCatalog, NextKeyScan};
-use crate::replica::{AppliedLog, Effects, Machine};
+use crate::log::table::{
+    AcknowledgeJobs, AsRefusal, AsRelayedNumber, ListCatalog, LogCommand, LogQuery, NextKeyScan,
+};
+use crate::replica::{AppliedLog, Effects, StateMachine};
 
 impl LogMachine {
     /// Whether commands may use a feature. Those that need log time wait for the first stamp, which

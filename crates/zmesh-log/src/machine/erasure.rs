@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The round rewrites the topic without the record, so no entry after the
-//! [barrier](crate::replica::Machine::last_barrier) has it. Once nothing refers to an earlier entry,
+//! [barrier](crate::replica::StateMachine::last_barrier) has it. Once nothing refers to an earlier entry,
 //! each replica deletes those. The leader proposes the steps.
 //!
 //! Pure and deterministic.
@@ -19,7 +19,7 @@ use super::LogMachine;
 use crate::log::Refusal;
 use crate::log::subjects::PurgeRange;
 use crate::log::table::{ErasureReport, PurgeRecords};
-use crate::replica::Machine;
+use crate::replica::StateMachine;
 use crate::subjects::IndexPiece;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -20,6 +20,7 @@ use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
 const ALL: [Verb; 3] = [Append, Consume, Manage];
 
 /// The checks of the log.
+#[derive(Debug)]
 pub(super) struct LogInspector;
 
 impl Inspector for LogInspector {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::memory::SMALL_BYTES_MAX;
-use zmesh_mesh::{HandlerError, Node, Peer};
+use zmesh_mesh::{HandlerError, Mesh, Peer};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_transport::transport::Route;
 
@@ -20,7 +20,7 @@ const TIME_LEFT_MIN: Duration = Duration::from_millis(50);
 /// Encodes the response to an operation. A read that does not fit is refused, so that the client
 /// can combine it with its other reads of the same value when it retries.
 pub(super) fn encode_if_fits(
-    node: &Node,
+    node: &Mesh,
     route: Route,
     operation: OperationKind,
     response: OperationResponse,
@@ -38,7 +38,7 @@ pub(super) async fn encode_when_fits(
     reader: &Peer,
     response: OperationResponse,
 ) -> Result<Bytes, HandlerError> {
-    while !fits(&reader.node(), reader.route(), &response) {
+    while !fits(&reader.mesh(), reader.route(), &response) {
         if reader.time_left().is_none_or(|left| left < TIME_LEFT_MIN) {
             return Err(busy(&response));
         }
@@ -47,7 +47,7 @@ pub(super) async fn encode_when_fits(
     Ok(response.encode())
 }
 
-fn fits(node: &Node, route: Route, response: &OperationResponse) -> bool {
+fn fits(node: &Mesh, route: Route, response: &OperationResponse) -> bool {
     let bytes = response.bytes();
     bytes <= SMALL_BYTES_MAX || node.has_capacity_for_reply(route, bytes)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_base::Time;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;
 
@@ -12,9 +12,9 @@ use crate::state::ReplicaState;
 
 /// Runs a blocking query on the local replica. It starts again if the caller's rights change what
 /// it may see.
-pub(in crate::client::replica::local) async fn wait(
+pub(crate) async fn wait(
     shared: &ReplicaState,
-    node: &Node,
+    node: &Mesh,
     asker: &Asker,
     query: Bytes,
     deadline: Time,

@@ -23,7 +23,7 @@ use super::wire;
 use crate::error::RequestError;
 use crate::handler::context::Context;
 use crate::handler::served::Addressee;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::body::{Encoded, MessageBody};
 use crate::message::failover::may_fail_over;
 use crate::message::request::Undecoded;
@@ -43,7 +43,7 @@ pub(super) struct Options {
 
 /// The state of one call.
 pub(super) struct Attempts {
-    node: Node,
+    node: Mesh,
     service: Arc<Service>,
     options: Options,
     body: MessageBody,
@@ -77,7 +77,7 @@ pub(super) enum SendAttempt {
 
 impl Attempts {
     pub(super) fn new(
-        node: Node,
+        node: Mesh,
         body: Encoded,
         mut options: Options,
     ) -> Result<Self, RequestError> {

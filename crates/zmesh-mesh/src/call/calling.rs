@@ -12,20 +12,20 @@ use super::replies::Replies;
 use super::reply::{DecodeReply, Reply};
 use crate::error::RequestError;
 use crate::handler::context::Context;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::body::{Encoded, MessageBody};
 
-/// A call that is sent when it is awaited. See [`Node::call`].
+/// A call that is sent when it is awaited. See [`Mesh::call`].
 #[must_use = "a call is sent when it is awaited"]
 pub struct Calling<R> {
-    node: Node,
+    node: Mesh,
     body: Encoded,
     options: Options,
     decode: DecodeReply<R>,
 }
 
 impl<R> Calling<R> {
-    pub(super) fn new(node: &Node, subject: &str, body: Encoded, decode: DecodeReply<R>) -> Self {
+    pub(super) fn new(node: &Mesh, subject: &str, body: Encoded, decode: DecodeReply<R>) -> Self {
         let options = Options { subject: subject.into(), ..Options::default() };
         Self { node: node.weak(), body, options, decode }
     }
@@ -79,7 +79,7 @@ impl<R> Calling<R> {
     }
 
     /// Sends the call, and returns the stream of its replies. A server that does not
-    /// [stream](Node::serve_stream) sends one reply.
+    /// [stream](Mesh::serve_stream) sends one reply.
     ///
     /// Until the first reply arrives, the call goes elsewhere as any call does. After that it
     /// stays with its server. Only an inherited deadline limits the duration of the whole stream.

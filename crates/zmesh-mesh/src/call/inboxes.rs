@@ -14,7 +14,7 @@ use zmesh_base::NodeId;
 use zmesh_protocol::access::{Denied, Verb};
 
 use crate::handler::Peer;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
 /// A batch, and the credit that is sent when it is taken.
 type ReplyBatch = (Bytes, oneshot::Sender<()>);
@@ -38,7 +38,7 @@ pub(super) struct StreamInbox {
 }
 
 impl Inboxes {
-    pub(super) fn open(&self, node: &Node, server: &NodeId, subject: &str) -> StreamInbox {
+    pub(super) fn open(&self, node: &Mesh, server: &NodeId, subject: &str) -> StreamInbox {
         let key = (server.clone(), node.random_nonzero());
         let (sender, batches) = mpsc::channel(1);
         self.0.lock().insert(key.clone(), OpenStream { subject: subject.into(), batches: sender });
@@ -56,7 +56,7 @@ impl Inboxes {
         let streams = self.0.lock();
         let Some(open) = streams.get(&(server.id().clone(), stream)) else { return Ok(None) };
         let checked = server.rights().check(Verb::Serve, &*open.subject);
-        checked.inspect_err(|denied| server.node().guard().denied(denied))?;
+        checked.inspect_err(|denied| server.mesh().guard().denied(denied))?;
         let (credit, granted) = oneshot::channel();
         Ok(open.batches.try_send((batch, credit)).is_ok().then_some(granted))
     }

@@ -20,9 +20,9 @@ use crate::error::HandlerError;
 use crate::handler::register::{On, RegisterError};
 use crate::handler::served::ServerTerms;
 use crate::handler::{Call, HandlerFn, Next, Outcome, Peer, decode as decode_request};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
-impl Node {
+impl Mesh {
     /// Serves `pattern` until the result is dropped. This is for ports and bindings, which serve
     /// subjects on behalf of others; most programs use [`serve`](Self::serve).
     ///
@@ -151,7 +151,7 @@ impl Node {
 }
 
 impl On<'_> {
-    /// Handles requests with a stream of replies; see [`Node::serve_stream`]. A stream occupies
+    /// Handles requests with a stream of replies; see [`Mesh::serve_stream`]. A stream occupies
     /// its handler until it ends.
     ///
     /// # Errors
@@ -183,7 +183,7 @@ fn addressed(handler: impl Fn(Call) -> Answering + Send + Sync + 'static) -> Han
             let answering = handler(call);
             return Box::pin(async move { answering.await.map(outcome) });
         }
-        let answering = match call.peer.node().middleware() {
+        let answering = match call.peer.mesh().middleware() {
             None => handler(call),
             Some(middleware) => {
                 // An outcome has no place for headers, or for the absence of a reply.
@@ -217,7 +217,7 @@ fn outcome(answer: Option<Answer>) -> (Format, Bytes) {
     answer.map_or((Format::Raw, Bytes::new()), |answer| (answer.format, answer.payload))
 }
 
-/// The options of [`Node::offer`].
+/// The options of [`Mesh::offer`].
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct OfferOptions {
@@ -227,7 +227,7 @@ pub struct OfferOptions {
 }
 
 impl OfferOptions {
-    /// The defaults: no tag, and the limits of [`Node::serve`].
+    /// The defaults: no tag, and the limits of [`Mesh::serve`].
     pub fn new() -> Self {
         Self { terms: ServerTerms::default(), concurrent: HANDLER_REQUESTS, backlog: usize::MAX }
     }
@@ -239,7 +239,8 @@ impl OfferOptions {
         self
     }
 
-    pub(crate) fn listening(mut self) -> Self {
+    #[doc(hidden)]
+    pub fn listening(mut self) -> Self {
         self.terms.may_only_listen = true;
         self
     }
@@ -271,14 +272,14 @@ impl Default for OfferOptions {
     }
 }
 
-/// A server of a pattern; see [`Node::offer`]. It does not keep its node running.
+/// A server of a pattern; see [`Mesh::offer`]. It does not keep its node running.
 ///
 /// Dropping it withdraws the offer. Calls that have already arrived are still handled, and those in
 /// transit go to other servers.
 #[derive(Debug)]
 #[must_use = "dropping an offer withdraws it"]
 pub struct Offer {
-    node: Node,
+    node: Mesh,
     id: u64,
 }
 

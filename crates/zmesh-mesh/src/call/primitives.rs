@@ -1,4 +1,4 @@
-//! Shell: The [`Node`] methods on which calls by subject are built.
+//! Shell: The [`Mesh`] methods on which calls by subject are built.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use zmesh_base::{NodeId, Time};
 use crate::error::RequestError;
 use crate::handler::Middleware;
 use crate::handler::served::{Addressee, ServerUpdate};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::CALL_SUBJECT;
 use crate::message::body::MessageBody;
 use crate::shared::{InFlight, Ticket};
@@ -18,7 +18,7 @@ use crate::shared::{InFlight, Ticket};
 const LINKING_MAX: Duration = Duration::from_secs(3);
 const LINKING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Node {
+impl Mesh {
     /// Sends one attempt of a call: as an ordinary request, or wrapped for an addressed server.
     pub(crate) fn attempt(
         &self,
@@ -50,7 +50,8 @@ impl Node {
     }
 
     /// Waits for those links, but not beyond the first seconds of the node.
-    pub(crate) async fn linked(&self) {
+    #[doc(hidden)]
+    pub async fn linked(&self) {
         let clock = self.clock();
         let end = self.handle.shared.read(|core| core.started()) + LINKING_MAX;
         while let Some(until) = self.linking_until().filter(|_| clock.now() < end) {
@@ -59,7 +60,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn ghost_timeout(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn ghost_timeout(&self) -> Duration {
         self.handle.shared.read(|core| core.ghost_timeout())
     }
 
@@ -73,7 +75,8 @@ impl Node {
     }
 
     /// The middleware around application handlers, if there is any.
-    pub(crate) fn middleware(&self) -> Option<Arc<[Arc<dyn Middleware>]>> {
+    #[doc(hidden)]
+    pub fn middleware(&self) -> Option<Arc<[Arc<dyn Middleware>]>> {
         Some(&self.handle.shared.registry.read().middleware).filter(|all| !all.is_empty()).cloned()
     }
 
@@ -88,7 +91,8 @@ impl Node {
     }
 
     /// The patterns of up to `limit` of this node's servers.
-    pub(crate) fn served_patterns(&self, limit: usize) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn served_patterns(&self, limit: usize) -> Vec<String> {
         self.handle.shared.registry.read().served.patterns(limit)
     }
 

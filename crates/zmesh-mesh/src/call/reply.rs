@@ -11,7 +11,7 @@ use zmesh_protocol::value;
 
 use crate::error::RequestError;
 
-/// The reply that the handler of an [offer](crate::mesh::Node::offer) sends.
+/// The reply that the handler of an [offer](crate::mesh::Mesh::offer) sends.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Answer {
@@ -46,7 +46,7 @@ pub struct Reply {
     pub format: Format,
     /// The payload.
     pub payload: Bytes,
-    /// The headers. Only [offers](crate::mesh::Node::offer) can send any.
+    /// The headers. Only [offers](crate::mesh::Mesh::offer) can send any.
     pub headers: Headers,
 }
 

@@ -36,7 +36,7 @@ pub(super) type Answering =
 /// A reply with its share of the next batch, or the error that ends the stream.
 type QueuedReply = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
 
-/// Sends the replies of a stream. See [`Node::serve_stream`](crate::mesh::Node::serve_stream).
+/// Sends the replies of a stream. See [`Mesh::serve_stream`](crate::mesh::Mesh::serve_stream).
 pub struct Sender<R> {
     queue: mpsc::UnboundedSender<QueuedReply>,
     capacity: Arc<Semaphore>,
@@ -121,7 +121,7 @@ where
             drop(errors);
             std::future::pending().await
         };
-        let node = caller.node();
+        let node = caller.mesh();
         let may_call =
             || node.resolve(caller.sender()).rights().check(Verb::Call, caller.subject());
         let outcome = tokio::select! {
@@ -159,7 +159,7 @@ async fn send_all(
 /// Sends a batch, and waits until the caller begins to read it.
 async fn send_batch(caller: &Peer, batch: Bytes) -> Result<(), HandlerError> {
     use ErrorCode::{Busy, NodeNotFound, ProtocolNotReady, WouldBlock};
-    let node = caller.node();
+    let node = caller.mesh();
     let until = node.clock().now() + RETRY_LIMIT;
     loop {
         let request = node.system_request(caller.id(), REPLIES, batch.clone());

@@ -26,7 +26,7 @@ use crate::event::Event;
 use crate::event::stream::Events;
 use crate::handler::Call;
 use crate::handler::register::RegisterError;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::distance::Reach;
 
 /// How long a node may take to respond before the request is repeated.
@@ -76,19 +76,19 @@ impl Drop for WakeOnDrop {
 }
 
 /// Attaches the call service to a new node and registers its handlers.
-pub fn start_service(node: &Node) -> Result<(), RegisterError> {
+pub fn start_service(node: &Mesh) -> Result<(), RegisterError> {
     node.attach(Arc::new(Service::new(node)));
     let on = |subject| node.on_system(subject, Role::Client).concurrent(usize::MAX);
     on(WATCH).request_raw(|call| {
-        let node = call.peer.node();
+        let node = call.peer.mesh();
         std::future::ready(Service::of(&node).accept_watch(&node, call))
     })?;
     on(UPDATE).request_raw(|call| {
-        let node = call.peer.node();
+        let node = call.peer.mesh();
         std::future::ready(Service::of(&node).accept_update(&node, call))
     })?;
     on(REPLIES).request_raw(|call| {
-        let service = Service::of(&call.peer.node());
+        let service = Service::of(&call.peer.mesh());
         let granted = wire::decode_batch(call.payload)
             .map(|(stream, batch)| service.inboxes.deliver(&call.peer, stream, batch));
         async move {
@@ -101,7 +101,7 @@ pub fn start_service(node: &Node) -> Result<(), RegisterError> {
 }
 
 impl Service {
-    fn new(node: &Node) -> Self {
+    fn new(node: &Mesh) -> Self {
         let state = State {
             directory: Directory::new(node.id().clone(), node.incarnation().0),
             watchers: ServerWatchers::default(),
@@ -115,7 +115,7 @@ impl Service {
         Self { state: Mutex::new(state), inboxes: Inboxes::default(), changed, work }
     }
 
-    pub(super) fn of(node: &Node) -> Arc<Self> {
+    pub(super) fn of(node: &Mesh) -> Arc<Self> {
         node.attached().expect("every node gets a service when it starts")
     }
 
@@ -125,7 +125,7 @@ impl Service {
     /// be about to become known.
     pub(super) fn find(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         now: Time,
         query: Query<'_>,
         may_wait: bool,
@@ -168,7 +168,7 @@ impl Service {
 
     pub(super) fn is_served(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         subject: &str,
         except: Option<&str>,
     ) -> bool {
@@ -177,7 +177,7 @@ impl Service {
     }
 
     /// Waits for the lists of the nodes that are reachable now.
-    pub(super) async fn learned(self: &Arc<Self>, node: &Node) {
+    pub(super) async fn learned(self: &Arc<Self>, node: &Mesh) {
         let began = node.clock().now();
         let limit = {
             let mut state = self.following(node);
@@ -194,7 +194,7 @@ impl Service {
     }
 
     /// Locks the state of a node that calls, with its own servers up to date.
-    fn following(self: &Arc<Self>, node: &Node) -> MutexGuard<'_, State> {
+    fn following(self: &Arc<Self>, node: &Mesh) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if state.follows_since.is_none() {
             let now = node.clock().now();
@@ -211,7 +211,7 @@ impl Service {
         state
     }
 
-    fn ask(self: &Arc<Self>, node: &Node, to: NodeId, origin: Incarnation, known: u64) {
+    fn ask(self: &Arc<Self>, node: &Mesh, to: NodeId, origin: Incarnation, known: u64) {
         let watch = WatchServers { watcher: node.incarnation(), origin, known }.encode();
         let response =
             node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
@@ -231,7 +231,7 @@ impl Service {
         });
     }
 
-    fn accept_update(&self, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
+    fn accept_update(&self, node: &Mesh, call: Call) -> Result<Bytes, HandlerError> {
         let from = call.peer.id();
         let update = wire::decode_update(call.payload).map_err(malformed)?;
         let mut state = self.state.lock();
@@ -248,13 +248,13 @@ impl Service {
     // ---- serving ---------------------------------------------------------------------------
 
     /// Waits until the watchers have the current revision, or have been silent for too long.
-    pub(super) async fn announced(&self, node: &Node) {
+    pub(super) async fn announced(&self, node: &Mesh) {
         let revision = node.served_revision();
         let began = node.clock().now();
         self.wait(node, |state| state.watchers.awaited_until(revision, began)).await;
     }
 
-    fn accept_watch(self: &Arc<Self>, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
+    fn accept_watch(self: &Arc<Self>, node: &Mesh, call: Call) -> Result<Bytes, HandlerError> {
         let WatchServers { watcher, origin, known } =
             WatchServers::decode(call.payload).map_err(malformed)?;
         let mut state = self.state.lock();
@@ -269,7 +269,7 @@ impl Service {
         Ok(wire::encode_update(&update))
     }
 
-    fn update(self: &Arc<Self>, node: &Node, to: NodeId, of: Incarnation, known: u64) {
+    fn update(self: &Arc<Self>, node: &Mesh, to: NodeId, of: Incarnation, known: u64) {
         let update = wire::encode_update(&node.served_since(known));
         let response =
             node.system_request(&to, UPDATE, update).timeout(EXCHANGE_TIMEOUT).into_future();
@@ -287,7 +287,7 @@ impl Service {
     // ---- the task --------------------------------------------------------------------------
 
     /// Waits until the time that `until` returns, which is called again after every change.
-    async fn wait(&self, node: &Node, until: impl Fn(&State) -> Option<Time>) {
+    async fn wait(&self, node: &Mesh, until: impl Fn(&State) -> Option<Time>) {
         loop {
             let mut changed = pin!(self.changed.notified());
             // Register before checking, so that no notification is missed.
@@ -299,7 +299,7 @@ impl Service {
     }
 
     /// Wakes the task, or starts it.
-    fn wake(self: &Arc<Self>, node: &Node, state: &mut State) {
+    fn wake(self: &Arc<Self>, node: &Mesh, state: &mut State) {
         if std::mem::replace(&mut state.has_task, true) {
             self.work.notify_one();
         } else {
@@ -313,7 +313,7 @@ impl Service {
         }
     }
 
-    async fn run(self: &Arc<Self>, node: Node, mut events: Events) {
+    async fn run(self: &Arc<Self>, node: Mesh, mut events: Events) {
         let mut rights = node.rights_changes();
         let take_event = |event| match event {
             Ok(Event::PeerJoined { peer, .. }) => self.joined(Some(&peer.node)),
@@ -349,7 +349,7 @@ impl Service {
     }
 
     /// Sends the requests that are due, and returns the next wake-up time.
-    fn step(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    fn step(self: &Arc<Self>, node: &Mesh) -> Option<Time> {
         let now = node.clock().now();
         let revision = node.served_revision();
         let mut state = self.state.lock();
@@ -368,7 +368,7 @@ impl Service {
 
 impl State {
     /// Reads the reachable nodes again if they have changed.
-    fn refresh(&mut self, node: &Node, now: Time) {
+    fn refresh(&mut self, node: &Mesh, now: Time) {
         if self.seen == Some(node.peers_revision()) {
             return;
         }

@@ -13,7 +13,7 @@ use crate::HandlerId;
 use crate::error::{HandlerError, RequestError};
 use crate::handler::Peer;
 use crate::handler::register::RegisterError;
-use crate::mesh::Node;
+use crate::mesh::AsMesh;
 
 /// A subject whose requests are `P` and whose replies are `R`. Declare it in a crate that servers
 /// and callers share.
@@ -64,21 +64,25 @@ impl<P, R> Subject<P, R> {
         self.name
     }
 
-    /// See [`Node::call`].
-    pub fn call(&self, node: &Node, request: &P) -> Calling<R>
+    /// See [`Mesh::call`].
+    pub fn call(&self, node: &impl AsMesh, request: &P) -> Calling<R>
     where
         P: Serialize,
         R: DeserializeOwned,
     {
-        node.call(self.name, request)
+        node.as_mesh().call(self.name, request)
     }
 
-    /// See [`Node::serve`].
+    /// See [`Mesh::serve`].
     ///
     /// # Errors
     ///
     /// [`RegisterError`]: nothing was registered.
-    pub fn serve<E, F, Fut>(&self, node: &Node, handler: F) -> Result<HandlerId, RegisterError>
+    pub fn serve<E, F, Fut>(
+        &self,
+        node: &impl AsMesh,
+        handler: F,
+    ) -> Result<HandlerId, RegisterError>
     where
         F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<R, E>> + Send + 'static,
@@ -86,7 +90,7 @@ impl<P, R> Subject<P, R> {
         R: Serialize + Send + 'static,
         E: Into<HandlerError> + Send + 'static,
     {
-        node.serve(self.name, handler)
+        node.as_mesh().serve(self.name, handler)
     }
 }
 
@@ -123,7 +127,7 @@ impl<P, R> StreamSubject<P, R> {
     /// # Errors
     ///
     /// [`RequestError`]: the call could not be sent to any server.
-    pub async fn call(&self, node: &Node, request: &P) -> Result<Replies<R>, RequestError>
+    pub async fn call(&self, node: &impl AsMesh, request: &P) -> Result<Replies<R>, RequestError>
     where
         P: Serialize,
         R: DeserializeOwned,
@@ -138,7 +142,7 @@ impl<P, R> StreamSubject<P, R> {
     /// The same as for [`call`](Self::call).
     pub async fn call_with(
         &self,
-        node: &Node,
+        node: &impl AsMesh,
         request: &P,
         options: impl FnOnce(Calling<R>) -> Calling<R>,
     ) -> Result<Replies<R>, RequestError>
@@ -146,15 +150,19 @@ impl<P, R> StreamSubject<P, R> {
         P: Serialize,
         R: DeserializeOwned,
     {
-        options(self.0.call(node, request)).stream().await
+        options(self.0.call(node.as_mesh(), request)).stream().await
     }
 
-    /// See [`Node::serve_stream`].
+    /// See [`Mesh::serve_stream`].
     ///
     /// # Errors
     ///
     /// [`RegisterError`]: nothing was registered.
-    pub fn serve<E, F, Fut>(&self, node: &Node, handler: F) -> Result<HandlerId, RegisterError>
+    pub fn serve<E, F, Fut>(
+        &self,
+        node: &impl AsMesh,
+        handler: F,
+    ) -> Result<HandlerId, RegisterError>
     where
         F: Fn(Peer, P, Sender<R>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
@@ -162,7 +170,7 @@ impl<P, R> StreamSubject<P, R> {
         R: Serialize + 'static,
         E: Into<HandlerError> + Send + 'static,
     {
-        node.serve_stream(self.0.name, handler)
+        node.as_mesh().serve_stream(self.0.name, handler)
     }
 }
 

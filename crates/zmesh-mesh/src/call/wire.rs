@@ -172,7 +172,7 @@ mod tests {
     /// them.
     #[test]
     fn bytes_are_those_of_the_document() {
-        let document = include_str!("../../../../../docs/internals/calls.md");
+        let document = include_str!("../../../../docs/internals/calls.md");
         let origin = Incarnation(0x1122);
         let hi = Bytes::from_static(b"\xa2hi");
         let watch = WatchServers { watcher: Incarnation(0x3344), origin, known: 1 };

@@ -59,7 +59,8 @@ impl Events {
 
     /// Waits for an event, and passes all that have arrived to `take`, so that a busy node handles
     /// more of them per step. Returns `false` once the node has stopped. Cancel safe.
-    pub(crate) async fn take_all(&mut self, mut take: impl FnMut(Result<Event, Lagged>)) -> bool {
+    #[doc(hidden)]
+    pub async fn take_all(&mut self, mut take: impl FnMut(Result<Event, Lagged>)) -> bool {
         poll_fn(|cx| {
             let mut result = Poll::Pending;
             while let Poll::Ready(next) = self.poll_event(cx) {
@@ -73,7 +74,8 @@ impl Events {
     }
 
     /// Discards all buffered events, including `Stopped`.
-    pub(crate) fn forget(&mut self) {
+    #[doc(hidden)]
+    pub fn forget(&mut self) {
         self.receiver = self.receiver.as_ref().map(broadcast::Receiver::resubscribe);
     }
 

@@ -2,7 +2,7 @@
 
 use zmesh_transport::transport::Address;
 
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
 /// The cause that is reported until the first attempt has a result.
 const UNTRIED: &str = "it has not answered yet";
@@ -30,7 +30,7 @@ impl Unlinked {
     }
 }
 
-impl Node {
+impl Mesh {
     /// The configured addresses ([`Builder::connect`](crate::options::Builder::connect)) that have no
     /// link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {

@@ -14,11 +14,11 @@ tokio::task_local! {
     static CURRENT: Context;
 }
 
-/// What a [call](crate::mesh::Node::call) inherits from the handler that awaits it: its deadline,
+/// What a [call](crate::mesh::Mesh::call) inherits from the handler that awaits it: its deadline,
 /// and its headers `traceparent` and `tracestate`.
 ///
 /// The call ends at the handler's deadline at the latest. If that has passed, it is not sent.
-/// [Requests](crate::mesh::Node::request) and operations of the store and the log keep their own
+/// [Requests](crate::mesh::Mesh::request) and operations of the store and the log keep their own
 /// timeouts.
 ///
 /// A task that a handler spawns inherits nothing, unless it runs in the handler's
@@ -52,7 +52,8 @@ impl Context {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
-    pub(crate) fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
+    #[doc(hidden)]
+    pub fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
         Self { deadline: deadline.map(|deadline| (clock, deadline)), headers }
     }
 
@@ -77,7 +78,8 @@ impl Context {
     }
 
     /// Adds the trace context to the headers of a message that has none.
-    pub(crate) fn propagate(&self, headers: &mut Headers) {
+    #[doc(hidden)]
+    pub fn propagate(&self, headers: &mut Headers) {
         if self.headers.is_empty() || headers.get(TRACE_HEADERS[0]).is_some() {
             return;
         }

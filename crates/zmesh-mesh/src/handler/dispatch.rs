@@ -38,7 +38,7 @@ use super::{Call, Middleware, Outcome, shortcut};
 use crate::core::Core;
 use crate::error::HandlerError;
 use crate::link::send_queue::QueueLimits;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::flow_control::FLOW_CONTROL_SUBJECT;
 use crate::message::{CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, ReplyTo};
 use crate::rights::permissions::Principal;
@@ -90,10 +90,10 @@ type QueueWithId = (QueueId, Arc<HandlerQueue<QueuedJob>>);
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
     /// The weak handle that handlers get.
-    node: Node,
+    node: Mesh,
     finish: Finish,
     /// The policy for the handlers that serve on behalf of others.
-    pub(super) policy: Arc<Policy>,
+    pub(crate) policy: Arc<Policy>,
     queues: BTreeMap<QueueId, Arc<HandlerQueue<QueuedJob>>>,
     /// The queue that was used last. The next message probably uses it too, which saves a lookup.
     recent: Option<QueueWithId>,
@@ -114,7 +114,7 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(node: Node, limits: QueueLimits, has_workers: bool) -> Self {
+    pub(crate) fn new(node: Mesh, limits: QueueLimits, has_workers: bool) -> Self {
         let shared = Arc::clone(&node.handle.shared);
         let of_node = Arc::clone(&shared);
         let backlog = BusyQueues { shared: Arc::clone(&shared), drops: Arc::default() };

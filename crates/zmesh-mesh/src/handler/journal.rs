@@ -22,19 +22,20 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn revision(&self) -> u64 {
+    /// The number of the latest change.
+    pub fn revision(&self) -> u64 {
         self.revision
     }
 
     /// Records an addition, and returns the item's id.
-    pub(crate) fn add(&mut self) -> u64 {
+    pub fn add(&mut self) -> u64 {
         self.revision += 1;
         self.revision
     }
 
     /// Records a removal that leaves `items` items. Removals are remembered for as long as a delta
     /// is smaller than the full list.
-    pub(crate) fn remove(&mut self, id: u64, items: usize) {
+    pub fn remove(&mut self, id: u64, items: usize) {
         self.revision += 1;
         self.removed.push_back((self.revision, id));
         while self.removed.len() > REMOVED_KEPT.max(items)
@@ -46,7 +47,7 @@ impl Journal {
 
     /// The base of the update for a node that has the revision `known`, and the ids to remove.
     /// Base 0 stands for the full list.
-    pub(crate) fn since(&self, known: u64) -> (u64, Vec<u64>) {
+    pub fn since(&self, known: u64) -> (u64, Vec<u64>) {
         if known == 0 || known < self.removed_since || known > self.revision {
             return (0, Vec::new());
         }

@@ -29,12 +29,14 @@ impl<K> Default for Index<K> {
 }
 
 impl<K: Ord> Index<K> {
-    pub(crate) fn insert(&mut self, pattern: Pattern, key: K) {
+    /// Adds `key` under a pattern.
+    pub fn insert(&mut self, pattern: Pattern, key: K) {
         let patterns = if pattern.is_exact() { &mut self.exact } else { &mut self.wildcards };
         patterns.entry(pattern.as_str().into()).or_default().insert(key);
     }
 
-    pub(crate) fn remove(&mut self, pattern: &str, key: &K) {
+    /// Removes `key` from the pattern with this text.
+    pub fn remove(&mut self, pattern: &str, key: &K) {
         for patterns in [&mut self.exact, &mut self.wildcards] {
             if patterns.get_mut(pattern).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
                 patterns.remove(pattern);
@@ -43,17 +45,17 @@ impl<K: Ord> Index<K> {
     }
 
     /// Every subscription whose pattern matches, each once.
-    pub(crate) fn matching(&self, subject: &str) -> impl Iterator<Item = &K> {
+    pub fn matching(&self, subject: &str) -> impl Iterator<Item = &K> {
         self.by_pattern(subject).flatten()
     }
 
     /// Every subscription with exactly this pattern.
-    pub(crate) fn with_pattern(&self, pattern: &str) -> impl Iterator<Item = &K> {
+    pub fn with_pattern(&self, pattern: &str) -> impl Iterator<Item = &K> {
         self.exact.get(pattern).or_else(|| self.wildcards.get(pattern)).into_iter().flatten()
     }
 
     /// Whether two subjects match the same patterns.
-    pub(crate) fn match_alike(&self, one: &str, other: &str) -> bool {
+    pub fn match_alike(&self, one: &str, other: &str) -> bool {
         self.by_pattern(one).map(ptr::from_ref).eq(self.by_pattern(other).map(ptr::from_ref))
     }
 

@@ -16,12 +16,12 @@ use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::served::{Entry, ServerTerms};
 use super::shortcut::Shortcut;
-use super::{self, Call, HandlerFn, Middleware, Outcome, Peer};
-pub use crate::HandlerId;
+use crate::HandlerId;
 use crate::error::HandlerError;
-use crate::mesh::Node;
+use crate::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
+use crate::mesh::Mesh;
 
-impl Node {
+impl Mesh {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
     /// word and `>` for the rest. The pattern is announced, so that [calls](Self::call) find it.
     ///
@@ -102,7 +102,7 @@ impl Node {
     ///
     /// If the handlers are too slow and the queue is full, ticks are dropped. This is reported by
     /// an [event](crate::event::Event) and in log output, here and at the sender. [`On::backlog`]
-    /// and [`On::keep`] set the queue length and which ticks are kept; [`Node::tick_wait`] applies
+    /// and [`On::keep`] set the queue length and which ticks are kept; [`Mesh::tick_wait`] applies
     /// backpressure instead.
     ///
     /// # Errors
@@ -131,7 +131,8 @@ impl Node {
 
     /// Like [`on`](Self::on), for a system subject. Only peers with at least the role `needs` may
     /// call the handler.
-    pub(crate) fn on_system(&self, pattern: &str, needs: Role) -> On<'_> {
+    #[doc(hidden)]
+    pub fn on_system(&self, pattern: &str, needs: Role) -> On<'_> {
         On { system: true, needs, ..self.on(pattern) }
     }
 
@@ -159,10 +160,10 @@ impl Node {
     }
 }
 
-/// A handler that is about to be registered. See [`Node::on`].
+/// A handler that is about to be registered. See [`Mesh::on`].
 #[must_use = "nothing is registered until request, tick or raw is called"]
 pub struct On<'a> {
-    node: &'a Node,
+    node: &'a Mesh,
     pattern: Result<Pattern, InvalidPattern>,
     order: Order,
     /// Whether the handler has its own queue instead of the shared one.
@@ -172,11 +173,11 @@ pub struct On<'a> {
     is_regex: bool,
     is_addressed: bool,
     needs: Role,
-    pub(in crate::mesh::node) shortcut: Option<Shortcut>,
+    pub(crate) shortcut: Option<Shortcut>,
 }
 
 impl<'a> On<'a> {
-    fn new(node: &'a Node, pattern: Result<Pattern, InvalidPattern>) -> Self {
+    fn new(node: &'a Mesh, pattern: Result<Pattern, InvalidPattern>) -> Self {
         let order = Order {
             queue: SHARED_QUEUE,
             is_by_peer: true,
@@ -317,7 +318,7 @@ impl On<'_> {
         self.register(Verb::Tick, handler::raw(handler))
     }
 
-    pub(crate) fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Mesh {
         self.node
     }
 
@@ -402,13 +403,13 @@ pub enum RegisterError {
     /// There is already a request handler with this pattern.
     #[error(transparent)]
     Taken(#[from] AlreadyRegistered),
-    /// An [offer](Node::offer) exceeds a limit.
+    /// An [offer](Mesh::offer) exceeds a limit.
     #[error("the offer exceeds a limit: {limit}")]
     Limit {
         /// A description of the limit.
         limit: &'static str,
     },
-    /// The identity [on whose behalf](Node::on_behalf_of) the handler is registered may not serve
+    /// The identity [on whose behalf](Mesh::on_behalf_of) the handler is registered may not serve
     /// every subject of the pattern.
     #[error(transparent)]
     Denied(#[from] Denied),

@@ -11,18 +11,20 @@ use super::register::On;
 use super::shortcut::Shortcut;
 use crate::error::TickError;
 use crate::lifecycle::ReplicaRuntimes;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::body::MessageBody;
 use crate::rights::permissions::Principal;
 
-impl Node {
+impl Mesh {
     /// Returns a handle that passes a message on with the rights of its sender.
-    pub(crate) fn on_behalf_of_sender(&self, sender: &Principal) -> Self {
+    #[doc(hidden)]
+    pub fn on_behalf_of_sender(&self, sender: &Principal) -> Self {
         Self { behalf: sender.identities().cloned(), ..self.itself() }
     }
 
     /// Sends a tick to a system subject.
-    pub(crate) fn system_tick(
+    #[doc(hidden)]
+    pub fn system_tick(
         &self,
         to: impl AsRef<str>,
         subject: &str,
@@ -33,32 +35,37 @@ impl Node {
     }
 
     /// Whether a large reply can be queued on `route` now.
-    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+    #[doc(hidden)]
+    pub fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
         self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
     }
 
     /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
     /// within `at_most`. Pass zero when the operation has ended.
     /// [Busy polling](crate::options::Builder::busy_poll) does not count that time as idle.
-    pub(crate) fn expect_pause(&self, at_most: Duration) {
+    #[doc(hidden)]
+    pub fn expect_pause(&self, at_most: Duration) {
         self.handle.shared.lock().pause = Some(at_most);
     }
 
-    pub(crate) fn replica_runtimes(&self) -> &ReplicaRuntimes {
+    #[doc(hidden)]
+    pub fn replica_runtimes(&self) -> &ReplicaRuntimes {
         &self.handle.shared.lifecycle.replica_runtimes
     }
 }
 
 impl Peer {
     /// The link on which the reply is sent.
-    pub(crate) fn route(&self) -> Route {
+    #[doc(hidden)]
+    pub fn route(&self) -> Route {
         self.route
     }
 }
 
 impl On<'_> {
     /// Offers each request to `shortcut` first, unless the request is traced.
-    pub(crate) fn shortcut(mut self, shortcut: Shortcut) -> Self {
+    #[doc(hidden)]
+    pub fn shortcut(mut self, shortcut: Shortcut) -> Self {
         self.shortcut = Some(shortcut);
         self
     }

@@ -44,21 +44,23 @@ pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Inbound) ->
 }
 
 impl OfferedRequest<'_> {
-    pub(crate) fn payload(&self) -> &Bytes {
+    /// The payload of the request.
+    pub fn payload(&self) -> &Bytes {
         &self.delivery.payload
     }
 
-    pub(crate) fn sender(&self) -> &Principal {
+    /// Who has sent the request.
+    pub fn sender(&self) -> &Principal {
         &self.delivery.sender
     }
 
     /// The deadline of the request.
-    pub(crate) fn deadline(&self) -> Option<Time> {
+    pub fn deadline(&self) -> Option<Time> {
         self.delivery.deadline
     }
 
     /// Takes the request, so that the handler does not get it.
-    pub(crate) fn take(&mut self) -> Responder {
+    pub fn take(&mut self) -> Responder {
         self.is_taken = true;
         Responder { finish: Arc::clone(self.finish), to: self.delivery.reply_to() }
     }
@@ -66,11 +68,12 @@ impl OfferedRequest<'_> {
 
 impl Responder {
     /// The link on which the reply is sent.
-    pub(crate) fn route(&self) -> Route {
+    pub fn route(&self) -> Route {
         self.to.route
     }
 
-    pub(crate) fn send(self, result: Result<Bytes, HandlerError>) {
+    /// Answers the request.
+    pub fn send(self, result: Result<Bytes, HandlerError>) {
         (self.finish)(self.to, result.map(|payload| (Format::Raw, payload)));
     }
 }

@@ -16,7 +16,7 @@ use crate::wire::system::System;
 
 impl<T> Core<T> {
     /// Handles the `Hello` of a dialer or the `Welcome` of a listener, which has proved its `key`.
-    pub(super) fn accept_handshake(
+    pub(crate) fn accept_handshake(
         &mut self,
         now: Time,
         route: Route,
@@ -54,7 +54,7 @@ impl<T> Core<T> {
     }
 
     /// Handles a listener's refusal of this node.
-    pub(super) fn accept_refusal(&mut self, now: Time, route: Route, refusal: Refusal) {
+    pub(crate) fn accept_refusal(&mut self, now: Time, route: Route, refusal: Refusal) {
         let is_replaced = refusal.reason == RefuseReason::Stale;
         self.pass_to_link(now, route, System::Refuse(refusal), None);
         // Only a trusted node of this site can make this one give up its name.

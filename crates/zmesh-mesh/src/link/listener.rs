@@ -26,6 +26,8 @@
 //! of one node alternate, starting with `Joined`; a peer is known by route and by id exactly
 //! between them.
 
+mod ghosts;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -434,13 +436,6 @@ impl Listener {
         }
     }
 
-    fn record_activity(&mut self, now: Time, route: RoutingId) {
-        match self.peers.get_mut(&route) {
-            Some(peer) => peer.last_seen = peer.last_seen.max(now),
-            None => self.request_handshake(now, route),
-        }
-    }
-
     /// Asks an unknown route for a handshake, rate-limited. If there are too many such routes, some
     /// get no response.
     fn request_handshake(&mut self, now: Time, route: RoutingId) {
@@ -453,34 +448,6 @@ impl Listener {
         if self.unknown_routes.len() < UNKNOWN_ROUTES_MAX {
             self.unknown_routes.insert(route, now + HELLO_AGAIN_INTERVAL);
             self.send(route, System::HelloAgain);
-        }
-    }
-
-    /// Runs the health check. For each expiry entry that is due, removes the peer if it has timed
-    /// out, or else reschedules the entry.
-    fn check(&mut self, now: Time) {
-        let Some(due) = self.poll_timeout().filter(|due| now >= *due) else { return };
-        self.checked = now;
-        let was_paused = now.saturating_since(due) > self.heartbeat.ping_interval;
-        // Never twice in a row, or a node that is always late would find no ghost.
-        self.deferred = was_paused && !self.deferred;
-        if self.deferred {
-            // This process was paused, so the peers may only seem silent. Give them time to send.
-            self.no_ghosts_before = now + self.heartbeat.ping_interval;
-        }
-        if now < self.no_ghosts_before {
-            return;
-        }
-        while let Some(&(entry, route)) = self.expiries.first().filter(|(entry, _)| *entry <= now) {
-            let peer = self.peers.get_mut(&route).expect("every expiry belongs to a peer");
-            let expiry = self.heartbeat.ghost_at(peer.last_seen);
-            if expiry <= now {
-                self.leave(route, LeaveReason::Ghost);
-            } else {
-                peer.entry = expiry;
-                self.expiries.remove(&(entry, route));
-                self.expiries.insert((expiry, route));
-            }
         }
     }
 

@@ -187,7 +187,7 @@ struct Mention {
 }
 
 impl NameConflicts {
-    pub(super) const fn new(lasting: Duration) -> Self {
+    pub(crate) const fn new(lasting: Duration) -> Self {
         Self {
             lasting,
             mentioned: SmallMap::new(),

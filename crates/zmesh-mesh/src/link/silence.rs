@@ -71,7 +71,7 @@ impl Check {
 
 impl<T> Core<T> {
     /// Sends the checks that are due. Members use no relays, and Raft watches the links between them.
-    pub(super) fn check_silent_links(&mut self, now: Time) {
+    pub(crate) fn check_silent_links(&mut self, now: Time) {
         if !self.silence.is_due(now) {
             return;
         }
@@ -134,7 +134,7 @@ impl<T> Core<T> {
     }
 
     /// Handles a check that the neighbour `from` has sent on `route`.
-    pub(super) fn accept_check(&mut self, now: Time, route: Route, from: &NodeId, payload: Bytes) {
+    pub(crate) fn accept_check(&mut self, now: Time, route: Route, from: &NodeId, payload: Bytes) {
         let Ok(check) = Check::decode(payload) else {
             return self.counters.reject("system_payload");
         };
@@ -263,13 +263,13 @@ enum SilenceCheck {
 impl Silence {
     /// Records that a request or tick was sent.
     #[inline]
-    pub(super) fn sent(&mut self, now: Time) {
+    pub(crate) fn sent(&mut self, now: Time) {
         if self.scan_at.is_none() {
             self.scan_at = Some(now + SCAN_INTERVAL);
         }
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
         self.scan_at
     }
 

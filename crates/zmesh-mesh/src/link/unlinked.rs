@@ -57,7 +57,7 @@ impl<T> Core<T> {
     }
 
     /// Records that an application message found no receiver.
-    pub(super) fn note_no_receiver(&mut self, now: Time) {
+    pub(crate) fn note_no_receiver(&mut self, now: Time) {
         if !self.stopped {
             let listens = self.settings.listens;
             let address = self.settings.identity.address.as_ref();
@@ -93,7 +93,7 @@ impl<T> Core<T> {
         }
     }
 
-    pub(super) fn not_linked(
+    pub(crate) fn not_linked(
         &mut self,
         now: Time,
         address: &Address,

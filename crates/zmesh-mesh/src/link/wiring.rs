@@ -21,7 +21,7 @@ use crate::wire::system::{KnownPeers, System};
 
 impl<T> Core<T> {
     /// Reports an event to the subscribers, unless the node has stopped.
-    pub(super) fn event(&mut self, event: Event) {
+    pub(crate) fn event(&mut self, event: Event) {
         if !self.stopped {
             self.outputs.push(Output::Event(event));
         }
@@ -58,27 +58,27 @@ impl<T> Core<T> {
     }
 
     /// Closes a dialed link, and fails the requests that were still queued on it.
-    pub(super) fn close_link(&mut self, link: LinkId) {
+    pub(crate) fn close_link(&mut self, link: LinkId) {
         self.outputs.push(Output::HangUp(link));
         for queued in self.links.close(Route::Upstream(link)) {
             self.unsent(&queued);
         }
     }
 
-    pub(super) fn forget_link(&mut self, link: LinkId) {
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
         if let Some(address) = self.dialers.remove(link) {
             self.event(Event::TransportClosed(Source::Client(address)));
         }
     }
 
-    pub(super) fn transport_ready(&mut self, now: Time, link: LinkId) {
+    pub(crate) fn transport_ready(&mut self, now: Time, link: LinkId) {
         let Some(address) = self.dialers.address(link).cloned() else { return };
         self.dialers.set_connected(link, true);
         self.event(Event::TransportReady(Source::Client(address)));
         self.dialer_input(now, link, dialer::Input::Ready);
     }
 
-    pub(super) fn transport_not_ready(&mut self, now: Time, link: LinkId) {
+    pub(crate) fn transport_not_ready(&mut self, now: Time, link: LinkId) {
         let Some(address) = self.dialers.address(link).cloned() else { return };
         if self.dialers.set_connected(link, false) {
             self.event(Event::TransportNotReady(Source::Client(address)));
@@ -89,7 +89,7 @@ impl<T> Core<T> {
         }
     }
 
-    pub(super) fn transport_closed(&mut self, now: Time, link: LinkId, reason: String) {
+    pub(crate) fn transport_closed(&mut self, now: Time, link: LinkId, reason: String) {
         let Some(address) = self.dialers.address(link).cloned() else { return };
         let source = Source::Client(address.clone());
         let code = ErrorCode::Refused;
@@ -101,12 +101,12 @@ impl<T> Core<T> {
         self.drain_discovery(now);
     }
 
-    pub(super) fn dialer_input(&mut self, now: Time, link: LinkId, input: dialer::Input) {
+    pub(crate) fn dialer_input(&mut self, now: Time, link: LinkId, input: dialer::Input) {
         self.dialers.handle(now, link, input);
         self.drain_dialer(now, link, None);
     }
 
-    pub(super) fn drain_dialer(&mut self, now: Time, link: LinkId, cause: Option<&Handshake>) {
+    pub(crate) fn drain_dialer(&mut self, now: Time, link: LinkId, cause: Option<&Handshake>) {
         while let Some(output) = self.dialers.poll_output(link) {
             // Events are reported from the lowest layer up. The dialer emits its own event after a
             // join or leave, so handle that event first, before the node's.
@@ -171,12 +171,12 @@ impl<T> Core<T> {
 
     // ---- listener ----------------------------------------------------------------------------
 
-    pub(super) fn listener_input(&mut self, now: Time, input: listener::Input) {
+    pub(crate) fn listener_input(&mut self, now: Time, input: listener::Input) {
         self.listener.handle(now, input);
         self.drain_listener(now, None);
     }
 
-    pub(super) fn drain_listener(&mut self, now: Time, cause: Option<&Handshake>) {
+    pub(crate) fn drain_listener(&mut self, now: Time, cause: Option<&Handshake>) {
         while let Some(output) = self.listener.poll_output() {
             // As in `drain_dialer`, report the listener's own event before the node's.
             if matches!(output, listener::Output::Joined { .. } | listener::Output::Left { .. })
@@ -213,7 +213,7 @@ impl<T> Core<T> {
 
     /// Handles an inbound route that has lost its connection: the peer that dialed us is gone, or
     /// about to reconnect. Outbound links report their own disconnects.
-    pub(super) fn unreachable(&mut self, now: Time, route: Route) {
+    pub(crate) fn unreachable(&mut self, now: Time, route: Route) {
         if let Route::Downstream(route) = route {
             self.listener_input(now, listener::Input::Unreachable { route });
         }
@@ -228,7 +228,7 @@ impl<T> Core<T> {
         self.drain_discovery(now);
     }
 
-    pub(super) fn drain_discovery(&mut self, now: Time) {
+    pub(crate) fn drain_discovery(&mut self, now: Time) {
         while let Some(output) = self.discovery.poll_output() {
             self.discovery_output(now, output);
         }
@@ -292,7 +292,7 @@ impl<T> Core<T> {
         }
     }
 
-    pub(super) fn dialed_address(&self, route: Route) -> Option<Address> {
+    pub(crate) fn dialed_address(&self, route: Route) -> Option<Address> {
         match route {
             Route::Upstream(link) => self.dialers.address(link).cloned(),
             Route::Downstream(_) => None,
@@ -310,7 +310,7 @@ impl<T> Core<T> {
     }
 
     /// Handles the end of the last link or route to a node.
-    pub(super) fn lose(&mut self, node: &NodeId, was_silent: bool) {
+    pub(crate) fn lose(&mut self, node: &NodeId, was_silent: bool) {
         self.chooser.forget(node);
         if self.settings.listens {
             self.outputs.push(Output::Lost { node: node.clone(), was_silent });

@@ -11,9 +11,9 @@ use super::peer_choice::{Choice, Filter};
 use super::request;
 use super::request::{Request, RequestTarget};
 use crate::error::TickError;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
-/// Addresses one of the peers that match a filter; created by [`Node::any`]. A peer is chosen for
+/// Addresses one of the peers that match a filter; created by [`Mesh::any`]. A peer is chosen for
 /// each message.
 ///
 /// # Examples
@@ -29,13 +29,13 @@ use crate::mesh::Node;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Any {
-    node: Node,
+    node: Mesh,
     filter: Filter,
     choice: Choice,
 }
 
 impl Any {
-    pub(crate) fn new(node: Node, filter: Filter) -> Self {
+    pub(crate) fn new(node: Mesh, filter: Filter) -> Self {
         Self { node, filter, choice: Choice::default() }
     }
 
@@ -47,7 +47,7 @@ impl Any {
         self
     }
 
-    /// Sends a request to the chosen peer; see [`Node::request_any`].
+    /// Sends a request to the chosen peer; see [`Mesh::request_any`].
     pub fn request<P, R>(&self, subject: &str, payload: &P) -> Request<R>
     where
         P: Serialize + ?Sized,
@@ -62,11 +62,11 @@ impl Any {
         self.node.new_request(target, subject, self.node.raw(payload), request::bytes)
     }
 
-    /// Sends a one-way message to the chosen peer, and returns its id; see [`Node::tick_any`].
+    /// Sends a one-way message to the chosen peer, and returns its id; see [`Mesh::tick_any`].
     ///
     /// # Errors
     ///
-    /// The same as for [`Node::tick_any`].
+    /// The same as for [`Mesh::tick_any`].
     pub fn tick<P>(&self, subject: &str, payload: &P) -> Result<NodeId, TickError>
     where
         P: Serialize + ?Sized,
@@ -78,7 +78,7 @@ impl Any {
     ///
     /// # Errors
     ///
-    /// The same as for [`Node::tick_any`].
+    /// The same as for [`Mesh::tick_any`].
     pub fn tick_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Result<NodeId, TickError> {
         self.node.send_tick_any(&self.filter, &self.choice, subject, &self.node.raw(payload))
     }

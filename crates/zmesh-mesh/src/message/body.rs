@@ -12,9 +12,12 @@ use crate::rights::permissions::Behalf;
 /// The encoded payload and the headers of an outgoing message.
 #[derive(Clone, Debug)]
 pub struct MessageBody {
-    pub(crate) format: Format,
-    pub(crate) payload: Bytes,
-    pub(crate) headers: Headers,
+    /// How the payload is encoded.
+    pub format: Format,
+    /// The encoded payload.
+    pub payload: Bytes,
+    /// The headers of the message.
+    pub headers: Headers,
     pub(crate) behalf: Option<Behalf>,
 }
 
@@ -35,7 +38,7 @@ impl MessageBody {
     }
 
     /// Sets a header.
-    pub(crate) fn with_header(mut self, name: &str, value: &str) -> Encoded {
+    pub fn with_header(mut self, name: &str, value: &str) -> Encoded {
         self.headers.insert(name, value)?;
         Ok(self)
     }

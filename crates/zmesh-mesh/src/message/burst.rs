@@ -20,11 +20,11 @@ pub(crate) const BURST_BYTES_MAX: usize = 48 << 10;
 #[derive(Debug)]
 pub struct Burst {
     /// A system subject.
-    pub(crate) subject: &'static str,
+    pub subject: &'static str,
     /// Each peer, the label it must announce, and the start of its payload.
-    pub(crate) heads: Vec<(NodeId, RequiredLabel, Bytes)>,
+    pub heads: Vec<(NodeId, RequiredLabel, Bytes)>,
     /// The rest of the payload, shared by all peers.
-    pub(crate) tail: BytesMut,
+    pub tail: BytesMut,
 }
 
 impl Burst {

@@ -5,29 +5,33 @@ use zmesh_protocol::labels::Labels;
 
 use super::peer_choice::ZONE_LABEL;
 use super::recipients::DRAINING_LABEL;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::peers::UPLINK_LABEL;
 use crate::rights::permissions::Principal;
 
 /// How far another node is from this one; nearer sorts first.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Distance {
-    pub(crate) is_other_zone: bool,
-    pub(crate) is_other_site: bool,
+    /// Whether the node is outside our zone.
+    pub is_other_zone: bool,
+    /// Whether the node is outside our site.
+    pub is_other_site: bool,
 }
 
 /// A node that messages can be sent to.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach {
     pub(crate) incarnation: Incarnation,
-    pub(crate) distance: Distance,
+    /// How far away the node is.
+    pub distance: Distance,
     pub(crate) is_draining: bool,
 }
 
-impl Node {
+impl Mesh {
     /// Calls `see` for each linked or remote node, with its rights if the policy limits it. Returns
     /// the [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn for_each_reachable(
+    #[doc(hidden)]
+    pub fn for_each_reachable(
         &self,
         mut see: impl FnMut(&NodeId, &Labels, Reach, Option<Principal>),
     ) -> u64 {

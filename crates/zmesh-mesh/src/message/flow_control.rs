@@ -22,7 +22,7 @@ use self::window::{FlowWindow, permits_for};
 use super::body::{Encoded, header_methods};
 use super::{FLOW_CONTROL_PREFIX, Message};
 use crate::error::{RequestError, TickError};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::shared::{Shared, Ticket};
 
 /// The subject of the probe for whether a node acknowledges flow-controlled ticks.
@@ -30,7 +30,7 @@ pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
 /// The timeout of an acknowledgement; long, because a tick is never cancelled.
 const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-impl Node {
+impl Mesh {
     /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this
     /// node's send queue or the peer's handler queue is full.
     ///
@@ -60,7 +60,7 @@ impl Node {
     }
 }
 
-/// A tick that is sent when it is awaited. See [`Node::tick_wait`].
+/// A tick that is sent when it is awaited. See [`Mesh::tick_wait`].
 #[must_use = "the tick is sent when it is awaited"]
 pub struct TickWait {
     shared: Arc<Shared>,

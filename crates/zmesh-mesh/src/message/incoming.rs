@@ -40,7 +40,7 @@ struct FrameOrigin {
 }
 
 impl<T> Core<T> {
-    pub(super) fn received(
+    pub(crate) fn received(
         &mut self,
         now: Time,
         route: Route,
@@ -233,7 +233,7 @@ impl<T> Core<T> {
     }
 
     /// Passes a system message to the state machine of its link, and performs what that decides.
-    pub(super) fn pass_to_link(
+    pub(crate) fn pass_to_link(
         &mut self,
         now: Time,
         route: Route,
@@ -257,7 +257,7 @@ impl<T> Core<T> {
     }
 
     /// The incarnation that has joined on this route.
-    pub(super) fn joined_as(&self, route: Route) -> Option<Incarnation> {
+    pub(crate) fn joined_as(&self, route: Route) -> Option<Incarnation> {
         self.links.joined_as(route)
     }
 
@@ -451,7 +451,7 @@ impl<T> Core<T> {
 
     /// Handles progress of a slowly arriving message. The sender's pings are queued behind that
     /// message and go unanswered, so we send an unsolicited pong.
-    pub(super) fn arriving(&mut self, now: Time, route: Route) {
+    pub(crate) fn arriving(&mut self, now: Time, route: Route) {
         if self.joined_as(route).is_none() {
             return;
         }
@@ -467,5 +467,5 @@ impl<T> Core<T> {
 
 zmesh_base::mutant! {
     /// Accepts a reply from any incarnation of the peer.
-    pub(super) mod reply_of_any_incarnation
+    pub(crate) mod reply_of_any_incarnation
 }

@@ -16,7 +16,7 @@ use crate::error::{RequestError, TickError};
 
 impl<T> Core<T> {
     /// Whether `to` is this node's own name.
-    pub(super) fn is_itself(&self, to: &str) -> bool {
+    pub(crate) fn is_itself(&self, to: &str) -> bool {
         to == self.settings.identity.node.as_str()
     }
 

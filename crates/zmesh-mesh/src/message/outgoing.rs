@@ -231,7 +231,7 @@ impl<T> Core<T> {
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
-    pub(super) fn send_system(&mut self, now: Time, route: Route, message: &System) {
+    pub(crate) fn send_system(&mut self, now: Time, route: Route, message: &System) {
         let ticks_sent = self.queues().peek(route).map(|link| link.tick_count.sent);
         let (kind, payload) = match (message, ticks_sent) {
             (System::Peers(known), _) => (Kind::Peers, self.authority.encode_gossip(known, &[])),
@@ -243,7 +243,7 @@ impl<T> Core<T> {
     }
 
     /// Counts a message that could not be sent, and fails its request immediately.
-    pub(super) fn unsent(&mut self, queued: &Queued) {
+    pub(crate) fn unsent(&mut self, queued: &Queued) {
         if queued.is_system() {
             self.counters.dropped_full += 1;
         } else {
@@ -255,7 +255,7 @@ impl<T> Core<T> {
     }
 
     /// Fails the requests that were sent on a lost link. Their effect is unknown.
-    pub(super) fn fail_requests(&mut self, route: Route, peer: &NodeId) {
+    pub(crate) fn fail_requests(&mut self, route: Route, peer: &NodeId) {
         for request in self.requests.fail_route(route, &mut self.peers) {
             self.counters.requests_lost += 1;
             self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
@@ -263,7 +263,7 @@ impl<T> Core<T> {
     }
 
     /// Passes the result of a request that has left the table to its caller.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &mut self,
         caller: RequestOrigin<T>,
         result: Result<Reply, RequestError>,

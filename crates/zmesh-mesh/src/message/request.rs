@@ -30,7 +30,7 @@ pub(crate) enum RequestTarget {
     Node(Box<str>),
 }
 
-/// A request that is sent when it is awaited. See [`Node::request`](crate::mesh::Node::request).
+/// A request that is sent when it is awaited. See [`Mesh::request`](crate::mesh::Mesh::request).
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<R> {
     pub(crate) shared: Arc<Shared>,
@@ -40,7 +40,8 @@ pub struct Request<R> {
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
-    pub(crate) mark: Option<RequestMark>,
+    #[doc(hidden)]
+    pub mark: Option<RequestMark>,
     pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
 }
 
@@ -74,7 +75,8 @@ impl<R> Request<R> {
     /// Sends the request only if the peer currently has this label; otherwise the error is
     /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so
     /// it reaches only the process that announced the label.
-    pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
+    #[doc(hidden)]
+    pub fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
     }
@@ -267,7 +269,7 @@ pub(crate) fn bytes(reply: Reply) -> Result<Bytes, RequestError> {
 }
 
 /// A request to every matching peer; awaiting it returns one result per peer, in the order of their
-/// ids. See [`Node::request_all`](crate::mesh::Node::request_all).
+/// ids. See [`Mesh::request_all`](crate::mesh::Mesh::request_all).
 #[must_use = "requests are sent when they are awaited"]
 pub struct RequestAll<R> {
     pub(crate) requests: Vec<(NodeId, Request<R>)>,

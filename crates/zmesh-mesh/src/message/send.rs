@@ -16,10 +16,10 @@ use super::peer_choice::{Choice, Filter};
 use super::request::{Request, RequestAll, RequestTarget};
 use super::{Message, Reply};
 use crate::error::{RequestError, TickError};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::peers::RequiredLabel;
 
-impl Node {
+impl Mesh {
     /// Sends a request to one peer; await the result to get the reply.
     ///
     /// A request is sent at most once and never retried: only the caller knows whether the handler
@@ -103,7 +103,8 @@ impl Node {
     }
 
     /// Sends a request to a system subject, which application handlers never see.
-    pub(crate) fn system_request(
+    #[doc(hidden)]
+    pub fn system_request(
         &self,
         to: impl AsRef<str>,
         subject: &str,
@@ -113,7 +114,8 @@ impl Node {
     }
 
     /// Like [`system_request`](Self::system_request), with headers.
-    pub(crate) fn system_request_with(
+    #[doc(hidden)]
+    pub fn system_request_with(
         &self,
         to: impl AsRef<str>,
         subject: &str,
@@ -126,12 +128,14 @@ impl Node {
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.
-    pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
+    #[doc(hidden)]
+    pub fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
         MessageBody::message_pack(payload, self.headers.clone(), self.behalf.clone())
     }
 
     /// Builds a body from raw bytes and this handle's headers.
-    pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
+    #[doc(hidden)]
+    pub fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
         Ok(MessageBody::raw(payload.into(), self.headers.clone(), self.behalf.clone()))
     }
 
@@ -281,14 +285,16 @@ impl Node {
         if taken == 0 { Err(first_error) } else { Ok(taken) }
     }
 
-    pub(crate) fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
+    #[doc(hidden)]
+    pub fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
         let with_self = self.handle.shared.counts(filter, None, verb, subject);
         self.handle.shared.with(|core, now| core.choose_all(now, filter, subject, with_self))
     }
 
     /// Sends a tick to a system subject, but only if the peer currently has this label;
     /// otherwise the error is [`TickError::NoNodesMatchFilter`].
-    pub(crate) fn system_tick_if_announced(
+    #[doc(hidden)]
+    pub fn system_tick_if_announced(
         &self,
         to: &NodeId,
         subject: &str,
@@ -299,7 +305,8 @@ impl Node {
     }
 
     /// Like [`system_tick_if_announced`](Self::system_tick_if_announced), with headers.
-    pub(crate) fn system_tick_with(
+    #[doc(hidden)]
+    pub fn system_tick_with(
         &self,
         to: &NodeId,
         subject: &str,
@@ -320,17 +327,19 @@ impl Node {
 
     /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue
     /// capacity.
-    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
+    #[doc(hidden)]
+    pub fn begin_burst(&self, burst: Burst) -> bool {
         self.handle.shared.begin_burst(burst)
     }
 
     /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or
     /// already queued.
-    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+    #[doc(hidden)]
+    pub fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
 
-    pub(super) fn send_tick(
+    pub(crate) fn send_tick(
         &self,
         to: &str,
         subject: &str,

@@ -11,25 +11,26 @@ use zmesh_protocol::labels::Labels;
 
 use self::mark::{Kind, RequestMark};
 use crate::core::Core;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::shared::Ticket;
 
 /// The traffic between one watcher and one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WatchedTraffic {
     /// When anything last arrived from the node.
-    pub(crate) heard: Time,
+    pub heard: Time,
     /// The send time of the oldest request in flight, other than long polls.
-    pub(crate) oldest: Option<Time>,
+    pub oldest: Option<Time>,
     /// The number of requests in flight, including long polls.
-    pub(crate) requests: usize,
+    pub requests: usize,
     /// The total size of their payloads, in KiB.
-    pub(crate) kib: u32,
+    pub kib: u32,
 }
 
-impl Node {
+impl Mesh {
     /// Like [`for_each_peer`](Self::for_each_peer), but includes this node, last.
-    pub(crate) fn for_each_node(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+    #[doc(hidden)]
+    pub fn for_each_node(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
         self.handle.shared.read(|core| {
             nodes(core).for_each(|(node, labels)| see(node, labels));
             core.peers().revision()
@@ -39,7 +40,8 @@ impl Node {
     /// Returns the [revision](Self::peers_revision), and the traffic of `watcher` with each node,
     /// including this one, for whose labels `select` returns a value. `select` must not call the
     /// node.
-    pub(crate) fn survey<V>(
+    #[doc(hidden)]
+    pub fn survey<V>(
         &self,
         watcher: u32,
         select: impl Fn(&Labels) -> Option<V>,
@@ -66,7 +68,8 @@ impl Node {
     }
 
     /// Times out the requests that `watcher` sent to `peer` up to `until` and that may be repeated.
-    pub(crate) fn abandon(&self, watcher: u32, peer: &NodeId, until: Time) {
+    #[doc(hidden)]
+    pub fn abandon(&self, watcher: u32, peer: &NodeId, until: Time) {
         self.handle.shared.with(|core, now| {
             let due = marked(core, watcher).filter(|(_, to, sent, mark)| {
                 *to == peer && *sent <= until && mark.kind != Kind::Once

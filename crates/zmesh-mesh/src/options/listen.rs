@@ -4,25 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 use zmesh_transport::transport::Address;
 
-use super::Builder;
+use super::Options;
 
-impl Builder {
-    /// Makes a service listen, so that its callers reach it in one hop [default: no].
-    ///
-    /// Unless it has a [`bind`](Self::bind) address, the node takes a free port of the interface that
-    /// leads to the nodes it dials. Callers use a relay while they cannot dial that, and
-    /// [`Node::reachable`](crate::mesh::Node::reachable) tells them why. In a secure cluster, they
-    /// learn the address only if the identity of the node's [token](Self::join_token) is discoverable.
-    ///
-    /// The start resolves the host names of those nodes. If none can be resolved, or no interface
-    /// leads there, the node logs a warning and only dials.
-    pub fn listen(mut self, listens: bool) -> Self {
-        self.listens = listens;
-        self
-    }
-
+impl Options {
     /// Sets the address to bind, if the node has to choose it.
-    pub(crate) fn choose_address(&mut self) {
+    pub fn choose_address(&mut self) {
         if !self.listens || self.bind.is_some() {
             return;
         }

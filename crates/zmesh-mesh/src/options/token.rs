@@ -1,63 +1,18 @@
 //! Shell: The settings that follow from a join token.
 
-use std::path::Path;
-
 use zmesh_base::Time;
 use zmesh_protocol::join::{Contact, Token};
 use zmesh_transport::keys::{KeyPair, Role};
 use zmesh_transport::transport::Address;
 
-use super::Builder;
+use super::Options;
 use crate::core::Core;
 use crate::error::StartError;
-use crate::rights::credentials::read_token_file;
 
-impl Builder {
-    /// Joins the cluster that has issued this token, which supplies the name of the mesh and the
-    /// addresses and keys of its members.
-    ///
-    /// The node presents the token in the background, and then connects with its own
-    /// [key](Self::keys). [`Node::unlinked`](crate::mesh::Node::unlinked) and the log output report
-    /// a refusal. A key that was admitted once stays valid after the token has expired. Without
-    /// keys the node generates some, and so needs a valid token at every start.
-    ///
-    /// The node gets the token's identity, and is never a peer. If it listens, it accepts the
-    /// identities of the cluster's access policy.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # fn example(text: &str) -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = zmesh::Node::builder("orders-1").join_token(text.parse()?).start()?;
-    /// # Ok(()) }
-    /// ```
-    pub fn join_token(mut self, token: Token) -> Self {
-        token.cluster().clone_into(&mut self.cluster);
-        self.token = Some(token);
-        self.token_file = None;
-        self
-    }
-
-    /// Like [`join_token`](Self::join_token), with the token in a file.
-    ///
-    /// While the members refuse the node, it rereads the file every second, so a rotation needs no
-    /// restart. With a new token it replaces its keys, unless they came from [`keys`](Self::keys).
-    ///
-    /// # Errors
-    ///
-    /// [`StartError::Options`]: the file cannot be read, or has no token.
-    pub fn join_token_file(mut self, file: impl AsRef<Path>) -> Result<Self, StartError> {
-        self = self.join_token(read_token_file(file.as_ref()).map_err(StartError::Options)?);
-        // The program may change its working directory.
-        self.token_file = std::path::absolute(file).ok();
-        Ok(self)
-    }
-
+impl Options {
     /// Completes the keys, addresses and allow-list from the token. Returns the token, whether
     /// the node's key was generated for this start, and the addresses that the node dials.
-    pub(crate) fn apply_token(
-        &mut self,
-    ) -> Result<Option<(Token, bool, Vec<Address>)>, StartError> {
+    pub fn apply_token(&mut self) -> Result<Option<(Token, bool, Vec<Address>)>, StartError> {
         let Some(token) = self.token.clone() else { return Ok(None) };
         if self.transport.is_some() || self.insecure {
             let text = "a join token needs encrypted links on the native or the libzmq transport";

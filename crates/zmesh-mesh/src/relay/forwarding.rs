@@ -30,7 +30,7 @@ use crate::wire::envelope::{Envelope, Kind};
 
 impl<T> Core<T> {
     /// Handles a forwarded message: delivers it locally or forwards it further.
-    pub(super) fn accept_forwarded(
+    pub(crate) fn accept_forwarded(
         &mut self,
         now: Time,
         route: Route,
@@ -194,7 +194,7 @@ impl<T> Core<T> {
     }
 
     /// Handles a tick for several nodes, possibly including this one.
-    pub(super) fn accept_spread(
+    pub(crate) fn accept_spread(
         &mut self,
         now: Time,
         route: Route,
@@ -277,7 +277,7 @@ impl<T> Core<T> {
     }
 
     /// Converts the failure of a forwarded request to the error for its caller.
-    pub(super) fn forwarding_error(&self, error: RequestError) -> HandlerError {
+    pub(crate) fn forwarding_error(&self, error: RequestError) -> HandlerError {
         let own = &self.settings.identity.node;
         if let RequestError::Handler { peer, code, message } = &error {
             return HandlerError::new(*code, refusal(peer, message));
@@ -291,14 +291,14 @@ impl<T> Core<T> {
     }
 
     /// Cancels the forwarded requests that arrived on a lost link.
-    pub(super) fn cancel_forwarded_from(&mut self, now: Time, route: Route) {
+    pub(crate) fn cancel_forwarded_from(&mut self, now: Time, route: Route) {
         for request in self.requests.forwarded_from(route) {
             self.cancel(now, request);
         }
     }
 
     /// Cancels a request if this node forwarded it; returns whether it did.
-    pub(super) fn cancel_forwarded(&mut self, now: Time, route: Route, request: &[u8]) -> bool {
+    pub(crate) fn cancel_forwarded(&mut self, now: Time, route: Route, request: &[u8]) -> bool {
         let Ok(id) = <[u8; 8]>::try_from(request) else { return false };
         let here = self.requests.forwarded_as(route, RequestId(u64::from_le_bytes(id)));
         if let Some(here) = here {

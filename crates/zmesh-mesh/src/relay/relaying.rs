@@ -34,7 +34,7 @@ type Bounce = (PacketKind, String);
 
 impl<T> Core<T> {
     /// Handles a tick with packets from the neighbour on `link`.
-    pub(super) fn accept_packets(
+    pub(crate) fn accept_packets(
         &mut self,
         now: Time,
         link: Route,

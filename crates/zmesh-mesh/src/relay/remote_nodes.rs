@@ -1,4 +1,4 @@
-//! The [`Node`] methods for remote nodes, which are reached without a direct link.
+//! The [`Mesh`] methods for remote nodes, which are reached without a direct link.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use zmesh_transport::transport::Address;
 
 use crate::error::TickError;
 use crate::link::trust::NotDialed;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::peers::{FarView, Linked, Remote, RequiredLabel};
 
-impl Node {
+impl Mesh {
     /// The nodes that this node reaches through a relay or a hub, and why, in the order of their ids.
     /// All sending methods reach them just like [`peers`](Self::peers).
     pub fn reachable(&self) -> Vec<FarView> {
@@ -31,7 +31,8 @@ impl Node {
     /// Sends a system tick to several nodes, each of which must currently announce the given label.
     /// Each payload is a per-node head followed by the shared `tail`. The tail crosses each
     /// inter-site link only once.
-    pub(crate) fn system_spread(
+    #[doc(hidden)]
+    pub fn system_spread(
         &self,
         subject: &Subject,
         heads: Vec<(NodeId, RequiredLabel, Bytes)>,
@@ -70,12 +71,14 @@ impl Node {
         self.handle.shared.with(|core, _| core.trusts_relay(linked, node, identity))
     }
 
-    pub(crate) fn has_peer_role(&self, linked: &NodeId) -> bool {
+    #[doc(hidden)]
+    pub fn has_peer_role(&self, linked: &NodeId) -> bool {
         self.handle.shared.read(|core| core.has_peer_role(linked))
     }
 
     /// Whether any node is reached through a relay.
-    pub(crate) fn has_remote(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_remote(&self) -> bool {
         self.handle.shared.read(|core| core.peers().has_remote())
     }
 
@@ -85,7 +88,8 @@ impl Node {
     }
 
     /// Until when to wait for the routes to the other nodes that only dial.
-    pub(crate) fn awaits_relay(&self) -> Option<Time> {
+    #[doc(hidden)]
+    pub fn awaits_relay(&self) -> Option<Time> {
         self.handle.shared.with(|core, now| core.awaits_relay(now))
     }
 
@@ -105,7 +109,8 @@ impl Node {
 
     /// Calls `see` for each linked node, with the labels that a relay adds. Returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Labels)) -> u64 {
+    #[doc(hidden)]
+    pub fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.neighbours().for_each(|link| see(link, core.relay_labels(&link)));
             core.peers().revision()

@@ -75,7 +75,7 @@ impl<T> Core<T> {
 
     /// The node with this name, and the link or tunnel for a message with this subject.
     #[inline(always)]
-    pub(super) fn route_to(
+    pub(crate) fn route_to(
         &mut self,
         now: Time,
         to: &str,
@@ -100,7 +100,7 @@ impl<T> Core<T> {
     }
 
     /// The link or the tunnel that takes the messages to a node.
-    pub(super) fn queue_to(&self, to: &str) -> Option<(&NodeId, Route)> {
+    pub(crate) fn queue_to(&self, to: &str) -> Option<(&NodeId, Route)> {
         self.peers.direct(to).or_else(|| self.tunnels.route(to))
     }
 
@@ -108,12 +108,12 @@ impl<T> Core<T> {
 
     /// Whether this node has replicas. Members need links to each other, and other nodes ask for
     /// their own routes, so a member never does.
-    pub(super) fn is_member(&self) -> bool {
+    pub(crate) fn is_member(&self) -> bool {
         self.settings.identity.labels.contains_key(MEMBERS_LABEL)
     }
 
     /// Records the nodes in gossip that this one may dial, and has no link to.
-    pub(super) fn note_unreached(&mut self, now: Time, known: &KnownPeers) {
+    pub(crate) fn note_unreached(&mut self, now: Time, known: &KnownPeers) {
         for peer in &known.peers {
             let is_reached = self.is_itself(peer.node.as_str())
                 || self.peers.route(peer.node.as_str()).is_some();
@@ -132,7 +132,7 @@ impl<T> Core<T> {
 
     /// Records the subscribers that a seed has named. They cannot be dialed, so the first messages of
     /// a node that follows no relay wait until they have dialed it.
-    pub(super) fn expect_dialers(&mut self, now: Time, subscribers: &[NodeId]) {
+    pub(crate) fn expect_dialers(&mut self, now: Time, subscribers: &[NodeId]) {
         for node in subscribers {
             if !self.is_member()
                 && !self.is_hidden_service()
@@ -152,7 +152,7 @@ impl<T> Core<T> {
     }
 
     /// The neighbours to ask, of those that are `able`. All nodes rank them alike, so that few relay.
-    pub(super) fn best_relays(&self, able: impl Fn(&NodeId, &Labels) -> bool) -> Vec<NodeId> {
+    pub(crate) fn best_relays(&self, able: impl Fn(&NodeId, &Labels) -> bool) -> Vec<NodeId> {
         let able = self.peers.linked().filter(|(node, _, labels)| {
             able(node, labels) && self.peers.address(node).is_some() && self.has_peer_role(node)
         });
@@ -165,7 +165,7 @@ impl<T> Core<T> {
     }
 
     /// Announces which neighbours should relay for this node, while it misses links.
-    pub(super) fn check_unreached(&mut self, now: Time) {
+    pub(crate) fn check_unreached(&mut self, now: Time) {
         let is_routed = |node: &NodeId| self.peers.via(node).is_some();
         let last_joined = self.isolation.last_joined();
         let Some(misses_links) = self.unreached.poll(now, last_joined, is_routed) else { return };
@@ -183,7 +183,7 @@ impl<T> Core<T> {
     }
 
     /// Until when a node that has just started waits for a link or a route to those that its seed lists.
-    pub(super) fn awaits_unreached(&self, now: Time) -> Option<Time> {
+    pub(crate) fn awaits_unreached(&self, now: Time) -> Option<Time> {
         let until = self.isolation.starting_until(now)?;
         let is_any_missing = self.unreached.nodes().any(|node| self.peers.via(node).is_none());
         is_any_missing.then_some(until)

@@ -81,7 +81,7 @@ impl<T> Core<T> {
     }
 
     /// Handles a message of the link protocol in a tunnel, where only such a report is valid.
-    pub(super) fn accept_tick_report(&mut self, tunnel: Route, envelope: &Envelope) {
+    pub(crate) fn accept_tick_report(&mut self, tunnel: Route, envelope: &Envelope) {
         let (direction, ticks) = match System::decode(envelope.kind, &envelope.payload) {
             Ok(System::Ping(ping)) => (Direction::Downstream, ping.ticks),
             Ok(System::Pong(pong)) => (Direction::Upstream, pong.ticks),
@@ -140,7 +140,7 @@ impl<T> Core<T> {
 
     /// Adapts the tunnels to a change of the links, the routes or the allow-list. `node` names the
     /// only node that has changed.
-    pub(super) fn reroute_tunnels(&mut self, now: Time, node: Option<&NodeId>) {
+    pub(crate) fn reroute_tunnels(&mut self, now: Time, node: Option<&NodeId>) {
         let is_affected = |tunnel: &&Tunnel| node.is_none_or(|node| tunnel.peer == *node);
         let affected = self.tunnels.all.values().filter(is_affected).map(|tunnel| tunnel.own.id);
         for id in Vec::from_iter(affected) {
@@ -208,7 +208,7 @@ impl<T> Core<T> {
     }
 
     /// Probes the tunnels that wait, and closes those that are idle or lost.
-    pub(super) fn check_tunnels(&mut self, now: Time) {
+    pub(crate) fn check_tunnels(&mut self, now: Time) {
         let is_due = self.tunnels.check_at.take_if(|due| *due <= now).is_some();
         if !is_due || self.tunnels.all.is_empty() {
             return;
@@ -251,7 +251,7 @@ impl<T> Core<T> {
 
     /// Sends what is left in all tunnels, and closes them. Nothing can be repeated afterwards, so
     /// the unacknowledged segments take a second path too.
-    pub(super) fn close_tunnels(&mut self, now: Time) {
+    pub(crate) fn close_tunnels(&mut self, now: Time) {
         for id in self.tunnels.ids() {
             let tunnel = &self.tunnels.all[&id];
             let may_repeat = tunnel.is_open() && self.is_unsettled(id);

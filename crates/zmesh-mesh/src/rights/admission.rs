@@ -89,7 +89,7 @@ impl<T> Core<T> {
     }
 
     /// Whether `key` may present a join token on this route. It must not reuse a peer's routing id.
-    pub(super) fn is_applicant(&self, route: Route, key: &PublicKey) -> bool {
+    pub(crate) fn is_applicant(&self, route: Route, key: &PublicKey) -> bool {
         self.authority.list().is_some_and(|list| list.is_applicant(key))
             && !self.links.is_open(route)
     }
@@ -97,7 +97,7 @@ impl<T> Core<T> {
     /// Handles a frame from the key of a join token, which must be exactly one application. The
     /// handler gets it from this node, with the token's key in front.
     #[cold]
-    pub(super) fn accept_application(
+    pub(crate) fn accept_application(
         &mut self,
         now: Time,
         route: Route,

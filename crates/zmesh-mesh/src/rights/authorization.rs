@@ -58,7 +58,7 @@ impl<T> Core<T> {
 
     /// Records whether a member that this node has dialed has withdrawn its access. A refused
     /// connection proves nothing: a member that has restarted may not know a recent key yet.
-    pub(super) fn note_standing(&mut self, now: Time, link: LinkId, event: &DialerEvent) {
+    pub(crate) fn note_standing(&mut self, now: Time, link: LinkId, event: &DialerEvent) {
         let is_refused = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key });
         let has_joined = matches!(event, DialerEvent::ServerJoined { .. });
         if (is_refused || has_joined) && self.role(Route::Upstream(link)) == Role::Peer {
@@ -68,7 +68,7 @@ impl<T> Core<T> {
     }
 
     /// Disconnects the clients of a node that the members have shut out, or admits them again.
-    pub(super) fn check_standing(&mut self, now: Time) {
+    pub(crate) fn check_standing(&mut self, now: Time) {
         let is_shut_out = self.authority.is_refused
             && !self.peers.linked().any(|(node, ..)| self.has_peer_role(node));
         if std::mem::replace(&mut self.authority.is_shut_out, is_shut_out) != is_shut_out {
@@ -118,7 +118,7 @@ impl<T> Core<T> {
         outdated
     }
 
-    pub(super) fn refuse(
+    pub(crate) fn refuse(
         &mut self,
         now: Time,
         route: Route,
@@ -140,7 +140,7 @@ impl<T> Core<T> {
     }
 
     /// The key of the peer on a route.
-    pub(super) fn key(&self, route: Route) -> Option<PublicKey> {
+    pub(crate) fn key(&self, route: Route) -> Option<PublicKey> {
         match route {
             Route::Downstream(route) => self.authority.inbound_key(route),
             Route::Upstream(link) => self.dialers.address(link)?.key(),
@@ -148,7 +148,7 @@ impl<T> Core<T> {
     }
 
     /// The role of the peer on a route.
-    pub(super) fn role(&self, route: Route) -> Role {
+    pub(crate) fn role(&self, route: Route) -> Role {
         match self.authority.trust() {
             Trust::Open { .. } => Role::Peer,
             Trust::Told => self.authority.role_of(self.key(route).as_ref()),
@@ -161,12 +161,12 @@ impl<T> Core<T> {
     }
 
     /// Whether the owner of a key may gossip addresses and set system labels.
-    pub(super) fn is_trusted(&self, key: Option<PublicKey>) -> bool {
+    pub(crate) fn is_trusted(&self, key: Option<PublicKey>) -> bool {
         self.authority.is_open() || self.authority.role_of(key.as_ref()) == Role::Peer
     }
 
     /// Returns whether a key may use the name `node`, and logs it if not.
-    pub(super) fn check_key(
+    pub(crate) fn check_key(
         &mut self,
         now: Time,
         route: Route,
@@ -182,7 +182,7 @@ impl<T> Core<T> {
     }
 
     /// Removes from a handshake what only a trusted key may announce.
-    pub(super) fn restrict(&self, route: Route, key: Option<PublicKey>, handshake: &mut Handshake) {
+    pub(crate) fn restrict(&self, route: Route, key: Option<PublicKey>, handshake: &mut Handshake) {
         if self.is_trusted(key) {
             return;
         }

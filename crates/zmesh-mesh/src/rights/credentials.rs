@@ -12,17 +12,17 @@ use zmesh_transport::transport::Address;
 ///
 /// A node lends out references to both, so a replacement is appended: one for each rotation.
 pub(crate) struct OwnKeys {
-    pub(super) keys: Option<KeyPair>,
-    pub(super) address: Option<Address>,
+    pub(crate) keys: Option<KeyPair>,
+    pub(crate) address: Option<Address>,
     next: OnceLock<Box<Self>>,
 }
 
 impl OwnKeys {
-    pub(super) fn new(keys: Option<KeyPair>, address: Option<Address>) -> Self {
+    pub(crate) fn new(keys: Option<KeyPair>, address: Option<Address>) -> Self {
         Self { keys, address, next: OnceLock::new() }
     }
 
-    pub(super) fn current(&self) -> &Self {
+    pub(crate) fn current(&self) -> &Self {
         let mut current = self;
         while let Some(next) = current.next.get() {
             current = next;

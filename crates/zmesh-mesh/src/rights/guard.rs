@@ -20,10 +20,12 @@ pub use denials::{Denial, Denials};
 /// How long an operation waits for the node's first copy of the policy.
 pub const POLICY_WAIT: Duration = Duration::from_secs(1);
 
+/// The policy of a node, with its rate quotas and its record of denials.
 #[derive(Debug)]
 pub struct PolicyGuard {
     clock: Clock,
-    pub(crate) policy: watch::Sender<Arc<Policy>>,
+    /// The policy in effect.
+    pub policy: watch::Sender<Arc<Policy>>,
     meter: Mutex<Meter>,
     denied: AtomicU64,
     unreported: Mutex<Denials>,
@@ -31,7 +33,8 @@ pub struct PolicyGuard {
 }
 
 impl PolicyGuard {
-    pub(crate) fn new(clock: Clock) -> Self {
+    /// A guard that has no policy yet.
+    pub fn new(clock: Clock) -> Self {
         Self {
             clock,
             policy: watch::Sender::new(Arc::default()),
@@ -42,37 +45,39 @@ impl PolicyGuard {
         }
     }
 
-    pub(crate) fn policy(&self) -> Arc<Policy> {
+    /// The policy in effect.
+    pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.borrow())
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Policy>> {
+    /// Notifies of each new policy.
+    pub fn changes(&self) -> watch::Receiver<Arc<Policy>> {
         self.policy.subscribe()
     }
 
     /// Waits for the first copy of the policy, if one is on its way. Until it arrives, the node
     /// refuses every message to or from a client.
-    pub(crate) async fn first_policy(&self, limit: Duration) {
+    pub async fn first_policy(&self, limit: Duration) {
         let mut policies = self.changes();
         let arrived = policies.wait_for(|policy| !policy.is_pending());
         tokio::time::timeout(limit.min(POLICY_WAIT), arrived).await.ok();
     }
 
     /// Publishes a policy that the core already has.
-    pub(crate) fn publish(&self, policy: Arc<Policy>) {
+    pub fn publish(&self, policy: Arc<Policy>) {
         self.policy.send_replace(policy);
     }
 
     /// Counts a denial, and queues it for the log output and the audit topic.
     #[cold]
-    pub(crate) fn denied(&self, denied: &Denied) {
+    pub fn denied(&self, denied: &Denied) {
         self.denied.fetch_add(1, Ordering::Relaxed);
         self.unreported.lock().add(denied);
         self.has_unreported.notify_one();
     }
 
     /// Queues the denials that another node has reported.
-    pub(crate) fn relay(&self, denials: Denials) {
+    pub fn relay(&self, denials: Denials) {
         self.unreported.lock().extend(denials);
         self.has_unreported.notify_one();
     }
@@ -80,11 +85,7 @@ impl PolicyGuard {
     /// Counts an operation against the rate quotas, and records a denial. Without such a quota, it
     /// takes no lock.
     #[inline]
-    pub(crate) fn charge(
-        &self,
-        rights: &Rights,
-        uses: &[(Verb, impl AsRef<[u8]>)],
-    ) -> Result<(), Denied> {
+    pub fn charge(&self, rights: &Rights, uses: &[(Verb, impl AsRef<[u8]>)]) -> Result<(), Denied> {
         if !rights.has_rate_quota() {
             return Ok(());
         }
@@ -94,18 +95,18 @@ impl PolicyGuard {
 
     /// Checks the right, charges the rate quotas, and records a denial.
     #[inline]
-    pub(crate) fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
+    pub fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
         rights.check(verb, name).inspect_err(|denied| self.denied(denied))?;
         self.charge(rights, &[(verb, name)])
     }
 
     /// The number of denials since the node started.
-    pub(crate) fn denied_total(&self) -> u64 {
+    pub fn denied_total(&self) -> u64 {
         self.denied.load(Ordering::Relaxed)
     }
 
     /// Waits for denials, and takes those since the last call.
-    pub(crate) async fn take_denials(&self) -> Denials {
+    pub async fn take_denials(&self) -> Denials {
         loop {
             self.has_unreported.notified().await;
             let denials = std::mem::take(&mut *self.unreported.lock());

@@ -1,15 +1,16 @@
-//! The [`Node`] methods on which joining with a token is built.
+//! The [`Mesh`] methods on which joining with a token is built.
 
 use std::collections::BTreeSet;
 
 use zmesh_protocol::join::Contact;
 use zmesh_transport::keys::{AllowList, KeyPair, PublicKey};
 
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 
-impl Node {
+impl Mesh {
     /// Lets the keys of the policy's join tokens connect, and passes their applications on.
-    pub(crate) fn accept_applications(&self) {
+    #[doc(hidden)]
+    pub fn accept_applications(&self) {
         self.handle.shared.with(|core, now| core.accept_applications(now));
     }
 
@@ -20,51 +21,57 @@ impl Node {
     }
 
     /// Answers the lookups of tokens that have one of these keys.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn answer_lookups(&self, cluster_keys: Vec<KeyPair>) {
+    #[doc(hidden)]
+    pub fn answer_lookups(&self, cluster_keys: Vec<KeyPair>) {
         self.handle.shared.with(|core, _| core.answer_lookups(cluster_keys));
     }
 
     /// The keys of the nodes that have dialed this one.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn inbound_keys(&self) -> BTreeSet<PublicKey> {
+    #[doc(hidden)]
+    pub fn inbound_keys(&self) -> BTreeSet<PublicKey> {
         self.handle.shared.read(|core| core.authority().inbound_keys())
     }
 
     /// The entries of the allow-list that override the policy.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn overrides(&self) -> AllowList {
+    #[doc(hidden)]
+    pub fn overrides(&self) -> AllowList {
         self.handle.shared.read(|core| core.authority().overrides())
     }
 
     /// Dials every address without a link immediately, even if it has just refused this node.
-    pub(crate) fn dial_now(&self) {
+    #[doc(hidden)]
+    pub fn dial_now(&self) {
         self.handle.shared.with(|core, now| core.hold_dialing(now, false));
     }
 
     /// Replaces the node's keys, and suspends dialing until [`dial_now`](Self::dial_now).
-    pub(crate) fn replace_keys(&self, keys: KeyPair) {
+    #[doc(hidden)]
+    pub fn replace_keys(&self, keys: KeyPair) {
         let address = self.handle.own_keys.replace(keys.clone()).address.clone();
         self.handle.shared.with(|core, now| core.replace_keys(now, keys, address));
     }
 
     /// Records the result of presenting the join token.
-    pub(crate) fn note_application(&self, is_refused: bool) {
+    #[doc(hidden)]
+    pub fn note_application(&self, is_refused: bool) {
         self.handle.shared.with(|core, _| core.note_application(is_refused));
     }
 
     /// Whether any member refuses this node's key or token.
-    pub(crate) fn is_refused(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_refused(&self) -> bool {
         self.handle.shared.read(|core| core.authority().refusals.is_any())
     }
 
     /// Whether only new credentials, or an administrator, can restore this node's access.
-    pub(crate) fn is_refused_for_good(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_refused_for_good(&self) -> bool {
         self.handle.shared.with(|core, now| core.is_refused_for_good(now))
     }
 
     /// Reports `cause` for every [unlinked](Self::unlinked) address.
-    pub(crate) fn not_admitted(&self, cause: &str) {
+    #[doc(hidden)]
+    pub fn not_admitted(&self, cause: &str) {
         self.handle.shared.with(|core, now| core.not_admitted(now, cause));
     }
 }

@@ -54,7 +54,7 @@ impl Eq for Principal {}
 impl Principal {
     /// Identifies this value and its clones, which have the same rights, for as long as one exists.
     #[inline]
-    pub(super) fn address(&self) -> usize {
+    pub(crate) fn address(&self) -> usize {
         self.0.as_ref().map_or(0, |it| Arc::as_ptr(it).addr())
     }
 
@@ -77,29 +77,31 @@ impl Principal {
         Self(Some(Arc::new(KnownIdentities { origin, identities, role, rights })))
     }
 
-    pub(crate) fn identity(&self) -> Option<&Identity> {
+    /// The identity that handlers see as the sender.
+    pub fn identity(&self) -> Option<&Identity> {
         self.identities()?.0.identities.first()
     }
 
+    /// What the sender may do.
     #[inline]
-    pub(crate) fn rights(&self) -> &Rights {
+    pub fn rights(&self) -> &Rights {
         static UNRESTRICTED: Rights = Rights::UNRESTRICTED;
         self.0.as_ref().map_or(&UNRESTRICTED, |known| &known.rights)
     }
 
     /// The lowest role among the identities.
     #[inline]
-    pub(crate) fn role(&self) -> Role {
+    pub fn role(&self) -> Role {
         self.0.as_ref().map_or(Role::Peer, |known| known.role)
     }
 
     /// Whether two senders are known to have the same rights.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         let epoch = |sender: &Self| sender.origin().map(|origin| origin.epoch);
         epoch(self) == epoch(other) && self.identities() == other.identities()
     }
 
-    pub(super) fn identities(&self) -> Option<&Behalf> {
+    pub(crate) fn identities(&self) -> Option<&Behalf> {
         self.0.as_ref()?.identities.as_ref()
     }
 
@@ -144,18 +146,18 @@ impl Behalf {
         &self.0.identities
     }
 
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0.text
     }
 
     /// What all the identities may do.
-    pub(super) fn rights(&self, policy: &Policy) -> Rights {
+    pub(crate) fn rights(&self, policy: &Policy) -> Rights {
         let each = self.0.identities.iter().map(|it| policy.rights(&current(it, policy)));
         each.reduce(|all, next| all.and(&next)).unwrap_or(Rights::UNRESTRICTED)
     }
 
     /// Returns `headers` with [`BEHALF_HEADER`] set.
-    pub(super) fn add_to(&self, headers: &Headers) -> Result<Headers, InvalidHeader> {
+    pub(crate) fn add_to(&self, headers: &Headers) -> Result<Headers, InvalidHeader> {
         if headers.is_empty() {
             return self.0.headers.clone();
         }
@@ -175,7 +177,7 @@ pub struct OwnRights {
 impl OwnRights {
     /// The rights for an operation of this node, possibly on behalf of others.
     #[inline]
-    pub(crate) fn of(&self, behalf: Option<&Behalf>) -> Rights {
+    pub fn of(&self, behalf: Option<&Behalf>) -> Rights {
         match behalf {
             None => self.rights.clone(),
             Some(behalf) => behalf.rights(&self.policy).and(&self.rights),
@@ -183,7 +185,7 @@ impl OwnRights {
     }
 
     /// Whether the node is still waiting for its first copy of the policy.
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.policy.is_pending()
     }
 }

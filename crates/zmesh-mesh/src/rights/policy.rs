@@ -1,4 +1,4 @@
-//! Shell: The [`Node`] methods that apply the access policy, and that act on behalf of others.
+//! Shell: The [`Mesh`] methods that apply the access policy, and that act on behalf of others.
 
 use std::sync::Arc;
 
@@ -8,28 +8,12 @@ use zmesh_transport::keys::KeyPair;
 
 use super::permissions::{Behalf, OwnRights, Principal};
 use crate::error::InvalidMessage;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::Message;
 use crate::peers::POLICY_LABEL;
 
-impl Node {
-    /// Returns another handle to this node that acts on behalf of `identity`. This is for gateways
-    /// that authenticate their own clients.
-    ///
-    /// Its requests, ticks, calls, publications, subscriptions and offers need the rights of
-    /// `identity` in addition to those of this node, even if the other end is on this node.
-    /// Handlers see `identity` as the [sender](crate::handler::Peer::identity) if this node has the
-    /// role `peer` or `admin`. Clones, and the clients made from the handle, act for `identity`
-    /// too.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # async fn example(node: zmesh::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// let billing = node.access().policy().identify_token(b"zmt_...").ok_or("unknown token")?;
-    /// let total: u64 = node.on_behalf_of(billing).call("orders.total", &7).await?;
-    /// # Ok(()) }
-    /// ```
+impl Mesh {
+    /// Returns another handle to this node that acts on behalf of `identity`.
     #[must_use]
     pub fn on_behalf_of(&self, identity: Identity) -> Self {
         Self { behalf: Some(Behalf::new(vec![identity])), ..self.clone() }
@@ -49,7 +33,8 @@ impl Node {
     }
 
     /// All identities that this handle acts for.
-    pub(crate) fn acts_for(&self) -> Option<&Behalf> {
+    #[doc(hidden)]
+    pub fn acts_for(&self) -> Option<&Behalf> {
         self.behalf.as_ref()
     }
 
@@ -61,13 +46,15 @@ impl Node {
     }
 
     /// Records who a member takes this node for, so that it can check its own operations.
-    pub(crate) fn set_seen_as(&self, identity: Identity) {
+    #[doc(hidden)]
+    pub fn set_seen_as(&self, identity: Identity) {
         self.handle.shared.with(|core, now| core.set_seen_as(now, identity));
     }
 
     /// Waits for the first copy of the policy if a linked node has one, but at most for the timeout
     /// of a request.
-    pub(crate) async fn first_policy(&self) {
+    #[doc(hidden)]
+    pub async fn first_policy(&self) {
         let mut changes = self.rights_changes();
         let mut is_announced = false;
         self.for_each_peer(|_, labels| is_announced |= labels.contains_key(POLICY_LABEL));
@@ -80,26 +67,26 @@ impl Node {
     }
 
     /// The sender of an earlier message, with the rights that it has now.
-    pub(crate) fn resolve(&self, sender: &Principal) -> Principal {
+    #[doc(hidden)]
+    pub fn resolve(&self, sender: &Principal) -> Principal {
         self.handle.shared.read(|core| core.resolve_sender(sender))
     }
 
-    pub(crate) fn own_rights(&self) -> OwnRights {
+    #[doc(hidden)]
+    pub fn own_rights(&self) -> OwnRights {
         self.handle.shared.read(|core| core.own_rights().clone())
     }
 
     /// Checks an operation of this handle against this node's policy, and records a denial.
-    pub(crate) fn check_own(&self, verb: Verb, subject: &str) -> Result<(), Denied> {
+    #[doc(hidden)]
+    pub fn check_own(&self, verb: Verb, subject: &str) -> Result<(), Denied> {
         let checked = self.own_rights().of(self.acts_for()).check(verb, subject);
         checked.inspect_err(|denied| self.guard().denied(denied))
     }
 
     /// Checks that this handle may publish a message, and charges its rate quota.
-    pub(crate) fn admit_publication(
-        &self,
-        subject: &str,
-        payload: &[u8],
-    ) -> Result<(), InvalidMessage> {
+    #[doc(hidden)]
+    pub fn admit_publication(&self, subject: &str, payload: &[u8]) -> Result<(), InvalidMessage> {
         let message = Message { system: false, ..Message::of_system(subject, payload) };
         let rights = self
             .handle
@@ -109,12 +96,14 @@ impl Node {
     }
 
     /// Follows the changes of the policy and of the allow-list.
-    pub(crate) fn rights_changes(&self) -> watch::Receiver<()> {
+    #[doc(hidden)]
+    pub fn rights_changes(&self) -> watch::Receiver<()> {
         self.handle.shared.rights_changed.subscribe()
     }
 
     /// Completes when `check` fails, which runs now and whenever rights change. Records the denial.
-    pub(crate) async fn until_denied(&self, check: impl Fn() -> Result<(), Denied>) -> Denied {
+    #[doc(hidden)]
+    pub async fn until_denied(&self, check: impl Fn() -> Result<(), Denied>) -> Denied {
         let mut changes = self.rights_changes();
         loop {
             if let Err(denied) = check() {

@@ -47,7 +47,7 @@ impl<T> Core<T> {
     /// The sender of a message that arrived on `route`, possibly forwarded for `remote`. Removes
     /// the reserved header.
     #[inline]
-    pub(super) fn sender(
+    pub(crate) fn sender(
         &self,
         route: Route,
         remote: Option<&NodeId>,
@@ -98,7 +98,7 @@ impl<T> Core<T> {
 
     /// Whether this node may forward messages from or to `node`, which is behind `route`. The next
     /// node knows only that name, so a client must not get the rights of a name that it chose.
-    pub(super) fn vouches_for(&self, route: Route, node: &NodeId) -> bool {
+    pub(crate) fn vouches_for(&self, route: Route, node: &NodeId) -> bool {
         if !self.authority.policy().is_enforced() {
             return true;
         }
@@ -108,7 +108,7 @@ impl<T> Core<T> {
     }
 
     #[inline]
-    pub(super) fn cached(
+    pub(crate) fn cached(
         &self,
         route: Route,
         remote: Option<&NodeId>,
@@ -153,7 +153,7 @@ impl<T> Core<T> {
     /// Checks that this node may send a request or tick, and that `to` may serve it. Returns the
     /// headers to send, if they are not those of the message.
     #[inline]
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &mut self,
         to: &str,
         message: Message<'_>,

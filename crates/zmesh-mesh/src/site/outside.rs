@@ -37,12 +37,12 @@ impl<T> Core<T> {
         })
     }
 
-    pub(super) fn leads_outside(&self, link: LinkId) -> bool {
+    pub(crate) fn leads_outside(&self, link: LinkId) -> bool {
         self.dialers.address(link).is_some_and(|address| self.discovery.is_outside(address))
     }
 
     /// Whether a link leads to another site, in either direction.
-    pub(super) fn is_outside(&self, route: Route) -> bool {
+    pub(crate) fn is_outside(&self, route: Route) -> bool {
         match route {
             Route::Upstream(link) => self.leads_outside(link),
             Route::Downstream(_) => {
@@ -52,7 +52,7 @@ impl<T> Core<T> {
     }
 
     /// The identity that this node announces when it dials `address`.
-    pub(super) fn identity_for(&self, address: &Address) -> Arc<Identity> {
+    pub(crate) fn identity_for(&self, address: &Address) -> Arc<Identity> {
         if !self.discovery.is_outside(address) {
             return Arc::clone(&self.settings.identity);
         }
@@ -67,7 +67,7 @@ impl<T> Core<T> {
 
     /// Filters what a dialed peer announces. If the peer is a hub in another site, its address and
     /// site-local labels are dropped.
-    pub(super) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
+    pub(crate) fn seen_by(&self, link: LinkId, mut info: PeerInfo) -> PeerInfo {
         if self.leads_outside(link) {
             info.address = None;
             info.labels.retain(|name, _| is_for_other_sites(name) || name == HUB_POLICY_LABEL);

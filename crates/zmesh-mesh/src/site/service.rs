@@ -30,7 +30,7 @@ use crate::event::stream::Events;
 use crate::handler::Call;
 use crate::handler::register::RegisterError;
 use crate::lifecycle::{Draining, Participant, Stage};
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::message::peer_choice::Candidate;
 use crate::options::SiteSettings;
 use crate::peers::{IDENTITY_LABEL, REFUSES_LABEL, UPLINK_LABEL};
@@ -71,7 +71,7 @@ pub(super) struct Service {
 }
 
 impl Service {
-    pub(super) fn new(node: &Node, hubs: Vec<Address>, settings: SiteSettings) -> Self {
+    pub(super) fn new(node: &Mesh, hubs: Vec<Address>, settings: SiteSettings) -> Self {
         let own = node.address().cloned();
         let rng = fastrand::Rng::with_seed(node.random_nonzero());
         let uplinks = (!hubs.is_empty()).then(|| Uplinks::new(hubs, own.clone(), rng));
@@ -96,7 +96,7 @@ impl Service {
     }
 
     /// Registers the handlers and spawns the task that connects to a hub, if one is configured.
-    pub(super) fn start(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
+    pub(super) fn start(self: &Arc<Self>, node: &Mesh) -> Result<(), RegisterError> {
         self.handle(node)?;
         node.take_part(self);
         if self.settings.joined_max == 0 && node.labels().len() < LABELS_MAX {
@@ -117,7 +117,7 @@ impl Service {
 
     // ---- the task --------------------------------------------------------------------------
 
-    async fn run(self: Arc<Self>, node: Node, mut events: Events) {
+    async fn run(self: Arc<Self>, node: Mesh, mut events: Events) {
         while !node.is_stopped() {
             let until = self.step(&node);
             let sleep = async {
@@ -144,7 +144,7 @@ impl Service {
     }
 
     /// Does all work that is due, and returns the next wake-up time.
-    fn step(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    fn step(self: &Arc<Self>, node: &Mesh) -> Option<Time> {
         let now = self.clock.now();
         let mut state = self.state.lock();
         if state.seen != Some(node.peers_revision()) {
@@ -165,7 +165,7 @@ impl Service {
     }
 
     /// Propagates changes to the node and its neighbours.
-    fn propagate(self: &Arc<Self>, node: &Node, state: &mut State) {
+    fn propagate(self: &Arc<Self>, node: &Mesh, state: &mut State) {
         state.take_neighbours();
         for duplicate in state.table.take_duplicates() {
             let [first, second] = duplicate.routes.map(|route| path(&route));
@@ -188,7 +188,7 @@ impl Service {
         }
     }
 
-    fn perform(self: &Arc<Self>, node: &Node, actions: Vec<UplinkAction>) {
+    fn perform(self: &Arc<Self>, node: &Mesh, actions: Vec<UplinkAction>) {
         for action in actions {
             match action {
                 UplinkAction::Dial(address) => {
@@ -219,7 +219,7 @@ impl Service {
     // ---- behind a hub ----------------------------------------------------------------------
 
     /// Asks a linked node to be this node's hub.
-    fn join(self: &Arc<Self>, node: &Node, hub: NodeId) {
+    fn join(self: &Arc<Self>, node: &Mesh, hub: NodeId) {
         let address = self.address.clone().filter(|_| self.settings.joined_max > 0);
         let request = node.system_request(&hub, JOIN, Join { address }.encode()).into_future();
         let service = Arc::clone(self);
@@ -242,7 +242,7 @@ impl Service {
     }
 
     /// A hub that has not confirmed would continue to use the link, so that is closed instead.
-    fn leave(self: &Arc<Self>, node: &Node, hub: &NodeId, address: Address) {
+    fn leave(self: &Arc<Self>, node: &Mesh, hub: &NodeId, address: Address) {
         let request = node.system_request(hub, LEAVE, Bytes::new()).into_future();
         let service = Arc::clone(self);
         let own = node.bare();
@@ -255,7 +255,7 @@ impl Service {
     }
 
     /// Long-polls a neighbour for its routes until it disconnects.
-    async fn follow(self: Arc<Self>, node: Node, neighbour: NodeId, incarnation: Incarnation) {
+    async fn follow(self: Arc<Self>, node: Mesh, neighbour: NodeId, incarnation: Incarnation) {
         loop {
             let seen = self.state.lock().table.seen(&neighbour, incarnation);
             let Some(seen) = seen else { break };
@@ -303,18 +303,18 @@ impl Service {
 
     // ---- as a hub --------------------------------------------------------------------------
 
-    fn handle(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
+    fn handle(self: &Arc<Self>, node: &Mesh) -> Result<(), RegisterError> {
         let service = Arc::clone(self);
         let join = node.on_system(JOIN, Role::Client).concurrent(usize::MAX);
         join.request_raw(move |call| {
-            let answer = service.admit(&call.peer.node(), &call);
+            let answer = service.admit(&call.peer.mesh(), &call);
             std::future::ready(answer.map(|answer| answer.encode()))
         })?;
         let service = Arc::clone(self);
         node.on_system(LEAVE, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
             let mut state = service.state.lock();
             state.joined.remove(call.peer.id());
-            service.propagate(&call.peer.node(), &mut state);
+            service.propagate(&call.peer.mesh(), &mut state);
             std::future::ready(Ok(Bytes::new()))
         })?;
         let service = Arc::clone(self);
@@ -324,7 +324,7 @@ impl Service {
     }
 
     /// Admits a node behind this hub, or returns the reason for refusal and alternative hubs.
-    fn admit(self: &Arc<Self>, node: &Node, call: &Call) -> Result<JoinReply, HandlerError> {
+    fn admit(self: &Arc<Self>, node: &Mesh, call: &Call) -> Result<JoinReply, HandlerError> {
         let join = Join::decode(call.payload.clone()).map_err(malformed)?;
         let requester = call.peer.id();
         let mut state = self.state.lock();
@@ -374,7 +374,7 @@ impl Service {
     fn page(self: &Arc<Self>, call: &Call, seen: Seen) -> Option<RoutePage> {
         let page = || self.state.lock().table.page(call.peer.id(), seen);
         page().or_else(|| {
-            self.step(&call.peer.node());
+            self.step(&call.peer.mesh());
             page()
         })
     }
@@ -401,7 +401,7 @@ impl Service {
             seen.revision = page.revision;
             tokio::select! {
                 biased;
-                () = call.peer.node().stopped() => return Err(shutting_down()),
+                () = call.peer.mesh().stopped() => return Err(shutting_down()),
                 () = &mut changed => {}
                 () = tokio::time::sleep_until(self.clock.instant(until)) => {}
                 () = call.peer.cancelled() => return Err(HandlerError::refused("the request was cancelled")),
@@ -426,7 +426,7 @@ impl Participant for Service {
 }
 
 /// Withdraws the routes that the allow-list does not let `neighbour` offer, and returns their number.
-fn withdraw_forbidden(node: &Node, neighbour: &NodeId, page: &mut RoutePage) -> usize {
+fn withdraw_forbidden(node: &Mesh, neighbour: &NodeId, page: &mut RoutePage) -> usize {
     let mut count = 0;
     for (remote, offer) in &mut page.nodes {
         let forbidden = offer.take_if(|it| {

@@ -15,7 +15,7 @@ use super::scope::is_shared;
 use super::table::{Neighbour, RouteTable, SiteSide, is_hidden};
 use super::uplink::{UplinkView, Uplinks};
 use super::wire::HUBS_MAX;
-use crate::mesh::Node;
+use crate::mesh::Mesh;
 use crate::peers::{
     LEADS_LABEL, LISTENS_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, SUBSCRIBES_LABEL,
     UNLINKED_LABEL, UNROUTED_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels,
@@ -84,7 +84,7 @@ impl SiteLink {
 
 impl State {
     /// Reads the current links from the node.
-    pub(super) fn read_links(&mut self, node: &Node) {
+    pub(super) fn read_links(&mut self, node: &Mesh) {
         let mut linked = Vec::new();
         let seen = node.for_each_linked(|link, added| {
             let mut labels = for_other_sites(link.labels);
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Sets the labels that say which routes this node offers and needs.
-    pub(super) fn announce(&self, node: &Node) {
+    pub(super) fn announce(&self, node: &Mesh) {
         let labels = node.labels();
         let set = |name, value: Option<String>| {
             let fits = || labels.contains_key(name) || node.labels().len() < LABELS_MAX;
@@ -182,7 +182,7 @@ impl State {
         self.table.linked(neighbours);
     }
 
-    pub(super) fn choose_relays(&mut self, node: &Node) {
+    pub(super) fn choose_relays(&mut self, node: &Mesh) {
         let Self { relays, linked, .. } = self;
         relays.retain(|relay| linked.iter().any(|link| link.node == *relay));
         let offering = linked.iter().filter(|link| link.relays_others).map(|link| &link.node);
@@ -190,7 +190,7 @@ impl State {
     }
 
     /// Tells the node which neighbours have sent their routes.
-    pub(super) fn note_routes(&self, node: &Node) {
+    pub(super) fn note_routes(&self, node: &Mesh) {
         let has_sent = |link: &&SiteLink| {
             let seen = self.table.seen(&link.node, link.incarnation);
             seen.is_some_and(|seen| seen.revision >= seen.began.max(1))

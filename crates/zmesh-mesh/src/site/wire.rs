@@ -190,7 +190,7 @@ mod tests {
     /// them.
     #[test]
     fn bytes_are_those_of_the_document() {
-        let document = include_str!("../../../../../docs/internals/sites.md");
+        let document = include_str!("../../../../docs/internals/sites.md");
         let hub: Address = "tcp://hub:7700".parse().unwrap();
         let join = Join { address: Some(hub.clone()) };
         let joined = JoinReply { refusal: None, hubs: vec![hub.clone()] };

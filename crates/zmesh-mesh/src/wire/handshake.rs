@@ -3,8 +3,6 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use zmesh_base::{Incarnation, NodeId};
 use zmesh_protocol::labels::Labels;

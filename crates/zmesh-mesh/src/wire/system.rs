@@ -7,7 +7,6 @@
 //! Pure. Invariant: every message returned by [`System::decode`] is within the limits of this
 //! module.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 

@@ -17,11 +17,12 @@ use zmesh_client::log::{Log, Topic};
 use zmesh_commands::kv::command::policy::PolicyChange;
 use zmesh_commands::log::{Record, Refusal, TopicOptions, TopicView};
 use zmesh_mesh::rights::guard::{Denial, Denials};
-use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
+use zmesh_mesh::{Call, HandlerError, RegisterError};
 use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_transport::keys::Role;
 
 use super::follower::PolicyFollower;
+use crate::Node;
 
 const SUBJECT: &str = "_access.denied";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl fmt::Display for AuditEvent {
             Self::Changed(PolicyChange { revision, by, differences, .. }) => {
                 write!(f, "revision {revision} by {by}: {}", differences.join("; "))
             }
-            Self::Denied(Denial { denied, count, node, reported_by }) => {
+            Self::Denied(Denial { denied, count, node, reported_by, .. }) => {
                 write!(f, "denied {count}x")?;
                 node.iter().try_for_each(|node| write!(f, " on {node}"))?;
                 reported_by

@@ -4,8 +4,9 @@
 
 use zmesh_base::NodeId;
 use zmesh_commands::log::GROUPS_LABEL;
-use zmesh_mesh::Node;
 use zmesh_protocol::join::Contact;
+
+use crate::Node;
 
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.
 pub(crate) fn members(node: &Node) -> Vec<Contact> {

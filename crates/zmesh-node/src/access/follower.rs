@@ -20,7 +20,7 @@ use zmesh_client::kv::Kv;
 use zmesh_client::log::Log;
 use zmesh_commands::kv::command::policy::PolicyTable;
 use zmesh_mesh::peers::{HUB_POLICY_LABEL, POLICY_LABEL as LABEL, UPLINK_LABEL};
-use zmesh_mesh::{Event, Events, HandlerError, Node, RegisterError};
+use zmesh_mesh::{Event, Events, HandlerError, RegisterError};
 use zmesh_protocol::access::expiry::nearest_expiries;
 use zmesh_protocol::access::revocation::revived;
 use zmesh_protocol::access::{Definition, Policy};
@@ -31,6 +31,7 @@ use super::clock::{RemoteClock, is_near};
 use super::copy::{self, PolicyCopy};
 use super::patches::RecentPatches;
 use super::selector::{PolicySelector, PolicySource, PolicyStep, PolicyVersion, SourceKind};
+use crate::Node;
 
 const SUBJECT: &str = "_access.policy";
 /// The request for the identity that the receiver takes the sender for.

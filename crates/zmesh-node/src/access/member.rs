@@ -15,14 +15,15 @@ use tokio::task::AbortHandle;
 use zmesh_base::{Effect, watch};
 use zmesh_client::kv::Kv;
 use zmesh_client::log::Log;
+use zmesh_client::replica::AsLocalReplica;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
 use zmesh_member::Replica;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
-use zmesh_mesh::Node;
 use zmesh_protocol::access::Change;
 
 use super::copy::PolicyCopy;
 use super::follower::{LocalReplicas, PolicyFollower};
+use crate::Node;
 
 /// How often a replica that is opening its directory is asked for its cluster.
 const CLUSTER_POLL: Duration = Duration::from_millis(5);

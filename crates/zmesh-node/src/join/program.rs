@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh_base::backoff::ExponentialBackoff;
-use zmesh_mesh::Node;
 use zmesh_protocol::join::Token;
 
 use super::{Applicant, ApplyError, linked_members};
+use crate::Node;
 
 /// The timeout of one application.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);

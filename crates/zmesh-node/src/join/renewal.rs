@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use zmesh_mesh::Events;
 use zmesh_mesh::rights::credentials::read_token_file;
-use zmesh_mesh::{Events, Node};
 use zmesh_protocol::join::Token;
 use zmesh_transport::keys::KeyPair;
 use zmesh_transport::transport::Address;
@@ -16,6 +16,7 @@ use zmesh_transport::transport::Address;
 use super::linked_members;
 use super::program::stay_admitted;
 use super::replacements::follow;
+use crate::Node;
 
 /// How often a refused node reads its token file.
 const READ_INTERVAL: Duration = Duration::from_secs(1);

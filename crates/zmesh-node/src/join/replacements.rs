@@ -8,12 +8,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_mesh::link::dialer::DialerEvent;
-use zmesh_mesh::{Event, Events, Node};
+use zmesh_mesh::{Event, Events};
 use zmesh_protocol::join::{Contact, Token};
 use zmesh_transport::__private::{OTHER_KEY, look_up};
 use zmesh_transport::transport::Address;
 
 use super::linked_members;
+use crate::Node;
 
 /// How often a node without a link to a member looks for one. It does not dial a revoked key, so no
 /// handshake would fail.

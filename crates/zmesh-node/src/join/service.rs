@@ -10,13 +10,13 @@ use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::JOIN_APPLICATIONS;
-use zmesh_mesh::{Call, HandlerError, Node, RegisterError};
+use zmesh_mesh::{Call, HandlerError, RegisterError};
 use zmesh_protocol::access::{Change, Policy, Redemption, Rejected};
 use zmesh_protocol::join::{Admission, Application, SUBJECT};
 use zmesh_protocol::payload;
 use zmesh_transport::keys::{AllowList, KEY_BYTES, PublicKey, Role};
 
-use crate::access;
+use crate::{Node, access};
 
 /// Admits newcomers with the join tokens of the policy. `log_groups` is the cluster's number of
 /// Raft groups for the log.

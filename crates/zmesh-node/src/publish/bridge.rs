@@ -19,9 +19,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::NodeId;
+use zmesh_mesh::InvalidMessage;
 use zmesh_mesh::handler::pattern_index::MAILBOX_PREFIX;
 use zmesh_mesh::message::peer_choice::sticky_weight;
-use zmesh_mesh::{InvalidMessage, Node};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::payload::Format;
@@ -36,6 +36,7 @@ use super::service::Service;
 use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
 use super::wire::Publication;
+use zmesh_mesh::Mesh;
 
 /// The flow control window of each publisher and pattern. Once a hung node has filled it, its
 /// publishers wait, and with them all other subscribers. So it takes most of a default send queue.
@@ -43,7 +44,7 @@ const WINDOW_BYTES: usize = 48 << 20;
 
 /// A port's subscriptions and publications. Dropping it ends the subscriptions.
 pub struct Bridge {
-    node: Node,
+    node: Mesh,
     service: Arc<Service>,
     protocol: &'static str,
     /// The id of the subscription.
@@ -64,7 +65,7 @@ impl Bridge {
     /// # Errors
     ///
     /// [`SubscribeError::TooMany`]: the node is at its subscription limit.
-    pub fn open(node: &Node, protocol: &'static str) -> Result<Self, SubscribeError> {
+    pub fn open(node: &Mesh, protocol: &'static str) -> Result<Self, SubscribeError> {
         let options = Options {
             pattern: mailbox(protocol, None).into(),
             prefix: "".into(),

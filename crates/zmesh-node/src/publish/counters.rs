@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A node's publish/subscribe counters since startup. Messages that are read from a topic are not
-/// included. See [`Node::publications`](zmesh_mesh::Node::publications).
+/// included. See [`Node::publications`](crate::Node::publications).
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -73,13 +73,7 @@ impl From<PublishError> for HandlerError {
 
 impl From<TickError> for PublishError {
     fn from(error: TickError) -> Self {
-        match error {
-            TickError::Invalid(invalid) => Self::Invalid(invalid),
-            TickError::Full { .. }
-            | TickError::NoNodesMatchFilter
-            | TickError::NoPeer { .. }
-            | TickError::Stopped => Self::Stopped,
-        }
+        if let TickError::Invalid(invalid) = error { Self::Invalid(invalid) } else { Self::Stopped }
     }
 }
 

@@ -12,7 +12,6 @@ use zmesh_base::Incarnation;
 use zmesh_base::pending::Pending;
 use zmesh_client::log::{Error, ReadLimits, Stored, Tail, Topic};
 use zmesh_commands::log::{Record, Refusal, Start, WithHeaders};
-use zmesh_mesh::Node;
 use zmesh_protocol::access::{Denied, Verb};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Pattern;
@@ -22,6 +21,7 @@ use super::error::SubscribeError;
 use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
 use super::wire::{Kept, Publication};
+use zmesh_mesh::Mesh;
 
 /// Where a subscriber of a topic starts. Later messages follow without a gap.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,7 +40,7 @@ pub enum History {
 /// Reads the messages of a topic.
 #[derive(Debug)]
 pub(super) struct Reader {
-    node: Node,
+    node: Mesh,
     topic: Topic,
     pattern: Pattern,
     /// Messages from this incarnation are skipped.
@@ -57,7 +57,7 @@ pub(super) struct Reader {
 
 /// Builds the record that stores a message. The record's key is the subject, so that a compacted
 /// topic retains the latest message of each subject.
-pub(super) fn record(node: &Node, content: &Publication) -> WithHeaders {
+pub(super) fn record(node: &Mesh, content: &Publication) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };
     let record = Record::with_key(content.subject.as_str().to_owned(), kept.encode());
@@ -73,7 +73,7 @@ pub(crate) fn payload(key: &[u8], value: &Bytes) -> Option<(Format, Bytes)> {
 impl Reader {
     /// Creates a reader at the position that `history` selects.
     pub(super) async fn open(
-        node: &Node,
+        node: &Mesh,
         options: &Options,
         topic: Topic,
         history: History,

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_mesh::handler::{HandlerFn, catch_panic};
 use zmesh_mesh::lifecycle::panic_message;
-use zmesh_mesh::{Call, Middleware, Next, Node, Peer};
+use zmesh_mesh::{Call, Middleware, Next, Peer};
 use zmesh_protocol::pattern::Verb;
 use zmesh_protocol::payload::Format;
 
 use super::message::{Loss, Message};
+use zmesh_mesh::Mesh;
 
 /// The next message or loss of a subscription; `None` at its end.
 pub(super) type NextItem = Option<Result<Message, Loss>>;
@@ -25,13 +26,13 @@ type MiddlewareRun = Pin<Box<dyn Future<Output = Option<Message>> + Send>>;
 
 /// Lets only those messages through that the middleware passes on.
 pub(super) struct MiddlewareFilter {
-    node: Node,
+    node: Mesh,
     /// The message that is in the middleware. The mutex only makes a subscription `Sync`.
     running: Option<Mutex<MiddlewareRun>>,
 }
 
 impl MiddlewareFilter {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Mesh) -> Self {
         Self { node: node.weak(), running: None }
     }
 
@@ -69,7 +70,7 @@ impl fmt::Debug for MiddlewareFilter {
 
 /// Returns the message as the last middleware has passed it on, unless one of them fails.
 async fn pass(
-    node: Node,
+    node: Mesh,
     middleware: Arc<[Arc<dyn Middleware>]>,
     message: Message,
 ) -> Option<Message> {

@@ -5,9 +5,10 @@
 //! the relay.
 
 use zmesh_base::NodeId;
-use zmesh_mesh::Node;
 use zmesh_mesh::message::recipients::DRAINING_LABEL;
 use zmesh_mesh::peers::{REFUSES_LABEL, UNROUTED_LABEL, has_tunnels};
+
+use zmesh_mesh::Mesh;
 
 /// Maximum number of messages that a node relays concurrently.
 pub(super) const RELAYED_MAX: usize = 1_024;
@@ -22,7 +23,7 @@ pub(super) enum PublishPath {
 }
 
 /// The peer that must publish for this node, if there may be such a subscriber.
-pub(super) fn needed_relay(node: &Node) -> Option<NodeId> {
+pub(super) fn needed_relay(node: &Mesh) -> Option<NodeId> {
     // Every subscriber can dial a publisher that listens.
     if node.address().is_some() {
         return None;

@@ -11,7 +11,7 @@ use zmesh_client::log::Topic;
 use zmesh_mesh::message::body::{Encoded, MessageBody};
 use zmesh_mesh::peers::PUBLISH_LABEL;
 use zmesh_mesh::trace::Span;
-use zmesh_mesh::{InvalidMessage, Node, RequestError};
+use zmesh_mesh::{InvalidMessage, RequestError};
 use zmesh_protocol::subject::Subject;
 
 use super::error::PublishError;
@@ -20,11 +20,12 @@ use super::path::PublishPath;
 use super::publisher::{HoldFor, OfferedMessage};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
+use zmesh_mesh::Mesh;
 
-/// A message that is sent when it is awaited. See [`Node::publish`].
+/// A message that is sent when it is awaited. See [`Node::publish`](crate::Node::publish).
 #[must_use = "a message is published when it is awaited"]
 pub struct Publish {
-    node: Node,
+    node: Mesh,
     subject: Result<Subject, InvalidMessage>,
     body: Encoded,
     path: PublishPath,
@@ -32,7 +33,7 @@ pub struct Publish {
 }
 
 impl Publish {
-    pub(super) fn new(node: Node, subject: &str, body: Encoded) -> Self {
+    pub(super) fn new(node: Mesh, subject: &str, body: Encoded) -> Self {
         let subject =
             Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()));
         Self { node, subject, body, path: PublishPath::Direct, topic: None }
@@ -111,7 +112,7 @@ impl Publish {
 /// Sends a message published by `from` to all subscriptions that this node serves, or to the peer
 /// that `path` leads to. It does not overtake a message that waits.
 pub(super) async fn publish(
-    node: &Node,
+    node: &Mesh,
     from: &NodeId,
     content: &Publication,
     path: PublishPath,
@@ -137,7 +138,7 @@ pub(super) async fn publish(
 /// Like [`publish`], but not to those subscriptions that `is_skipped`. It gets the id if the
 /// subscription is one of `from`, and the queue group.
 pub(super) async fn publish_except(
-    node: &Node,
+    node: &Mesh,
     from: &NodeId,
     content: &Publication,
     hold_for: HoldFor,
@@ -190,7 +191,7 @@ impl Drop for LossGuard<'_> {
 }
 
 /// Asks a peer to publish for this node.
-async fn relay(node: &Node, via: &str, content: &Publication) -> Result<usize, PublishError> {
+async fn relay(node: &Mesh, via: &str, content: &Publication) -> Result<usize, PublishError> {
     let no_peer = || PublishError::Via(RequestError::NoPeer { peer: via.to_owned() });
     let is_linked = node.peer(via).is_some();
     let announced = match Service::of(node).announced(node, via) {

@@ -19,7 +19,7 @@ use zmesh_mesh::message::distance::{Distance, Reach};
 use zmesh_mesh::peers::{PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL};
 use zmesh_mesh::rights::guard::POLICY_WAIT;
 use zmesh_mesh::rights::permissions::{OwnRights, Principal};
-use zmesh_mesh::{HandlerError, Node, TickError};
+use zmesh_mesh::{HandlerError, TickError};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::subject::Subject;
@@ -33,6 +33,7 @@ use super::publisher::{
 use super::screening::Screening;
 use super::turns::Turns;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
+use zmesh_mesh::Mesh;
 
 mod bridging;
 mod delivery;
@@ -101,7 +102,7 @@ struct LinkedNodes {
 }
 
 impl Service {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Mesh) -> Self {
         Self {
             own: node.id().clone(),
             incarnation: node.incarnation(),
@@ -126,7 +127,7 @@ impl Service {
         }
     }
 
-    pub(super) fn of(node: &Node) -> Arc<Self> {
+    pub(super) fn of(node: &Mesh) -> Arc<Self> {
         node.attached().expect("every node gets a service when it starts")
     }
 
@@ -134,7 +135,7 @@ impl Service {
     /// its subscriptions yet, returns `Err` with the deadline for waiting on them.
     pub(super) fn offer(
         &self,
-        node: &Node,
+        node: &Mesh,
         from: &NodeId,
         content: &Publication,
         hold_for: HoldFor,
@@ -176,7 +177,7 @@ impl Service {
     /// remaining recipients, if any.
     pub(super) fn serve(
         &self,
-        node: &Node,
+        node: &Mesh,
         from: &NodeId,
         content: &Publication,
         offer: &mut OfferedMessage,
@@ -192,7 +193,7 @@ impl Service {
 
     fn send_batches(
         &self,
-        node: &Node,
+        node: &Mesh,
         now: Time,
         publishing: &mut Publishing,
         from: &NodeId,
@@ -285,7 +286,7 @@ impl Service {
     /// counts against a rate quota, is never appended.
     pub(super) fn extend_burst(
         &self,
-        node: &Node,
+        node: &Mesh,
         content: &Publication,
     ) -> Option<(usize, usize)> {
         let in_burst = content.bytes_in_burst()?;
@@ -320,7 +321,7 @@ impl Service {
     /// inter-site link only once.
     fn spread(
         &self,
-        node: &Node,
+        node: &Mesh,
         links: &LinkedNodes,
         batches: &[NodeBatch],
         content: &TickContent,
@@ -343,7 +344,7 @@ impl Service {
 
     fn send(
         &self,
-        node: &Node,
+        node: &Mesh,
         links: &LinkedNodes,
         to: &NodeId,
         bytes: Bytes,
@@ -359,14 +360,14 @@ impl Service {
     }
 
     /// The pub/sub label of a linked node, if it supports pub/sub.
-    pub(super) fn announced(&self, node: &Node, peer: &str) -> Option<RequiredLabel> {
+    pub(super) fn announced(&self, node: &Mesh, peer: &str) -> Option<RequiredLabel> {
         let mut publishing = self.publishing.lock();
         self.refresh(node, self.clock.now(), &mut publishing);
         publishing.links.announced.get(peer).cloned()
     }
 
     /// The [path](super::path) on which a message reaches all subscribers.
-    pub(super) fn path(&self, node: &Node) -> PublishPath {
+    pub(super) fn path(&self, node: &Mesh) -> PublishPath {
         let mut publishing = self.publishing.lock();
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
@@ -379,7 +380,7 @@ impl Service {
     }
 
     /// Whether a direct message need not wait for routes, subscriptions or the policy.
-    pub(super) fn is_ready(&self, node: &Node) -> bool {
+    pub(super) fn is_ready(&self, node: &Mesh) -> bool {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
@@ -387,7 +388,7 @@ impl Service {
     }
 
     /// Waits until a message can be sent, and returns the peer that must publish it.
-    pub(super) async fn choose_relay(&self, node: &Node, path: PublishPath) -> Option<Box<str>> {
+    pub(super) async fn choose_relay(&self, node: &Mesh, path: PublishPath) -> Option<Box<str>> {
         if let PublishPath::Via(peer) = path {
             return Some(peer);
         }
@@ -412,7 +413,7 @@ impl Service {
     }
 
     /// Every subscription that this node serves.
-    pub(super) fn subscribers(&self, node: &Node) -> Vec<SubscriberView> {
+    pub(super) fn subscribers(&self, node: &Mesh) -> Vec<SubscriberView> {
         let mut publishing = self.publishing.lock();
         self.refresh(node, self.clock.now(), &mut publishing);
         publishing.table.subscribers()
@@ -426,7 +427,7 @@ impl Service {
     }
 
     /// Updates the table with the last burst and the currently linked nodes.
-    fn refresh(&self, node: &Node, now: Time, publishing: &mut Publishing) {
+    fn refresh(&self, node: &Mesh, now: Time, publishing: &mut Publishing) {
         publishing.counted();
         let Publishing { table, links, .. } = publishing;
         let is_same = links.revision == Some(node.peers_revision());
@@ -451,7 +452,7 @@ impl Service {
     /// Applies the subscription changes of a linked node.
     pub(super) fn apply(
         &self,
-        node: &Node,
+        node: &Mesh,
         from: &NodeId,
         interest: Interest,
     ) -> Result<Answer, HandlerError> {
@@ -474,7 +475,7 @@ impl Service {
 
 impl Publishing {
     /// Returns when to check again, while a message must wait for routes, subscriptions or the policy.
-    fn check_ready(&mut self, node: &Node, now: Time) -> Result<(), Time> {
+    fn check_ready(&mut self, node: &Mesh, now: Time) -> Result<(), Time> {
         while let Some(silent) = self.table.poll_lookup(now) {
             if let Some(&link) = self.links.nodes.get(&silent) {
                 node.spawn_task(lookup::look_up(node.weak().itself(), silent, link));
@@ -512,13 +513,13 @@ fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
         Ok(()) => Ok(SentBatch::Yes),
         Err(TickError::Full { .. }) => Ok(SentBatch::Full),
         Err(TickError::NoNodesMatchFilter | TickError::NoPeer { .. }) => Ok(SentBatch::Gone),
-        Err(error @ (TickError::Invalid(_) | TickError::Stopped)) => Err(error),
+        Err(error) => Err(error),
     }
 }
 
 impl LinkedNodes {
     /// Reads the links, and the nodes that the policy limits.
-    fn of(node: &Node, now: Time) -> (Self, SmallMap<NodeId, Principal>) {
+    fn of(node: &Mesh, now: Time) -> (Self, SmallMap<NodeId, Principal>) {
         let mut restricted = Vec::new();
         let mut nodes = Vec::new();
         let mut announced = Vec::new();

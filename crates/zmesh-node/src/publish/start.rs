@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_base::Incarnation;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::{HandlerError, Node, Peer, RegisterError};
+use zmesh_mesh::{HandlerError, Peer, RegisterError};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::codec::{Malformed, Reader};
 use zmesh_transport::keys::Role;
@@ -20,27 +20,28 @@ use super::wire::{
     BURST, INTEREST, Interest, LOOKUP, MESSAGE, NOTICE, Publication, PublishEnvelope, RECEIPT,
     RELAY,
 };
+use zmesh_mesh::Mesh;
 
 /// Attaches the pub/sub service to a new node and registers its handlers.
-pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
+pub(crate) fn start_service(node: &Mesh) -> Result<(), RegisterError> {
     let service = Arc::new(Service::new(node));
     node.attach(Arc::clone(&service) as Arc<_>);
     node.take_part(&service);
     handle(node, &service)
 }
 
-fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
+fn handle(node: &Mesh, service: &Arc<Service>) -> Result<(), RegisterError> {
     // The handlers of interests, ticks and receipts never wait, so they run in arrival order.
     let receiver = Arc::clone(service);
     let interest = node.on_system(INTEREST, Role::Client).concurrent(usize::MAX);
     interest.request_raw(move |call| {
         let interest = Interest::decode(call.payload).map_err(malformed);
-        let answer = interest.and_then(|it| receiver.apply(&call.peer.node(), call.peer.id(), it));
+        let answer = interest.and_then(|it| receiver.apply(&call.peer.mesh(), call.peer.id(), it));
         std::future::ready(answer.map(|answer| answer.encode()))
     })?;
     // A node sends its subscriptions to all that can reach it, so they are no secret.
     node.on_system(LOOKUP, Role::Client).request_raw(|mut call| async move {
-        let node = call.peer.node();
+        let node = call.peer.mesh();
         let of = Incarnation(call.payload.u64().map_err(malformed)?);
         let found = Service::of(&node).inspect(&node, |table| table.interest_of(of));
         Ok(found.as_ref().map(Interest::encode).unwrap_or_default())
@@ -77,14 +78,14 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     node.on_system(RECEIPT, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
         let reply = PublishEnvelope::decode_burst(call.payload).and_then(|asked| {
             let position = asked.position.ok_or(Malformed)?;
-            let node = call.peer.node();
+            let node = call.peer.mesh();
             Ok(receiver.acknowledge(&node, call.peer.id(), asked.origin, position).encode())
         });
         std::future::ready(reply.map_err(malformed))
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {
-        let node = call.peer.node();
+        let node = call.peer.mesh();
         let content = Publication::decode(call.payload).map_err(malformed)?;
         let content = Publication { headers: call.peer.headers().clone(), ..content };
         let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());

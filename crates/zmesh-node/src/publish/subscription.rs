@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use zmesh_base::NodeId;
 use zmesh_client::log::Topic;
-use zmesh_mesh::Node;
 use zmesh_mesh::peers::PUBLISH_LABEL;
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::pattern::Pattern;
@@ -21,21 +20,22 @@ use super::message::{Loss, Message, PatternId};
 use super::middleware::{MiddlewareFilter, NextItem};
 use super::service::{CONFIRM_TIMEOUT, Service};
 use super::subscriber::Options;
+use zmesh_mesh::Mesh;
 
 /// The maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = zmesh_base::limit::QUEUE_GROUP_BYTES;
 
-/// A subscription that starts when it is awaited. See [`Node::subscribe`].
+/// A subscription that starts when it is awaited. See [`Node::subscribe`](crate::Node::subscribe).
 #[must_use = "nothing is subscribed unless it is awaited"]
 pub struct Subscribe {
-    node: Node,
+    node: Mesh,
     options: Result<Options, SubscribeError>,
     history: Option<(Topic, History)>,
     timeout: Duration,
 }
 
 impl Subscribe {
-    pub(super) fn new(node: Node, pattern: &str) -> Self {
+    pub(super) fn new(node: Mesh, pattern: &str) -> Self {
         let options = check(pattern).map(|()| Options {
             pattern: pattern.into(),
             prefix: "".into(),
@@ -82,7 +82,7 @@ impl Subscribe {
     /// queue is full with [`OnSlow::Block`].
     ///
     /// One subscription is notified of each message that the queue group misses. A
-    /// [drain](Node::drain) leaves the queue group, and ends the subscription when its queue is
+    /// [drain](Mesh::drain) leaves the queue group, and ends the subscription when its queue is
     /// empty.
     pub fn group(mut self, name: impl AsRef<str>) -> Self {
         let name = name.as_ref();
@@ -171,7 +171,7 @@ impl fmt::Debug for Subscribe {
 /// A stream of the messages of matching subjects, from all current and future linked publishers.
 ///
 /// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns.
-/// Each message first passes the node's [middleware](Node::wrap). Dropping it ends the subscription.
+/// Each message first passes the node's [middleware](Mesh::wrap). Dropping it ends the subscription.
 #[derive(Debug)]
 pub struct Subscription {
     source: MessageSource,
@@ -186,7 +186,7 @@ enum MessageSource {
 
 /// A subscription that receives messages directly from publishers.
 struct Live {
-    node: Node,
+    node: Mesh,
     service: Arc<Service>,
     id: u64,
     /// See [`Subscribe::timeout`].
@@ -211,7 +211,7 @@ impl Subscription {
         poll_fn(|cx| self.poll_message(cx)).await.transpose()
     }
 
-    /// Adds a pattern, and waits for the publishers as [`Node::subscribe`] does.
+    /// Adds a pattern, and waits for the publishers as [`Node::subscribe`](crate::Node::subscribe) does.
     ///
     /// All patterns share the subscription's options and its one queue. So one publisher's messages
     /// stay in order across them, which separate subscriptions cannot offer. A message arrives once

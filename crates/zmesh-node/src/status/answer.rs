@@ -6,12 +6,13 @@ use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STATUS_SUBJECTS;
 use zmesh_base::time::histogram::Durations;
-use zmesh_mesh::{FarView, HandlerError, Node, NodeStatus, PeerView, RegisterError};
+use zmesh_mesh::{FarView, HandlerError, NodeStatus, PeerView, RegisterError};
 use zmesh_protocol::access::{Rights, Verb};
 use zmesh_transport::keys;
 use zmesh_transport::transport::Kind;
 
 use super::{Build, Latency, Overview, Peer, RemoteNode, ReplicaStatus, SUBJECT, Status};
+use crate::Node;
 
 /// Maximum number of concurrent status requests.
 pub(super) const ANSWERS_MAX: usize = 64;
@@ -167,7 +168,7 @@ fn collect(drops: &mut BTreeMap<String, u64>, name: &str, value: &serde_json::Va
 }
 
 fn remote_node(view: FarView) -> RemoteNode {
-    let FarView { node, incarnation, via, hops, labels, in_flight, reason } = view;
+    let FarView { node, incarnation, via, hops, labels, in_flight, reason, .. } = view;
     RemoteNode {
         node,
         incarnation: incarnation.to_string(),

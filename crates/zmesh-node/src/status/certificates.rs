@@ -7,8 +7,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use zmesh_mesh::Node;
 use zmesh_protocol::access::expiry::{NOTICE, rounded};
+
+use crate::Node;
 
 /// The certificate that a port presents.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

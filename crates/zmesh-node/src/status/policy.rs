@@ -3,7 +3,8 @@
 //! Pure apart from querying the node, which answers from memory.
 
 use serde::{Deserialize, Serialize};
-use zmesh_mesh::Node;
+
+use crate::Node;
 
 /// The access policy that a node applies.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use zmesh_base::account::StatePlan;
 use zmesh_base::{NodeId, SmallMap};
 use zmesh_client::kv::SERVICE;
-use zmesh_client::replica;
+use zmesh_client::replica::AsLocalReplica;
 use zmesh_commands::kv::Usage;
 use zmesh_commands::kv::command::outbox::Backlog;
 use zmesh_commands::kv::table::{CountLimited, GetUsage, ListBacklogs};
 use zmesh_commands::log::table::{DiskReport, GetDiskReport};
-use zmesh_mesh::{Node, RegisterError};
+use zmesh_mesh::RegisterError;
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_protocol::join::addresses::MemberAddress;
 use zmesh_replica::Progress;
@@ -22,6 +22,7 @@ use super::{
     Build, FailingTask, Follower, Overview, ReplicaStatus, ResourceStatus, Running, SUBJECT,
     Status, StoreStatus,
 };
+use crate::Node;
 
 /// Maximum time that a status request waits for the store's usage.
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -11,8 +11,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::limit::{HTTP_STREAMS, HTTP_TOPIC_STREAMS};
-use zmesh_mesh::Node;
 use zmesh_node::__private::is_stalled;
+use zmesh_node::Node;
 use zmesh_protocol::codec::Row;
 
 use super::feed::WatchFeed;

@@ -25,7 +25,7 @@ use roster::NodeRoster;
 use survey::Surveyor;
 use tokio::time::{sleep_until, timeout};
 use warnings::Warnings;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use crate::host::Host;
 use crate::status::Build;

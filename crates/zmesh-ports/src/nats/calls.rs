@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::erased;
 use zmesh_base::limit::NATS_CALL_TIMEOUT;
-use zmesh_mesh::{Call, HandlerError, Node, RequestError};
+use zmesh_mesh::{Call, HandlerError, RequestError};
+use zmesh_node::Node;
 use zmesh_protocol::headers::Headers;
 
 use super::decoder::Message;

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};

@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::problem::Problem;
 use super::tokens::Tokens;

@@ -10,8 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use zmesh_mesh::{Call, HandlerId, Node};
+use zmesh_mesh::{Call, HandlerId};
 use zmesh_node::__private::RedisClientsRequest;
+use zmesh_node::Node;
 
 use super::clients::Clients;
 use super::shared::Shared;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use zmesh_mesh::Node;
 use zmesh_mesh::message::peer_choice::sticky_weight;
+use zmesh_node::Node;
 
 use crate::access::Identity;
 use crate::kv::redis::args::Args;

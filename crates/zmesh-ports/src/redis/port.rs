@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::all_clients;
 use super::options::RedisOptions;

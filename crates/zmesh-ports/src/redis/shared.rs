@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::clients::Clients;
 use super::health::PortHealth;

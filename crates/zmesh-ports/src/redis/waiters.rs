@@ -14,7 +14,7 @@ use lines::{LineName, LinePlace, WaitLines};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;

@@ -10,7 +10,7 @@ mod wire;
 
 pub use wire::{Answer, Code, Decoder, Request};
 use zmesh_member::Replica;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::connection::Protocol;
 use crate::codec::Sink;

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use zmesh_base::limit::ZEROMQ_HANDSHAKE_TIMEOUT;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::peer::ZmqPeer;
 use super::role::{SocketRole, UNSUPPORTED};

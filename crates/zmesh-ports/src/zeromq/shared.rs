@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use zmesh_base::SmallMap;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::peer::ZmqPeer;
 use super::pools::Pools;

@@ -14,6 +14,7 @@ use zmesh_transport::keys::{PublicKey, Role};
 use super::definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token, has_expired};
 use super::quota::Quota;
 use super::rule::Rule;
+use super::text;
 use super::token::TokenHash;
 
 /// How many temporary keys an identity keeps under [`SessionLimit::Count`].

@@ -16,7 +16,7 @@ use crate::account::{AccountEntry, Footprint, Horizon, ReplicaUse, StatePlan};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 use crate::wal::Entry;
 
@@ -85,7 +85,7 @@ impl AgeMarks {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Counts the replica's state in its node's account.
     pub(crate) fn account_in(&mut self, entry: AccountEntry) {
         self.accounting.entry = Some(entry);

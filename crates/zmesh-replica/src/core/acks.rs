@@ -21,7 +21,7 @@ use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::{Log, Role};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::status::{Acknowledging, InSync};
 use crate::time::Time;
 
@@ -242,7 +242,7 @@ impl<T> Acknowledgements<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Checks that as many replicas are in sync as a write requires.
     pub(super) fn may_acknowledge(&self, acks: Acks) -> Result<(), ReplicaError> {
         let Acks::All { min_insync } = acks else { return Ok(()) };

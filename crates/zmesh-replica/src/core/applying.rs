@@ -1,6 +1,6 @@
 //! Drains the consensus outputs incrementally, and applies committed entries as soon as possible.
 //!
-//! A [slow](Machine::is_slow) command is applied to a fork of the state machine, on another thread.
+//! A [slow](StateMachine::is_slow) command is applied to a fork of the state machine, on another thread.
 //! Meanwhile the replica goes on with the state before it, and then switches to the fork.
 //!
 //! Pure. Invariant: entries are applied in order, each once.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{Core, PREFETCHED_MAX};
 use crate::consensus::Log;
-use crate::machine::{Effects, Machine};
+use crate::machine::{Effects, StateMachine};
 use crate::wal;
 
 /// Maximum number of entries applied in one turn before yielding to other work.
@@ -48,7 +48,7 @@ pub(crate) struct SlowCommand<M> {
     response: Bytes,
 }
 
-impl<M: Machine> SlowCommand<M> {
+impl<M: StateMachine> SlowCommand<M> {
     /// Applies the command. Pass the result to [`Core::slow_command_done`].
     pub(crate) fn run(mut self) -> Self {
         self.response = self.fork.apply(self.index, &self.command, &mut self.effects);
@@ -151,7 +151,7 @@ impl Applier {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Applies the committed entries that are not blocked on a write, and returns whether there
     /// were any. A large backlog is spread over several turns.
     pub fn apply(&mut self) -> bool {

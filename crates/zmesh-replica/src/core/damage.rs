@@ -13,7 +13,7 @@ use crate::applied_log::FailedRead;
 use crate::consensus::Log;
 use crate::disk::scrub::ScrubStep;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::status::Scrub;
 
 /// What is known to be wrong with this replica.
@@ -48,7 +48,7 @@ impl KnownDamage {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Takes the latest read of the state machine that has failed, unless damage is known already.
     /// The driver scrubs its entries.
     pub(crate) fn take_failed_read(&mut self) -> Option<FailedRead> {

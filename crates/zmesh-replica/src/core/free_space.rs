@@ -35,7 +35,7 @@ use super::snapshots::{DiskPressure, LOW_BYTES};
 use crate::account::{AccountTotals, DiskUse, ReplicaUse, StatePart};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 use crate::wal::WalSpace;
 
@@ -145,7 +145,7 @@ impl FreeSpace {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Sets whether the disk has free space for more entries. While it has none, entries from a
     /// leader are dropped, and proposals are rejected unless leadership moves to a member with free
     /// space. The remaining space is reserved for writes already in progress, because a write that

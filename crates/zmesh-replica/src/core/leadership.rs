@@ -8,16 +8,17 @@
 
 use std::time::Duration;
 
+use slow_disk::SlowDiskDetector;
+pub use spread::LeaderCandidates;
+use spread::LeaderSpread;
+
 use super::Core;
 use super::operation::{Answers, OpenOperation};
 use crate::consensus::{Log, Role};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
-use slow_disk::SlowDiskDetector;
-pub use spread::LeaderCandidates;
-use spread::LeaderSpread;
 
 mod slow_disk;
 mod spread;
@@ -70,7 +71,7 @@ impl<T> LeadershipTransfers<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Starts a leadership transfer in preparation for shutdown, if this replica is the leader.
     pub fn resign(&mut self) {
         if self.is_leader() {

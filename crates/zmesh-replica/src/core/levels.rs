@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 use super::Core;
 use crate::consensus::Log;
 use crate::feature::LEVEL_FLOOR;
-use crate::machine::{Machine, own_level};
+use crate::machine::{StateMachine, own_level};
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// The agreed feature level as of this replica's applied index.
     pub fn level(&self) -> u32 {
         self.consensus.membership().level()

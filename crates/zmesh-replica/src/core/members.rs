@@ -11,7 +11,7 @@ use crate::consensus::membership::{Change, Member};
 use crate::consensus::{FollowerState, Log, ProposeError};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 
 /// The most committed data that a learner may lack when it is promoted, however few entries that is.
@@ -45,7 +45,7 @@ pub enum MemberChange {
     Transfer(NodeId),
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Accepts a membership change, or rejects it immediately. A change that is already in effect
     /// succeeds. A request to remove the leader itself starts a leadership transfer and returns
     /// [`ReplicaError::NotLeader`], so that the caller retries at the next leader.

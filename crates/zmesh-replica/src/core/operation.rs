@@ -10,7 +10,7 @@ use super::{Core, Done, Reply};
 use crate::ack::Acks;
 use crate::consensus::Log;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::submission::CommandId;
 use crate::time::{Time, earliest};
 
@@ -89,7 +89,7 @@ impl<T> Answers<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Takes the completed operations, in order of completion.
     pub fn take_done(&mut self) -> Vec<Done<T>> {
         std::mem::take(&mut self.answers.done)

@@ -1,6 +1,6 @@
 //! Accepts commands, proposes them to the consensus layer, and answers them once the log decides.
 //!
-//! A command waits for all before it in the log. So only one [slow](Machine::is_slow) command is in
+//! A command waits for all before it in the log. So only one [slow](StateMachine::is_slow) command is in
 //! the log at a time, and quick ones overtake the others.
 //!
 //! Pure. Invariant: the byte count is the size of the commands that are held here.
@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use preparing::Preparing;
+use zmesh_base::SmallMap;
 
 use super::Core;
 use super::operation::OpenOperation;
 use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::{Log, ProposeError};
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::preparation::Stage;
 use crate::stamp::Stamp;
 use crate::submission::CommandId;
 use crate::time::Time;
 use crate::wal::Point;
-use preparing::Preparing;
-use zmesh_base::SmallMap;
 
 mod pauses;
 mod preparing;
@@ -105,7 +105,7 @@ impl<T> Proposals<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Queues a command for the next turn's proposal, or rejects it immediately.
     ///
     /// A result before `deadline` is definite: committed, rejected, or overwritten by another
@@ -241,7 +241,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Proposes one entry for each operation and returns their indexes, or rejects them all.
     /// Prepared operations keep their command, in case they turn out stale, and their entries follow
-    /// those with their [parts](Machine::split).
+    /// those with their [parts](StateMachine::split).
     fn propose_operations(
         &mut self,
         operations: Vec<OpenOperation<T>>,

@@ -12,7 +12,7 @@ use zmesh_storage::__private::leader_commit;
 
 use super::Core;
 use crate::consensus::Log;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 
 /// The heartbeats of earlier releases do not carry the leader's commit index. After this many, a
@@ -51,7 +51,7 @@ impl FollowerLag {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Whether this replica is a follower or learner that is not known to keep up with a leader.
     pub(crate) fn is_catching_up(&self) -> bool {
         !self.lag.has_caught_up && !self.is_leader()

@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use contact::LeaderContact;
+use responses::{Evaluated, Responses};
+use slow::SlowReads;
 
 use super::operation::{Answers, OpenOperation, Waited};
 use super::{Core, PREFETCHED_MAX};
 use crate::ack::{self, AckLevel, Applied};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::owner;
 use crate::submission::CommandId;
 use crate::time::Time;
-use contact::LeaderContact;
-use responses::{Evaluated, Responses};
-use slow::SlowReads;
 
 mod contact;
 mod responses;
@@ -146,7 +146,7 @@ impl<T> Reads<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Accepts or rejects a linearizable read, which sees every write acknowledged before the call.
     ///
     /// At the deadline the result is [`ReplicaError::NoQuorum`].
@@ -187,7 +187,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Accepts or rejects an inquiry about a command. It behaves like [`Self::read`], with the
-    /// response from [`Machine::inquire`].
+    /// response from [`StateMachine::inquire`].
     pub fn inquire(&mut self, id: CommandId, deadline: Time, ticket: T) {
         self.read_as(Some(id), Bytes::new(), deadline, ticket);
     }
@@ -216,7 +216,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Accepts or rejects a blocking query. This replica need not be the leader. It responds once
-    /// the query's condition is met (see [`Machine::poll_query`]), or at the deadline from its
+    /// the query's condition is met (see [`StateMachine::poll_query`]), or at the deadline from its
     /// current state. A replica that has lost contact with the leader does not wait: the result is
     /// [`ReplicaError::NoQuorum`].
     pub fn wait(&mut self, query: Bytes, deadline: Time, ticket: T) {

@@ -6,7 +6,7 @@ use super::{Core, Event};
 use crate::consensus::{Log, Role};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 
 /// The role, term and leader that the core last acted on, and the changes not yet taken.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl RoleChanges {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Whether this replica is the leader.
     pub fn is_leader(&self) -> bool {
         self.consensus.role() == Role::Leader

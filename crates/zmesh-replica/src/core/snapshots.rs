@@ -13,17 +13,18 @@ use std::collections::VecDeque;
 use std::io::Read;
 use std::time::Duration;
 
+use retention::{Offered, Retention};
+
 use super::Core;
 use super::transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Consensus, Log, Role, Snapshot};
 use crate::disk::snapshot::{Job, JobDone, SnapshotError};
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::options::Options;
 use crate::status::Snapshots as Status;
 use crate::time::Time;
 use crate::wal::{Entry, EntryKind, HardState, Point};
-use retention::{Offered, Retention};
 
 mod retention;
 
@@ -104,7 +105,7 @@ pub(super) struct SnapshotKeeper {
     replay: ReplayCost,
     /// The point of the snapshot being written, and the value of `replay` when it was taken.
     writing: Option<(Point, ReplayCost)>,
-    /// The snapshot at a [barrier](Machine::last_barrier), until it is its turn to be written.
+    /// The snapshot at a [barrier](StateMachine::last_barrier), until it is its turn to be written.
     at_barrier: Option<(Point, Job)>,
     /// Whether the last pruning had to spare an obsolete snapshot that was being sent.
     has_spared: bool,
@@ -391,7 +392,7 @@ impl SnapshotKeeper {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Takes the next snapshot file task, which must be performed immediately. Pass the result of a
     /// [read](FileWork::Read) to [`Self::part_read`], and the failure of a [write](FileWork::Write)
     /// to [`Self::receive_failed`].

@@ -13,7 +13,7 @@ use super::transfer::{FrameContent, PeerFrame};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::feature::LEVEL_FLOOR;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::stamp::Stamp;
 use crate::time::{Time, earliest};
 use crate::wal::Point;
@@ -66,7 +66,7 @@ impl Stamping {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Passes in the wall clock, in milliseconds since the Unix epoch, as read at `now`. Call it
     /// before the frames and the turn of that instant. A core without a wall clock stamps nothing.
     #[doc(hidden)]

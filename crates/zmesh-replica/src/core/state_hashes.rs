@@ -11,7 +11,7 @@ use super::transfer::{FrameContent, PeerFrame};
 use crate::consensus::{Log, Role};
 use crate::disk::snapshot::Job;
 use crate::hashes::{HashComparison, HashHistory, StateHash};
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::status;
 use crate::time::Time;
 use crate::wal::Point;
@@ -61,7 +61,7 @@ impl Marks {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Handles a mark that was just applied: captures the state and queues a job to hash it.
     pub(super) fn mark(&mut self, point: Point) {
         self.marks.last = point.index;

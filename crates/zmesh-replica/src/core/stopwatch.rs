@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Core;
 use crate::consensus::Log;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::{Clock, Time};
 
 /// Applying commands and answering queries may each take the inverse of this of the election
@@ -29,7 +29,7 @@ impl TurnStopwatch {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Bounds the work of each turn by this clock. The driver must then run
     /// [slow commands](Self::take_slow_command) and [slow reads](Self::take_slow_read).
     pub(crate) fn time_work_by(&mut self, clock: Clock) {

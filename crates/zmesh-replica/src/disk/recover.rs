@@ -27,7 +27,7 @@ use crate::consensus::membership::{
 };
 use crate::consensus::{Log, LogError};
 use crate::feature::LEVEL_MIN;
-use crate::machine::{Effects, FEATURE_LEVEL, Machine};
+use crate::machine::{Effects, FEATURE_LEVEL, StateMachine};
 use crate::wal::{self, Disk, Entry, EntryKind, Point, Wal};
 
 /// Bytes of log that are read at a time.
@@ -99,7 +99,7 @@ pub fn recover(
     (from, to): (&Path, &Path),
     options: wal::Options,
     raft_id: u64,
-    mut machine: impl Machine,
+    mut machine: impl StateMachine,
 ) -> Result<Recovered, RecoverError> {
     let store = Store::open(Arc::clone(disk), from, options)?;
     let store = store.ok_or_else(|| RecoverError::NothingThere { dir: from.to_path_buf() })?;
@@ -158,9 +158,9 @@ pub fn recover(
 
 /// Creates the first entries of the new cluster and applies them to the state machine. The first
 /// entry raises the feature level to the newest, and the second raises the assigned numbers far
-/// above those of the old cluster. A third may [report the recovery](Machine::recovered). Returns
+/// above those of the old cluster. A third may [report the recovery](StateMachine::recovered). Returns
 /// no entries if the state machine assigns no numbers.
-fn leap(machine: &mut impl Machine, last: Point) -> Vec<Entry> {
+fn leap(machine: &mut impl StateMachine, last: Point) -> Vec<Entry> {
     let Some(command) = machine.leap(last.index) else { return Vec::new() };
     let entry =
         |after, kind, data| Entry { term: last.term, index: last.index + after, kind, data };
@@ -178,7 +178,11 @@ fn point_of(entry: &Entry) -> Point {
 
 /// Restores the state machine from the newest intact snapshot before the low-water mark `floor`.
 /// Returns its point and agreed feature level, or `None` if there is no such snapshot.
-fn restore_before(store: &Store, floor: u64, machine: &mut impl Machine) -> Option<(Point, u32)> {
+fn restore_before(
+    store: &Store,
+    floor: u64,
+    machine: &mut impl StateMachine,
+) -> Option<(Point, u32)> {
     let newest = store.snapshot().map(|snapshot| snapshot.point);
     let points = store.older_snapshots().iter().copied().chain(newest);
     let points: Vec<Point> = points.filter(|point| point.index < floor).collect();
@@ -220,7 +224,7 @@ fn copy(log: &impl Log, base: Point, last: Point, wal: &mut Wal) -> Result<(), S
 
 /// Applies all entries in the directory to the machine, committed or not. Returns the last entry,
 /// and the feature level that the members had agreed on.
-fn replay(store: &Store, machine: &mut impl Machine) -> Result<(Point, u32), RecoverError> {
+fn replay(store: &Store, machine: &mut impl StateMachine) -> Result<(Point, u32), RecoverError> {
     store.restore(machine)?;
     let bootstrap = Point { index: Bootstrap::INDEX, term: Bootstrap::TERM };
     let mut point = store.snapshot().map_or(bootstrap, |snapshot| snapshot.point);

@@ -22,7 +22,7 @@ use crate::applied_log::FailedRead;
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Log, LogError, Persist, Snapshot};
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::options::SyncMode;
 use crate::time::Time;
 use crate::time::histogram::Histogram;
@@ -382,7 +382,7 @@ impl Store {
     /// # Errors
     ///
     /// [`StoreError`]: the machine is unchanged.
-    pub fn restore(&self, machine: &mut impl Machine) -> Result<(), StoreError> {
+    pub fn restore(&self, machine: &mut impl StateMachine) -> Result<(), StoreError> {
         if let Some(snapshot) = self.snapshot() {
             machine.restore(&mut self.files.open(snapshot.point)?)?;
         }

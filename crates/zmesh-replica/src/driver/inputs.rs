@@ -11,7 +11,7 @@ use crate::core::MemberChange;
 use crate::error::ReplicaError;
 use crate::feature::LEVEL_FLOOR;
 use crate::id::NodeId;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::operation::MemberVerb;
 
 /// With at least this many inputs per turn, one shared read round is cheaper than parallel reads by
@@ -25,7 +25,7 @@ pub(super) struct PeerBuilds {
     outdated: SmallSet<u64>,
 }
 
-impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: StateMachine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn take_inputs(&mut self) {
         let mut inputs = std::mem::take(&mut self.inputs);
         self.shared.take(&mut inputs);

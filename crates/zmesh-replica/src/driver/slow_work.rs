@@ -15,7 +15,7 @@ use super::ReplicaDriver;
 use super::mesh::NodeAccess;
 use crate::core::SlowCommand;
 use crate::disk::writer::spawn_background;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Clock;
 
 /// The threads of one replica.
@@ -53,7 +53,7 @@ impl SlowThread {
     }
 }
 
-impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: StateMachine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn begin_slow_work(&mut self) {
         let blocks = self.store.files().blocks();
         let clock = self.shared.clock;

@@ -16,7 +16,7 @@ use super::ticket::ReplyTicket;
 use crate::consensus::{Persist, Role};
 use crate::core::Core;
 use crate::disk::writer::{Begun, FinishedWrite, Syncing};
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::status::InSync;
 use crate::time::Time;
 use crate::turn::{TaskDone, TurnWork};
@@ -26,7 +26,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(200);
 /// The number of committed entries from which applying them during a sync is worth a wake-up.
 const OVERLAPPED_FROM: u64 = 16;
 
-impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: StateMachine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     /// Starts a write, and returns once the log can be read again.
     pub(super) async fn write(&mut self, work: &mut TurnWork, persist: Persist) {
         let has_work = self.core.has_more() || self.core.unapplied() >= OVERLAPPED_FROM;
@@ -83,7 +83,7 @@ impl ProgressPublisher<'_> {
 
     /// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh
     /// status would need the log, which the writing thread has locked.
-    pub(super) async fn during<M: Machine, D>(
+    pub(super) async fn during<M: StateMachine, D>(
         &self,
         core: &mut Core<M, ReplyTicket>,
         mesh: &impl NodeAccess,
@@ -111,7 +111,7 @@ impl ProgressPublisher<'_> {
     }
 
     /// Returns what was published before.
-    fn withdraw<M: Machine>(
+    fn withdraw<M: StateMachine>(
         &self,
         core: &mut Core<M, ReplyTicket>,
         mesh: &impl NodeAccess,

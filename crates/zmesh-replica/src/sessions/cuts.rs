@@ -11,7 +11,7 @@ use super::Sessions;
 use super::inner_log::InnerLog;
 use super::pins::{PinnedCuts, PinnedState};
 use crate::applied_log::AppliedLog;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cutting {
@@ -31,7 +31,7 @@ impl Cutting {
     }
 }
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     /// Pins the cuts that `cuts` expects.
     pub(crate) fn pinning(self, cuts: PinnedCuts) -> Self {
         Self { cutting: Cutting { cuts, ..Cutting::default() }, ..self }

@@ -19,7 +19,7 @@ use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::applied_log::AppliedLog;
 use crate::feature::Feature;
 use crate::inspection::Inspector;
-use crate::machine::{Alarm, Copying, Effects, Image, InvalidSnapshot, Machine};
+use crate::machine::{Alarm, Copying, Effects, Image, InvalidSnapshot, StateMachine};
 use crate::preparation::{Attempt, Preparer, Stage};
 use crate::stamp::{Logged, Stamp};
 use crate::submission::{self, CommandId, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission};
@@ -28,7 +28,7 @@ use crate::{merged, owner};
 /// The size of a submission without its command.
 const ENVELOPE_BYTES_MAX: usize = 41 + owner::PREFIX_BYTES;
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     /// The commands of the inner machine in an entry.
     fn commands(&self, entry: &Bytes) -> impl Iterator<Item = Bytes> {
         let merged = self.merged_commands(entry).map(|(_, command)| entry.slice_ref(command));
@@ -38,7 +38,7 @@ impl<M: Machine> Sessions<M> {
 
 // A method that is left out would silently get the default instead of the inner machine's.
 #[deny(clippy::missing_trait_methods)]
-impl<M: Machine> Machine for Sessions<M> {
+impl<M: StateMachine> StateMachine for Sessions<M> {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         if let Some((stamp, submission)) = Stamp::detach(command) {
             if !effects.has(Feature::LogTime) {

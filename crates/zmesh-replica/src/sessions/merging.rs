@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::{NumberedCommand, Sessions};
-use crate::machine::{Effects, Machine};
+use crate::machine::{Effects, StateMachine};
 use crate::merged::{self, MergedWriter};
 use crate::owner;
 use crate::submission::{self, CommandId, Outcome};
@@ -18,7 +18,7 @@ pub(super) const INLINE_BYTES_MAX: usize = 1_024;
 /// About the size of the answer to a write.
 const USUAL_ANSWER_BYTES: usize = 24;
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     /// Applies the submissions of an entry, and returns their outcomes.
     pub(super) fn apply_merged<'a>(
         &mut self,

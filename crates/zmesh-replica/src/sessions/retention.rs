@@ -22,9 +22,8 @@ use super::responses::{INLINE_BYTES_MAX, KeptResponse};
 use super::{Sessions, merging};
 use crate::account::Horizon;
 use crate::feature::Feature;
-use crate::limit;
-use crate::machine::{Effects, Machine};
-use crate::submission;
+use crate::machine::{Effects, StateMachine};
+use crate::{limit, submission};
 
 const OPCODE: u8 = 10;
 /// The responses get one of this many parts of the memory for state outside the store.
@@ -67,7 +66,7 @@ impl Retain {
     }
 }
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     /// The decision that the leader should propose, if it changes anything.
     pub(super) fn next_retain(&self, horizon: &Horizon) -> Option<Retain> {
         let share = horizon.memory / MEMORY_PARTS;

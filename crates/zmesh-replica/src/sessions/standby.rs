@@ -31,7 +31,7 @@ use super::names::{NameCache, NamedResult};
 use super::responses::KeptResponse;
 use super::{LEAP, Sessions};
 use crate::cow::Queue;
-use crate::machine::{Copying, Effects, Machine};
+use crate::machine::{Copying, Effects, StateMachine};
 use crate::submission::{self, CommandId, NUMBER_MAX};
 
 /// The size of the staged changes above which a commit counts as slow.
@@ -95,7 +95,7 @@ impl StandbyProgress {
     }
 }
 
-impl<M: Machine> Sessions<M> {
+impl<M: StateMachine> Sessions<M> {
     pub(super) fn apply_copy(
         &mut self,
         index: u64,

@@ -22,7 +22,7 @@ struct Counter {
     skipped: u64,
 }
 
-impl Machine for Counter {
+impl StateMachine for Counter {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         self.total += command.iter().map(|byte| u64::from(*byte)).sum::<u64>();
         if command[..] == b"alarm"[..] {

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::{mpsc, oneshot};
 use zmesh_member::Replica;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 use zmesh_replica::ReplicaSettings;
 
 use super::services::CustomService;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use zmesh_member::Replica;
-use zmesh_mesh::Node;
-use zmesh_replica::{Machine, ReplicaSettings};
+use zmesh_node::Node;
+use zmesh_replica::{ReplicaSettings, StateMachine};
 
 use crate::wal::Disk;
 
@@ -21,7 +21,7 @@ pub(super) struct CustomService {
 type StartReplica = dyn Fn(Arc<dyn Disk>, &Node, ReplicaSettings) -> Replica + Send + Sync;
 
 impl CustomService {
-    pub(super) fn new<M: Machine + Send + 'static>(
+    pub(super) fn new<M: StateMachine + Send + 'static>(
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {

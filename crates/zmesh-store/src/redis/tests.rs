@@ -9,7 +9,7 @@ use crate::KvMachine;
 use crate::codec::Row;
 use crate::kv::table::SetKey;
 use crate::kv::{KeyRange, Limits};
-use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
+use crate::replica::{Effects, NoAppliedLog, Stamp, StateMachine, image_bytes};
 
 struct World {
     machine: KvMachine,

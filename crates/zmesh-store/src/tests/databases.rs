@@ -4,7 +4,7 @@ use super::timed::{Timed, numbers};
 use crate::kv::command::Limits;
 use crate::kv::table::SetLimits;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
-use crate::replica::{Machine, NoAppliedLog};
+use crate::replica::{NoAppliedLog, StateMachine};
 
 #[test]
 fn databases_share_no_key() {

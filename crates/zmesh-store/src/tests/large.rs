@@ -8,7 +8,7 @@ use crate::codec::Row;
 use crate::kv::Limits;
 use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, SetLimits, SpoolPart};
 use crate::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
-use crate::replica::{Machine, NoAppliedLog};
+use crate::replica::{NoAppliedLog, StateMachine};
 
 #[test]
 fn member_or_field_may_be_as_large_as_a_value() {

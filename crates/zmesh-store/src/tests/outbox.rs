@@ -12,7 +12,7 @@ use crate::kv::command::outbox::{ClaimedJob, GroupId, Output, Transacted};
 use crate::kv::command::{KeyRange, Selection};
 use crate::kv::table::{AddProcessed, ForgetGroup, ListProcessed, TransactOutbox};
 use crate::log::relayed::Run;
-use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
+use crate::replica::{Effects, NoAppliedLog, Stamp, StateMachine, image_bytes};
 use crate::rows::outbox::{PROCESSED, processed_of};
 
 fn group(id: u64) -> GroupId {

@@ -1,13 +1,13 @@
 //! The reads at the end of a pipeline, which only the replica that answers runs.
 
 use bytes::Bytes;
+use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
 
 use super::timed::{NOON, Timed};
 use crate::KvMachine;
 use crate::kv::command::VALUE_BYTES_MAX;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
-use crate::replica::{Effects, FEATURE_LEVEL, Machine, Sessions, Stamp, image_bytes};
-use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
+use crate::replica::{Effects, FEATURE_LEVEL, Sessions, Stamp, StateMachine, image_bytes};
 
 /// A leader and a follower.
 struct Pair {

@@ -17,7 +17,7 @@ use crate::KvMachine;
 use crate::kv::command::{Annotations, Response, Usage};
 use crate::kv::table::{StoreCommand, StoreQuery};
 use crate::redis::batch::Outcome;
-use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
+use crate::replica::{Effects, NoAppliedLog, Stamp, StateMachine, image_bytes};
 
 /// Longer samples exceed a limit, and are not damaged further.
 const DAMAGED_BYTES_MAX: usize = 256;

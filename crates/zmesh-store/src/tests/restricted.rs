@@ -12,7 +12,7 @@ use crate::codec::Row;
 use crate::kv::KeyRange;
 use crate::kv::table::GrantLease;
 use crate::redis::batch::RedisBatch;
-use crate::replica::{Effects, Machine, Stamp, image_bytes};
+use crate::replica::{Effects, Stamp, StateMachine, image_bytes};
 
 const KEYS: [&str; 5] = ["a/1", "a/2", "a/b/1", "a/b/2", "z"];
 

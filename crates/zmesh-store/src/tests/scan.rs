@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::timed::Timed;
 use crate::redis::batch::Outcome;
-use crate::replica::{Machine, NoAppliedLog};
+use crate::replica::{NoAppliedLog, StateMachine};
 
 /// Runs one step as a query, and returns the next cursor and the keys.
 fn step(world: &Timed, cursor: u64) -> (u64, Vec<String>) {

@@ -13,7 +13,7 @@ use crate::kv::table::{
     ApplyEdit, GetEvents, GetUsage, ListKeys, Logical, StoreCommand, StoreQuery,
 };
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch};
-use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
+use crate::replica::{Effects, NoAppliedLog, Stamp, StateMachine, image_bytes};
 
 pub(super) const NOON: u64 = 1_800_000_000_000;
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use zmesh::kv::{Failure, KvMachine};
-use zmesh::replica::{AppliedLog, Machine};
+use zmesh::replica::AppliedLog;
 use zmesh_base::feature::Feature;
 use zmesh_commands::kv::Response;
 use zmesh_commands::kv::table::{StoreCommand, StoreQuery};
@@ -16,7 +16,9 @@ use zmesh_commands::log::consumers::table::{ConsumerCommand, ConsumerQuery};
 use zmesh_commands::log::table::{LogCommand, LogQuery};
 use zmesh_log::LogMachine;
 use zmesh_protocol::replica::stamp::Stamp;
-use zmesh_replica::{AppliedCommands, AppliedLogError, Attempt, Sessions, Stage, image_bytes};
+use zmesh_replica::{
+    AppliedCommands, AppliedLogError, Attempt, Sessions, Stage, StateMachine, image_bytes,
+};
 use zmesh_server::kv::redis::batch::{BatchEnd, Outcome};
 use zmesh_server::kv::redis::commands;
 
@@ -29,7 +31,7 @@ pub const STEP_BYTES: usize = 4;
 const BULK_COMMANDS: usize = 1_100;
 
 /// A state machine whose inputs are generated.
-pub trait Fuzzed: Default + Machine {
+pub trait Fuzzed: Default + StateMachine {
     /// For rows that need a state of their own: an entry that creates it, and the entries that use it.
     const FOCUS: Option<[&'static str; 2]> = None;
 

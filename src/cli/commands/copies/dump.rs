@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use zmesh::dump::{Counts, Export, ExportError, Report};
 use zmesh::kv::{self, KeyRange, Kv};
 use zmesh::replica::ClientError;
-use zmesh::{Effect, ErrorCode, log};
+use zmesh::{Effect, ErrorCode};
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::{Exit, Failure};

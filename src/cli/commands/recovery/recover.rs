@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::json;
+use zmesh::ErrorCode;
 use zmesh::kv::{self, KvMachine};
-use zmesh::{ErrorCode, log};
 use zmesh_base::SmallMap;
 use zmesh_client::service::Service;
 use zmesh_log::LogMachine;

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
-use zmesh::replica::Machine;
 use zmesh_base::Time;
-use zmesh_replica::image_bytes;
+use zmesh_replica::{StateMachine, image_bytes};
 use zmesh_storage::consensus::wire;
 use zmesh_storage::consensus::wire::Envelope;
 

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 use zmesh::kv::KvMachine;
-use zmesh::replica::{Effects, Machine};
+use zmesh::replica::Effects;
 use zmesh_commands::kv::table::{GetEvents, ListKeys, Transact};
 use zmesh_commands::kv::{
     EventQuery, InvalidCommand, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Response,
@@ -11,7 +11,7 @@ use zmesh_commands::kv::{
 };
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::stamp::Stamp;
-use zmesh_replica::{FEATURE_LEVEL, NoAppliedLog};
+use zmesh_replica::{FEATURE_LEVEL, NoAppliedLog, StateMachine};
 
 use super::*;
 use crate::document::patch::read;

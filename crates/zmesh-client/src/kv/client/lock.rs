@@ -54,8 +54,8 @@ pub struct Fence {
 
 /// A held lock. It is held until it is released, dropped or lost.
 ///
-/// Dropping it releases the lock in the background, which [`Node::stop`](zmesh_mesh::Node::stop)
-/// waits for. A [drain](zmesh_mesh::Node::drain) also releases a lock that is still held. If the
+/// Dropping it releases the lock in the background, which [`Mesh::stop`](zmesh_mesh::Mesh::stop)
+/// waits for. A [drain](zmesh_mesh::Mesh::drain) also releases a lock that is still held. If the
 /// node stops in any other way, the lock counts as lost, and is freed when its lease expires.
 ///
 /// # Examples

@@ -211,7 +211,8 @@ impl Kv {
         Ok(())
     }
 
-    pub(crate) async fn processed_rows(
+    #[doc(hidden)]
+    pub async fn processed_rows(
         &self,
         revision: u64,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {

@@ -14,25 +14,26 @@ use crate::kv::error::Error;
 impl Kv {
     /// Reads the policy from the leader.
     #[erased]
-    pub(crate) async fn policy(&self) -> Result<Definition, Error> {
+    #[doc(hidden)]
+    pub async fn policy(&self) -> Result<Definition, Error> {
         self.query(&GetPolicy {}).await
     }
 
     /// Like [`policy`](Self::policy), with the ledger.
-    pub(crate) async fn stored_policy(&self) -> Result<StoredPolicy, Error> {
+    #[doc(hidden)]
+    pub async fn stored_policy(&self) -> Result<StoredPolicy, Error> {
         self.query(&GetStoredPolicy {}).await
     }
 
     /// Changes the policy and its ledger, and returns the revision.
-    pub(crate) async fn amend_policy(
-        &self,
-        amendment: Amendment,
-    ) -> Result<Result<u64, Rejected>, Error> {
+    #[doc(hidden)]
+    pub async fn amend_policy(&self, amendment: Amendment) -> Result<Result<u64, Rejected>, Error> {
         Ok(self.clone().with_acks(Acks::Quorum).command(&AmendPolicy { amendment }).await?.found)
     }
 
     /// Changes the policy, and returns its revision.
-    pub(crate) async fn change_policy(
+    #[doc(hidden)]
+    pub async fn change_policy(
         &self,
         command: &PolicyCommand,
     ) -> Result<Result<u64, Rejected>, Error> {

@@ -99,7 +99,8 @@ impl Kv {
         Ok(self.ask_rows(Respondent::Leader, query).await?.found)
     }
 
-    pub(crate) async fn row_events(&self, query: EventQuery) -> Result<Events, Error> {
+    #[doc(hidden)]
+    pub async fn row_events(&self, query: EventQuery) -> Result<Events, Error> {
         let (node, applied) = self.client.query(GetEvents { query }.request()?).await?;
         Ok(decode::<GetEvents>(node, applied)?.found)
     }

@@ -333,7 +333,8 @@ fn first(settled: Settled) -> Result<StepResult, Error> {
 }
 
 impl Kv {
-    pub(crate) async fn apply_large_edit(&self, edit: LargeEdit) -> Result<Settled, Error> {
+    #[doc(hidden)]
+    pub async fn apply_large_edit(&self, edit: LargeEdit) -> Result<Settled, Error> {
         Ok(self.command(&ApplyLargeEdit { edit }).await?.found)
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use zmesh_base::Effect;
 use zmesh_commands::log::{Refusal, WithHeaders};
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::PendingWrite;
 
 use super::appended::Appended;
@@ -91,7 +91,7 @@ impl Batcher {
     /// closes if the node stops while the records are in flight.
     pub(super) fn put(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         topic: &impl BatchAppender,
         records: Vec<WithHeaders>,
         departure: Option<Departure>,

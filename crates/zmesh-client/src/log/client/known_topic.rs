@@ -8,7 +8,7 @@ use crate::log::bookmark::TopicOrigin;
 
 /// The topic incarnation that a handle last saw, if any. Shared between clones.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client::log) struct KnownTopic(Arc<Mutex<Option<TopicOrigin>>>);
+pub(in crate::log) struct KnownTopic(Arc<Mutex<Option<TopicOrigin>>>);
 
 impl KnownTopic {
     pub(super) fn by(origin: TopicOrigin) -> Self {

@@ -65,7 +65,7 @@ impl Topic {
     }
 
     /// Returns a handle pinned to the current cluster.
-    pub(in crate::client::log) async fn pinned(&self) -> Result<Self, Error> {
+    pub(in crate::log) async fn pinned(&self) -> Result<Self, Error> {
         self.pinned_to(None).await
     }
 
@@ -129,7 +129,7 @@ impl Topic {
     /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`.
     /// Also returns the incarnation that was read.
     #[erased]
-    pub(in crate::client::log) async fn read_of(
+    pub(in crate::log) async fn read_of(
         &self,
         of: Option<TopicOrigin>,
         from: u64,

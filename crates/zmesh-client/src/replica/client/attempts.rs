@@ -24,7 +24,7 @@ const CHANGE_MIN: Duration = Duration::from_secs(3);
 
 /// The results of the attempts at one operation so far.
 #[derive(Debug)]
-pub(in crate::client::replica) struct RetryState {
+pub(in crate::replica) struct RetryState {
     /// Whether the operation is safe to retry, because it is read-only or deduplicated.
     is_repeatable: bool,
     /// Whether it sends a command of the caller.
@@ -75,7 +75,7 @@ impl RetryState {
 
     /// Attempts for a membership query or an idempotent membership change, which may have to wait
     /// for an election.
-    pub(in crate::client::replica) fn of_members() -> Self {
+    pub(in crate::replica) fn of_members() -> Self {
         Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
     }
 
@@ -87,7 +87,7 @@ impl RetryState {
     }
 
     /// Treats a rejection with this code as the final result.
-    pub(in crate::client::replica) fn answered_by(self, code: ErrorCode) -> Self {
+    pub(in crate::replica) fn answered_by(self, code: ErrorCode) -> Self {
         Self { answer: Some(code), ..self }
     }
 

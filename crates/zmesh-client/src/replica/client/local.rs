@@ -2,11 +2,12 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 
@@ -46,20 +47,26 @@ pub trait LocalReplica: Debug + Send + Sync {
     /// Performs an operation locally, or forwards it if another replica is the leader.
     fn operate<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Mesh,
         operation: OperationKind,
         bytes: Bytes,
         timeout: Duration,
     ) -> LocalFuture<'a, OperationResponse>;
 
     /// Submits a command, locally or to the leader, without waiting for its outcome.
-    fn send<'a>(&'a self, node: &'a Node, bytes: Bytes) -> LocalFuture<'a, ()>;
+    fn send<'a>(&'a self, node: &'a Mesh, bytes: Bytes) -> LocalFuture<'a, ()>;
 
     /// Runs a blocking query.
     fn wait<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Mesh,
         query: Bytes,
         timeout: Duration,
     ) -> LocalFuture<'a, Applied>;
+}
+
+/// A handle to a replica on the client's node: a `zmesh::replica::Replica`.
+pub trait AsLocalReplica {
+    /// The replica, as its clients use it.
+    fn as_local(&self) -> Arc<dyn LocalReplica>;
 }

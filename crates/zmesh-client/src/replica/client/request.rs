@@ -7,7 +7,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, Time, erased};
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::message::stalls::mark::Kind;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;
@@ -257,19 +257,19 @@ impl Client {
 
 /// The time budget of an operation.
 #[derive(Clone, Copy)]
-pub(in crate::client::replica) struct TimeBudget<'a> {
+pub(in crate::replica) struct TimeBudget<'a> {
     /// The node, whose stop ends the operation.
-    pub(in crate::client::replica) node: &'a Node,
-    pub(in crate::client::replica) clock: Clock,
-    pub(in crate::client::replica) deadline: Time,
+    pub(in crate::replica) node: &'a Mesh,
+    pub(in crate::replica) clock: Clock,
+    pub(in crate::replica) deadline: Time,
     /// The initial length of the budget.
-    pub(in crate::client::replica) timeout: Duration,
+    pub(in crate::replica) timeout: Duration,
 }
 
 impl TimeBudget<'_> {
     /// Retries until there is a response, a failure is permanent, the deadline passes, the node
     /// stops or the caller leaves. `ask` receives the timeout of its attempt.
-    pub(in crate::client::replica) async fn repeat<T, F>(
+    pub(in crate::replica) async fn repeat<T, F>(
         self,
         attempts: &mut RetryState,
         mut ask: impl FnMut(Duration) -> F,
@@ -326,7 +326,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn last_attempt_has_time_for_a_response() {
-        let node = Node::builder("client").start().unwrap();
+        let node = zmesh::Node::builder("client").start().unwrap();
         let clock = Clock::start();
         for timeout in (1_000..1_200).map(Duration::from_millis) {
             let budget =

@@ -335,7 +335,7 @@ mod tests {
     use zmesh_base::error::ErrorCode;
     use zmesh_base::feature::LEVEL_MAX;
     use zmesh_mesh::message::peer_choice::Filter;
-    use zmesh_mesh::{HandlerError, Node};
+    use zmesh_mesh::{HandlerError, Mesh};
     use zmesh_protocol::replica::ack::AckLevel;
     use zmesh_protocol::replica::{labels, operation};
     use zmesh_transport::keys::Role;
@@ -346,7 +346,7 @@ mod tests {
     #[tokio::test]
     async fn first_write_keeps_its_name_through_an_election() {
         const LONG: Duration = Duration::from_secs(60);
-        let replica = Node::builder("replica").bind("tcp://127.0.0.1:0").start().unwrap();
+        let replica = zmesh::Node::builder("replica").bind("tcp://127.0.0.1:0").start().unwrap();
         replica.set_system_label(&labels::raft_id_label("s"), Some("1".to_owned()));
         replica.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
         replica.set_system_label(labels::LEVEL_LABEL, Some(LEVEL_MAX.to_string()));
@@ -366,7 +366,8 @@ mod tests {
             }))
         };
         replica.on_system("_s.command", Role::Client).request_raw(handler).unwrap();
-        let node = Node::builder("client").connect(replica.address().unwrap()).start().unwrap();
+        let node =
+            zmesh::Node::builder("client").connect(replica.address().unwrap()).start().unwrap();
         node.wait_for_peers(&Filter::any(), 1, LONG).await.unwrap();
 
         let client = Client::new(&node, "s").with_timeout(LONG);

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zmesh_base::erased;
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::HandlerError;
+use zmesh_mesh::Mesh;
+use zmesh_node::access::Access;
 use zmesh_replica::digest::RULES;
 
 use super::of_member;
@@ -50,7 +52,7 @@ pub struct ClusterComparison {
 ///
 /// Dropping the future has no effect.
 #[erased]
-pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, MirrorError> {
+pub async fn compare(source: &Mesh, target: &Mesh) -> Result<ClusterComparison, MirrorError> {
     let mut turn = 0;
     loop {
         match compare_through(source, target, turn).await {
@@ -64,7 +66,7 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
 }
 
 /// The number of connected members, in the cluster that has more.
-fn member_count(source: &Node, target: &Node) -> usize {
+fn member_count(source: &Mesh, target: &Mesh) -> usize {
     let count = |node| Kv::new(node).client().replicas().len();
     count(source).max(count(target))
 }
@@ -72,8 +74,8 @@ fn member_count(source: &Node, target: &Node) -> usize {
 /// Compares through the members whose `turn` it is.
 #[erased]
 async fn compare_through(
-    source: &Node,
-    target: &Node,
+    source: &Mesh,
+    target: &Mesh,
     turn: usize,
 ) -> Result<ClusterComparison, MirrorError> {
     let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
@@ -139,9 +141,9 @@ async fn compare_through(
 }
 
 /// Whether the current rules of the two clusters become equal within a few attempts.
-async fn rules_meet(source: &Node, target: &Node) -> Result<bool, MirrorError> {
-    let rules = async |node: &Node| {
-        let policy = node.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+async fn rules_meet(source: &Mesh, target: &Mesh) -> Result<bool, MirrorError> {
+    let rules = async |node: &Mesh| {
+        let policy = Access::of(node).with_timeout(OPERATION_TIMEOUT).read().await?;
         Ok::<_, MirrorError>((policy.enforced, policy.rules, policy.quotas))
     };
     for _ in 0..ATTEMPTS {

@@ -14,7 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_base::time::{Clock, Time};
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::HandlerError;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
 use super::{full_disk, of_member, other_source};
@@ -82,7 +83,7 @@ struct QueuedPart {
 
 impl StandbyRun {
     pub(super) fn new(
-        node: &Node,
+        node: &Mesh,
         groups: StandbyGroups,
         states: &[StandbyState],
         note: StandbyNote,

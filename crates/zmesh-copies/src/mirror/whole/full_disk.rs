@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 
 use crate::error::ErrorCode;
 use crate::kv;
@@ -20,8 +20,8 @@ use crate::replica::ClientError;
 /// The standby's topics with the offset from which the source still has their records. The disk
 /// has accepted `spare_bytes` of the last cut.
 pub(super) async fn trims(
-    source: &Node,
-    standby: &Node,
+    source: &Mesh,
+    standby: &Mesh,
     positions: &[TopicPosition],
     spare_bytes: u64,
 ) -> Result<Vec<(String, u64)>, log::Error> {

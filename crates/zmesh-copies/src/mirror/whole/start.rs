@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;
@@ -39,8 +39,8 @@ const TAKEOVER_MS: u64 = 8_000;
 
 /// One process that keeps a standby.
 pub(in crate::mirror) struct WholeMirror<'a> {
-    source: &'a Node,
-    target: &'a Node,
+    source: &'a Mesh,
+    target: &'a Mesh,
     credentials: &'a RestoredCredentials,
     /// Whether the target's data may be replaced. It is cleared once the first run has begun.
     replaces: bool,
@@ -54,8 +54,8 @@ pub(in crate::mirror) struct WholeMirror<'a> {
 
 impl<'a> WholeMirror<'a> {
     pub(in crate::mirror) fn new(
-        source: &'a Node,
-        target: &'a Node,
+        source: &'a Mesh,
+        target: &'a Mesh,
         credentials: &'a RestoredCredentials,
         replaces: bool,
     ) -> Self {

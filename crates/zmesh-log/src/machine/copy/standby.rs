@@ -25,7 +25,7 @@ use crate::log::options::TopicOptions;
 use crate::log::table::LogCommand;
 use crate::log::{Refusal, record};
 use crate::machine::{CONSUMER_GROUPS_MAX, LogMachine};
-use crate::replica::{AppliedLog, Effects, Machine};
+use crate::replica::{AppliedLog, Effects, StateMachine};
 use crate::schedule::pending::{ScheduleEntry, TopicSchedule};
 use crate::schedule::release;
 use crate::scope::is_of_cluster;

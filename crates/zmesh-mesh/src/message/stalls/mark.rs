@@ -5,10 +5,12 @@
 /// Marks a request as watched. It is small, because every request in flight has space for one.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestMark {
-    pub(crate) watcher: u32,
-    pub(crate) kind: Kind,
+    /// The watcher that has sent the request.
+    pub watcher: u32,
+    /// What the watcher may do to the request.
+    pub kind: Kind,
     /// The size of the payload, in KiB.
-    pub(crate) kib: u16,
+    pub kib: u16,
 }
 
 /// What a watcher may expect of a request, and do to it.

@@ -164,7 +164,7 @@ mod tests {
         let whole = forward().header().encode(&forward().payload);
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `forward` | `{hex}` |");
-        let document = include_str!("../../../../../../../docs/internals/sites.md");
+        let document = include_str!("../../../../../docs/internals/sites.md");
         assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Forward::decode(whole.clone()), Ok(forward()));
         // The payload is the remainder, so only the header can be truncated.
@@ -186,7 +186,7 @@ mod tests {
         let whole = spread.encode();
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `spread` | `{hex}` |");
-        let document = include_str!("../../../../../../../docs/internals/sites.md");
+        let document = include_str!("../../../../../docs/internals/sites.md");
         assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Spread::decode(whole.clone()), Ok(spread.clone()));
         for end in 0..whole.len() - spread.tail.len() {

@@ -16,7 +16,7 @@ use crate::rights::permissions::Principal;
 
 impl<T> Core<T> {
     /// Handles a packet that the neighbour on `link` may pass on for the node `from`.
-    pub(in crate::mesh::node::core) fn packet_arrived(
+    pub(crate) fn packet_arrived(
         &mut self,
         now: Time,
         link: Route,

@@ -17,7 +17,7 @@ use crate::message::{Message, TUNNEL_SUBJECT, without_behalf};
 
 impl<T> Core<T> {
     /// Acts as the transport for a frame from the send queue of a tunnel.
-    pub(in crate::mesh::node::core) fn carry(&mut self, now: Time, id: u64, outbound: Outbound) {
+    pub(crate) fn carry(&mut self, now: Time, id: u64, outbound: Outbound) {
         if self.tunnels.all.get(&id).is_some_and(|tunnel| tunnel.takes_segment(0)) {
             self.take_frame(now, id, outbound);
             self.transmit(now, id, 0);
@@ -88,12 +88,7 @@ impl<T> Core<T> {
     }
 
     /// Sends a packet that no window bounds, unless the neighbour does not read.
-    pub(in crate::mesh::node::core) fn send_signal(
-        &mut self,
-        now: Time,
-        link: Option<Route>,
-        packet: Packet,
-    ) {
+    pub(crate) fn send_signal(&mut self, now: Time, link: Option<Route>, packet: Packet) {
         self.send_packet(now, link.filter(|link| self.links.takes_signal(*link)), packet);
     }
 

@@ -227,7 +227,7 @@ mod tests {
             data: "hi".into(),
         }];
         let whole = Bytes::from(Packet::encode(&packets, b"!"));
-        let document = include_str!("../../../../../../../docs/internals/routes.md");
+        let document = include_str!("../../../../../docs/internals/routes.md");
         assert!(document.replace([' ', '\n'], "").contains(&format!("{whole:x}")), "{whole:x}");
         assert_eq!(Packet::decode(whole.clone()), Ok((packets, "!".into())));
         for end in 0..whole.len() - 1 {

@@ -11,11 +11,13 @@ use zmesh_protocol::access::Denied;
 /// The longest name in a denial, with every byte escaped.
 const WHAT_BYTES_MAX: usize = 1_024;
 
+/// The denials since the last report.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Denials {
-    pub(crate) distinct: Vec<Denial>,
+    /// Each different denial, with its count.
+    pub distinct: Vec<Denial>,
     /// The number of denials that did not fit.
-    pub(crate) suppressed: u64,
+    pub suppressed: u64,
 }
 
 /// Equal denials within about a second.
@@ -47,7 +49,8 @@ impl Denials {
         other.distinct.into_iter().for_each(|denial| self.merge(denial));
     }
 
-    pub(crate) fn total(&self) -> u64 {
+    /// The number of denials.
+    pub fn total(&self) -> u64 {
         self.distinct.iter().fold(self.suppressed, |sum, denial| sum.saturating_add(denial.count))
     }
 

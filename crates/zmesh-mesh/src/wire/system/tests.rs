@@ -1,6 +1,7 @@
 //! Tests of `system`.
 
 use super::*;
+use crate::wire::handshake::{FEATURES, RefuseReason};
 
 fn handshake() -> Handshake {
     Handshake {

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use zmesh_base::watch;
 use zmesh_commands::kv::command::policy::PolicyTable;
-use zmesh_mesh::Node;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, key_holders};
+
+use crate::Node;
 
 /// The delay before a failed change is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

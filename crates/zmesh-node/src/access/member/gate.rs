@@ -15,7 +15,7 @@ use zmesh_commands::kv::command::policy::PolicyCommand;
 use zmesh_commands::kv::table::{AmendPolicy, ChangePolicy, GetStoredPolicy, StoreCommand};
 use zmesh_member::gate::{CommandGate, Passage};
 use zmesh_member::{Replica, WeakReplica};
-use zmesh_mesh::{HandlerError, Node};
+use zmesh_mesh::HandlerError;
 use zmesh_protocol::access::amendment::Amendment;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::lockout::{self, LeaderView};
@@ -24,6 +24,7 @@ use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_replica::Progress;
 use zmesh_transport::keys::KeyPair;
 
+use crate::Node;
 use crate::access::follower::{PolicyFollower, now};
 
 pub(super) struct PolicyGate {

@@ -13,10 +13,11 @@ use zmesh_base::{SmallMap, Time, watch};
 use zmesh_commands::kv::command::policy::PolicyTable;
 use zmesh_commands::log::GROUPS_LABEL;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
-use zmesh_mesh::{Node, RegisterError};
+use zmesh_mesh::RegisterError;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_transport::keys::{KEY_BYTES, PublicKey, Role};
 
+use crate::Node;
 use crate::access::follower::now;
 
 /// The request for the keys from which a member has links.

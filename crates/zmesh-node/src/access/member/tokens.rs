@@ -11,8 +11,8 @@ use zmesh_base::{Time, watch};
 use zmesh_client::kv::Kv;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
-use zmesh_mesh::Node;
 
+use crate::Node;
 use crate::access::contacts;
 use crate::access::follower::now;
 

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use zmesh_mesh::Node;
-
 use super::{CONFIRM_TIMEOUT, Service};
 use crate::publish::error::SubscribeError;
 use crate::publish::message::{Loss, Message};
 use crate::publish::publisher::Publisher;
+use zmesh_mesh::Mesh;
 
 impl Service {
     /// Adds a pattern that may have a queue group of its own, and returns its id.
@@ -34,7 +33,7 @@ impl Service {
     /// for the subscription's withdrawn patterns have arrived or are lost.
     pub(in crate::publish) async fn settled(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         subscription: u64,
         revision: u64,
     ) {
@@ -48,7 +47,7 @@ impl Service {
     /// Whether a message may have recipients, other than the local patterns that `is_skipped`.
     pub(in crate::publish) fn has_recipients(
         &self,
-        node: &Node,
+        node: &Mesh,
         subject: &str,
         is_skipped: impl Fn(u64) -> bool,
     ) -> bool {
@@ -60,7 +59,7 @@ impl Service {
     /// Looks at the subscriptions that this node serves.
     pub(in crate::publish) fn inspect<T>(
         &self,
-        node: &Node,
+        node: &Mesh,
         see: impl FnOnce(&Publisher) -> T,
     ) -> T {
         let mut publishing = self.publishing.lock();

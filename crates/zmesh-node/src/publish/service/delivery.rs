@@ -7,17 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time};
-use zmesh_mesh::{Node, RequestError, TickError};
+use zmesh_mesh::{RequestError, TickError};
 use zmesh_protocol::headers::Headers;
 
 use super::{LinkedNodes, Publishing, Service, sent};
 use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, KeptTick, SentBatch};
 use crate::publish::screening::Screening;
 use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT, TickPosition};
+use zmesh_mesh::Mesh;
 
 impl Service {
     /// Starts the task, unless it runs.
-    pub(super) fn start_delivery(node: &Node, publishing: &mut Publishing) {
+    pub(super) fn start_delivery(node: &Mesh, publishing: &mut Publishing) {
         if !std::mem::replace(&mut publishing.has_task, true) {
             node.spawn_task(run(node.weak().itself()));
         }
@@ -34,7 +35,7 @@ impl Service {
     }
 
     /// Does the work that is due, and returns the next wake-up time.
-    fn deliver(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    fn deliver(self: &Arc<Self>, node: &Mesh) -> Option<Time> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         if publishing.table.due().is_some_and(|due| due <= now) {
@@ -54,7 +55,7 @@ impl Service {
     /// Returns `None` if the link will never take the tick.
     fn send_kept(
         &self,
-        node: &Node,
+        node: &Mesh,
         links: &LinkedNodes,
         to: &NodeId,
         position: TickPosition,
@@ -80,7 +81,7 @@ impl Service {
         }
     }
 
-    fn ask(self: &Arc<Self>, node: &Node, links: &LinkedNodes, request: AckRequest) {
+    fn ask(self: &Arc<Self>, node: &Mesh, links: &LinkedNodes, request: AckRequest) {
         let AckRequest { node: to, position, timeout, .. } = &request;
         let asked = PublishEnvelope::head(self.incarnation, *position, &[], None);
         let response = (*to != self.own).then(|| {
@@ -100,8 +101,8 @@ impl Service {
         });
     }
 
-    /// See [`Node::flush`].
-    pub(in crate::publish) async fn flush(&self, node: &Node, limit: Duration) -> Vec<NodeId> {
+    /// See [`Node::flush`](crate::Node::flush).
+    pub(in crate::publish) async fn flush(&self, node: &Mesh, limit: Duration) -> Vec<NodeId> {
         let unconfirmed = self.acknowledged(node, FlushOf::All, limit).await;
         let mut nodes = self.publishing.lock().table.take_incomplete();
         nodes.extend(unconfirmed);
@@ -111,7 +112,7 @@ impl Service {
     /// Returns the nodes that have not acknowledged the messages so far within `limit`.
     pub(super) async fn acknowledged(
         &self,
-        node: &Node,
+        node: &Mesh,
         of: FlushOf,
         limit: Duration,
     ) -> Vec<NodeId> {
@@ -142,7 +143,7 @@ fn acknowledgement(reply: Result<Bytes, RequestError>) -> Result<Acknowledgement
     }
 }
 
-async fn run(node: Node) {
+async fn run(node: Mesh) {
     let service = Service::of(&node);
     loop {
         let woken = service.deliverable.notified();

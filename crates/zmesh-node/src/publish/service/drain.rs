@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use zmesh_base::{NodeId, SmallMap};
-use zmesh_mesh::Node;
 use zmesh_mesh::lifecycle::{Draining, LastTick, Participant, Stage};
 
 use super::{CONFIRM_TIMEOUT, Service};
@@ -13,6 +12,7 @@ use crate::publish::error::names;
 use crate::publish::publisher::FlushOf;
 use crate::publish::subscriber::Subscriber;
 use crate::publish::wire::{BURST, PublishEnvelope, TickPosition};
+use zmesh_mesh::Mesh;
 
 /// How long to wait for messages in transit from publishers that confirm without final counts.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
@@ -48,7 +48,7 @@ impl Participant for Service {
         self.publishing.lock().table.lost(self.clock.now(), node, was_silent);
     }
 
-    fn settle(self: Arc<Self>, node: Node, limit: Duration) -> Option<Draining> {
+    fn settle(self: Arc<Self>, node: Mesh, limit: Duration) -> Option<Draining> {
         if !self.publishing.lock().counted().has_unacknowledged(&self.own) {
             return None;
         }

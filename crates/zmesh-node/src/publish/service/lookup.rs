@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::NodeId;
-use zmesh_mesh::Node;
 use zmesh_mesh::peers::REFUSES_LABEL;
 
 use super::{Publishing, Service};
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{Interest, LOOKUP};
+use zmesh_mesh::Mesh;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Looks up the subscriptions of `silent`, and wakes the messages that wait for them.
-pub(super) async fn look_up(node: Node, silent: NodeId, link: LinkedNode) {
+pub(super) async fn look_up(node: Mesh, silent: NodeId, link: LinkedNode) {
     let found = ask_relay(&node, &silent, link).await;
     let service = Service::of(&node);
     let mut publishing = service.publishing.lock();
@@ -31,7 +31,7 @@ pub(super) async fn look_up(node: Node, silent: NodeId, link: LinkedNode) {
 }
 
 /// A node that pauses completes no handshake, so it is reached through a relay.
-async fn ask_relay(node: &Node, silent: &NodeId, link: LinkedNode) -> Option<Interest> {
+async fn ask_relay(node: &Mesh, silent: &NodeId, link: LinkedNode) -> Option<Interest> {
     let mut routes = node.reachable().into_iter();
     let route = routes.find(|it| it.node == *silent && !it.labels.contains_key(REFUSES_LABEL))?;
     let incarnation = Bytes::copy_from_slice(&link.incarnation.0.to_le_bytes());

@@ -13,7 +13,7 @@ use zmesh_base::{Incarnation, NodeId, Time, watch};
 use zmesh_mesh::link::identity::LeaveReason;
 use zmesh_mesh::peers::SUBSCRIBES_LABEL;
 use zmesh_mesh::rights::permissions::Behalf;
-use zmesh_mesh::{Event, Events, Lagged, Node, RequestError};
+use zmesh_mesh::{Event, Events, Lagged, RequestError};
 use zmesh_protocol::access::{Denied, Verb};
 use zmesh_protocol::labels::LABELS_MAX;
 
@@ -27,6 +27,7 @@ use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
 use crate::publish::wire::{
     Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
 };
+use zmesh_mesh::Mesh;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl Subscribing {
 
 impl Service {
     /// Lowers the bytes by which publishers wait, since what they have sent is kept whatever the budget.
-    pub(super) fn blocking_window(node: &Node, bytes: usize) -> usize {
+    pub(super) fn blocking_window(node: &Mesh, bytes: usize) -> usize {
         let budget = node.memory().limited();
         budget.map_or(bytes, |it| bytes.min(it.largest(Priority::Subscription) / BLOCKED_FEEDS))
     }
@@ -68,7 +69,7 @@ impl Service {
     /// Adds a subscription, and returns its id.
     pub(in crate::publish) fn subscribe(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         mut options: Options,
     ) -> Result<u64, SubscribeError> {
         if let OnSlow::Block(_) = options.on_slow {
@@ -103,12 +104,12 @@ impl Service {
 
     /// Makes a subscription end as soon as `node` may not have one of its patterns. The caller
     /// checks each pattern after it has added it, so that no change of the policy falls in between.
-    pub(in crate::publish) fn guard(&self, node: &Node, subscription: u64) {
+    pub(in crate::publish) fn guard(&self, node: &Mesh, subscription: u64) {
         self.subscribing.lock().guarded.insert(subscription, node.acts_for().cloned());
     }
 
     /// Ends the subscriptions that have lost their right.
-    fn end_denied(&self, node: &Node) {
+    fn end_denied(&self, node: &Mesh) {
         let own = node.own_rights();
         if own.is_pending() {
             // The publishers check them meanwhile.
@@ -149,7 +150,7 @@ impl Service {
     /// Sends new patterns to the publishers, and waits for those that respond within `timeout`.
     pub(in crate::publish) async fn establish(
         self: &Arc<Self>,
-        node: &Node,
+        node: &Mesh,
         ids: &[u64],
         timeout: Duration,
     ) -> Result<(), SubscribeError> {
@@ -266,7 +267,7 @@ impl Service {
     /// The reply to a publisher that asks what has arrived of its ticks up to `sent`.
     pub(in crate::publish) fn acknowledge(
         &self,
-        node: &Node,
+        node: &Mesh,
         from: &NodeId,
         origin: Incarnation,
         sent: TickPosition,
@@ -298,7 +299,7 @@ impl Service {
     }
 
     /// Sends the due interest updates to publishers, and returns the next wake-up time.
-    pub(in crate::publish) fn send_updates(self: &Arc<Self>, node: &Node) -> Option<Time> {
+    pub(in crate::publish) fn send_updates(self: &Arc<Self>, node: &Mesh) -> Option<Time> {
         let now = self.clock.now();
         let mut publishing = self.publishing.lock();
         self.refresh(node, now, &mut publishing);
@@ -374,7 +375,7 @@ impl Service {
 struct SubscribingTask(Arc<Service>);
 
 impl SubscribingTask {
-    async fn run(self, node: Node, mut events: Events, mut rights: watch::Receiver<()>) {
+    async fn run(self, node: Mesh, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
         loop {
             let wakes_at = service.send_updates(&node);

@@ -1,7 +1,7 @@
 //! Metrics of the access policy and of certificates.
 
 use zmesh_base::SmallMap;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 use zmesh_node::access::StaleToken;
 use zmesh_node::status::{CertificateStatus, PolicyStatus};
 

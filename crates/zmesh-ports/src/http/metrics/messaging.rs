@@ -1,6 +1,6 @@
 //! Metrics of publish/subscribe and of the links between sites.
 
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 
 use super::text::MetricsText;
 use crate::port::traffic::{Messages, Traffic};

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_base::limit::{CONSOLE_NODES, CONSOLE_SURVEYED_NODES};
-use zmesh_mesh::{Node, RequestError};
+use zmesh_mesh::RequestError;
+use zmesh_node::Node;
 
 use super::conditions::MirrorFact;
 use super::roster::{Answer, Sighting};

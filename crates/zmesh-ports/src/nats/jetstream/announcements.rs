@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
-use zmesh_mesh::{HandlerId, Node};
+use zmesh_mesh::HandlerId;
 use zmesh_node::__private::NatsStreamsRequest;
+use zmesh_node::Node;
 
 use super::catalog::StreamCatalog;
 use crate::nats::info::ClientTransport;

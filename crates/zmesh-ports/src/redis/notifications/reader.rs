@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use zmesh_node::__private::has_leader;
+use zmesh_node::access::Access;
 
 use crate::access::{Identity, Verb};
 use crate::id::NodeId;
@@ -109,7 +110,7 @@ impl NotificationReader {
         for name in publishers {
             let client =
                 Identity::new(NodeId::new(str::from_utf8(&name).ok()?).ok()?, Role::Client);
-            let rights = self.kv.client().node().access().policy().rights(&client);
+            let rights = Access::of(self.kv.client().node()).policy().rights(&client);
             messages.retain(|it| rights.allows(Verb::Publish, escape(&it.channel).as_bytes()));
         }
         Some(messages)

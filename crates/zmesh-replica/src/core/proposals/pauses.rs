@@ -15,7 +15,7 @@ use crate::consensus::Log;
 use crate::core::Core;
 use crate::core::operation::OpenOperation;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ impl<T> Proposals<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Proposes a command immediately if it begins or ends a pause, and otherwise returns it.
     pub(super) fn propose_pause(
         &mut self,

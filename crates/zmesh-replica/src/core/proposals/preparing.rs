@@ -26,7 +26,7 @@ use crate::consensus::Log;
 use crate::core::Core;
 use crate::core::operation::OpenOperation;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::owner;
 use crate::preparation::{Attempt, Preparation, Stage};
 use crate::stamp::Stamp;
@@ -187,7 +187,7 @@ impl<T> Default for Preparing<T> {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Queues a command. A retry takes the place of its abandoned original.
     pub(super) fn await_preparation(&mut self, operation: OpenOperation<T>) {
         let is_original = |it: &&mut OpenOperation<T>| {

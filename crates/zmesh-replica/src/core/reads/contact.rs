@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::consensus::Log;
 use crate::core::Core;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 
 /// Tracks for how long a replica has not been advancing.
@@ -32,7 +32,7 @@ impl LeaderContact {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Rejects the blocking queries once contact is lost.
     pub(in crate::core) fn observe_contact(&mut self) {
         let persisted = self.consensus.persisted_index();

@@ -15,7 +15,7 @@ use crate::applied_log::LogReader;
 use crate::consensus::Log;
 use crate::core::Core;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
 
 /// The response bytes after which linearizable reads wait for the next turn. Until then, no reader
@@ -100,7 +100,7 @@ impl Responses {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Sets the budget that large responses are charged to.
     pub(crate) fn charge_responses_to(&mut self, budget: Budget) {
         self.reads.responses.budget = Some(budget);

@@ -1,4 +1,4 @@
-//! Runs [slow](Machine::is_slow_query) queries one at a time, each on a fork of the state machine
+//! Runs [slow](StateMachine::is_slow_query) queries one at a time, each on a fork of the state machine
 //! and on another thread. So no number of them delays a heartbeat, a write or a quick read.
 //!
 //! A read may see any state from its read index on, so it is forked only when its turn has come.
@@ -16,7 +16,7 @@ use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use crate::consensus::Log;
 use crate::core::Core;
 use crate::error::ReplicaError;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::time::Time;
 
 /// The slow reads, each with whether it is linearizable.
@@ -87,7 +87,7 @@ impl<T> SlowReads<T> {
     }
 }
 
-impl<M: Machine> SlowRead<M> {
+impl<M: StateMachine> SlowRead<M> {
     /// Runs the query. Pass the result to [`Core::slow_read_done`].
     pub(crate) fn run(self) -> SlowReadDone {
         let log = DetachedLog { now: self.now, depends_on_now: Cell::new(false) };
@@ -110,7 +110,7 @@ impl AppliedLog for DetachedLog {
     }
 }
 
-impl<M: Machine, T, L: Log> Core<M, T, L> {
+impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Takes the next slow read, unless one is running.
     pub(crate) fn take_slow_read(&mut self) -> Option<SlowRead<M>> {
         if self.reads.slow.running.is_some() {

@@ -42,7 +42,7 @@ pub(super) struct Retention {
     compacted: u64,
     /// The size of the log from the low-water mark on.
     log_bytes: u64,
-    /// The index of the last [barrier](crate::Machine::last_barrier), whose snapshot must become S0.
+    /// The index of the last [barrier](crate::StateMachine::last_barrier), whose snapshot must become S0.
     pub(super) barrier: Option<u64>,
 }
 

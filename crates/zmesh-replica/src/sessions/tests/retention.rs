@@ -12,7 +12,7 @@ const MIB: usize = 1 << 20;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct Padder(u8);
 
-impl Machine for Padder {
+impl StateMachine for Padder {
     fn apply(&mut self, _: u64, command: &Bytes, _: &mut Effects) -> Bytes {
         self.0 = self.0.wrapping_add(1);
         vec![self.0; 1 + usize::from(command[0]) * 1_024].into()

@@ -1,6 +1,8 @@
 //! Tests of preparing and applying scripts. tests/python/redis compares their replies with Valkey's.
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
+use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
+
 use super::*;
 use crate::KvMachine;
 use crate::codec::Row;
@@ -8,9 +10,8 @@ use crate::kv::Limits;
 use crate::kv::table::{CancelScript, FindScript, KillFoundScript, SetLimits};
 use crate::redis::batch::RedisBatch;
 use crate::replica::{
-    Attempt, Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Sessions, Stamp, image_bytes,
+    Attempt, Effects, FEATURE_LEVEL, NoAppliedLog, Sessions, Stamp, StateMachine, image_bytes,
 };
-use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
 
 const COUNT: &str =
     "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";

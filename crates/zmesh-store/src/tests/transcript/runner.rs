@@ -14,7 +14,7 @@ use crate::kv::table::{SetEviction, SetLimits};
 use crate::mvcc::KeyStore;
 use crate::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use crate::redis::scripts::needs_lua;
-use crate::replica::{Attempt, Effects, Machine};
+use crate::replica::{Attempt, Effects, StateMachine};
 use crate::restricted::owner;
 
 /// Longer replies are cut, and followed by a digest.

@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Time, watch};
 use zmesh_commands::kv::{Failure, KeyRange, Lease};
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::pending_count::Counted;
 use zmesh_mesh::lifecycle::{Draining, Item, Participant, Phase, Stage};
 
@@ -168,7 +168,7 @@ impl Drop for LeaseKeeper {
 }
 
 impl LockClaim {
-    fn node(&self) -> &Node {
+    fn node(&self) -> &Mesh {
         self.kv.client.node()
     }
 

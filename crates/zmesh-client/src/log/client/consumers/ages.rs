@@ -25,7 +25,8 @@ pub struct GroupAges {
 }
 
 impl Topic {
-    pub(crate) async fn health(&self) -> Result<TopicHealth, Error> {
+    #[doc(hidden)]
+    pub async fn health(&self) -> Result<TopicHealth, Error> {
         let client = self.client().await?;
         let query = GetHealth { topic: self.valid_name()?, now: client.node().wall().unix_ms() };
         request::query(&client, query).await

@@ -40,7 +40,7 @@ pub struct ConsumerBuilder {
 /// dropped.
 ///
 /// Dropping it leaves the consumer group in the background, like [`leave`](Self::leave). So does a
-/// [drain](zmesh_mesh::Node::drain) of its node.
+/// [drain](zmesh_mesh::Mesh::drain) of its node.
 ///
 /// # Examples
 ///

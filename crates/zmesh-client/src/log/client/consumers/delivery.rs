@@ -88,9 +88,10 @@ pub(crate) struct SettleRequest {
 
 /// The future result of a verdict that has been queued.
 #[derive(Debug)]
-pub(crate) enum Confirmation {
+pub enum Confirmation {
     /// The verdict needs no response, or could not be queued.
     Known(Option<GroupError>),
+    /// The result has yet to arrive.
     Pending(oneshot::Receiver<Result<(), GroupError>>),
 }
 
@@ -216,7 +217,8 @@ impl Delivery {
         self.start_failure(&error, "", true).await
     }
 
-    pub(crate) fn start_failure(
+    #[doc(hidden)]
+    pub fn start_failure(
         mut self,
         error: &impl Display,
         traceback: &str,

@@ -256,6 +256,6 @@ pub(super) fn decode<R: Row>(answer: (NodeId, Applied)) -> Result<R::Response, G
     Ok(response?)
 }
 
-pub(in crate::client::log) fn encode(row: &impl Row<Error = Malformed>) -> Bytes {
+pub(in crate::log) fn encode(row: &impl Row<Error = Malformed>) -> Bytes {
     row.request().expect("only the state machine checks the rows of consumer groups")
 }

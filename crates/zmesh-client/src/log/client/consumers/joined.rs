@@ -9,7 +9,7 @@ use zmesh_base::{Effect, Time, watch};
 use zmesh_commands::log::consumers::GroupOptions;
 use zmesh_commands::log::consumers::table::JoinGroup;
 use zmesh_commands::log::jobs::StopReason;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::pending_count::Counted;
 use zmesh_mesh::lifecycle::{Draining, Item, Participant, Stage};
 
@@ -20,7 +20,7 @@ use super::group::Group;
 /// A consumer that has joined.
 #[derive(Debug)]
 pub(super) struct JoinedConsumer {
-    pub(super) node: Node,
+    pub(super) node: Mesh,
     /// The fetched records that the application has not received, and retryable errors.
     pub(super) buffer: Mutex<mpsc::Receiver<Result<Delivery, GroupError>>>,
     /// The number of records that the application is waiting for.

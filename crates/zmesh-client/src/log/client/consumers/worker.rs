@@ -2,7 +2,7 @@
 //!
 //! This file has the options and the handle. The [`pool`] does the work.
 
-pub(in crate::client::log) mod job;
+pub(in crate::log) mod job;
 mod lease;
 mod pool;
 mod prefetch;
@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, erased, watch};
 use zmesh_commands::log::consumers::BATCH_MAX;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::{Draining, Participant, Stage};
 
 use super::error::{GroupError, node_stopped};
@@ -36,7 +36,7 @@ const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// worker continues through failovers, and rejoins if its session has expired.
 ///
 /// Dropping the worker [drains](Self::drain) it in the background, and so does a
-/// [drain](zmesh_mesh::Node::drain) of its node. A [stop](zmesh_mesh::Node::stop) of the node
+/// [drain](zmesh_mesh::Mesh::drain) of its node. A [stop](zmesh_mesh::Mesh::stop) of the node
 /// [interrupts](Self::shutdown) the handlers.
 ///
 /// # Examples
@@ -75,7 +75,7 @@ struct WorkerControl {
 
 impl Group {
     /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
-    /// instance needs its own name, such as [`Node::id`](zmesh_mesh::Node::id).
+    /// instance needs its own name, such as [`Mesh::id`](zmesh_mesh::Mesh::id).
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
         let limits = JobLimits::new(1);
         WorkerBuilder { group: self.clone(), name: name.into(), limits, time_limit: None }
@@ -297,7 +297,7 @@ impl Participant for WorkerControl {
         })
     }
 
-    fn settle(self: Arc<Self>, _node: Node, _limit: Duration) -> Option<Draining> {
+    fn settle(self: Arc<Self>, _node: Mesh, _limit: Duration) -> Option<Draining> {
         self.ended.borrow().is_none().then_some(())?;
         self.enter(PoolMode::Interrupt);
         // A drain has no time left if it has waited for these jobs.

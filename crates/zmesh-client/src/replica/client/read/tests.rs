@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zmesh_base::feature::LEVEL_MAX;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::message::peer_choice::Filter;
 use zmesh_protocol::replica::labels;
 use zmesh_transport::keys::Role;
@@ -13,8 +13,8 @@ use super::*;
 const TERM: u64 = 5;
 const LONG: Duration = Duration::from_secs(60);
 
-fn replica(name: &str, raft_id: u64) -> Node {
-    let node = Node::builder(name).bind("tcp://127.0.0.1:0").start().unwrap();
+fn replica(name: &str, raft_id: u64) -> zmesh::Node {
+    let node = zmesh::Node::builder(name).bind("tcp://127.0.0.1:0").start().unwrap();
     node.set_system_label(labels::LEVEL_LABEL, Some(LEVEL_MAX.to_string()));
     node.set_system_label(&labels::raft_id_label("s"), Some(format!("{raft_id:016x}")));
     node.set_system_label(&labels::cluster_label("s"), Some(uuid::Uuid::max().to_string()));
@@ -22,7 +22,7 @@ fn replica(name: &str, raft_id: u64) -> Node {
 }
 
 /// Responds with these bytes, or never if `None`.
-fn answer(node: &Node, subject: &str, bytes: Option<Bytes>) {
+fn answer(node: &Mesh, subject: &str, bytes: Option<Bytes>) {
     let handler = move |_| {
         let bytes = bytes.clone();
         async move { Ok(if let Some(bytes) = bytes { bytes } else { std::future::pending().await }) }
@@ -43,7 +43,7 @@ async fn read(level: AckLevel, follower_reply: Option<(u64, u64)>) -> (Bytes, Ac
     answer(&leader, "_s.query.parallel", applied(level, "parallel"));
     let term = follower_reply.map(|(id, term)| operation::encode_term(id, term).to_vec().into());
     answer(&follower, "_s.term", term);
-    let node = Node::builder("client").connect(leader.address().unwrap());
+    let node = zmesh::Node::builder("client").connect(leader.address().unwrap());
     let node = node.connect(follower.address().unwrap()).start().unwrap();
     node.wait_for_peers(&Filter::any(), 2, LONG).await.unwrap();
     let client = Client::new(&node, "s").with_timeout(LONG);
@@ -82,7 +82,7 @@ async fn leader_that_has_asked_a_quorum_needs_no_follower() {
 async fn real_replicas_confirm_a_parallel_read() {
     let cluster = zmesh::testing::TestCluster::start(3).await.unwrap();
     let addresses = (0..3).map(|number| cluster.node(number).address().unwrap());
-    let node = addresses.fold(Node::builder("reader"), |builder, it| builder.connect(it));
+    let node = addresses.fold(zmesh::Node::builder("reader"), |builder, it| builder.connect(it));
     let kv = crate::kv::Kv::new(&node.start().unwrap()).with_timeout(LONG);
     kv.set("k", "v").await.unwrap();
     let client = kv.client();

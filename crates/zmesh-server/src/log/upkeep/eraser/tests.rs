@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh_member::Replica;
-use zmesh_mesh::Node;
+use zmesh_node::Node;
 use zmesh_replica::ReplicaSettings;
 
 use crate::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};

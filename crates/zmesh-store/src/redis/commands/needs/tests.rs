@@ -9,7 +9,7 @@ use crate::clock::ClockReading;
 use crate::redis::BatchMode;
 use crate::redis::batch::RedisBatch;
 use crate::redis::scripts::Scripting;
-use crate::replica::{Effects, Machine, Stamp};
+use crate::replica::{Effects, Stamp, StateMachine};
 use crate::rows::layout::Row;
 
 const WORDS: &str = "secret secret secret list set zset text sec* 0 1 1 2 -1 + - > AND BY COUNT \

@@ -104,7 +104,8 @@ impl Job {
         InterceptedJob { returned, worker }
     }
 
-    pub(crate) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+    #[doc(hidden)]
+    pub fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
         let lease = Arc::clone(&self.lease);
         async move { lease.lost().await }
     }

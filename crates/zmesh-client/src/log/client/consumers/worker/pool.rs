@@ -22,7 +22,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use zmesh_base::{Clock, watch};
 use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Verdict};
 use zmesh_commands::log::jobs::StopReason;
-use zmesh_mesh::Node;
+use zmesh_mesh::Mesh;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};
@@ -51,7 +51,7 @@ pub(super) enum PoolMode {
 
 /// The handlers of a worker, and the deliveries before and after them.
 pub(super) struct WorkerPool {
-    node: Node,
+    node: Mesh,
     clock: Clock,
     lanes: Arc<[WorkerLane]>,
     /// Notified when a lane gets its first record or loses its last.
@@ -73,7 +73,7 @@ fn every(period: Duration) -> Interval {
 
 impl WorkerPool {
     pub(super) fn new(
-        node: Node,
+        node: Mesh,
         lanes: Vec<WorkerLane>,
         limits: JobLimits,
         priorities: Arc<Notify>,

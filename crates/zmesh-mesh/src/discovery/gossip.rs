@@ -15,14 +15,14 @@ use zmesh_base::backoff::jitter;
 use zmesh_base::{NodeId, SmallMap, Time, earliest};
 use zmesh_transport::transport::Route;
 
-use super::Core;
+use crate::core::Core;
 use crate::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, has_tunnels};
 use crate::wire::envelope::Kind;
 use crate::wire::system::{GossipDigest, KNOWN_PEERS_MAX, KnownPeer, KnownPeers, System};
 
 impl<T> Core<T> {
     /// Handles the join of a peer that understands digests.
-    pub(super) fn partner_joined(&mut self, now: Time, route: Route, peer: &NodeId) {
+    pub(crate) fn partner_joined(&mut self, now: Time, route: Route, peer: &NodeId) {
         let is_trusted = self.is_trusted(self.key(route));
         let dialed = self.dialed_address(route);
         let is_seed = dialed.is_some_and(|address| self.discovery.is_seed(&address));
@@ -38,7 +38,7 @@ impl<T> Core<T> {
         }
     }
 
-    pub(super) fn compare_lists(&mut self, now: Time) {
+    pub(crate) fn compare_lists(&mut self, now: Time) {
         while let Some(due) = self.gossip.poll(now, &mut self.rng) {
             let Some((_, route)) = self.peers.route(due.peer.as_str()) else { continue };
             let digest = self.digest_for(&due.peer);
@@ -51,7 +51,7 @@ impl<T> Core<T> {
     }
 
     /// Sends the list if it differs. A peer that knows more is asked for its own instead.
-    pub(super) fn digest_received(&mut self, now: Time, route: Route, theirs: GossipDigest) {
+    pub(crate) fn digest_received(&mut self, now: Time, route: Route, theirs: GossipDigest) {
         let Some(peer) = self.links.peer(route).cloned() else { return };
         let ours = self.digest_for(&peer);
         let differs = ours.sum != theirs.sum;
@@ -146,7 +146,7 @@ const LIST_GAP: Duration = Duration::from_millis(50);
 
 /// The peers that understand digests, and the comparisons that are due.
 #[derive(Debug, Default)]
-pub(super) struct Gossip {
+pub(crate) struct Gossip {
     repair_interval: Duration,
     partners: SmallMap<NodeId, GossipPartner>,
     /// The peer to compare with next, and when.
@@ -171,7 +171,7 @@ struct DueComparison {
 }
 
 impl Gossip {
-    pub(super) fn new(dials_gossiped: bool) -> Self {
+    pub(crate) fn new(dials_gossiped: bool) -> Self {
         let repair_interval = if dials_gossiped { REPAIR_INTERVAL } else { SEEDS_ONLY_INTERVAL };
         Self { repair_interval, ..Self::default() }
     }
@@ -184,11 +184,11 @@ impl Gossip {
         }
     }
 
-    pub(super) fn left(&mut self, peer: &NodeId) {
+    pub(crate) fn left(&mut self, peer: &NodeId) {
         self.partners.remove(peer);
     }
 
-    pub(super) fn is_partner(&self, peer: &NodeId) -> bool {
+    pub(crate) fn is_partner(&self, peer: &NodeId) -> bool {
         self.partners.contains_key(peer)
     }
 
@@ -210,7 +210,7 @@ impl Gossip {
     }
 
     /// Compares soon after a lost link, to learn whether others still have one to that node.
-    pub(super) fn repair_soon(&mut self, now: Time) {
+    pub(crate) fn repair_soon(&mut self, now: Time) {
         self.repair_at = self.repair_at.map(|at| at.min(now + LOSS_WAIT));
     }
 
@@ -238,7 +238,7 @@ impl Gossip {
         Some(DueComparison { peer, is_repair: true })
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
         earliest(self.next.as_ref().map(|(_, at)| *at), self.repair_at)
     }
 }
