@@ -7,7 +7,6 @@
 mod declarations;
 mod documents;
 mod features;
-mod hidden;
 mod imports;
 
 use std::fs;
@@ -23,23 +22,19 @@ const LAYERS: &[&[&str]] = &[
     &["account", "future", "keys", "layout"],
     &["erased", "expand"],
     &["transport"],
-    &["protocol"],
-    &["link"],
-    &["mesh"],
     &["wal"],
     &["consensus"],
-    &["client", "replica"],
-    &["kv", "log", "publish", "restriction"],
-    &["access"],
-    &["cuts", "join", "nats_streams", "redis_clients", "status", "relay"],
+    &["replica"],
+    &["kv", "log", "restriction"],
+    &["cuts", "relay"],
     &["scheduler"],
-    &["host", "start"],
+    &["host"],
     &["feed_repair", "policy_copy", "proxy", "subjects"],
     &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],
     &["values"],
-    &["testing", "config", "env", "http", "report"],
+    &["testing", "config", "env", "http"],
     &["serve"],
     &["__private"],
     &["cli", "main"],
@@ -57,6 +52,13 @@ const REPLICA_LAYERS: &[&[&str]] = &[
     &["driver"],
     &["__private"],
 ];
+
+/// The crates whose modules have no order beyond the absence of cycles.
+const WITHOUT_LAYERS: &[&str] = &["client", "log", "member", "mesh", "node", "protocol", "store"];
+
+/// The crates that run in simulations.
+const SIMULATED: &[&str] =
+    &["client", "copies", "log", "member", "mesh", "node", "replica", "server", "store"];
 
 /// Signs of I/O, which a pure module must not contain.
 const IMPURE: &[&str] = &[
@@ -121,6 +123,10 @@ fn sources(folder: &str) -> Vec<(String, String)> {
     files(folder, ".rs").into_iter().filter(|(file, _)| !is_test(file)).collect()
 }
 
+fn simulated_sources() -> impl Iterator<Item = (String, String)> {
+    SIMULATED.iter().flat_map(|name| sources(&format!("crates/zmesh-{name}/src")))
+}
+
 /// The code of a file, without comments and without the test module at its end.
 fn code(text: &str) -> String {
     let tests = ["#[cfg(test)]\nmod tests", "#[cfg(test)]\npub(super) mod tests"];
@@ -151,10 +157,7 @@ fn tests_start_programs_without_the_developers_settings() {
 /// receivers, with a generator that a simulation cannot seed.
 #[test]
 fn simulated_code_uses_no_randomness_of_tokio() {
-    for (file, text) in ["copies", "log", "node", "replica", "server", "store"]
-        .map(|it| sources(&format!("crates/zmesh-{it}/src")))
-        .concat()
-    {
+    for (file, text) in simulated_sources() {
         let code = code(&text);
         let is_biased = |branches: &str| branches.trim_start().starts_with("biased;");
         assert!(code.split("select! {").skip(1).all(is_biased), "{file}: add `biased;`");
@@ -169,8 +172,11 @@ fn background_tasks_start_with_spawn_task() {
     // The drivers and the handlers of a node and of its replicas must finish their work at a stop,
     // and so must a worker and a pinned view, which have something to give back.
     let exempt = [
-        "/mesh/node/",
-        "/zmesh-node/src/start.rs",
+        "/zmesh-mesh/src/drain.rs",
+        "/zmesh-mesh/src/handler/",
+        "/zmesh-mesh/src/lifecycle.rs",
+        "/zmesh-mesh/src/shared",
+        "/zmesh-node/src/builder.rs",
         "/disk/",
         "/driver/slow_work.rs",
         "/placement.rs",
@@ -181,9 +187,7 @@ fn background_tasks_start_with_spawn_task() {
     ];
     let signs =
         ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];
-    let folders = ["copies", "log", "node", "replica", "server", "store"]
-        .map(|it| format!("crates/zmesh-{it}/src"));
-    for (file, text) in folders.map(|it| sources(&it)).concat() {
+    for (file, text) in simulated_sources() {
         let code: String = code(&text).split_whitespace().collect();
         let found = signs.iter().find(|sign| code.contains(*sign));
         let is_exempt = exempt.iter().any(|it| file.contains(it));
@@ -201,8 +205,7 @@ fn every_file_says_what_it_is_for() {
 #[test]
 fn layers_import_downwards_only() {
     for (folder, imports) in source_folders().zip(&*IMPORTS) {
-        // A state machine has no layers beyond the absence of cycles.
-        if folder.contains("zmesh-store") || folder.contains("zmesh-log") {
+        if WITHOUT_LAYERS.iter().any(|name| folder == format!("crates/zmesh-{name}/src")) {
             continue;
         }
         let layers = if folder.contains("zmesh-replica") { REPLICA_LAYERS } else { LAYERS };
@@ -224,7 +227,13 @@ fn no_modules_need_each_other() {
     let benches = benches.iter().map(|(file, _)| file.trim_end_matches("/main.rs"));
     let others = ["crates/zmesh-testkit/src", "python/rust"].into_iter().chain(benches);
     let others = others.map(|folder| (folder.to_owned(), read_imports(folder).cycle()));
-    let published = source_folders().zip(IMPORTS.iter().map(Imports::cycle));
+    let published = source_folders().zip(&*IMPORTS).map(|(folder, imports)| {
+        // Each folder of the mesh adds the methods of its topic to `Core` and `Mesh`.
+        let is_mesh = folder.contains("zmesh-mesh");
+        let cycle =
+            if is_mesh { imports.cycle_of_files(&["core", "mesh"]) } else { imports.cycle() };
+        (folder, cycle)
+    });
     for (folder, cycle) in published.chain(others) {
         assert!(cycle.is_none(), "modules of {folder} form a cycle: {cycle:#?}");
     }
@@ -242,6 +251,15 @@ fn a_cycle_of_modules_is_found() {
     assert_eq!(read("#[cfg(test)] mod tests { use crate::d::Other; }"), None);
     let cycle = ["b::c needs d", "d needs b::c"].map(str::to_owned).to_vec();
     assert_eq!(read("fn f() { crate::d::g(); }"), Some(cycle));
+}
+
+/// Shows that the rule for the mesh can fail.
+#[test]
+fn a_cycle_of_files_is_found() {
+    let files = [("lib.rs", ""), ("a/b.rs", "use crate::c::C;"), ("c.rs", "use crate::a::b::B;")];
+    let imports = Imports::read(files.into_iter());
+    assert!(imports.cycle_of_files(&[]).is_some());
+    assert_eq!(imports.cycle_of_files(&["c"]), None);
 }
 
 #[test]

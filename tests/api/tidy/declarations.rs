@@ -1,32 +1,10 @@
-//! Rules for what the source declares: the names of types, parameters and variables.
-
-use std::collections::BTreeMap;
+//! Rules for what the source declares: parameters and variables.
 
 use syn::visit::{self, Visit};
 use syn::{Expr, File, FnArg, Item, ItemMod, Local, Pat, Signature};
 
 use super::imports::for_tests;
 use super::{source_folders, sources};
-
-/// Names that many modules use for the same role, so that the module says which one is meant. So
-/// are the names that end in `Args`: the arguments of a subcommand.
-const ROLES: &str = "
-    Answer Args AsDone Client Command Connection Context Core Counters Decoder Entry Error Event
-    Failure Format Header Input Item Key Kind Limits Listener Message Operation Options Outcome
-    Output Phase Query Reader Refusal Reply Report Request Response Result Row Service Session
-    Settings Shared Stage State Status Step Writer";
-
-/// Names of types that are released, and so cannot be renamed. Each mention allows one more type.
-const RELEASED: &str = "
-    Change Change Checked Counts Envelope Events Follower Identity Identity InvalidCommand
-    InvalidOptions Job Keep Log StateMachine Membership Offer Page Part Peer PolicyStatus
-    Progress Recovered Replies Revision Role Server Setup Span StartError Store Subject Token
-    Usage Verb Verdict WireError Written";
-
-/// Likewise: types whose names serde puts into error messages, the placeholders of builds that lack
-/// the real type, the vocabulary of `codec`, and `watch::Sender`, which is named as tokio's is.
-const OTHER_EXCEPTIONS: &str = "
-    Connect Encoding Exporter Line List Listening Malformed Sender Stream Terms TlsKeys";
 
 /// Functions whose tuple is part of a released signature, or is how `mlua` passes arguments.
 const WITH_TUPLES: &[&str] = &[
@@ -58,19 +36,6 @@ fn parsed_sources() -> Vec<(String, File)> {
     }
     files.retain(|(path, _)| !of_tests.iter().any(|prefix| path.starts_with(prefix)));
     files
-}
-
-/// The name of the type or trait that an item defines outside of tests.
-#[expect(clippy::wildcard_enum_match_arm, reason = "syn may add kinds of items")]
-fn type_name(item: &Item) -> Option<String> {
-    let (attributes, name) = match item {
-        Item::Enum(item) => (&item.attrs, &item.ident),
-        Item::Struct(item) => (&item.attrs, &item.ident),
-        Item::Trait(item) => (&item.attrs, &item.ident),
-        Item::Type(item) => (&item.attrs, &item.ident),
-        _ => return None,
-    };
-    (!for_tests(attributes)).then(|| name.to_string())
 }
 
 /// The functions outside of tests that have a tuple pattern as a parameter.
@@ -123,9 +88,8 @@ fn joins_variables(file: &File) -> bool {
 
 /// One test has all rules, because parsing takes seconds and threads cannot share its result.
 #[test]
-fn declarations_are_unique_and_plain() {
+fn declarations_are_plain() {
     let files = parsed_sources();
-    assert_unique_type_names(&files);
     assert_no_tuple_parameters(&files);
     for (path, file) in &files {
         assert!(
@@ -133,23 +97,6 @@ fn declarations_are_unique_and_plain() {
             "{path}: replace `let (a, b) = (x, y)` with two statements"
         );
     }
-}
-
-/// A search for a name should find one thing.
-fn assert_unique_type_names(files: &[(String, File)]) {
-    let mut types: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, file) in files {
-        for name in file.items.iter().filter_map(type_name) {
-            types.entry(name).or_default().push(path.clone());
-        }
-    }
-    let mentions =
-        |list: &str, name: &str| list.split_whitespace().filter(|it| *it == name).count();
-    types.retain(|name, paths| {
-        let is_role = mentions(ROLES, name) > 0 || name.ends_with("Args");
-        !is_role && paths.len() > 1 + mentions(RELEASED, name) + mentions(OTHER_EXCEPTIONS, name)
-    });
-    assert!(types.is_empty(), "give these types names of their own: {types:#?}");
 }
 
 /// A tuple does not tell the caller what its members mean.

@@ -8,6 +8,9 @@ use syn::{Attribute, Item, ItemMod, ItemUse, Path, UseTree, Visibility};
 /// The names from the crate's root down to a module, or to an item in one.
 pub(crate) type Names = Vec<String>;
 
+/// Which module needs which, each with an example.
+pub(crate) type Needs = BTreeMap<(Names, Names), String>;
+
 /// One module's file, and every path that it mentions, from the crate's root.
 struct Module {
     mentions: BTreeSet<Names>,
@@ -57,15 +60,24 @@ impl Imports {
 
     /// The dependencies between sibling modules, each with an example. Imports between a module and
     /// its descendants do not count.
-    pub(crate) fn between_siblings(&self) -> BTreeMap<(Names, Names), String> {
-        let mut found = BTreeMap::new();
+    pub(crate) fn between_siblings(&self) -> Needs {
+        let mut found = Needs::new();
+        for ((name, definition), example) in self.between_files() {
+            let shared = name.iter().zip(&definition).take_while(|(a, b)| a == b).count();
+            let pair = (name[..=shared].to_vec(), definition[..=shared].to_vec());
+            found.entry(pair).or_insert(example);
+        }
+        found
+    }
+
+    /// The dependencies between files, except between a module and its descendants.
+    fn between_files(&self) -> Needs {
+        let mut found = Needs::new();
         for (name, module) in &self.modules {
             for definition in module.mentions.iter().filter_map(|path| self.definition(path)) {
-                let shared = name.iter().zip(&definition).take_while(|(a, b)| a == b).count();
-                if shared < name.len() && shared < definition.len() {
-                    let pair = (name[..=shared].to_vec(), definition[..=shared].to_vec());
+                if !name.starts_with(&definition) && !definition.starts_with(name) {
                     let example = format!("{} needs {}", name.join("::"), definition.join("::"));
-                    found.entry(pair).or_insert(example);
+                    found.insert((name.clone(), definition), example);
                 }
             }
         }
@@ -74,14 +86,24 @@ impl Imports {
 
     /// The first cycle among sibling modules, as one example import per edge.
     pub(crate) fn cycle(&self) -> Option<Vec<String>> {
-        let needs = self.between_siblings();
-        let modules: BTreeSet<&Names> = needs.keys().map(|(from, _)| from).collect();
-        modules.into_iter().find_map(|start| shortest_cycle(&needs, start))
+        first_cycle(&self.between_siblings())
+    }
+
+    /// The first cycle of files that passes through none of these modules.
+    pub(crate) fn cycle_of_files(&self, except: &[&str]) -> Option<Vec<String>> {
+        let mut needs = self.between_files();
+        needs.retain(|(_, to), _| !except.contains(&to.join("::").as_str()));
+        first_cycle(&needs)
     }
 }
 
+fn first_cycle(needs: &Needs) -> Option<Vec<String>> {
+    let modules: BTreeSet<&Names> = needs.keys().map(|(from, _)| from).collect();
+    modules.into_iter().find_map(|start| shortest_cycle(needs, start))
+}
+
 /// The shortest cycle through a module.
-fn shortest_cycle(needs: &BTreeMap<(Names, Names), String>, start: &Names) -> Option<Vec<String>> {
+fn shortest_cycle(needs: &Needs, start: &Names) -> Option<Vec<String>> {
     let mut paths: Vec<(&Names, Vec<String>)> = vec![(start, Vec::new())];
     let mut seen = BTreeSet::new();
     let mut next = 0;
