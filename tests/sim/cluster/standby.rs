@@ -62,6 +62,13 @@ const UPKEEP: &[&str] = &[
     "ReleaseScheduled",
     "RelocateRecords",
     "SetCeiling",
+    // The store trusts the length of a restored collection. With 2³² − 1 elements of any of the five
+    // kinds, one more would make a header that no dump or mirror accepts.
+    "\x01\u{fffd}\u{fffd}\u{fffd}\u{fffd}\0\0\0\0",
+    "\x02\u{fffd}\u{fffd}\u{fffd}\u{fffd}\0\0\0\0",
+    "\x03\u{fffd}\u{fffd}\u{fffd}\u{fffd}\0\0\0\0",
+    "\x04\u{fffd}\u{fffd}\u{fffd}\u{fffd}\0\0\0\0",
+    "\x05\u{fffd}\u{fffd}\u{fffd}\u{fffd}\0\0\0\0",
 ];
 
 const SIMULATION: Simulation<Turns> = Simulation { module: "cluster::standby", run };
