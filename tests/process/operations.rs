@@ -104,7 +104,7 @@ async fn assert_votes_again(processes: &mut Processes, back: usize, before: &str
         }
     };
     tokio::time::timeout(DEADLINE, votes).await.expect("the member votes again");
-    let leader = processes.leader(&Node::from(kv.client().node().clone()), None).await;
+    let leader = processes.leader(&zmesh::Node::from(kv.client().node().clone()), None).await;
     let other = (0..3).find(|number| ![leader, back].contains(number)).unwrap();
     processes.kill(other).await;
     kv.set("after", "it").await.expect("the rejoined member completes the quorum");

@@ -290,6 +290,8 @@ async fn a_session_does_not_exist_for_another_identity() {
 
 #[test]
 fn owners_of_sessions_and_names_are_in_the_snapshot() {
+    use zmesh_replica::StateMachine;
+
     let command = ClearKey { key: "k".into() }.request().unwrap();
     let numbered = |session, serial| Submission::Numbered {
         id: CommandId { session, serial },

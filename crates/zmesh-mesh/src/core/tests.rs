@@ -9,6 +9,8 @@ use zmesh_base::{Incarnation, NodeId, RequestId};
 use zmesh_transport::keys::PublicKey;
 
 use super::*;
+use crate::message::Message;
+use crate::message::Message;
 use crate::error::{InvalidMessage, TickError};
 use crate::event::Direction;
 use crate::link::dialer::DialerEvent;
