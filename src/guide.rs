@@ -11,13 +11,13 @@ macro_rules! pages {
 
 pages! {
     readme: "../README.md",
+    consumer_groups: "../docs/guide/consumer-groups.md",
     documents: "../docs/guide/documents.md",
     embedding: "../docs/guide/embedding.md",
     locks: "../docs/guide/locks.md",
     messaging: "../docs/guide/messaging.md",
     outbox: "../docs/guide/outbox.md",
     publish_subscribe: "../docs/guide/publish-subscribe.md",
-    queues: "../docs/guide/queues.md",
     store: "../docs/guide/store.md",
     testing: "../docs/guide/testing.md",
     topics: "../docs/guide/topics.md",

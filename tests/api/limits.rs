@@ -21,8 +21,8 @@ At most limits, new work is refused or waits; rows say where something is droppe
 const NOTES: [(&str, &str); 6] = [
     (
         "Memory",
-        "[Resources](resources.md#memory) explains how `--memory-max` is divided. Percentages are of the memory for \
-         messages.\nWithout `Builder::memory_max`, a program has only a budget of 1 GiB for its ports.",
+        "[Size](../operating/size.md#memory) explains how `--memory-max` is divided. Percentages \
+         are of the memory for messages.\nWithout `Builder::memory_max`, a program has only a budget of 1 GiB for its ports.",
     ),
     ("Consumer groups", "The settings are fields of `GroupOptions` and `Backoff`."),
     (

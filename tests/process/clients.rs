@@ -1,8 +1,8 @@
 //! Every kind of client in every situation that a cluster can put it in.
 //!
-//! [`outcome`] declares each cell of the table. The test and `docs/reference/clients.md` are both
-//! generated from it. All matches on [`Client`] and [`Situation`] are exhaustive, so a new row or
-//! column does not compile until its cells are declared and can be run.
+//! [`outcome`] declares each cell of the table. The test and `docs/internals/client-matrix.md` are
+//! both generated from it. All matches on [`Client`] and [`Situation`] are exhaustive, so a new row
+//! or column does not compile until its cells are declared and can be run.
 //!
 //! The Python row runs if `ZMESH_PYTHON` names an interpreter that has the client installed.
 #![cfg(all(feature = "http", feature = "tcp"))]
@@ -116,5 +116,5 @@ fn faults(situation: Situation) -> Vec<String> {
 
 #[test]
 fn clients_reference_is_current() {
-    zmesh_testkit::generated::assert_current("docs/reference/clients.md", &page::render());
+    zmesh_testkit::generated::assert_current("docs/internals/client-matrix.md", &page::render());
 }

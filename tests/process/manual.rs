@@ -58,6 +58,7 @@ macro_rules! pages {
 }
 
 pages! {
+    guide_consumer_groups: "guide/consumer-groups.md",
     guide_documents: "guide/documents.md",
     guide_embedding: "guide/embedding.md",
     guide_locks: "guide/locks.md",
@@ -69,7 +70,6 @@ pages! {
     guide_python_servers: "guide/python-servers.md",
     guide_jetstream: "guide/jetstream.md",
     guide_jobs: "guide/jobs.md",
-    guide_queues: "guide/queues.md",
     guide_redis: "guide/redis.md",
     guide_store: "guide/store.md",
     guide_subjects: "guide/subjects.md",

@@ -1,8 +1,8 @@
 //! Every kind of data under every operation that moves, converts or limits data.
 //!
-//! [`outcome`] declares each cell of the table. The test and `docs/reference/data.md` are both
-//! generated from it. All matches on [`Data`] and [`Operation`] are exhaustive, so a new row or
-//! column does not compile until its cells are declared and can be run.
+//! [`outcome`] declares each cell of the table. The test and `docs/internals/data-matrix.md` are
+//! both generated from it. All matches on [`Data`] and [`Operation`] are exhaustive, so a new row
+//! or column does not compile until its cells are declared and can be run.
 #![cfg(feature = "tcp")]
 
 mod data;
@@ -196,5 +196,5 @@ async fn periodic_job_survives_flushall() {
 
 #[test]
 fn data_reference_is_current() {
-    zmesh_testkit::generated::assert_current("docs/reference/data.md", &page::render());
+    zmesh_testkit::generated::assert_current("docs/internals/data-matrix.md", &page::render());
 }

@@ -65,8 +65,8 @@ fn meaning(situation: Situation) -> &'static str {
         }
         Situation::Drain => "The leader shuts down gracefully while the client writes.",
         Situation::LargestValue => {
-            "A value of the [maximum size](limits.md#store) is written and read. A larger one is \
-             refused."
+            "A value of the [maximum size](../reference/limits.md#store) is written and read. A \
+             larger one is refused."
         }
         Situation::StopsReading => {
             "A watch or blocking read is not read while large values arrive, and is then resumed. \

@@ -62,7 +62,7 @@ fn meaning(operation: Operation) -> &'static str {
             "`zmesh restore --merge` into a cluster that has other keys and documents of the same \
              names. The dump's data is kept, except that an existing periodic job is not replaced. \
              Its topics are empty, because records of their own would \
-             [prevent the merge](backups.md#restore)."
+             [prevent the merge](../reference/backups.md#restore)."
         }
         Operation::Failover => {
             "A [mirror](../operating/mirrors.md) of the whole cluster catches up, the source is lost, \
