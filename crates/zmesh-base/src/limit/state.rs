@@ -51,7 +51,7 @@ limits! {
             PINNED_RESPONSE_BYTES: usize = Bytes(64 * KIB)
             => "A larger one may be evicted, but a Redis reply is [kept](#redis).";
         "unacknowledged responses per session": "{} and {}; fewer while all sessions hold many"
-            ("`SessionLimits`"),
+            ("memory"),
             SESSION_RESPONSES: usize = Count(1_024),
             SESSION_RESPONSE_BYTES: usize = Bytes(256 * KIB)
             => "The client's writes run oldest first, and fail with `SESSION_FULL` at their \
@@ -116,7 +116,7 @@ limits! {
             ("time per turn"),
             PAGE_ITEMS: u32 = Count(10_000),
             PAGE_BYTES: u32 = Bytes(1 << 20);
-        "keys of one `ClearRange` or `clear_prefix` below feature level 8": "{}" ("time per turn"),
+        "keys of one `ClearRange` or `clear_prefix` during an upgrade": "{}" ("time per turn"),
             CLEARED_KEYS: usize = Count(4_096)
             => "The result says that more are left. Finish the upgrade.";
         "topics, and deliveries, per branch of a transaction": "{} each" ("format"),
