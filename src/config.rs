@@ -9,12 +9,11 @@
 //! Only [`Written::read`] and [`Config::check_disk`] access the disk.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use zmesh_base::SmallMap;
 
@@ -43,7 +42,6 @@ pub use crate::values::{
 };
 
 /// The default names of the key file and the allow-list in a data directory.
-#[doc(hidden)]
 pub const KEY_FILES: [&str; 2] = [resolve::node::KEY_FILE, crate::env::ALLOW_LIST];
 
 /// The validated configuration of one node.
@@ -257,7 +255,6 @@ impl Written {
     }
 
     /// The settings, for defaults that come from a join token or a data directory.
-    #[doc(hidden)]
     pub fn settings_mut(&mut self) -> &mut Settings {
         &mut self.settings
     }

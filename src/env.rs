@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use zmesh_base::NODE_ID_BYTES_MAX;
 use zmesh_mesh::message::peer_choice::ZONE_LABEL;
+use zmesh_transport::internals::*;
 
 use crate::join::Token;
 use crate::keys::{self, AllowList};
@@ -90,7 +91,6 @@ pub fn builder_from(
 }
 
 /// Reads a join token from a file. The error never contains a token, even if the path is one.
-#[doc(hidden)]
 pub fn read_join_token(file: &Path) -> Result<Token, String> {
     zmesh_mesh::rights::credentials::read_token_file(file)
 }

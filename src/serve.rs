@@ -35,7 +35,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ports::Ports;
 use tokio::task::JoinSet;
+use zmesh_server::internals::*;
 use zmesh_server::serve::threads::{CLOSE_TIMEOUT, RaftThreads};
 
 use crate::Node;
@@ -45,7 +47,6 @@ use crate::host::Host;
 use crate::join::Token;
 use crate::kv::Kv;
 use crate::log::Log;
-use ports::Ports;
 
 pub(crate) mod builder;
 mod enforcement;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use zmesh::kv::{Error, Kv, Operation, Settled};
+use zmesh_client::internals::*;
 use zmesh_commands::kv::command::edit::{Expiry, Step};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use zmesh::Node;
 use zmesh::access::{Account, Definition, Policy};
 use zmesh::keys::{PublicKey, Role};
+use zmesh_mesh::internals::*;
 
 use crate::Outcome;
 use crate::subjects::{COUNT, ECHO, SUBJECTS_MAX, TICK, subjects};

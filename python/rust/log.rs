@@ -35,6 +35,7 @@ use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, t
 pub(crate) use rows::{NewRecord, content};
 pub(crate) use supervisor::Supervisor;
 use worker::Worker;
+use zmesh_client::internals::*;
 
 /// A node's client of the log.
 #[pyclass(frozen, module = "zmesh._native")]

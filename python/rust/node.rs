@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, StartError};
 use zmesh_client::mirror::MirrorRequest;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::{Turns, first_policy, ghost_timeout, timing};
 
 use crate::convert::{Pairs, Seconds};

@@ -25,6 +25,7 @@ mod watch;
 
 use entry::{Entry, cluster_of};
 use lock::{Lease, Lock};
+use zmesh_client::internals::*;
 
 /// The most keys that one request of a listing returns.
 const PAGE_KEYS: u32 = 1_000;

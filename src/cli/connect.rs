@@ -17,6 +17,7 @@ use zmesh::env::read_join_token;
 use zmesh::join::Token;
 use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh_node::join::Applicant;
+use zmesh_protocol::internals::*;
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::period_above_zero;

@@ -25,6 +25,7 @@ mod record;
 
 pub(super) use keeper::RecordKeeper;
 use record::ClusterRecord;
+use zmesh_protocol::internals::*;
 
 /// The identity of the administrator's token.
 const OPERATOR: &str = "operator";

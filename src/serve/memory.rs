@@ -5,6 +5,7 @@ use std::time::Duration;
 use zmesh_base::account::StatePlan;
 use zmesh_base::platform::memory::{Available, available};
 use zmesh_commands::kv::command::ceiling::Ceiling;
+use zmesh_mesh::internals::*;
 use zmesh_server::serve::memory_plan::MemoryPlan;
 
 use super::error::{Error, ErrorKind};

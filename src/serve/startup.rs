@@ -25,6 +25,7 @@ use crate::host::Host;
 use crate::join::Token;
 use crate::keys::{KeyPair, read_key_pair};
 use crate::replica::Admin;
+use zmesh_client::internals::*;
 use crate::{Call, Node, NodeId, Outcome, RegisterError};
 
 /// The subject of the echo handler.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::keys::{AllowList, Allowed, Role};
+use zmesh_transport::internals::*;
 use crate::{Address, NodeId};
 
 /// The address of a node to join, optionally with its name: `[NAME@]ADDRESS`.
@@ -31,7 +32,6 @@ pub struct PeerAddress {
 
 impl PeerAddress {
     /// Returns the keys that these addresses allow without an entry in the allow-list file.
-    #[doc(hidden)]
     pub fn allow_list(peers: &[Self]) -> AllowList {
         let mut list = AllowList::default();
         for peer in peers {

@@ -19,6 +19,7 @@ use zmesh::transport::memory::{Network, Station};
 use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
 use zmesh_base::Wall;
 use zmesh_client::replica::until_caller_leaves;
+use zmesh_server::internals::*;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 use zmesh_transport::transport::Options;

@@ -7,6 +7,7 @@ use zmesh::kv::Operation;
 use zmesh::log::Record;
 use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, Refusal, Start};
 use zmesh::testing::TestCluster;
+use zmesh_client::internals::*;
 use zmesh_testkit::waiting::DEADLINE;
 
 /// A consumer group with this many records of one key.

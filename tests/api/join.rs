@@ -11,6 +11,7 @@ use zmesh::kv::Kv;
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Kind;
 use zmesh::{HandlerError, Node, Peer, join};
+use zmesh_node::internals::*;
 use zmesh_node::join::{Applicant, ApplyError};
 use zmesh_testkit::waiting::{DEADLINE, until};
 

@@ -10,6 +10,7 @@ use zmesh::jobs::Jobs;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
 use zmesh::testing::TestCluster;
+use zmesh_mesh::internals::*;
 use zmesh_node::status;
 use zmesh_node::status::Build;
 use zmesh_ports::http::{Gateway, Options};

@@ -16,6 +16,7 @@ use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
 use zmesh::{Address, ErrorCode, Headers, Node};
 use zmesh_base::Wall;
+use zmesh_client::internals::*;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 use zmesh_transport::transport::Options;

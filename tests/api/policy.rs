@@ -17,6 +17,7 @@ use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Builder, ErrorCode, Node};
 use zmesh_node::access::AuditEvent;
+use zmesh_node::internals::*;
 use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

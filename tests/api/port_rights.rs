@@ -15,6 +15,7 @@ use zmesh::keys::{KeyPair, Role};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
 use zmesh::{Address, HandlerError, Node, Peer};
+use zmesh_mesh::internals::*;
 use zmesh_node::status::{Build, PolicyStatus};
 use zmesh_ports::http::{Exposure, Gateway, Options};
 use zmesh_ports::tcp::{NatsOptions, Security, Server};

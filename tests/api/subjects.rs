@@ -18,6 +18,7 @@ use zmesh::log::subjects::{
 use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
+use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::subjects::{ID_HEADER, TTL_HEADER};
 use zmesh_commands::log::table::ListFiltered;

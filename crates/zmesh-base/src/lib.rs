@@ -28,4 +28,4 @@ pub use error::{Effect, ErrorCode};
 pub use id::{Incarnation, InvalidNodeId, NODE_ID_BYTES_MAX, NodeId, RequestId};
 pub use small::{SmallMap, SmallSet};
 pub use time::{Clock, Time, Wall, earliest};
-pub use zmesh_derive::erased;
+pub use zmesh_derive::{erased, internals};

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use zmesh_base::NodeId;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, Labels};
 use zmesh_transport::keys::Role;

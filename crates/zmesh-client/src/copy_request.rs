@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::NodeId;
 use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::Filter;
 use zmesh_mesh::{HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::access::{Rights, Verb};

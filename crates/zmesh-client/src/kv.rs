@@ -1,6 +1,6 @@
 //! The client of the key-value store, with its commands from `zmesh-commands`.
 
-mod client;
+pub(crate) mod client;
 mod error;
 
 pub use client::{

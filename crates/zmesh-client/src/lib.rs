@@ -11,6 +11,7 @@ pub mod copy_request;
 pub mod cut_clients;
 #[cfg(feature = "document")]
 pub mod document;
+pub mod internals;
 pub mod jobs;
 pub mod kv;
 pub mod log;

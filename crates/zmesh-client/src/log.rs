@@ -1,6 +1,6 @@
 //! The client of the log, with its commands from `zmesh-commands`.
 
-mod bookmark;
+pub(crate) mod bookmark;
 pub mod client;
 mod error;
 mod normalized;
@@ -16,14 +16,12 @@ pub mod groups {
     pub use super::client::consumers::delivery::Delivery;
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
-    #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};
     pub use super::client::consumers::worker::{Worker, WorkerBuilder};
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
-#[doc(hidden)]
 pub use client::consumers::claim::Claim;
 pub use client::consumers::worker::{JobHandler, WorkerLane, start_worker};
 pub use client::{
@@ -32,7 +30,6 @@ pub use client::{
     define_subjects_as, discarded_by, discarding, log_clients,
 };
 pub use error::Error;
-#[doc(hidden)]
 pub use zmesh_commands::kv::command::outbox::{ClaimedJob, GroupId};
 pub use zmesh_commands::log::*;
 

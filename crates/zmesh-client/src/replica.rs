@@ -18,7 +18,7 @@
 //! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
 //! on another thread, and its result may be passed in with any later turn.
 
-mod admin;
+pub(crate) mod admin;
 pub mod caller;
 pub mod client;
 pub mod error;
@@ -26,7 +26,6 @@ pub mod locator;
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
-#[doc(hidden)]
 pub use caller::until_caller_leaves;
 pub(crate) use caller::{Departure, delegate};
 pub use client::Client;

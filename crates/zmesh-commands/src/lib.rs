@@ -6,6 +6,7 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+pub mod internals;
 pub mod kv;
 pub mod log;
 #[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use crate::kv::command::outbox::Lane;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use zmesh_base::erased;
 use zmesh_base::feature::LEVEL_MAX;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::labels::understood;
 
 use crate::replica::{Client, ClientError};

@@ -56,6 +56,7 @@ pub(crate) use standby::Standby;
 pub(crate) use standby_groups::is_standby;
 pub use status::{Report, State, Status, known, known_with_log, reports, status};
 pub use whole::compare::{ClusterComparison, compare};
+use zmesh_mesh::internals::*;
 
 /// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
 const LOCK_TTL: Duration = Duration::from_secs(10);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_client::internals::*;
 
 use crate::log::subjects::details::{DetailKey, IndexDetail};
 use crate::log::subjects::{FilteredGroup, GroupTerms, SubjectStatus};

@@ -4,6 +4,7 @@
 
 mod erased;
 mod expand;
+mod internals;
 mod layout;
 
 /// Implements `Wire` by encoding a tag, if there is one, and then each field.
@@ -34,4 +35,18 @@ pub fn erased(
 ) -> proc_macro::TokenStream {
     let function = syn::parse_macro_input!(function as syn::ImplItemFn);
     erased::expand(function).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Lets the other crates of the workspace call some methods of a public type, but not its users.
+///
+/// Rust has no visibility between `pub(crate)` and `pub`. So each `pub(crate)` method of this `impl`
+/// block that is marked `#[internal]` also becomes a method of a trait, which is named after the type:
+/// `MeshInternals` for `Mesh`. The crate's module `internals` re-exports these traits, and `zmesh` does not.
+#[proc_macro_attribute]
+pub fn internals(
+    _: proc_macro::TokenStream,
+    block: proc_macro::TokenStream,
+) -> proc_macro::TokenStream {
+    let block = syn::parse_macro_input!(block as syn::ItemImpl);
+    internals::expand(block).unwrap_or_else(syn::Error::into_compile_error).into()
 }

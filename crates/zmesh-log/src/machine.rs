@@ -22,6 +22,7 @@ use relayed::RelayState;
 use rewrite::Relocation;
 use schedule::Schedules;
 use timers::LogTimers;
+use zmesh_commands::internals::*;
 use zmesh_replica::__private::Copying;
 
 use crate::codec::Row;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::rights::guard::PolicyGuard;
 use zmesh_mesh::rights::permissions::Principal;
 use zmesh_mesh::{HandlerError, Mesh};

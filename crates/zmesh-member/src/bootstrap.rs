@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use zmesh_base::{NodeId, SmallMap};
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::error::StopCause;
 use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, former_label, raft_id_label};
 use zmesh_protocol::replica::operation::bootstrap_subject;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_storage::wal::Disk;
 
 /// The last measurement of the disk that holds a directory.

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::time::histogram::Durations;
-use zmesh_base::{NodeId, watch};
+use zmesh_base::{NodeId, internals, watch};
 use zmesh_client::replica::AsLocalReplica;
 use zmesh_client::replica::client::local::{LocalFuture, LocalReplica};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{AsMesh, Mesh, RegisterError};
 use zmesh_protocol::replica::ack;
 use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
@@ -117,6 +118,7 @@ impl LocalReplica for ReplicaOwner {
     }
 }
 
+#[internals]
 impl Replica {
     /// Starts a replica of `machine` on `node`, as the service `name`: its commands arrive under
     /// `_name.command` and its queries under `_name.query`.
@@ -239,8 +241,8 @@ impl Replica {
         Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
     }
 
-    #[doc(hidden)]
-    pub fn cuts(&self) -> &zmesh_replica::__private::PinnedCuts {
+    #[internal]
+    pub(crate) fn cuts(&self) -> &zmesh_replica::__private::PinnedCuts {
         &self.handle.shared.cuts
     }
 
@@ -250,8 +252,7 @@ impl Replica {
     }
 
     /// Like [`leadership`](Self::leadership), for tasks that a simulation must replay.
-    #[doc(hidden)]
-    pub fn leadership_in_order(&self) -> watch::Receiver<Leadership> {
+    pub(crate) fn leadership_in_order(&self) -> watch::Receiver<Leadership> {
         self.handle.shared.driver.leadership.subscribe()
     }
 
@@ -420,8 +421,8 @@ impl Replica {
     }
 
     /// The latency histograms of commits, disk syncs and elections.
-    #[doc(hidden)]
-    pub fn durations(&self) -> [Durations; 3] {
+    #[internal]
+    pub(crate) fn durations(&self) -> [Durations; 3] {
         let timings = &self.handle.shared.driver.timings;
         let syncs = timings.syncs.get().map(|syncs| syncs.totals()).unwrap_or_default();
         [timings.commits.totals(), syncs, timings.elections.totals()]
@@ -458,26 +459,26 @@ impl Replica {
     }
 
     /// The free bytes of the disk, as measured after the previous call.
-    #[doc(hidden)]
-    pub fn disk_free_bytes(&self, node: &Mesh) -> Option<u64> {
+    #[internal]
+    pub(crate) fn disk_free_bytes(&self, node: &Mesh) -> Option<u64> {
         self.handle.disk_gauge.bytes(node)
     }
 
     /// The service's name, and its leader tasks that keep failing.
-    #[doc(hidden)]
-    pub fn task_failures(&self) -> (&'static str, Vec<Arc<TaskFailure>>) {
+    #[internal]
+    pub(crate) fn task_failures(&self) -> (&'static str, Vec<Arc<TaskFailure>>) {
         (self.handle.shared.name, self.handle.task_failures.current())
     }
 
     /// Makes the commands of clients pass a gate. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn set_gate(&self, gate: impl super::gate::CommandGate + 'static) {
+    #[internal]
+    pub(crate) fn set_gate(&self, gate: impl super::gate::CommandGate + 'static) {
         self.handle.shared.gate.get_or_init(|| Box::new(gate));
     }
 
     /// A handle that does not keep the replica running.
-    #[doc(hidden)]
-    pub fn downgrade(&self) -> WeakReplica {
+    #[internal]
+    pub(crate) fn downgrade(&self) -> WeakReplica {
         WeakReplica(Arc::downgrade(&self.handle))
     }
 
@@ -504,17 +505,15 @@ impl Replica {
 
 /// See [`Replica::downgrade`].
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct WeakReplica(std::sync::Weak<ReplicaOwner>);
 
 impl WeakReplica {
-    #[doc(hidden)]
+    /// The replica, unless its last handle has been dropped.
     pub fn upgrade(&self) -> Option<Replica> {
         self.0.upgrade().map(|handle| Replica { handle })
     }
 
     /// Like [`Replica::wait`], but does not keep the replica running meanwhile.
-    #[doc(hidden)]
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
         let shared = Arc::clone(&self.0.upgrade().ok_or(ReplicaError::Stopped)?.shared);
         shared.driver.wait(query, shared.driver.clock.now() + timeout).await

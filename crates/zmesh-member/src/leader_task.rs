@@ -13,6 +13,7 @@ use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::erased;
 use zmesh_base::future::BoxFuture;
 use zmesh_base::member::Role;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::catch_panic;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;

@@ -24,6 +24,7 @@ mod bootstrap;
 mod disk_gauge;
 pub mod gate;
 mod handle;
+pub mod internals;
 pub mod leader_task;
 mod members;
 mod mesh;
@@ -35,7 +36,5 @@ mod successor;
 pub mod task_failures;
 
 pub use bootstrap::new_raft_id;
-#[doc(hidden)]
-pub use handle::WeakReplica;
-pub use handle::{Replica, block_on};
+pub use handle::{Replica, WeakReplica, block_on};
 pub use placement::place_replica;

@@ -10,6 +10,7 @@ use zmesh_base::account::StatePlan;
 use zmesh_base::feature::LEVEL_MIN;
 use zmesh_base::member::Role;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::{LEADER_ZONE_LABEL, ZONE_LABEL};
 use zmesh_protocol::labels::LABELS_MAX;
 use zmesh_protocol::replica::labels::{

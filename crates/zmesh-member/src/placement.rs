@@ -5,6 +5,7 @@ use std::task::Poll;
 
 use tokio::runtime;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 
 /// Makes the replica with this name, when it is started, run on `runtime` instead of the node's.
 /// That runtime needs timers, and must keep running until the replica has stopped.

@@ -16,6 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_base::NodeId;
 use zmesh_base::error::ErrorCode;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::error::{StopCause, Stopped, stopped_by};
 use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 use zmesh_protocol::replica::roster::{Roster, RosterMember};

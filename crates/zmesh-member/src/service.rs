@@ -36,6 +36,7 @@ use zmesh_base::{Effect, NodeId, Time};
 use zmesh_client::replica::caller::has_caller_left;
 use zmesh_client::replica::locator::{Locator, Locators, PROBE, kind_of};
 use zmesh_mesh::handler::shortcut::OfferedRequest;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError, Mesh, RegisterError, RequestError};
 use zmesh_protocol::replica::ack;
 use zmesh_protocol::replica::ack::Acks;

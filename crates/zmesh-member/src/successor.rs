@@ -6,6 +6,7 @@
 //! diverge from the new one, so it stops.
 
 use uuid::Uuid;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{Event, Mesh};
 use zmesh_protocol::labels::Labels;
 use zmesh_protocol::replica::labels::{cluster_label, clusters, former_label};
@@ -50,6 +51,7 @@ mod tests {
     use zmesh::kv::Kv;
     use zmesh::replica::StopCause;
     use zmesh::testing::TestCluster;
+    use zmesh_mesh::internals::*;
 
     /// An operator force-recovers the cluster, and then the old members return, possibly with a
     /// quorum. Clients must not be served by both clusters.

@@ -6,8 +6,8 @@ mod attempts;
 mod calling;
 mod directory;
 mod inboxes;
-mod offer;
-mod primitives;
+pub(crate) mod offer;
+pub(crate) mod primitives;
 mod replies;
 mod reply;
 mod sender;
@@ -27,7 +27,6 @@ use serde::de::DeserializeOwned;
 use service::Service;
 pub use service::start_service;
 pub use subject::{StreamSubject, Subject};
-#[doc(hidden)]
 pub use wire::fuzz;
 pub use zmesh_protocol::payload::Format;
 

@@ -173,7 +173,6 @@ impl Discovery {
     }
 
     /// The keys of the addresses that are dialed, or will be.
-    #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
         self.targets.keys().filter_map(Address::key)
     }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Effect, NodeId};
+use zmesh_base::{Effect, NodeId, internals};
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::headers::InvalidHeader;
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
@@ -240,6 +240,7 @@ pub struct HandlerError {
     pub message: String,
 }
 
+#[internals]
 impl HandlerError {
     /// An error with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
@@ -263,8 +264,8 @@ impl HandlerError {
     }
 
     /// A failure with the text of an error and of its causes.
-    #[doc(hidden)]
-    pub fn caused(error: &(dyn Error + 'static)) -> Self {
+    #[internal]
+    pub(crate) fn caused(error: &(dyn Error + 'static)) -> Self {
         let mut message = error.to_string();
         let mut next = error.source();
         while let Some(cause) = next {

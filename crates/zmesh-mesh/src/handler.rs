@@ -7,7 +7,7 @@ pub mod pattern_index;
 pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod registry;
-mod replicas;
+pub(crate) mod replicas;
 pub(crate) mod served;
 pub mod shortcut;
 pub(crate) mod unfinished;
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Clock, NodeId, RequestId, Time};
+use zmesh_base::{Clock, NodeId, RequestId, Time, internals};
 use zmesh_protocol::access::{Identity, Rights};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Verb;
@@ -66,10 +66,11 @@ pub struct Peer {
     receiver: Arc<Handle>,
 }
 
+#[internals]
 impl Peer {
     /// The sender of a publication, which expects no reply.
-    #[doc(hidden)]
-    pub fn publisher(
+    #[internal]
+    pub(crate) fn publisher(
         receiver: &Mesh,
         node: NodeId,
         sender: Principal,
@@ -110,8 +111,8 @@ impl Peer {
         self.sender.rights()
     }
 
-    #[doc(hidden)]
-    pub fn sender(&self) -> &Principal {
+    #[internal]
+    pub(crate) fn sender(&self) -> &Principal {
         &self.sender
     }
 
@@ -124,8 +125,8 @@ impl Peer {
     }
 
     /// A weak handle to the mesh of that node.
-    #[doc(hidden)]
-    pub fn mesh(&self) -> Mesh {
+    #[internal]
+    pub(crate) fn mesh(&self) -> Mesh {
         Mesh { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
     }
 
@@ -276,9 +277,10 @@ pub struct Next {
     handler: HandlerFn,
 }
 
+#[internals]
 impl Next {
-    #[doc(hidden)]
-    pub fn new(middleware: Arc<[Arc<dyn Middleware>]>, handler: HandlerFn) -> Self {
+    #[internal]
+    pub(crate) fn new(middleware: Arc<[Arc<dyn Middleware>]>, handler: HandlerFn) -> Self {
         Self { middleware, position: 0, handler }
     }
 

@@ -90,6 +90,7 @@ mod driver;
 mod error;
 mod event;
 pub mod handler;
+pub mod internals;
 pub mod lifecycle;
 pub mod link;
 pub mod memory;

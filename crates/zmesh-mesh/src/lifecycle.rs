@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::runtime;
 use tokio::task::JoinHandle;
 use zmesh_base::future::boxed;
-use zmesh_base::{NodeId, SmallMap, watch};
+use zmesh_base::{NodeId, SmallMap, internals, watch};
 
 use self::pending_count::{Counted, Tally};
 use crate::mesh::Mesh;
@@ -179,14 +179,15 @@ pub struct PendingWrite {
     _counted: Option<Counted>,
 }
 
+#[internals]
 impl Mesh {
     /// Starts a background task of the node or of one of its handles, as [internal](Self::internal)
     /// work. It is cancelled when the node stops, and then returns `None`.
     ///
     /// A task that holds a [weak](Self::weak) handle does not keep the node running. Its subtasks
     /// belong in a `JoinSet`, so that they end with it.
-    #[doc(hidden)]
-    pub fn spawn_task<F>(&self, future: F) -> JoinHandle<Option<F::Output>>
+    #[internal]
+    pub(crate) fn spawn_task<F>(&self, future: F) -> JoinHandle<Option<F::Output>>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
@@ -196,8 +197,8 @@ impl Mesh {
 
     /// Runs `future` on the runtime that started the node, whichever thread or runtime calls this.
     /// A stop does not end the task: select on [`stopped`](Self::stopped) for that.
-    #[doc(hidden)]
-    pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
+    #[internal]
+    pub(crate) fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
@@ -206,8 +207,8 @@ impl Mesh {
     }
 
     /// The runtime that started the node, for `JoinSet::spawn_on`.
-    #[doc(hidden)]
-    pub fn runtime(&self) -> &runtime::Handle {
+    #[internal]
+    pub(crate) fn runtime(&self) -> &runtime::Handle {
         &self.handle.shared.lifecycle.runtime
     }
 
@@ -236,14 +237,14 @@ impl Mesh {
         self.has_reached(Phase::Draining)
     }
 
-    #[doc(hidden)]
-    pub fn has_reached(&self, phase: Phase) -> bool {
+    #[internal]
+    pub(crate) fn has_reached(&self, phase: Phase) -> bool {
         self.handle.shared.lifecycle.phase_number.load(Ordering::SeqCst) >= phase as u8
     }
 
     /// Runs `future`, or drops it and returns `None` when the node reaches `phase`.
-    #[doc(hidden)]
-    pub fn until<F: Future>(
+    #[internal]
+    pub(crate) fn until<F: Future>(
         &self,
         phase: Phase,
         future: F,
@@ -262,8 +263,8 @@ impl Mesh {
 
     /// Runs a handle's own work until the node stops. A drain neither counts nor refuses its
     /// writes, because the handle accounts for that work itself.
-    #[doc(hidden)]
-    pub fn internal<F: Future>(
+    #[internal]
+    pub(crate) fn internal<F: Future>(
         &self,
         future: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
@@ -271,15 +272,15 @@ impl Mesh {
     }
 
     /// Counts one item as unfinished until the result is dropped.
-    #[doc(hidden)]
-    pub fn hold(&self, item: Item) -> Counted {
+    #[internal]
+    pub(crate) fn hold(&self, item: Item) -> Counted {
         self.handle.shared.lifecycle.tally(item).hold()
     }
 
     /// Admits a write, which is pending until the result is dropped. Returns `None` if the node
     /// accepts no more writes.
-    #[doc(hidden)]
-    pub fn admit_write(&self) -> Option<PendingWrite> {
+    #[internal]
+    pub(crate) fn admit_write(&self) -> Option<PendingWrite> {
         if INTERNAL.try_with(|()| ()).is_ok() {
             return Some(PendingWrite { _counted: None });
         }
@@ -290,8 +291,8 @@ impl Mesh {
 
     /// Includes `participant` in every drain until it is dropped. It misses the stages that have
     /// already begun, so check [`is_draining`](Self::is_draining) after registering.
-    #[doc(hidden)]
-    pub fn take_part<P: Participant>(&self, participant: &Arc<P>) {
+    #[internal]
+    pub(crate) fn take_part<P: Participant>(&self, participant: &Arc<P>) {
         let participant: Weak<P> = Arc::downgrade(participant);
         let mut all = self.handle.shared.lifecycle.participants.lock();
         // Removing the dropped ones only before the list grows keeps the amortized cost constant.

@@ -6,7 +6,6 @@
 //!
 //! Pure: time enters as `now`.
 
-#[doc(hidden)]
 pub mod assembly;
 pub mod dialer;
 pub(crate) mod dialers;
@@ -17,11 +16,9 @@ pub mod identity;
 pub mod listener;
 pub(crate) mod name_conflicts;
 mod route_map;
-#[doc(hidden)]
 pub mod send_queue;
 pub(crate) mod silence;
 pub(crate) mod table;
-#[doc(hidden)]
 pub mod tick_count;
 pub mod trust;
 pub(crate) mod unlinked;

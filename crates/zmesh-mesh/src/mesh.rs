@@ -13,7 +13,7 @@ use tokio::sync::broadcast;
 use zmesh_base::account::StatePlan;
 use zmesh_base::memory::Budget;
 use zmesh_base::time::histogram::Durations;
-use zmesh_base::{Clock, Incarnation, NodeId, Wall, watch};
+use zmesh_base::{Clock, Incarnation, NodeId, Wall, internals, watch};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::labels::{LABELS_MAX, Labels};
 use zmesh_transport::keys::{AllowList, KeyPair};
@@ -98,6 +98,7 @@ impl Drop for Handle {
     }
 }
 
+#[internals]
 impl Mesh {
     /// The node's id.
     pub fn id(&self) -> &NodeId {
@@ -120,14 +121,14 @@ impl Mesh {
         &self.handle.memory.budget
     }
 
-    #[doc(hidden)]
-    pub fn memory(&self) -> &Memory {
+    #[internal]
+    pub(crate) fn memory(&self) -> &Memory {
         &self.handle.memory
     }
 
     /// The most bytes that the node queues for all peers together, in each direction.
-    #[doc(hidden)]
-    pub fn queue_total(&self) -> usize {
+    #[internal]
+    pub(crate) fn queue_total(&self) -> usize {
         self.handle.shared.read(|core| core.queue_total())
     }
 
@@ -145,8 +146,8 @@ impl Mesh {
     }
 
     /// A [weak](Self::weak) handle without headers that acts for nobody, for the node's own work.
-    #[doc(hidden)]
-    pub fn bare(&self) -> Self {
+    #[internal]
+    pub(crate) fn bare(&self) -> Self {
         Self { headers: Headers::new(), behalf: None, ..self.weak() }
     }
 
@@ -169,13 +170,11 @@ impl Mesh {
     }
 
     /// The current allow-list, which is empty if the node has none.
-    #[doc(hidden)]
     pub fn allow_list(&self) -> Arc<AllowList> {
         self.handle.shared.read(|core| core.allow_list())
     }
 
     /// The node's keys, with which its ports authenticate, too.
-    #[doc(hidden)]
     pub fn keys(&self) -> Option<&KeyPair> {
         self.handle.own_keys.current().keys.as_ref()
     }
@@ -216,14 +215,18 @@ impl Mesh {
     }
 
     /// Sets or removes one system label. Intended for the program that runs the node.
-    #[doc(hidden)]
-    pub fn set_system_label(&self, name: &str, value: Option<String>) {
+    #[internal]
+    pub(crate) fn set_system_label(&self, name: &str, value: Option<String>) {
         self.change_system_label(name, |_| value);
     }
 
     /// Changes a system label. `change` gets its current value, or an empty string if it is unset.
-    #[doc(hidden)]
-    pub fn change_system_label(&self, name: &str, change: impl FnOnce(&str) -> Option<String>) {
+    #[internal]
+    pub(crate) fn change_system_label(
+        &self,
+        name: &str,
+        change: impl FnOnce(&str) -> Option<String>,
+    ) {
         self.handle.shared.with(|core, now| {
             let before = core.identity().labels.get(name);
             let value = change(before.map_or("", String::as_str));
@@ -253,13 +256,12 @@ impl Mesh {
     }
 
     /// Whether any peer has joined.
-    #[doc(hidden)]
-    pub fn has_peers(&self) -> bool {
+    #[internal]
+    pub(crate) fn has_peers(&self) -> bool {
         self.handle.shared.peek(|core| core.peers().linked().next().is_some())
     }
 
     /// Returns the entry of [`peers`](Self::peers) for one node.
-    #[doc(hidden)]
     pub fn peer(&self, node: &str) -> Option<PeerView> {
         self.handle.shared.read(|core| {
             core.peers().view(node, |route| core.queues().peek(route).map_or(0, SendQueue::queued))
@@ -267,15 +269,15 @@ impl Mesh {
     }
 
     /// A number that changes whenever a peer joins or leaves, or any node changes its labels.
-    #[doc(hidden)]
-    pub fn peers_revision(&self) -> u64 {
+    #[internal]
+    pub(crate) fn peers_revision(&self) -> u64 {
         self.handle.shared.peek(|core| core.peers().revision())
     }
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    #[doc(hidden)]
-    pub fn for_each_peer(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+    #[internal]
+    pub(crate) fn for_each_peer(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.peers().announcing().for_each(|(node, labels)| see(node, labels));
             core.peers().revision()
@@ -347,23 +349,23 @@ impl Mesh {
     }
 
     /// Stores a value for the lifetime of the node.
-    #[doc(hidden)]
-    pub fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
+    #[internal]
+    pub(crate) fn attach(&self, kept: Arc<dyn AnyType + Send + Sync>) {
         let is_kept = self.handle.attached.iter().any(|place| place.set(Arc::clone(&kept)).is_ok());
         debug_assert!(is_kept, "there is a place for each type that is attached");
     }
 
     /// The value of type `T` that was passed to [`attach`](Self::attach).
-    #[doc(hidden)]
-    pub fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+    #[internal]
+    pub(crate) fn attached<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         // The services on the hot paths are attached last.
         let kept = self.handle.attached.iter().rev().filter_map(OnceLock::get);
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
     }
 
     /// The node's value of type `T`, which the first caller creates.
-    #[doc(hidden)]
-    pub fn attached_or_default<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+    #[internal]
+    pub(crate) fn attached_or_default<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         // Concurrent callers try the places in the same order, so all find the same value.
         let value = self.handle.attached.iter().find_map(|place| {
             let kept = place.get_or_init(|| Arc::new(T::default()));
@@ -379,39 +381,39 @@ impl Mesh {
     }
 
     /// Returns a nonzero random number that is unique in practice.
-    #[doc(hidden)]
-    pub fn random_nonzero(&self) -> u64 {
+    #[internal]
+    pub(crate) fn random_nonzero(&self) -> u64 {
         self.handle.shared.with(|core, _| core.random_nonzero())
     }
 
     /// Returns a nonzero id for the cluster to store. A simulation replays it from the node's seed;
     /// the wall clock distinguishes runs with the same seed.
-    #[doc(hidden)]
-    pub fn unique_id(&self) -> u64 {
+    #[internal]
+    pub(crate) fn unique_id(&self) -> u64 {
         (self.random_nonzero() ^ self.wall().unix_ms()).max(1)
     }
 
     /// The monotonic clock that everything on this node uses.
-    #[doc(hidden)]
-    pub fn clock(&self) -> Clock {
+    #[internal]
+    pub(crate) fn clock(&self) -> Clock {
         self.handle.shared.clock
     }
 
     /// The node's policy, and its accounts of denials and rates.
-    #[doc(hidden)]
-    pub fn guard(&self) -> &Arc<crate::rights::guard::PolicyGuard> {
+    #[internal]
+    pub(crate) fn guard(&self) -> &Arc<crate::rights::guard::PolicyGuard> {
         &self.handle.shared.guard
     }
 
     /// The wall clock of this node.
-    #[doc(hidden)]
-    pub fn wall(&self) -> &Wall {
+    #[internal]
+    pub(crate) fn wall(&self) -> &Wall {
         &self.handle.wall
     }
 
     /// The maximum payload size of a system message, in bytes.
-    #[doc(hidden)]
-    pub fn system_bytes_max(&self) -> usize {
+    #[internal]
+    pub(crate) fn system_bytes_max(&self) -> usize {
         self.handle.shared.read(|core| core.payload_bytes_max(true))
     }
 
@@ -436,14 +438,14 @@ impl Mesh {
     }
 
     /// The histogram of request handler durations.
-    #[doc(hidden)]
-    pub fn handled(&self) -> Durations {
+    #[internal]
+    pub(crate) fn handled(&self) -> Durations {
         self.handle.shared.handled.totals()
     }
 
     /// The number of those handlers that have failed.
-    #[doc(hidden)]
-    pub fn handler_errors(&self) -> u64 {
+    #[internal]
+    pub(crate) fn handler_errors(&self) -> u64 {
         self.handle.shared.handler_errors.load(std::sync::atomic::Ordering::Relaxed)
     }
 

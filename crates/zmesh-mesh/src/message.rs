@@ -17,13 +17,14 @@ mod outgoing;
 pub mod peer_choice;
 pub mod recipients;
 pub(crate) mod request;
-mod send;
+pub(crate) mod send;
 pub mod stalls;
 
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, RequestId, Time};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::{LinkId, Route};

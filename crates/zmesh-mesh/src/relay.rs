@@ -3,6 +3,6 @@
 pub(crate) mod forwarding;
 pub(crate) mod refusal;
 mod relaying;
-mod remote_nodes;
+pub(crate) mod remote_nodes;
 pub(crate) mod routes;
 pub(crate) mod tunnels;

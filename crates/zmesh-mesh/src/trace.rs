@@ -27,7 +27,6 @@ const SYSTEM: &str = "zmesh";
 
 /// A span that ends when this is dropped; empty if the span is disabled.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Span(Option<Box<tracing::Span>>);
 
 /// Creates a span. Its name and attributes are evaluated only if it is enabled.
@@ -135,7 +134,6 @@ impl Span {
     }
 
     /// The span of serving an HTTP request.
-    #[doc(hidden)]
     pub fn http(method: &str, route: &str, headers: impl FnOnce() -> Headers) -> Self {
         let span = span!(
             "http",
@@ -149,7 +147,6 @@ impl Span {
     }
 
     /// Records the status of an HTTP response. Only an error of the server fails the span.
-    #[doc(hidden)]
     pub fn responded(&self, status: u16) {
         let Some(span) = &self.0 else { return };
         span.record("http.response.status_code", i64::from(status));
@@ -177,7 +174,6 @@ impl Span {
     }
 
     /// Runs a future within the span.
-    #[doc(hidden)]
     pub async fn run<F: Future>(&self, future: F) -> F::Output {
         match &self.0 {
             Some(span) => future.instrument(tracing::Span::clone(span)).await,

@@ -6,6 +6,5 @@
 pub mod envelope;
 pub mod frame;
 pub mod handshake;
-#[doc(hidden)]
 pub mod part;
 pub mod system;

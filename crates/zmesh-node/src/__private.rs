@@ -1,8 +1,11 @@
 //! Internals that other crates of the workspace need. They are no API, and may change at any time.
 
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
 use zmesh_commands::log::health::TopicHealth;
+use zmesh_member::internals::*;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::codec::Wire;

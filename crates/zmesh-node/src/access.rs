@@ -14,8 +14,7 @@ use zmesh_base::{NodeId, erased};
 use zmesh_client::kv;
 use zmesh_client::kv::Kv;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
-use zmesh_mesh::Mesh;
-use zmesh_mesh::RegisterError;
+use zmesh_mesh::{Mesh, RegisterError};
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -45,13 +44,14 @@ pub use audit::AuditEvent;
 pub use error::Error;
 use follower::PolicyFollower;
 #[cfg(feature = "replica")]
-#[doc(hidden)]
 pub use member::Membership;
+use zmesh_base::internals;
+use zmesh_client::internals::*;
 pub use zmesh_commands::kv::command::policy::PolicyChange;
+use zmesh_mesh::internals::*;
 pub use zmesh_mesh::rights::guard::Denial;
 
 /// The name of the copy of the policy in a data directory.
-#[doc(hidden)]
 pub const POLICY_FILE: &str = "node.policy";
 
 /// The random bytes of a bearer token.
@@ -104,10 +104,11 @@ impl Node {
     }
 }
 
+#[internals]
 impl Access {
     /// Like [`Node::access`], for a crate that has only the node's mesh.
-    #[doc(hidden)]
-    pub fn of(mesh: &Mesh) -> Self {
+    #[internal]
+    pub(crate) fn of(mesh: &Mesh) -> Self {
         let node = Node::from(mesh.clone());
         Self { node, timeout: Duration::from_secs(5), forced: BTreeSet::new() }
     }
@@ -151,14 +152,14 @@ impl Access {
     }
 
     /// Follows the policy. It also changes, with the same revision, when a credential expires.
-    #[doc(hidden)]
-    pub fn changes(&self) -> tokio::sync::watch::Receiver<Arc<Policy>> {
+    #[internal]
+    pub(crate) fn changes(&self) -> tokio::sync::watch::Receiver<Arc<Policy>> {
         self.node.guard().policy.subscribe_unordered()
     }
 
     /// Like [`Builder::policy_file`], for a running node that has none.
-    #[doc(hidden)]
-    pub fn keep_in(&self, file: PathBuf) {
+    #[internal]
+    pub(crate) fn keep_in(&self, file: PathBuf) {
         PolicyFollower::of(&self.node).keep_in(&self.node, file);
     }
 
@@ -170,8 +171,8 @@ impl Access {
     }
 
     /// Records a denial in the metrics, the log output and the audit topic.
-    #[doc(hidden)]
-    pub fn denied(&self, denied: &Denied) {
+    #[internal]
+    pub(crate) fn denied(&self, denied: &Denied) {
         self.node.guard().denied(denied);
     }
 

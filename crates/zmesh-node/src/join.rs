@@ -10,9 +10,8 @@ use zmesh_base::NodeId;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, StoredPolicy, key_holders};
 use zmesh_protocol::access::{Change, JoinToken, Rule};
-#[doc(hidden)]
-pub use zmesh_protocol::join::{Admission, Contact};
-pub use zmesh_protocol::join::{InvalidToken, Token};
+use zmesh_protocol::internals::*;
+pub use zmesh_protocol::join::{Admission, Contact, InvalidToken, Token};
 use zmesh_transport::keys::{InvalidKey, KeyPair, Role, Secret};
 
 use crate::access::contacts::linked_members;
@@ -25,10 +24,8 @@ pub(crate) mod replacements;
 mod rotation;
 mod service;
 
-#[doc(hidden)]
 pub use applicant::{Applicant, ApplyError};
 pub use rotation::{Rotated, Rotation, rotate};
-#[doc(hidden)]
 pub use service::serve;
 
 /// What a new token allows.
@@ -148,7 +145,6 @@ impl TokenDraft {
 }
 
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.
-#[doc(hidden)]
 pub fn members(node: &Node) -> Vec<Contact> {
     access::contacts::members(node)
 }

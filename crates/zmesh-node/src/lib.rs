@@ -9,6 +9,7 @@
 pub mod __private;
 pub mod access;
 mod builder;
+pub mod internals;
 pub mod join;
 mod nats_streams;
 mod node;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::NodeId;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerId, RegisterError, RequestError};
 use zmesh_transport::keys::Role;
 

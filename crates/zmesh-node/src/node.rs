@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::Deref;
 
+use zmesh_base::internals;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{Extends, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::headers::Headers;
@@ -44,6 +46,7 @@ pub struct Node {
     mesh: Mesh,
 }
 
+#[internals]
 impl Node {
     /// Returns another handle to this node that adds `headers` to every request, tick and published
     /// message. The new handle does not inherit this handle's headers. [`Request::header`](zmesh_mesh::Request::header) adds
@@ -112,9 +115,9 @@ impl Node {
     }
 
     /// Returns a handle that acts on behalf of nobody.
-    #[doc(hidden)]
+    #[internal]
     #[must_use]
-    pub fn itself(&self) -> Self {
+    pub(crate) fn itself(&self) -> Self {
         Self::from(self.mesh.itself())
     }
 }

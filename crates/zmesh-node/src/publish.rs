@@ -23,7 +23,6 @@ mod wire;
 
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use bridge::{Bridge, Revision};
 use bytes::Bytes;
 pub use counters::Publications;
@@ -38,11 +37,13 @@ use serde::Serialize;
 use service::Service;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
-use zmesh_base::NodeId;
-
-use crate::Node;
+use zmesh_base::{NodeId, internals};
 use zmesh_mesh::Mesh;
 
+use zmesh_mesh::internals::*;
+use crate::Node;
+
+#[internals]
 impl Node {
     /// Sends a message to all subscribers of its subject. Await the result to get the number of
     /// subscribers to which it was sent. Zero is not an error.
@@ -105,8 +106,8 @@ impl Node {
 
     /// Sends the changes to subscriptions now instead of in the background. This node's own
     /// messages and [subscribers](Self::subscribers) reflect them when it returns.
-    #[doc(hidden)]
-    pub fn announce_subscriptions(&self) {
+    #[internal]
+    pub(crate) fn announce_subscriptions(&self) {
         Service::of(self).send_updates(self);
     }
 

@@ -16,6 +16,7 @@ use zmesh_base::member::{FollowerState, Role};
 use zmesh_client::replica;
 use zmesh_client::service::Service;
 use zmesh_commands::kv::{Eviction, Usage};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::peers::UPLINK_LABEL;
 use zmesh_mesh::site::Sites;
 use zmesh_mesh::{Direction, RequestError, Unlinked};
@@ -442,7 +443,6 @@ impl Status {
     }
 
     /// The status of each replica on the node, with its service.
-    #[doc(hidden)]
     pub fn replicas(&self) -> impl Iterator<Item = (Service, &ReplicaStatus)> {
         let log = (0..).map(Service::Log).zip(&self.log);
         self.replica.iter().map(|store| (Service::Store, store)).chain(log)

@@ -46,7 +46,6 @@ mod site;
 mod upload;
 mod watchers;
 
-#[doc(hidden)]
 pub use fuzz::parse_request;
 use mesh::Mesh;
 use server::HttpServer;
@@ -173,7 +172,6 @@ impl Gateway {
     }
 
     /// Exports the metrics of `others`, and returns the handle that all ports have in common.
-    #[doc(hidden)]
     pub fn into_listening<'a>(self, others: impl Iterator<Item = &'a Listening>) -> Listening {
         self.tcp.lock().extend(others.map(|port| port.traffic().clone()));
         self.listening

@@ -18,12 +18,11 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use zmesh_node::Node;
+use zmesh_server::internals::*;
 
 use crate::host::Host;
-#[doc(hidden)]
-pub use crate::nats::fuzz as fuzz_nats;
 use crate::nats::{Nats, NatsSetup};
-pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
+pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode, fuzz as fuzz_nats};
 use crate::port::Port;
 use crate::port::listen::{ListenError, Listening, bind, host_and_port};
 use crate::port::origins::AllowedOrigins;
@@ -31,15 +30,12 @@ pub use crate::port::security::Security;
 pub use crate::port::traffic::Traffic;
 use crate::publish::Bridge;
 use crate::redis::Redis;
-pub use crate::redis::RedisOptions;
-#[doc(hidden)]
-pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
+pub use crate::redis::{Decoder as RedisDecoder, RedisOptions, Scanned, Store as RedisStore};
 use crate::simple::connection::Simple;
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
 pub use crate::simple::{kv, log};
 use crate::transport::Address;
 use crate::zeromq::ZeroMq;
-#[doc(hidden)]
 pub use crate::zeromq::fuzz as fuzz_zeromq;
 
 /// A running server for one of the protocols. Dropping it stops the server.
@@ -267,7 +263,6 @@ impl Server {
     }
 
     /// Returns the handle that all ports have in common.
-    #[doc(hidden)]
     pub fn into_listening(self) -> Listening {
         self.0
     }

@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use zmesh_base::internals;
 
 /// Maximum number of headers per message.
 pub const HEADERS_MAX: usize = zmesh_base::limit::HEADERS;
@@ -39,6 +40,7 @@ pub const HEADER_NAME_BYTES_MAX: usize = zmesh_base::limit::HEADER_NAME_BYTES;
 #[derive(Clone, Default, Eq, Hash, PartialEq)]
 pub struct Headers(Option<Arc<[u8]>>);
 
+#[internals]
 impl Headers {
     /// No headers.
     pub const fn new() -> Self {
@@ -86,9 +88,9 @@ impl Headers {
     }
 
     /// Returns the headers without the one with this lower-case name.
-    #[doc(hidden)]
+    #[internal]
     #[must_use]
-    pub fn without(&self, name: &str) -> Self {
+    pub(crate) fn without(&self, name: &str) -> Self {
         let mut bytes = Vec::new();
         for (name, value) in self.iter().filter(|(other, _)| *other != name) {
             let is_put = put(&mut bytes, name, value).is_ok();
@@ -118,8 +120,8 @@ impl Headers {
     }
 
     /// The wire encoding; empty if there are no headers.
-    #[doc(hidden)]
-    pub fn as_bytes(&self) -> &[u8] {
+    #[internal]
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_deref().unwrap_or_default()
     }
 
@@ -128,8 +130,8 @@ impl Headers {
     /// # Errors
     ///
     /// [`InvalidHeader`]: the bytes violate a rule or a limit.
-    #[doc(hidden)]
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
+    #[internal]
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
         let mut entries = HeaderEntries(bytes);
         let mut count = 0;
         let mut last = "";

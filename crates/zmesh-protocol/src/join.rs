@@ -10,12 +10,13 @@
 use serde::{Deserialize, Serialize};
 use zmesh_base::NodeId;
 use zmesh_transport::keys::{AllowList, Allowed, Proof, PublicKey, Role};
+use zmesh_transport::internals::*;
 use zmesh_transport::transport::Address;
 
 pub mod addresses;
 #[cfg(test)]
 mod tests;
-mod token;
+pub(crate) mod token;
 
 pub use token::{InvalidToken, Token};
 

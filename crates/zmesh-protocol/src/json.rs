@@ -15,12 +15,9 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-#[doc(hidden)]
-pub use parse::{Checked, parse_with};
-pub use parse::{InvalidJson, parse};
+pub use parse::{Checked, InvalidJson, parse, parse_with};
 pub use render::NoJsonForm;
 use serde_json::{Value, json};
-#[doc(hidden)]
 pub use shape::Shape;
 
 use crate::payload::{ELEMENTS_MAX, Format};
@@ -48,13 +45,11 @@ pub fn try_to_json(format: Format, bytes: &[u8]) -> Result<Value, NoJsonForm> {
 /// # Errors
 ///
 /// `None` if `to` failed, or else as [`try_to_json`]. A part of the text may have been written.
-#[doc(hidden)]
 pub fn write(format: Format, bytes: &[u8], to: impl io::Write) -> Result<(), Option<NoJsonForm>> {
     render::render(format, bytes, &mut serde_json::Serializer::new(to))
 }
 
 /// Returns the most memory that [`write()`] needs for a payload of this size, besides its output.
-#[doc(hidden)]
 pub fn writing_bytes(payload_bytes: usize) -> usize {
     // A map entry is two elements of at least one byte. It adds 16 bytes to a half-full B-tree.
     payload_bytes.min(usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX)) / 2 * 40
@@ -67,7 +62,6 @@ pub fn to_json(format: Format, bytes: &[u8]) -> Value {
 }
 
 /// Like [`to_json`], but returns the text and builds no tree.
-#[doc(hidden)]
 pub fn to_text(format: Format, bytes: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
     match write(format, bytes, &mut text) {
@@ -86,7 +80,6 @@ pub fn to_base64(bytes: &[u8]) -> String {
 }
 
 /// Shortens a part of the input for an error message.
-#[doc(hidden)]
 pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),

@@ -10,6 +10,7 @@ pub mod access;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod codec;
 pub mod headers;
+pub mod internals;
 pub mod join;
 pub mod json;
 pub mod labels;

@@ -70,7 +70,7 @@ impl Subject {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    #[doc(hidden)]
+    /// The subject's text, as bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

@@ -30,7 +30,6 @@ pub trait AppliedLog {
 
     /// The current log time, if the log has a replicated clock. It is usually later than the stamp
     /// of the last applied command.
-    #[doc(hidden)]
     fn now(&self) -> Option<u64> {
         None
     }
@@ -38,7 +37,6 @@ pub trait AppliedLog {
     /// Reports that a response depends on a timer that is due [now](Self::now), but not by the last
     /// stamp. A linearizable read is then repeated after a tick, so that no later leader with a
     /// slower clock can contradict it.
-    #[doc(hidden)]
     fn depends_on_now(&self) {}
 }
 
@@ -86,7 +84,6 @@ pub enum AppliedLogError {
 const ENTRIES_MAX: u64 = 4_096;
 
 /// A view of the Raft log up to the applied index.
-#[doc(hidden)]
 pub struct LogReader<'a, L: Log> {
     pub(super) consensus: &'a Consensus<L>,
     /// The last readable index.

@@ -321,7 +321,6 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     }
 
     /// See [`Consensus::enable_thrifty`].
-    #[doc(hidden)]
     pub fn enable_thrifty(&mut self) {
         self.consensus.enable_thrifty();
     }
@@ -387,7 +386,6 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     }
 
     /// The applied commands that are still in the log.
-    #[doc(hidden)]
     pub fn past(&self) -> LogReader<'_, L> {
         LogReader {
             consensus: &self.consensus,

@@ -10,12 +10,10 @@ use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Rights, TokenHash, Verb};
 
 /// The result of a check: `None` to run the operation as it is, or what to run instead.
-#[doc(hidden)]
 pub type Checked = Result<Option<Bytes>, Denied>;
 
 /// Knows which rights the operations of a state machine need. It must deny those that it does not
 /// know.
-#[doc(hidden)]
 pub trait Inspector: Debug + Sync {
     /// Checks a command. A policy exists, but it may not be enforced.
     fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked;
@@ -49,7 +47,6 @@ pub trait Enforcer: Debug + Sync {
 }
 
 /// The check of one request.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Inspection<'a> {
     rights: &'a Rights,

@@ -14,6 +14,7 @@ mod disk;
 mod driver;
 mod hashes;
 mod inspection;
+pub mod internals;
 mod machine;
 mod options;
 mod preparation;

@@ -23,6 +23,7 @@ mod custom;
 
 pub use copying::Copying;
 pub use custom::Machine;
+use zmesh_base::internals;
 
 /// A [`Machine`] with all that a replica can ask of it: sessions, the replicated clock, access checks,
 /// limits and copies. The store and the log implement this trait, and every [`Machine`] has it with
@@ -320,7 +321,6 @@ thread_local! {
 /// # Panics
 ///
 /// If no member can run at that level.
-#[doc(hidden)]
 pub fn understand_only(level: u32) {
     assert!((LEVEL_FLOOR..=LEVEL_MAX).contains(&level), "no member runs at level {level}");
     OWN_LEVEL.set(level);
@@ -354,6 +354,7 @@ impl Default for Effects {
     }
 }
 
+#[internals]
 impl Effects {
     /// Creates effects for a cluster that has agreed on `level`, for callers that apply commands
     /// themselves.
@@ -410,27 +411,27 @@ impl Effects {
 
     /// Reports that a prepared command has changed nothing, because it does not fit the state. Its
     /// response is discarded.
-    #[doc(hidden)]
-    pub fn reject_as_stale(&mut self) {
+    #[internal]
+    pub(crate) fn reject_as_stale(&mut self) {
         self.is_stale = true;
     }
 
     /// Whether a caller waits for the response on this replica. The state must not depend on it.
-    #[doc(hidden)]
-    pub fn is_awaited(&self) -> bool {
+    #[internal]
+    pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited
     }
 
     /// Sets [`is_awaited`](Self::is_awaited), for callers that apply commands themselves.
-    #[doc(hidden)]
-    pub fn set_awaited(&mut self, is_awaited: bool) {
+    #[internal]
+    pub(crate) fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
     }
 
     /// Makes a retry get this response instead of the returned one. A response that depends on
     /// [`is_awaited`](Self::is_awaited) needs this, because all replicas must cache the same.
-    #[doc(hidden)]
-    pub fn cache_response(&mut self, response: Bytes) {
+    #[internal]
+    pub(crate) fn cache_response(&mut self, response: Bytes) {
         self.cached_response = Some(response);
     }
 

@@ -10,7 +10,6 @@
 use bytes::Bytes;
 
 /// Whether a command is rewritten by the leader.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stage {
     /// It is proposed as it is.
@@ -22,7 +21,6 @@ pub enum Stage {
 }
 
 /// What a [`Preparer`] made of a command.
-#[doc(hidden)]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Attempt {
     /// The command was on trial, and too slow. It has not changed the copy.
@@ -34,7 +32,6 @@ pub enum Attempt {
 /// Prepares commands in sequence on one copy of the state, so that each sees the effects of those
 /// before it. It may block, but only briefly if the flag puts the command on trial. Except for the
 /// first command, it may return `None` to end the round.
-#[doc(hidden)]
 pub type Preparer = Box<dyn FnMut(&Bytes, bool) -> Option<Attempt> + Send>;
 
 /// A round of commands to prepare, on another thread than the replica's.

@@ -10,14 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::account::StatePlan;
-use zmesh_base::watch;
+use zmesh_base::{internals, watch};
 use zmesh_copies::CopyService;
 use zmesh_member::Replica;
 use zmesh_member::leader_task::spawn_leader_task;
 use zmesh_mesh::RegisterError;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::state_account;
 use zmesh_node::Node;
 use zmesh_node::access::{Membership, POLICY_FILE};
+use zmesh_node::internals::*;
 use zmesh_replica::{Progress, ReplicaSettings};
 use zmesh_storage::__private::ReservingDisk;
 use zmesh_store::HostedStore;
@@ -35,7 +37,6 @@ use crate::wal::{self, Disk, OpenMode, RealDisk};
 pub const GROUPS_FILE: &str = "log-groups";
 /// The subdirectory of a new data directory in which `zmesh recover` builds the replicas. It exists
 /// until all of them are in place.
-#[doc(hidden)]
 pub const RECOVERY_DIR: &str = "unfinished-recovery";
 /// The maximum number of bytes read from [`GROUPS_FILE`].
 const GROUPS_FILE_BYTES: usize = 16;
@@ -171,6 +172,7 @@ pub struct GroupsDisagree {
     pub ours: u16,
 }
 
+#[internals]
 impl Host {
     /// Starts a replica of the store and `log_groups` replicas of the log on `node`, in
     /// subdirectories of [`ReplicaSettings::data_dir`].
@@ -195,8 +197,8 @@ impl Host {
     }
 
     /// Returns store and log handles for `node` that use the local replicas, if there are any.
-    #[doc(hidden)]
-    pub fn clients(host: Option<&Self>, node: &Node) -> (Kv, Log) {
+    #[internal]
+    pub(crate) fn clients(host: Option<&Self>, node: &Node) -> (Kv, Log) {
         let kv = host.map_or_else(|| Kv::new(node), |host| Kv::local(node, host.store()));
         match host.map(Self::log).unwrap_or_default() {
             [] => (kv, Log::new(node)),
@@ -278,8 +280,8 @@ impl Host {
     }
 
     /// Returns all replicas with their services.
-    #[doc(hidden)]
-    pub fn services(&self) -> impl Iterator<Item = (Service, &Replica)> {
+    #[internal]
+    pub(crate) fn services(&self) -> impl Iterator<Item = (Service, &Replica)> {
         Service::all(self.groups).zip(&self.replicas)
     }
 

@@ -3,6 +3,7 @@
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod host;
+pub mod internals;
 pub mod kv;
 pub mod log;
 pub mod mutant;

@@ -17,6 +17,7 @@ use zmesh_member::Replica;
 use zmesh_member::leader_task::{
     Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task,
 };
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use crate::codec::Row;

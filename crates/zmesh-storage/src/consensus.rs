@@ -33,31 +33,30 @@ mod writing;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft::prelude::{ConfChangeV2, Entry, Message, MessageType};
-use raft::{RawNode, StateRole};
-use uuid::Uuid;
-
+use catch_up::CatchUp;
+use commit::CommitBroadcast;
+use lease::{LeaseEpoch, Promise, ReadLease};
+use membership::{Change, Membership};
 pub use options::{InvalidOptions, Options};
+use outbox::RaftOutbox;
 pub use output::{Output, Persist, ProposeError};
 pub use progress::Follower;
+use raft::prelude::{ConfChangeV2, Entry, Message, MessageType};
+use raft::{RawNode, StateRole};
+use report::Report;
 pub use setup::{Setup, StartError};
 pub use snapshot::{Offer, Snapshot};
 pub use storage::{Log, LogError};
+use storage::{RaftWindow, entry_to_log, membership_entry};
+use uuid::Uuid;
 pub use validate::{Refusal, Refusals};
+use wire::Envelope;
+use zmesh_base::SmallMap;
 
 use crate::id::Incarnation;
 pub use crate::member::{FollowerState, Role};
 use crate::time::Time;
 use crate::wal;
-use catch_up::CatchUp;
-use commit::CommitBroadcast;
-use lease::{LeaseEpoch, Promise, ReadLease};
-use membership::{Change, Membership};
-use outbox::RaftOutbox;
-use report::Report;
-use storage::{RaftWindow, entry_to_log, membership_entry};
-use wire::Envelope;
-use zmesh_base::SmallMap;
 
 /// The most committed entries that a candidate may have left to apply. Before an election, the
 /// `raft` crate reads all of them into memory at once.
@@ -237,7 +236,6 @@ impl<L: Log> Consensus<L> {
     }
 
     /// Checks that a replica is a member or has been admitted.
-    #[doc(hidden)]
     pub fn check_sender(&self, from: u64) -> Result<(), Refusal> {
         if self.membership.contains(from) || self.admitted.contains(&from) {
             return Ok(());
@@ -246,7 +244,6 @@ impl<L: Log> Consensus<L> {
     }
 
     /// Counts a rejected replica frame that is not a Raft frame.
-    #[doc(hidden)]
     pub fn count(&mut self, refusal: &Refusal) {
         self.refusals.count(refusal);
     }

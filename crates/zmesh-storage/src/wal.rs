@@ -51,23 +51,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 pub use disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
-pub use error::WalError;
-#[doc(hidden)]
-pub use error::is_full;
-#[doc(hidden)]
+pub use error::{WalError, is_full};
 pub use index::is_index;
 pub use memory_disk::{Fault, Keep, MemoryDisk, Operation};
 pub use read_only::ReadOnlyDisk;
 pub use scrub::SegmentScrub;
 pub use space::WalSpace;
-#[doc(hidden)]
 pub use sync::Unsynced;
 pub use uptime::Uptime;
 use uuid::Uuid;
 pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 
 use self::lock::DirectoryLock;
-#[doc(hidden)]
 pub use self::metadata::FORMAT_VERSION;
 use self::metadata::{BLOB_BYTES_MAX, MetadataFile, SlotContents, WalTail};
 use self::outline::Outline;
@@ -267,7 +262,6 @@ impl Wal {
     /// # Errors
     ///
     /// As for [`Self::open`].
-    #[doc(hidden)]
     pub fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<Self>, WalError> {
         recovery::open_read_only(disk, dir)
     }
@@ -422,7 +416,6 @@ impl Wal {
 
     /// Durably discards a WAL that was never appended to. [`Self::open`] then creates a new one in
     /// its place, with any identity.
-    #[doc(hidden)]
     pub fn discard(mut self) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         self.store(|contents| *contents = SlotContents::new(contents.identity.clone()))
@@ -434,7 +427,6 @@ impl Wal {
     /// # Errors
     ///
     /// As for [`Self::store_hard_state`].
-    #[doc(hidden)]
     pub fn require_format(&mut self, version: u32) -> Result<(), WalError> {
         debug_assert!(version <= FORMAT_VERSION, "this build does not support that format");
         self.check_not_poisoned()?;

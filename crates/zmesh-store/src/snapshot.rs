@@ -38,6 +38,8 @@ use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_commands::internals::*;
+
 use crate::codec::Wire;
 use crate::copy::standby::StoreStandby;
 use crate::cow::Map;

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_commands::internals::*;
 
 use crate::capacity::SpacePriority;
 use crate::draft::{Drafted, Purge};
@@ -18,8 +19,7 @@ use crate::kv::command::{
     Condition, Entry, Failure, Field, KeyRange, Operation, Page, Response, Selection, Settled,
     StepResult, Unmet, VALUE_BYTES_MAX,
 };
-use crate::leases::LeaseTable;
-use crate::leases::fence;
+use crate::leases::{LeaseTable, fence};
 use crate::mirrors;
 use crate::outbox::{EntryStamp, Outputs};
 use crate::rows::layout::{Row, header_row};

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-mod allow;
+pub(crate) mod allow;
 mod file;
 pub(crate) mod sealed;
 mod secret;
@@ -13,16 +13,12 @@ mod secret;
 mod write;
 
 pub use allow::{ALLOW_LIST_BYTES_MAX, AllowList, Allowed, InvalidAllowList, Role};
-#[doc(hidden)]
-pub use file::read_secret_text;
-pub use file::{KeyFileError, read_allow_list, read_key_pair, read_sound_allow_list};
-#[doc(hidden)]
+pub use file::{
+    KeyFileError, read_allow_list, read_key_pair, read_secret_text, read_sound_allow_list,
+};
 pub use secret::{Proof, Secret};
 #[cfg(feature = "write-keys")]
-#[doc(hidden)]
-pub use write::write_private;
-#[cfg(feature = "write-keys")]
-pub use write::{put_in_allow_list, write_key_pair};
+pub use write::{put_in_allow_list, write_key_pair, write_private};
 
 /// The length of a public or secret key.
 pub const KEY_BYTES: usize = 32;

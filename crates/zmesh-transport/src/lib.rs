@@ -3,6 +3,7 @@
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod __private;
+pub mod internals;
 pub mod keys;
 pub mod transport;
 

@@ -51,13 +51,11 @@ pub mod libzmq;
 mod listening;
 pub mod memory;
 pub mod native;
-#[doc(hidden)]
 pub mod refusal_log;
 mod report;
 mod resolving;
 mod run_queue;
 mod wakers;
-#[doc(hidden)]
 pub mod zmtp;
 
 pub use address::{Address, InvalidAddress};

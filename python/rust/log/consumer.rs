@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use zmesh::log::groups::{self, Group, GroupError};
+use zmesh_mesh::internals::*;
 
 use super::job::{Delivery, Job, Membership};
 use super::rows::{GroupRow, group_row};

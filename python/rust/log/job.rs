@@ -13,9 +13,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Stored, groups};
+use zmesh_client::internals::*;
 use zmesh_client::jobs::ResultKey;
 use zmesh_client::log::Claim;
 use zmesh_commands::log::consumers::TIMEOUT_MAX;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::fail_job;
 
 use super::rows::{Record, record};

@@ -12,7 +12,9 @@ use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use zmesh::log::groups::{self, Group};
+use zmesh_client::internals::*;
 use zmesh_client::log::{WorkerLane, start_worker};
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::{fail_job, job_lost};
 
 use super::job::{Delivery, Job, Membership};

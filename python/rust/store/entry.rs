@@ -2,6 +2,7 @@
 
 use pyo3::prelude::*;
 use zmesh::kv::{self, Attributes, Kind, Kv};
+use zmesh_commands::internals::*;
 
 use crate::data::{Data, Key};
 

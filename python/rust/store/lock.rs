@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use zmesh::kv::{Guard, Kv};
 use zmesh::replica::ClientError;
 use zmesh::{Effect, ErrorCode, kv};
+use zmesh_client::internals::*;
 use zmesh_client::kv::KeptLease;
 
 use crate::convert::Seconds;

@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 use zmesh::{Effect, ErrorCode};
+use zmesh_client::internals::*;
 
 use super::entry::{Entry, cluster_of};
 use super::outbox::Committed;

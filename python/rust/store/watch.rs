@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use zmesh::kv;
 use zmesh::kv::{Event, KeyRange, Kv, Position, Revision};
+use zmesh_client::internals::*;
 use zmesh_commands::kv::{EventQuery, PAGE_BYTES_MAX};
 
 use super::entry::{Entry, cluster_of};

@@ -14,6 +14,7 @@ use zmesh::{
 };
 use zmesh_base::future::boxed;
 use zmesh_base::{Clock, SmallMap, SmallSet, Time, erased};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::link::trust::NotDialedReason;
 use zmesh_mesh::message::peer_choice::Candidate;
 use zmesh_mesh::wire::handshake::RefuseReason;

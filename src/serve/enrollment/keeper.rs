@@ -9,8 +9,10 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::{amend_policy, cluster_key};
 use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::join::Contact;
 use zmesh_transport::keys::write_private;
 
@@ -19,6 +21,7 @@ use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
 use crate::join::Token;
 use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role};
+use zmesh_transport::internals::*;
 use crate::{Node, NodeId};
 
 /// The interval between checks.

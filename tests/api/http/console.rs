@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use zmesh::access::Change;
+use zmesh_server::internals::*;
 
 use super::*;
 

@@ -6,6 +6,7 @@ use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Compaction, Lag, OnLag, TopicOptions};
 use zmesh::publish::OnSlow;
 use zmesh::{Heartbeat, replica};
+use zmesh_client::internals::*;
 
 use super::*;
 

@@ -11,6 +11,7 @@ use zmesh::log::groups::GroupOptions;
 use zmesh::serve::Server;
 use zmesh_base::limit::{self, LimitValue};
 use zmesh_base::memory::{Budget, Priority};
+use zmesh_mesh::internals::*;
 use zmesh_node::status;
 use zmesh_node::status::ResourceStatus;
 use zmesh_testkit::generated::assert_current;

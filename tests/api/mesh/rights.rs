@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use zmesh::access::{Account, Definition, Identity, Policy, Quota, Scope};
 use zmesh::keys::Role;
+use zmesh_mesh::internals::*;
 use zmesh_testkit::waiting::until;
 
 use super::*;

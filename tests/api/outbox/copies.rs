@@ -7,6 +7,7 @@ use zmesh::kv::Error;
 use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Record, Start};
 use zmesh::mirror::{self, Mirror, State, What};
+use zmesh_client::internals::*;
 use zmesh_commands::kv::command::outbox::GroupId;
 use zmesh_copies::dump::DumpSelection;
 use zmesh_testkit::waiting::until;

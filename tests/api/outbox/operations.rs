@@ -5,6 +5,7 @@ use zmesh::kv::Operation;
 use zmesh::log::{Record, TopicOptions};
 use zmesh::replica::Admin;
 use zmesh::testing::TestCluster;
+use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::Append;
 use zmesh_commands::log::table::RelayedAppend;

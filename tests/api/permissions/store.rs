@@ -17,6 +17,7 @@ use zmesh::replica::{
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
+use zmesh_client::internals::*;
 use zmesh_commands::kv::table::{ClearKey, SetKey};
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};

@@ -9,7 +9,6 @@ use super::{source_folders, sources};
 /// Functions whose tuple is part of a released signature, or is how `mlua` passes arguments.
 const WITH_TUPLES: &[&str] = &[
     "access/member.rs: start",
-    "consumers/policy.rs: new",
     "disk/recover.rs: recover",
     "disk/rejoin.rs: prepare_rejoin",
     "kv/client/write.rs: from",

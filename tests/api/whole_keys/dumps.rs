@@ -7,6 +7,7 @@ use zmesh::kv::{KeyRange, Limits};
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Record, Start};
 use zmesh::mirror::{self, Mirror, What};
+use zmesh_client::internals::*;
 use zmesh_commands::kv::KEY_BYTES_MAX;
 use zmesh_copies::dump::{Item, VERSION, Writer};
 use zmesh_testkit::waiting::until;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use zmesh::dump::{Import, ImportError, Reader};
 use zmesh::kv::KeyRange;
+use zmesh_client::internals::*;
 use zmesh_copies::dump::DumpSelection;
 use zmesh_testkit::waiting::until;
 

@@ -8,6 +8,7 @@ use zmesh::kv::{
     Lease, Limits, Operation, Page, Position, Selection, Settled, State, StepResult, Transaction,
     Unmet, Usage,
 };
+use zmesh_commands::internals::*;
 use zmesh_commands::kv::command::ceiling::Ceiling;
 use zmesh_commands::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use zmesh_commands::kv::command::replies::{Lookup, Pinned};

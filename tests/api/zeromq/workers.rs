@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use zmesh_mesh::internals::*;
 use zmesh_testkit::waiting::until;
 
 use super::{Port, Socket, error};

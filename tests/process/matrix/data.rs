@@ -12,6 +12,7 @@ use zmesh::kv::{Backlog, Entry, KeyRange};
 use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
+use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::consumers::table::ListDeleted;
 use zmesh_commands::log::table::QueryGroups;

@@ -11,6 +11,7 @@ use zmesh::log::Log;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
 use zmesh::{Heartbeat, Node};
 use zmesh_ports::tcp::Server;
+use zmesh_server::internals::*;
 use zmesh_server::log::Upkeep;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

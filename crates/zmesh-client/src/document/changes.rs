@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use zmesh_base::pending::Pending;
 use zmesh_base::watch;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::error::Error;

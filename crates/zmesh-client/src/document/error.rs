@@ -10,6 +10,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_mesh::HandlerError;
 
 use super::json::Unfit;
+use zmesh_mesh::internals::*;
 use crate::kv;
 
 /// An error from a document operation. [`effect`](Self::effect) reports whether the change may have

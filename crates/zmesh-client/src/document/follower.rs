@@ -15,6 +15,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{erased, watch};
 use zmesh_commands::kv::StepResult;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::error::Error;

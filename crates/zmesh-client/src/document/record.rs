@@ -15,6 +15,7 @@ use bytes::Bytes;
 use json_patch::Patch;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use zmesh_commands::internals::*;
 use zmesh_commands::kv::{Condition, Entry, KeyRange, Operation, Selection, Transaction};
 
 /// The prefix of the head keys, which hold the latest versions.

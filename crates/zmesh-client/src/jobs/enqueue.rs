@@ -10,6 +10,7 @@ use serde::Serialize;
 use zmesh_commands::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
 use zmesh_commands::log::schedule::Due;
 use zmesh_commands::log::{Record, Refusal, WithHeaders};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::id::JobId;

@@ -9,6 +9,7 @@ use zmesh_mesh::HandlerError;
 use zmesh_protocol::payload::PayloadError;
 
 use crate::log::groups::GroupError;
+use zmesh_mesh::internals::*;
 use crate::{kv, log};
 
 /// Why an operation of [`Jobs`](super::Jobs) has failed.

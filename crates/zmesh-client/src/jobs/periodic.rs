@@ -11,6 +11,7 @@ use zmesh_commands::kv::command::schedules::{
 };
 use zmesh_commands::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
 use zmesh_commands::log::{Record, WithHeaders, is_name, record};
+use zmesh_mesh::internals::*;
 
 use super::{Error, Jobs, Timing, encode};
 use crate::kv::Kv;

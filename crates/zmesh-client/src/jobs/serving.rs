@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::{Effect, erased};
 use zmesh_commands::kv::{Condition, Operation};
+use zmesh_mesh::internals::*;
 
 use super::results::{is_empty_result, tries_key};
 use super::{Error, Jobs, ResultKey, encode};

@@ -27,16 +27,16 @@ mod capacity;
 mod get_many;
 mod history;
 mod key_ref;
-mod lock;
-mod outbox;
-mod policy;
+pub(crate) mod lock;
+pub(crate) mod outbox;
+pub(crate) mod policy;
 mod read;
 mod requests;
 mod revision;
-mod snapshot;
+pub(crate) mod snapshot;
 mod typed;
-mod watch;
-mod write;
+pub(crate) mod watch;
+pub(crate) mod write;
 mod write_many;
 
 pub use get_many::GetMany;
@@ -52,6 +52,7 @@ pub use snapshot::StoreSnapshot;
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
 pub use write_many::{ClearMany, SetMany};
+use zmesh_base::internals;
 
 /// The service name shared by all replicas of the store.
 pub const SERVICE: &str = "kv";
@@ -120,6 +121,7 @@ pub struct Written {
     pub previous: Option<Entry>,
 }
 
+#[internals]
 impl Kv {
     /// Creates a handle that accesses the store through `node`, with a 5 s operation timeout.
     pub fn new(node: &impl AsMesh) -> Self {
@@ -131,8 +133,8 @@ impl Kv {
         Self::with_local_replica(node.as_mesh(), Some(replica.as_local()))
     }
 
-    #[doc(hidden)]
-    pub fn with_local_replica(node: &Mesh, local: Option<Arc<dyn LocalReplica>>) -> Self {
+    #[internal]
+    pub(crate) fn with_local_replica(node: &Mesh, local: Option<Arc<dyn LocalReplica>>) -> Self {
         Self::with(Client::with_local_replica(node, SERVICE, local))
     }
 
@@ -200,18 +202,18 @@ impl Kv {
 
     /// Returns a handle that reads and writes the rows in which keys are stored, including those
     /// with the [reserved prefix](super::command::RESERVED).
-    #[doc(hidden)]
-    pub fn rows(&self) -> Self {
+    #[internal]
+    pub(crate) fn rows(&self) -> Self {
         Self { sees_rows: true, ..self.clone() }
     }
 
-    #[doc(hidden)]
-    pub fn always_in_session(self) -> Self {
+    #[internal]
+    pub(crate) fn always_in_session(self) -> Self {
         Self { client: self.client.always_in_session(), ..self }
     }
 
-    #[doc(hidden)]
-    pub fn restoring(&self) -> Self {
+    #[internal]
+    pub(crate) fn restoring(&self) -> Self {
         Self { is_restoring: true, ..self.clone() }
     }
 
@@ -238,8 +240,8 @@ impl Kv {
     /// Returns a handle pinned to the revision's cluster. A revision without a cluster refers to
     /// the cluster that the handle last used, except for revision 0, which is valid in every
     /// cluster.
-    #[doc(hidden)]
-    pub fn of_revision(&self, revision: Revision) -> Self {
+    #[internal]
+    pub(crate) fn of_revision(&self, revision: Revision) -> Self {
         let last = || self.client.cluster().filter(|_| revision.number > 0);
         let cluster = revision.cluster.or_else(last);
         cluster.map_or_else(|| self.clone(), |cluster| self.of_cluster(cluster))
@@ -497,8 +499,8 @@ impl Kv {
     }
 
     /// Waits briefly for the members to agree on a feature.
-    #[doc(hidden)]
-    pub async fn require(&self, feature: Feature) -> Result<(), Error> {
+    #[internal]
+    pub(crate) async fn require(&self, feature: Feature) -> Result<(), Error> {
         if self.client.is_connected_at(feature.level()) {
             return Ok(());
         }

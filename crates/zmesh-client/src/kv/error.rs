@@ -9,6 +9,7 @@ use zmesh_protocol::payload::PayloadError;
 use super::command::{Failure, InvalidCommand, Kind, Response};
 use crate::log;
 use crate::log::groups::GroupError;
+use zmesh_mesh::internals::*;
 use crate::replica::ClientError;
 
 /// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.

@@ -11,6 +11,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use uuid::Uuid;
+use zmesh_base::internals;
 
 /// One incarnation of a topic.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -50,10 +51,11 @@ pub struct Bookmark {
 #[error("invalid bookmark: expected OFFSET@TOPIC.CLUSTER, with the topic id and cluster id")]
 pub struct InvalidBookmark;
 
+#[internals]
 impl Bookmark {
     /// Returns a bookmark for another offset in the same topic.
-    #[doc(hidden)]
-    pub fn at(self, offset: u64) -> Self {
+    #[internal]
+    pub(crate) fn at(self, offset: u64) -> Self {
         Self { offset, ..self }
     }
 

@@ -28,14 +28,14 @@ mod discarding;
 mod discards;
 mod known_topic;
 mod lag;
-mod lookup;
+pub(crate) mod lookup;
 mod queue;
 mod read;
-mod relayed;
-mod schedule;
+pub(crate) mod relayed;
+pub(crate) mod schedule;
 mod subjects;
 mod tail;
-mod topic;
+pub(crate) mod topic;
 mod typed;
 
 pub use appended::{Accepted, Appended};
@@ -49,6 +49,7 @@ pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
 pub use subjects::{define_subjects, define_subjects_as, log_clients};
 pub use tail::Tail;
 pub use topic::{Records, Stored, Topic};
+use zmesh_base::internals;
 
 /// The default operation timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,6 +95,7 @@ pub struct Log {
     pub(crate) behalf: Option<Identity>,
 }
 
+#[internals]
 impl Log {
     /// Creates a handle that accesses the log through `node`, with a 5 s operation timeout.
     ///
@@ -144,14 +146,14 @@ impl Log {
     }
 
     /// Returns a handle with another timeout that shares this handle's sessions.
-    #[doc(hidden)]
-    pub fn within(&self, timeout: Duration) -> Self {
+    #[internal]
+    pub(crate) fn within(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
     /// Makes every write wait for [`Acks::All`].
-    #[doc(hidden)]
-    pub fn with_min_insync(self, min_insync: u8) -> Self {
+    #[internal]
+    pub(crate) fn with_min_insync(self, min_insync: u8) -> Self {
         Self { acks: Acks::All { min_insync }, ..self }
     }
 

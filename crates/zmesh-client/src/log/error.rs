@@ -9,6 +9,7 @@ use zmesh_mesh::HandlerError;
 use super::command::InvalidCommand;
 use super::command::refusal::Refusal;
 use super::record::InvalidRecord;
+use zmesh_mesh::internals::*;
 use crate::replica::ClientError;
 
 /// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, SmallSet, erased};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::stalls::mark::Kind;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::replica::ack::Applied;
@@ -23,7 +24,7 @@ use super::locator::Locators;
 use super::operation::{self, MemberVerb, OperationKind};
 use super::roster::{HashReport, Roster};
 
-mod enroll;
+pub(crate) mod enroll;
 
 /// Lists and changes the members of one service, without a local replica.
 ///

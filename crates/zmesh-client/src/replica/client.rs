@@ -55,7 +55,8 @@ use parallel::Parallel;
 use request::ReplicaAnswer;
 pub(super) use request::TimeBudget;
 use sequence::Sequencer;
-use zmesh_base::SmallMap;
+use zmesh_base::{SmallMap, internals};
+use zmesh_mesh::internals::*;
 
 /// Maximum number of entries in [`ClientState::numbers`]. The lowest numbers are evicted first.
 const NUMBERS_KNOWN_MAX: usize = 1_024;
@@ -147,6 +148,7 @@ struct ClientState {
     delegated: Mutex<SmallMap<Identity, Arc<Self>>>,
 }
 
+#[internals]
 impl Client {
     /// Creates a client that reaches the service `name` through `node`, with a timeout of 5 s.
     pub fn new(node: &impl AsMesh, name: &'static str) -> Self {
@@ -520,8 +522,8 @@ impl Client {
 
     /// Submits something other than a command, until it is answered or refused with `final_code`.
     #[erased]
-    #[doc(hidden)]
-    pub async fn submit_repeatable(
+    #[internal]
+    pub(crate) async fn submit_repeatable(
         &self,
         bytes: Bytes,
         final_code: Option<zmesh_base::error::ErrorCode>,
@@ -539,8 +541,8 @@ impl Client {
     }
 
     /// Whether the local replica knows a leader or, without one, a connected replica leads.
-    #[doc(hidden)]
-    pub fn has_leader(&self) -> bool {
+    #[internal]
+    pub(crate) fn has_leader(&self) -> bool {
         match &self.local {
             Some(replica) => replica.has_leader(),
             None => self.current_route().is_ok_and(|route| !route.leaders.is_empty()),
@@ -548,13 +550,13 @@ impl Client {
     }
 
     /// The replicas that claim leadership. One that is cut off does so until it is given up.
-    #[doc(hidden)]
-    pub fn claimed_leaders(&self) -> Vec<NodeId> {
+    #[internal]
+    pub(crate) fn claimed_leaders(&self) -> Vec<NodeId> {
         self.current_route().map(|route| route.leaders.clone()).unwrap_or_default()
     }
 
-    #[doc(hidden)]
-    pub fn local_replica(&self) -> Option<&dyn LocalReplica> {
+    #[internal]
+    pub(crate) fn local_replica(&self) -> Option<&dyn LocalReplica> {
         self.local.as_deref()
     }
 

@@ -3,6 +3,7 @@
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, NodeId};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh, RequestError};
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::submission::{CommandId, SessionError, is_name};

@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, SmallMap, Time};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::stalls::mark::{Kind, RequestMark};
 use zmesh_mesh::peers::RequiredLabel;
 use zmesh_mesh::{Mesh, RequestError, Response};
@@ -119,7 +120,7 @@ impl Locator {
     ) -> Response<Bytes> {
         let kib = u16::try_from(bytes.len() / 1024).unwrap_or(u16::MAX);
         let mut request = node.system_request(to, subject, bytes).provided(self.announced.clone());
-        request.mark = Some(RequestMark { watcher: self.watcher, kind, kib });
+        request.set_mark(RequestMark { watcher: self.watcher, kind, kib });
         let response = request.timeout(timeout.min(TIMEOUT_MAX)).into_future();
         self.ensure_watching(node);
         response

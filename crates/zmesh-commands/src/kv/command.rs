@@ -12,20 +12,20 @@ pub mod ceiling;
 pub mod edit;
 pub mod encodings;
 mod entry;
-mod kind;
+pub(crate) mod kind;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod outbox;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod policy;
 mod query;
-mod range;
+pub(crate) mod range;
 #[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod replies;
 mod response;
 #[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod schedules;
 mod transaction;
-mod usage;
+pub(crate) mod usage;
 mod writer;
 
 pub use attributes::{
@@ -39,6 +39,7 @@ pub use response::{Failure, InvalidResponse, Lease, Response, Settled, State, St
 pub use transaction::{Comparison, Condition, Field, OPERATIONS_MAX, Operation, Transaction};
 pub use usage::{Eviction, Usage};
 pub use writer::ValueWriter;
+use zmesh_base::internals;
 
 use crate::codec::{Malformed, Wire};
 
@@ -123,10 +124,11 @@ impl From<Malformed> for InvalidCommand {
     }
 }
 
+#[internals]
 impl Limits {
     /// The limits in wire and snapshot order.
-    #[doc(hidden)]
-    pub fn numbers(&self) -> [u64; 3] {
+    #[internal]
+    pub(crate) fn numbers(&self) -> [u64; 3] {
         [self.bytes_max, self.history_changes_max, self.history_bytes_max]
     }
 }

@@ -45,7 +45,6 @@ impl Encoding<Vec<Batch>> for Batches {
 
 impl Batch {
     /// The encoded size of the batch in a response.
-    #[doc(hidden)]
     pub fn encoded_bytes(&self) -> usize {
         24 + self.records.len()
     }
@@ -74,7 +73,6 @@ impl Batch {
     }
 
     /// Strips the headers, for readers that do not support them.
-    #[doc(hidden)]
     pub fn without_headers(self) -> Self {
         match record::length(&self.records, self.count, LEVEL_MAX) {
             Some((_, true)) => {}
@@ -86,13 +84,12 @@ impl Batch {
         Self { records: records.unwrap_or_else(|_| self.records.clone()), ..self }
     }
 
-    #[doc(hidden)]
+    /// Appends the encoding to `out`.
     pub fn put(&self, out: &mut BytesMut) {
         self.write(out);
     }
 
     /// Decodes batches to the end of the input. Offset gaps between batches are allowed.
-    #[doc(hidden)]
     pub fn take_all(input: &mut Bytes) -> Result<Vec<Self>, Malformed> {
         let mut batches = Vec::<Self>::new();
         while !input.is_empty() {
@@ -108,7 +105,6 @@ impl Batch {
     }
 
     /// Returns the next batch, if any, and the remaining input.
-    #[doc(hidden)]
     pub fn peek(input: &Bytes) -> Option<(Self, Bytes)> {
         let mut rest = input.clone();
         let batch = Self::read(&mut rest).ok()?;

@@ -10,11 +10,11 @@ pub mod valid_name;
 use std::borrow::Borrow;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use valid_name::ValidName;
 
 use super::options::TopicOptions;
 use super::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::codec::{Encoding, Malformed, Name, Reader, Wire};
-use valid_name::ValidName;
 
 /// The length of the topic id that may follow a command.
 pub(super) const TOPIC_ID_BYTES: usize = 8;
@@ -108,14 +108,12 @@ impl Append {
     }
 
     /// Decodes `command` if it is an append.
-    #[doc(hidden)]
     pub fn peek(command: &Bytes) -> Option<Self> {
         let mut input = command.starts_with(&[APPEND]).then(|| command.slice(1..))?;
         Self::read(&mut input).ok()
     }
 
     /// Removes and returns the topic id that follows the records, if present.
-    #[doc(hidden)]
     pub fn take_id(&mut self, level: u32) -> Option<u64> {
         self.expected?;
         let (end, _) = record::length(&self.records, self.count, level)?;
@@ -207,6 +205,8 @@ pub fn with_topic_id(command: Bytes, id: u64) -> Bytes {
 mod tests {
     use std::time::Duration;
 
+    use proptest::prelude::*;
+
     use super::*;
     use crate::codec::Row;
     use crate::log::options::Compaction;
@@ -214,7 +214,6 @@ mod tests {
         AdvanceAge, ChangeGroups, ClearCursor, ConfigureTopic, CreateTopic, DeleteTopic,
         LogCommand, RelocateRecords, SetCursor, TrimTopic,
     };
-    use proptest::prelude::*;
 
     fn decode(bytes: &Bytes) -> Result<LogCommand, InvalidCommand> {
         LogCommand::decode(bytes, |_| true).ok_or(InvalidCommand::Unknown)?

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::internals;
 
 use super::record::RECORD_BYTES_MAX;
 
@@ -83,6 +84,7 @@ impl Default for TopicOptions {
     }
 }
 
+#[internals]
 impl TopicOptions {
     /// Checks that every option is in range.
     ///
@@ -101,14 +103,14 @@ impl TopicOptions {
     }
 
     /// The age in seconds.
-    #[doc(hidden)]
-    pub fn age_seconds(&self) -> Option<u32> {
+    #[internal]
+    pub(crate) fn age_seconds(&self) -> Option<u32> {
         self.age.map(seconds)
     }
 
     /// The shortest duration that the replicated clock must measure for this topic, in seconds.
-    #[doc(hidden)]
-    pub fn shortest_seconds(&self) -> Option<u32> {
+    #[internal]
+    pub(crate) fn shortest_seconds(&self) -> Option<u32> {
         let of_compaction = self.compaction.map(|it| [it.after, it.tombstones_for]);
         let counted = of_compaction.into_iter().flatten().filter(|time| !time.is_zero());
         counted.chain(self.age).map(seconds).min()
@@ -117,8 +119,8 @@ impl TopicOptions {
     /// Encodes the options as `age s u64 | bytes u64 | records u64 | record bytes max u32 | dirty
     /// percent u8 | after s u64 | tombstones for s u64`. An absent limit is encoded as 0, as are
     /// the last three fields if compaction is off.
-    #[doc(hidden)]
-    pub fn put(&self, out: &mut BytesMut) {
+    #[internal]
+    pub(crate) fn put(&self, out: &mut BytesMut) {
         out.put_u64_le(self.age.map_or(0, |age| age.as_secs()));
         out.put_u64_le(self.bytes.unwrap_or(0));
         out.put_u64_le(self.records.unwrap_or(0));
@@ -128,8 +130,8 @@ impl TopicOptions {
         out.put_u64_le(self.compaction.map_or(0, |compaction| compaction.tombstones_for.as_secs()));
     }
 
-    #[doc(hidden)]
-    pub fn take(input: &mut Bytes) -> Result<Self, InvalidOptions> {
+    #[internal]
+    pub(crate) fn take(input: &mut Bytes) -> Result<Self, InvalidOptions> {
         let mut limit = || input.try_get_u64_le().map_err(|_| InvalidOptions);
         let age = limit()?;
         let bytes = limit()?;

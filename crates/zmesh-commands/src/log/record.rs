@@ -16,7 +16,9 @@ use std::borrow::Borrow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_base::internals;
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 /// Maximum key size in bytes. A key, if present, must not be empty.
 pub const KEY_BYTES_MAX: usize = zmesh_base::limit::RECORD_KEY_BYTES;
@@ -111,6 +113,7 @@ impl Record {
     }
 }
 
+#[internals]
 impl WithHeaders {
     /// The size of the key, value and headers, in bytes.
     #[inline]
@@ -123,9 +126,9 @@ impl WithHeaders {
     }
 
     /// The encoded size of the record in a batch.
-    #[doc(hidden)]
+    #[internal]
     #[inline]
-    pub fn encoded_bytes(&self) -> usize {
+    pub(crate) fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.bytes()
     }
 

@@ -8,7 +8,9 @@ mod lineage;
 use std::marker::PhantomData;
 
 use bytes::{Bytes, BytesMut};
+pub use lineage::{Lineage, Run};
 use zmesh_base::feature::{Feature, LEVEL_MAX};
+use zmesh_base::internals;
 
 use super::command::answer::TopicView;
 use super::command::refusal::Refusal;
@@ -18,7 +20,6 @@ use super::name::{is_name, take_name};
 use super::options::TopicOptions;
 use super::record::{self, InvalidRecord, WithHeaders};
 use crate::codec::{Encoding, List, Malformed, Name, Plain, Tagged, Trailing, Value, Wire};
-pub use lineage::{Lineage, Run};
 
 /// Encoded records for one topic, which are appended together.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
@@ -162,10 +163,11 @@ impl Intake {
     }
 }
 
+#[internals]
 impl TopicOptions {
     /// Checks encoded records against the size limit, and against the need for keys.
-    #[doc(hidden)]
-    pub fn admit(&self, records: &Bytes, count: u32, level: u32) -> Result<(), Refusal> {
+    #[internal]
+    pub(crate) fn admit(&self, records: &Bytes, count: u32, level: u32) -> Result<(), Refusal> {
         let limit = u64::from(self.record_bytes_max);
         let mut largest = 0;
         let mut all_have_keys = true;

@@ -12,8 +12,8 @@ use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_client::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
 use zmesh_member::Replica;
-use zmesh_mesh::Mesh;
-use zmesh_mesh::{HandlerError, RegisterError};
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh, RegisterError};
 use zmesh_replica::Progress;
 
 use super::attempt;

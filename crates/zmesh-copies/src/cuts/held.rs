@@ -16,8 +16,8 @@ use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
 use zmesh_client::cut_clients::{CutSource, cut_clients};
-use zmesh_mesh::HandlerError;
-use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_node::__private::copy_request;
 
 use super::wire::{CopyRequest, CutInfo, SessionInfo};

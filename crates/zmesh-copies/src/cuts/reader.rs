@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::task::JoinSet;
 use zmesh_base::time::Time;
-use zmesh_mesh::HandlerError;
-use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::Filter;
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_node::__private::copy_request;
 
 pub(crate) use super::digests::LOG_KEYS;

@@ -16,8 +16,8 @@ use zmesh_base::feature::LEVEL_FLOOR;
 use zmesh_base::future::boxed;
 use zmesh_base::limit;
 use zmesh_member::Replica;
-use zmesh_mesh::Mesh;
-use zmesh_mesh::{HandlerError, RegisterError};
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh, RegisterError};
 use zmesh_node::__private::copy_request;
 
 use super::changes::ChangeStream;

@@ -21,6 +21,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_commands::internals::*;
 
 use super::line::{Blob, Line, StreamId};
 use super::piece::Piece;

@@ -26,6 +26,7 @@ use zmesh_log::payloads::id_in;
 use zmesh_mesh::{AsMesh, HandlerError};
 use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
+use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::headers::Headers;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_commands::log::groups::JobFailure;
 
 use super::line::{BacklogLine, GroupLine, JobsLine, Line};

@@ -52,6 +52,7 @@ use preflight::{DumpPreview, Preflight};
 use subjects::RestoredIndex;
 use topic::Restored;
 use unchanged::Present;
+use zmesh_node::internals::*;
 
 /// The timeout for one operation.
 const OPERATION_MAX: Duration = Duration::from_secs(30);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::{ANCESTORS_MAX, TopicAncestor};
 use zmesh_commands::log::jobs::{JobPlace, shortened_traceback};
 

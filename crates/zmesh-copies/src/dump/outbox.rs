@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
+use zmesh_commands::internals::*;
+use zmesh_mesh::internals::*;
 
 use super::group::DumpedGroup;
 use super::line::{

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_client::internals::*;
 use zmesh_commands::log::consumers;
 use zmesh_commands::log::consumers::BATCH_MAX;
 use zmesh_commands::log::consumers::table::{

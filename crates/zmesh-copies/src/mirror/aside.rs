@@ -9,6 +9,7 @@
 //! group, which depends on its name.
 
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_mesh::Mesh;
 
 use super::checkpoint::{self, Promoted};

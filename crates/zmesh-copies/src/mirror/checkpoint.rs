@@ -26,6 +26,7 @@ use crate::kv::outbox::{runs_after, steps_after};
 use crate::kv::{self, Entry, Revision};
 use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
+use zmesh_client::internals::*;
 use crate::replica::ClientError;
 
 /// The prefixes of the checkpoint keys.

@@ -12,6 +12,7 @@ use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
 use crate::log::{self, Log, TopicView};
+use zmesh_client::internals::*;
 use crate::replica::{Client, ClientError};
 
 /// How long the first contact with the source may take without a warning.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use zmesh_base::erased;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_node::access::Access;
+use zmesh_node::internals::*;
 
 use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;

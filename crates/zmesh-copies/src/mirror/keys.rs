@@ -14,8 +14,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holder::OutboxHolder;
+use steps::{ChangeWindow, KeyTracker};
 use tokio::sync::mpsc;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact};
@@ -34,8 +37,6 @@ use crate::kv::{
     Revision,
 };
 use crate::levels::await_agreement;
-use holder::OutboxHolder;
-use steps::{ChangeWindow, KeyTracker};
 
 /// The longest collection that is copied from the source's history, without pinning it first.
 const UNPINNED_LENGTH_MAX: usize = 10_000;

@@ -12,6 +12,7 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::replica::copy::StandbyPhase;
 

@@ -19,6 +19,9 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use zmesh_base::erased;
+use zmesh_client::internals::*;
+use zmesh_commands::internals::*;
+use zmesh_mesh::internals::*;
 
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};

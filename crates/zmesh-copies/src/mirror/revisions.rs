@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_commands::internals::*;
 
 use super::standby_groups::state_of;
 use crate::cuts::note::StandbyNote;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use zmesh_client::mirror::MirrorRequest;
-use zmesh_mesh::Mesh;
-use zmesh_mesh::{Call, HandlerError, RegisterError};
-use zmesh_node::access::Access;
-use zmesh_node::access::Verb;
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{Call, HandlerError, Mesh, RegisterError};
+use zmesh_node::access::{Access, Verb};
+use zmesh_node::internals::*;
 
 use super::{MirrorError, Report, promote_all, reports};
 use crate::error::ErrorCode;

@@ -15,6 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_mesh::Mesh;
 use zmesh_protocol::access::ledger::StoredPolicy;
 

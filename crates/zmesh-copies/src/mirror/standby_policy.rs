@@ -16,8 +16,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_mesh::Mesh;
 use zmesh_node::__private::stored_policy;
-use zmesh_node::access::Access;
-use zmesh_node::access::{Definition, Error as AccessError, JoinToken, Rejected};
+use zmesh_node::access::{Access, Definition, Error as AccessError, JoinToken, Rejected};
+use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
 use zmesh_transport::keys::{PublicKey, Role};
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use zmesh_base::erased;
 use zmesh_member::Replica;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
 
 use super::What;
@@ -173,7 +174,6 @@ pub async fn reports(target: &Mesh) -> Result<Vec<Report>, kv::Error> {
 
 /// Like [`reports`], but reads only the local replica, which may be stale. `now` is the wall clock
 /// of its node.
-#[doc(hidden)]
 pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
     known_with_log(store, &[], now).await
 }

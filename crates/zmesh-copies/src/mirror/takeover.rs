@@ -6,6 +6,8 @@ use std::ops::Range;
 
 use zmesh_base::erased;
 use zmesh_base::feature::LEVEL_MAX;
+use zmesh_client::internals::*;
+use zmesh_mesh::internals::*;
 
 use super::checkpoint::{self, Promoted};
 use super::held::{self, HeldTail, WaitingEntry};
@@ -14,6 +16,7 @@ use super::{MirrorError, What, target};
 use crate::feed_repair;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
+use zmesh_commands::internals::*;
 use crate::log::{self, Log, Stored, Topic, TopicView, WithHeaders};
 
 /// The size up to which held records are copied in one command.

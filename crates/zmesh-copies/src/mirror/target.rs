@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_mesh::Mesh;
 use zmesh_protocol::headers::Headers;
 

@@ -28,6 +28,8 @@ mod tombstones;
 use gate::KeysGate;
 use scheduled::{ScheduleFollower, ScheduleVersion};
 pub(super) use start::check_can_begin;
+use zmesh_client::internals::*;
+use zmesh_protocol::internals::*;
 
 /// The maximum number of records and of bytes per step. A single record may be larger.
 const RECORDS_MAX: usize = 4_096;

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_commands::internals::*;
+
 use super::attempts::QueueNotes;
 use super::cancellations::Cancellations;
 use super::clock::{GroupClock, GroupTimer};
@@ -330,7 +332,8 @@ impl GroupState {
 
     pub(super) fn policy_status(&self) -> PolicyStatus {
         let blocked = self.order.as_ref().map(|order| order.blocked(self.dead.keys().copied()));
-        PolicyStatus::new(self.policy, blocked.unwrap_or_default(), self.repeats)
+        let (keys, records) = blocked.unwrap_or_default();
+        PolicyStatus::new(self.policy, keys, records, self.repeats)
     }
 
     /// Lists consumers, starting at id `from`.

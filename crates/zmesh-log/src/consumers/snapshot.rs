@@ -34,14 +34,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_commands::internals::*;
 
 use super::Groups;
 use super::attempts::QueueNotes;
 use super::cancellations::Cancellations;
 use super::failure::JobFailure;
 use super::fields::GroupText;
-use super::group::Revocations;
-use super::group::{ANYONE, GroupMap, GroupState};
+use super::group::{ANYONE, GroupMap, GroupState, Revocations};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_protocol::internals::*;
 
 use crate::LogMachine;
 use crate::codec::Row;

@@ -13,6 +13,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_commands::internals::*;
 
 use super::legacy::{CLOCK_TIMER, apply_timer_changes};
 use super::timers::LogTimer;

@@ -26,6 +26,7 @@ use crate::replica::AppliedLog;
 use crate::schedule::payloads;
 use crate::schedule::payloads::ScheduledPayloads;
 use crate::schedule::pending::{ScheduleEntry, TopicSchedule};
+use zmesh_commands::internals::*;
 use crate::schedule::{Due, FirstScheduled, IDS_MAX, Listing};
 
 /// Ids start from the time, so that a restored cluster or a promoted mirror does not repeat those of

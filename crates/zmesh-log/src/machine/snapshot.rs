@@ -28,6 +28,8 @@ use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use sections::{OF_MACHINE, OF_TOPIC};
+use zmesh_commands::internals::*;
 
 use super::{CURSORS_MAX, LogMachine, STEP_MAX, TOPIC_CURSORS_MAX, TOPICS_MAX};
 use crate::codec::Wire;
@@ -40,7 +42,6 @@ use crate::log::options::TopicOptions;
 use crate::replica::InvalidSnapshot;
 use crate::subjects::IndexPager;
 use crate::topic::{SPAN_ENTRIES, TopicState};
-use sections::{OF_MACHINE, OF_TOPIC};
 
 /// The version of the format.
 const VERSION: u8 = 2;

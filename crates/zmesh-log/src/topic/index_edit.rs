@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_protocol::internals::*;
 
 use crate::consumers::Groups;
 use crate::log::WithHeaders;

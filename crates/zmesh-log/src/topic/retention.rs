@@ -3,6 +3,8 @@
 //! Pure. Only whole points are dropped, so a topic retains slightly more than required. A page is
 //! normally paged in before it is the oldest point; otherwise it too is dropped only as a whole.
 
+use zmesh_commands::internals::*;
+
 use super::TopicState;
 
 impl TopicState {

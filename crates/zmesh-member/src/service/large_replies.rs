@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::memory::SMALL_BYTES_MAX;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh, Peer};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_transport::transport::Route;

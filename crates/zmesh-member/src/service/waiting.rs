@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_base::Time;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;

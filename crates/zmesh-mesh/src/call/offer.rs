@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::internals;
 use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::payload::Format;
 
@@ -226,6 +227,7 @@ pub struct OfferOptions {
     backlog: usize,
 }
 
+#[internals]
 impl OfferOptions {
     /// The defaults: no tag, and the limits of [`Mesh::serve`].
     pub fn new() -> Self {
@@ -239,8 +241,8 @@ impl OfferOptions {
         self
     }
 
-    #[doc(hidden)]
-    pub fn listening(mut self) -> Self {
+    #[internal]
+    pub(crate) fn listening(mut self) -> Self {
         self.terms.may_only_listen = true;
         self
     }

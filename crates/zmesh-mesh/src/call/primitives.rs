@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use zmesh_base::{NodeId, Time};
+use zmesh_base::{NodeId, Time, internals};
 
 use crate::error::RequestError;
 use crate::handler::Middleware;
@@ -18,6 +18,7 @@ use crate::shared::{InFlight, Ticket};
 const LINKING_MAX: Duration = Duration::from_secs(3);
 const LINKING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+#[internals]
 impl Mesh {
     /// Sends one attempt of a call: as an ordinary request, or wrapped for an addressed server.
     pub(crate) fn attempt(
@@ -50,8 +51,8 @@ impl Mesh {
     }
 
     /// Waits for those links, but not beyond the first seconds of the node.
-    #[doc(hidden)]
-    pub async fn linked(&self) {
+    #[internal]
+    pub(crate) async fn linked(&self) {
         let clock = self.clock();
         let end = self.handle.shared.read(|core| core.started()) + LINKING_MAX;
         while let Some(until) = self.linking_until().filter(|_| clock.now() < end) {
@@ -60,8 +61,8 @@ impl Mesh {
         }
     }
 
-    #[doc(hidden)]
-    pub fn ghost_timeout(&self) -> Duration {
+    #[internal]
+    pub(crate) fn ghost_timeout(&self) -> Duration {
         self.handle.shared.read(|core| core.ghost_timeout())
     }
 
@@ -75,8 +76,8 @@ impl Mesh {
     }
 
     /// The middleware around application handlers, if there is any.
-    #[doc(hidden)]
-    pub fn middleware(&self) -> Option<Arc<[Arc<dyn Middleware>]>> {
+    #[internal]
+    pub(crate) fn middleware(&self) -> Option<Arc<[Arc<dyn Middleware>]>> {
         Some(&self.handle.shared.registry.read().middleware).filter(|all| !all.is_empty()).cloned()
     }
 
@@ -91,8 +92,8 @@ impl Mesh {
     }
 
     /// The patterns of up to `limit` of this node's servers.
-    #[doc(hidden)]
-    pub fn served_patterns(&self, limit: usize) -> Vec<String> {
+    #[internal]
+    pub(crate) fn served_patterns(&self, limit: usize) -> Vec<String> {
         self.handle.shared.registry.read().served.patterns(limit)
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STREAM_BATCH_BYTES;
 use zmesh_protocol::access::Verb;
+use zmesh_protocol::internals::*;
 
 use super::reply::Answer;
 use super::wire::{self, REPLIES};

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_base::Incarnation;
 use zmesh_protocol::codec::{Malformed, Reader, Writer};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::pattern::Pattern;
 use zmesh_protocol::payload::Format;
 

@@ -10,7 +10,6 @@ use zmesh_transport::keys::PublicKey;
 
 use super::*;
 use crate::message::Message;
-use crate::message::Message;
 use crate::error::{InvalidMessage, TickError};
 use crate::event::Direction;
 use crate::link::dialer::DialerEvent;

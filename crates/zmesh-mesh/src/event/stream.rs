@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::broadcast;
+use zmesh_base::internals;
 use zmesh_base::pending::Pending;
 
 use super::Event;
@@ -39,6 +40,7 @@ impl futures_core::Stream for Events {
     }
 }
 
+#[internals]
 impl Events {
     pub(crate) fn new(receiver: broadcast::Receiver<Event>, ended: bool) -> Self {
         Self { receiver: Some(receiver), waiting: Pending::default(), ended }
@@ -59,8 +61,8 @@ impl Events {
 
     /// Waits for an event, and passes all that have arrived to `take`, so that a busy node handles
     /// more of them per step. Returns `false` once the node has stopped. Cancel safe.
-    #[doc(hidden)]
-    pub async fn take_all(&mut self, mut take: impl FnMut(Result<Event, Lagged>)) -> bool {
+    #[internal]
+    pub(crate) async fn take_all(&mut self, mut take: impl FnMut(Result<Event, Lagged>)) -> bool {
         poll_fn(|cx| {
             let mut result = Poll::Pending;
             while let Poll::Ready(next) = self.poll_event(cx) {
@@ -74,8 +76,8 @@ impl Events {
     }
 
     /// Discards all buffered events, including `Stopped`.
-    #[doc(hidden)]
-    pub fn forget(&mut self) {
+    #[internal]
+    pub(crate) fn forget(&mut self) {
         self.receiver = self.receiver.as_ref().map(broadcast::Receiver::resubscribe);
     }
 

@@ -1,5 +1,6 @@
 //! A configured address without a link, and its last known cause.
 
+use zmesh_base::internals;
 use zmesh_transport::transport::Address;
 
 use crate::mesh::Mesh;
@@ -17,6 +18,7 @@ pub struct Unlinked {
     pub cause: String,
 }
 
+#[internals]
 impl Unlinked {
     pub(crate) fn new(cause: Option<&str>, address: Address) -> Self {
         let cause = cause.unwrap_or(UNTRIED).to_owned();
@@ -24,8 +26,8 @@ impl Unlinked {
     }
 
     /// Whether the first attempt to link is still in progress.
-    #[doc(hidden)]
-    pub fn is_untried(&self) -> bool {
+    #[internal]
+    pub(crate) fn is_untried(&self) -> bool {
         self.cause == UNTRIED
     }
 }

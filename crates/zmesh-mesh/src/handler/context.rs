@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zmesh_base::{Clock, Time};
+use zmesh_base::{Clock, Time, internals};
 use zmesh_protocol::headers::Headers;
 
 /// The headers of W3C Trace Context. The first one identifies the trace.
@@ -41,6 +41,7 @@ pub struct Context {
     headers: Headers,
 }
 
+#[internals]
 impl Context {
     /// A context whose deadline is `time_left` from now, with the trace context in `headers`.
     pub fn new(time_left: Option<Duration>, headers: Headers) -> Self {
@@ -52,8 +53,8 @@ impl Context {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
 
-    #[doc(hidden)]
-    pub fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
+    #[internal]
+    pub(crate) fn of(clock: Clock, deadline: Option<Time>, headers: Headers) -> Self {
         Self { deadline: deadline.map(|deadline| (clock, deadline)), headers }
     }
 
@@ -78,8 +79,8 @@ impl Context {
     }
 
     /// Adds the trace context to the headers of a message that has none.
-    #[doc(hidden)]
-    pub fn propagate(&self, headers: &mut Headers) {
+    #[internal]
+    pub(crate) fn propagate(&self, headers: &mut Headers) {
         if self.headers.is_empty() || headers.get(TRACE_HEADERS[0]).is_some() {
             return;
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use zmesh_base::internals;
 use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::access::{self, Denied};
 use zmesh_protocol::pattern::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
@@ -21,6 +22,7 @@ use crate::error::HandlerError;
 use crate::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
 use crate::mesh::Mesh;
 
+#[internals]
 impl Mesh {
     /// Handles requests whose subject matches `pattern`: an exact subject, or one with `*` for one
     /// word and `>` for the rest. The pattern is announced, so that [calls](Self::call) find it.
@@ -131,8 +133,8 @@ impl Mesh {
 
     /// Like [`on`](Self::on), for a system subject. Only peers with at least the role `needs` may
     /// call the handler.
-    #[doc(hidden)]
-    pub fn on_system(&self, pattern: &str, needs: Role) -> On<'_> {
+    #[internal]
+    pub(crate) fn on_system(&self, pattern: &str, needs: Role) -> On<'_> {
         On { system: true, needs, ..self.on(pattern) }
     }
 

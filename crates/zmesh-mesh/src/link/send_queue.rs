@@ -29,15 +29,20 @@ const SYSTEM_MESSAGES_MAX: usize = 64;
 /// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueLimits {
+    /// The most messages for one peer.
     pub messages_max: usize,
+    /// The most bytes for one peer.
     pub bytes_max: usize,
+    /// The most bytes for all peers together.
     pub total_bytes_max: usize,
 }
 
 /// One frame for the transport: a single envelope, or several that share the frame.
 #[derive(Clone, Debug)]
 pub struct Outbound {
+    /// The link to send it on.
     pub route: Route,
+    /// The encoded frame.
     pub frame: Bytes,
     content: OutboundContent,
 }
@@ -53,6 +58,7 @@ enum OutboundContent {
 }
 
 impl Outbound {
+    /// A frame that has one envelope.
     pub fn one(route: Route, queued: Queued) -> Self {
         let Queued { message, request, kind } = queued;
         Self { route, frame: message, content: OutboundContent::One { request, kind } }
@@ -71,10 +77,12 @@ impl Outbound {
 /// A message waiting to be sent.
 #[derive(Clone, Debug)]
 pub struct Queued {
+    /// The encoded envelope.
     pub message: Bytes,
     /// The id of the request that the message carries, so that its caller can be notified
     /// immediately if the message cannot be sent.
     pub request: RequestId,
+    /// The kind of the envelope.
     pub kind: Kind,
 }
 
@@ -107,6 +115,7 @@ impl Queued {
 pub struct SendQueue {
     /// The peer at the other end, once the handshake is done.
     pub peer: Option<NodeId>,
+    /// The incarnation of the peer, once it has joined.
     pub incarnation: Option<Incarnation>,
     /// Whether that peer understands messages with headers.
     pub supports_headers: bool,
@@ -129,11 +138,11 @@ pub struct SendQueue {
     assembly: Assembly,
     sequence_out: u32,
     sequence_in: Option<u32>,
+    /// The ticks that have been exchanged with the peer.
     pub tick_count: TickCount,
     /// The rate limiter for messages from the peer.
     pub rate: Rate,
     /// When an envelope, or a part of one, last arrived.
-    #[doc(hidden)]
     pub heard: Time,
     /// Whether a request or tick was queued since then.
     pub is_unanswered: bool,
@@ -304,6 +313,7 @@ pub struct SendQueues {
 }
 
 impl SendQueues {
+    /// The queue of a link, which is created if it is missing.
     pub fn open(&mut self, route: Route) -> &mut SendQueue {
         self.queues.get_or_insert_with(route, SendQueue::new)
     }
@@ -358,11 +368,13 @@ impl SendQueues {
         queue
     }
 
+    /// The queue of a link, if it is open.
     #[inline]
     pub fn link(&mut self, route: Route) -> Option<&mut SendQueue> {
         self.queues.get_mut(route)
     }
 
+    /// Like [`link`](Self::link), for reading.
     #[inline]
     pub fn peek(&self, route: Route) -> Option<&SendQueue> {
         self.queues.get(route)
@@ -468,7 +480,6 @@ impl SendQueues {
     }
 
     /// Unblocks every route.
-    #[doc(hidden)]
     pub fn all_writable(&mut self) {
         let routes: Vec<Route> = self.queues.keys().collect();
         for route in routes {
@@ -477,7 +488,6 @@ impl SendQueues {
     }
 
     /// The number of queued messages, without those of the link protocol.
-    #[doc(hidden)]
     pub fn application_messages(&self) -> usize {
         self.queues.values().map(|link| link.queue.len() - link.queued_system).sum()
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::memory::{Budget, Priority, SMALL_BYTES_MAX};
 use zmesh_base::{Incarnation, NodeId, RequestId, Time};
+use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_transport::transport::{Route, SendError};
 

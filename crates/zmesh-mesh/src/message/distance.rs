@@ -1,6 +1,6 @@
 //! How far away each reachable node is. Queue groups and calls prefer the nearest.
 
-use zmesh_base::{Incarnation, NodeId, SmallSet};
+use zmesh_base::{Incarnation, NodeId, SmallSet, internals};
 use zmesh_protocol::labels::Labels;
 
 use super::peer_choice::ZONE_LABEL;
@@ -27,11 +27,12 @@ pub struct Reach {
     pub(crate) is_draining: bool,
 }
 
+#[internals]
 impl Mesh {
     /// Calls `see` for each linked or remote node, with its rights if the policy limits it. Returns
     /// the [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    #[doc(hidden)]
-    pub fn for_each_reachable(
+    #[internal]
+    pub(crate) fn for_each_reachable(
         &self,
         mut see: impl FnMut(&NodeId, &Labels, Reach, Option<Principal>),
     ) -> u64 {

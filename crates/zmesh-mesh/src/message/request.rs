@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use zmesh_base::NodeId;
+use zmesh_base::{NodeId, internals};
 use zmesh_protocol::payload::Format;
 use zmesh_protocol::value;
 
@@ -40,11 +40,11 @@ pub struct Request<R> {
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
-    #[doc(hidden)]
-    pub mark: Option<RequestMark>,
+    pub(crate) mark: Option<RequestMark>,
     pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
 }
 
+#[internals]
 impl<R> Request<R> {
     /// Waits for the reply at most this long [default: the node's request timeout].
     ///
@@ -75,10 +75,16 @@ impl<R> Request<R> {
     /// Sends the request only if the peer currently has this label; otherwise the error is
     /// [`RequestError::NoNodesMatchFilter`]. Later incarnations of the peer refuse the request, so
     /// it reaches only the process that announced the label.
-    #[doc(hidden)]
-    pub fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
+    #[internal]
+    pub(crate) fn provided(mut self, announced: Option<RequiredLabel>) -> Self {
         self.provided = announced;
         self
+    }
+
+    /// Lets a watcher find the request among those in flight.
+    #[internal]
+    pub(crate) fn set_mark(&mut self, mark: RequestMark) {
+        self.mark = Some(mark);
     }
 
     /// Sets how a matching node is chosen [default: the node with the fewest requests in flight

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use zmesh_base::NodeId;
+use zmesh_base::{NodeId, internals};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Verb;
 
@@ -19,6 +19,7 @@ use crate::error::{RequestError, TickError};
 use crate::mesh::Mesh;
 use crate::peers::RequiredLabel;
 
+#[internals]
 impl Mesh {
     /// Sends a request to one peer; await the result to get the reply.
     ///
@@ -103,8 +104,8 @@ impl Mesh {
     }
 
     /// Sends a request to a system subject, which application handlers never see.
-    #[doc(hidden)]
-    pub fn system_request(
+    #[internal]
+    pub(crate) fn system_request(
         &self,
         to: impl AsRef<str>,
         subject: &str,
@@ -114,8 +115,8 @@ impl Mesh {
     }
 
     /// Like [`system_request`](Self::system_request), with headers.
-    #[doc(hidden)]
-    pub fn system_request_with(
+    #[internal]
+    pub(crate) fn system_request_with(
         &self,
         to: impl AsRef<str>,
         subject: &str,
@@ -128,14 +129,14 @@ impl Mesh {
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.
-    #[doc(hidden)]
-    pub fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
+    #[internal]
+    pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
         MessageBody::message_pack(payload, self.headers.clone(), self.behalf.clone())
     }
 
     /// Builds a body from raw bytes and this handle's headers.
-    #[doc(hidden)]
-    pub fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
+    #[internal]
+    pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
         Ok(MessageBody::raw(payload.into(), self.headers.clone(), self.behalf.clone()))
     }
 
@@ -285,16 +286,16 @@ impl Mesh {
         if taken == 0 { Err(first_error) } else { Ok(taken) }
     }
 
-    #[doc(hidden)]
-    pub fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
+    #[internal]
+    pub(crate) fn all(&self, filter: &Filter, verb: Verb, subject: &str) -> Vec<NodeId> {
         let with_self = self.handle.shared.counts(filter, None, verb, subject);
         self.handle.shared.with(|core, now| core.choose_all(now, filter, subject, with_self))
     }
 
     /// Sends a tick to a system subject, but only if the peer currently has this label;
     /// otherwise the error is [`TickError::NoNodesMatchFilter`].
-    #[doc(hidden)]
-    pub fn system_tick_if_announced(
+    #[internal]
+    pub(crate) fn system_tick_if_announced(
         &self,
         to: &NodeId,
         subject: &str,
@@ -305,8 +306,8 @@ impl Mesh {
     }
 
     /// Like [`system_tick_if_announced`](Self::system_tick_if_announced), with headers.
-    #[doc(hidden)]
-    pub fn system_tick_with(
+    #[internal]
+    pub(crate) fn system_tick_with(
         &self,
         to: &NodeId,
         subject: &str,
@@ -327,15 +328,15 @@ impl Mesh {
 
     /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue
     /// capacity.
-    #[doc(hidden)]
-    pub fn begin_burst(&self, burst: Burst) -> bool {
+    #[internal]
+    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
         self.handle.shared.begin_burst(burst)
     }
 
     /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or
     /// already queued.
-    #[doc(hidden)]
-    pub fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
+    #[internal]
+    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         self.handle.shared.extend_burst(bytes, write)
     }
 

@@ -6,7 +6,7 @@
 
 pub mod mark;
 
-use zmesh_base::{NodeId, RequestId, Time};
+use zmesh_base::{NodeId, RequestId, Time, internals};
 use zmesh_protocol::labels::Labels;
 
 use self::mark::{Kind, RequestMark};
@@ -27,10 +27,11 @@ pub struct WatchedTraffic {
     pub kib: u32,
 }
 
+#[internals]
 impl Mesh {
     /// Like [`for_each_peer`](Self::for_each_peer), but includes this node, last.
-    #[doc(hidden)]
-    pub fn for_each_node(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
+    #[internal]
+    pub(crate) fn for_each_node(&self, mut see: impl FnMut(&NodeId, &Labels)) -> u64 {
         self.handle.shared.read(|core| {
             nodes(core).for_each(|(node, labels)| see(node, labels));
             core.peers().revision()
@@ -40,8 +41,8 @@ impl Mesh {
     /// Returns the [revision](Self::peers_revision), and the traffic of `watcher` with each node,
     /// including this one, for whose labels `select` returns a value. `select` must not call the
     /// node.
-    #[doc(hidden)]
-    pub fn survey<V>(
+    #[internal]
+    pub(crate) fn survey<V>(
         &self,
         watcher: u32,
         select: impl Fn(&Labels) -> Option<V>,
@@ -68,8 +69,8 @@ impl Mesh {
     }
 
     /// Times out the requests that `watcher` sent to `peer` up to `until` and that may be repeated.
-    #[doc(hidden)]
-    pub fn abandon(&self, watcher: u32, peer: &NodeId, until: Time) {
+    #[internal]
+    pub(crate) fn abandon(&self, watcher: u32, peer: &NodeId, until: Time) {
         self.handle.shared.with(|core, now| {
             let due = marked(core, watcher).filter(|(_, to, sent, mark)| {
                 *to == peer && *sent <= until && mark.kind != Kind::Once

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 use zmesh_transport::transport::Address;
 
+use zmesh_protocol::internals::*;
 use super::Options;
 
 impl Options {

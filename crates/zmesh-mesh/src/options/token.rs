@@ -1,7 +1,9 @@
 //! Shell: The settings that follow from a join token.
 
 use zmesh_base::Time;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::join::{Contact, Token};
+use zmesh_transport::internals::*;
 use zmesh_transport::keys::{KeyPair, Role};
 use zmesh_transport::transport::Address;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use zmesh_base::{NodeId, Time};
+use zmesh_base::{NodeId, Time, internals};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::labels::Labels;
 use zmesh_protocol::subject::Subject;
@@ -14,6 +14,7 @@ use crate::link::trust::NotDialed;
 use crate::mesh::Mesh;
 use crate::peers::{FarView, Linked, Remote, RequiredLabel};
 
+#[internals]
 impl Mesh {
     /// The nodes that this node reaches through a relay or a hub, and why, in the order of their ids.
     /// All sending methods reach them just like [`peers`](Self::peers).
@@ -31,8 +32,8 @@ impl Mesh {
     /// Sends a system tick to several nodes, each of which must currently announce the given label.
     /// Each payload is a per-node head followed by the shared `tail`. The tail crosses each
     /// inter-site link only once.
-    #[doc(hidden)]
-    pub fn system_spread(
+    #[internal]
+    pub(crate) fn system_spread(
         &self,
         subject: &Subject,
         heads: Vec<(NodeId, RequiredLabel, Bytes)>,
@@ -71,14 +72,14 @@ impl Mesh {
         self.handle.shared.with(|core, _| core.trusts_relay(linked, node, identity))
     }
 
-    #[doc(hidden)]
-    pub fn has_peer_role(&self, linked: &NodeId) -> bool {
+    #[internal]
+    pub(crate) fn has_peer_role(&self, linked: &NodeId) -> bool {
         self.handle.shared.read(|core| core.has_peer_role(linked))
     }
 
     /// Whether any node is reached through a relay.
-    #[doc(hidden)]
-    pub fn has_remote(&self) -> bool {
+    #[internal]
+    pub(crate) fn has_remote(&self) -> bool {
         self.handle.shared.read(|core| core.peers().has_remote())
     }
 
@@ -88,8 +89,8 @@ impl Mesh {
     }
 
     /// Until when to wait for the routes to the other nodes that only dial.
-    #[doc(hidden)]
-    pub fn awaits_relay(&self) -> Option<Time> {
+    #[internal]
+    pub(crate) fn awaits_relay(&self) -> Option<Time> {
         self.handle.shared.with(|core, now| core.awaits_relay(now))
     }
 
@@ -109,8 +110,8 @@ impl Mesh {
 
     /// Calls `see` for each linked node, with the labels that a relay adds. Returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    #[doc(hidden)]
-    pub fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Labels)) -> u64 {
+    #[internal]
+    pub(crate) fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
             core.neighbours().for_each(|link| see(link, core.relay_labels(&link)));
             core.peers().revision()

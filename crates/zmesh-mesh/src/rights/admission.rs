@@ -20,6 +20,7 @@ use super::permissions::Principal;
 use crate::core::{Core, Output};
 use crate::discovery;
 use crate::message::Inbound;
+use zmesh_transport::internals::*;
 use crate::wire::envelope::{Envelope, Kind, Limits};
 
 /// How long an application may occupy a handler.

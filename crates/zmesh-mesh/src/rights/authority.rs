@@ -14,6 +14,7 @@ use std::sync::Arc;
 use zmesh_base::{NodeId, SmallMap, SmallSet, Time};
 use zmesh_protocol::access::{Identity, Policy};
 use zmesh_protocol::rate::Rate;
+use zmesh_transport::internals::*;
 use zmesh_transport::keys::{AllowList, Allowed, PublicKey, Role};
 use zmesh_transport::transport::{Route, RoutingId};
 

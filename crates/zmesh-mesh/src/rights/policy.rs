@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use zmesh_base::watch;
+use zmesh_base::{internals, watch};
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 use zmesh_transport::keys::KeyPair;
 
@@ -12,6 +12,7 @@ use crate::mesh::Mesh;
 use crate::message::Message;
 use crate::peers::POLICY_LABEL;
 
+#[internals]
 impl Mesh {
     /// Returns another handle to this node that acts on behalf of `identity`.
     #[must_use]
@@ -20,41 +21,41 @@ impl Mesh {
     }
 
     /// The identity that this handle acts [on behalf of](Self::on_behalf_of).
-    #[doc(hidden)]
-    pub fn behalf(&self) -> Option<&Identity> {
+    #[internal]
+    pub(crate) fn behalf(&self) -> Option<&Identity> {
         self.behalf.as_ref()?.first()
     }
 
     /// Returns a handle that acts on behalf of nobody.
-    #[doc(hidden)]
+    #[internal]
     #[must_use]
-    pub fn itself(&self) -> Self {
+    pub(crate) fn itself(&self) -> Self {
         Self { handle: Arc::clone(&self.handle), headers: self.headers.clone(), behalf: None }
     }
 
     /// All identities that this handle acts for.
-    #[doc(hidden)]
-    pub fn acts_for(&self) -> Option<&Behalf> {
+    #[internal]
+    pub(crate) fn acts_for(&self) -> Option<&Behalf> {
         self.behalf.as_ref()
     }
 
     /// Applies a policy to this node's links, servers and subscriptions.
-    #[doc(hidden)]
-    pub fn set_policy(&self, policy: Arc<Policy>) {
+    #[internal]
+    pub(crate) fn set_policy(&self, policy: Arc<Policy>) {
         let key = self.keys().map(KeyPair::public);
         self.handle.shared.with(|core, now| core.set_policy(now, policy, key));
     }
 
     /// Records who a member takes this node for, so that it can check its own operations.
-    #[doc(hidden)]
-    pub fn set_seen_as(&self, identity: Identity) {
+    #[internal]
+    pub(crate) fn set_seen_as(&self, identity: Identity) {
         self.handle.shared.with(|core, now| core.set_seen_as(now, identity));
     }
 
     /// Waits for the first copy of the policy if a linked node has one, but at most for the timeout
     /// of a request.
-    #[doc(hidden)]
-    pub async fn first_policy(&self) {
+    #[internal]
+    pub(crate) async fn first_policy(&self) {
         let mut changes = self.rights_changes();
         let mut is_announced = false;
         self.for_each_peer(|_, labels| is_announced |= labels.contains_key(POLICY_LABEL));
@@ -67,26 +68,30 @@ impl Mesh {
     }
 
     /// The sender of an earlier message, with the rights that it has now.
-    #[doc(hidden)]
-    pub fn resolve(&self, sender: &Principal) -> Principal {
+    #[internal]
+    pub(crate) fn resolve(&self, sender: &Principal) -> Principal {
         self.handle.shared.read(|core| core.resolve_sender(sender))
     }
 
-    #[doc(hidden)]
-    pub fn own_rights(&self) -> OwnRights {
+    #[internal]
+    pub(crate) fn own_rights(&self) -> OwnRights {
         self.handle.shared.read(|core| core.own_rights().clone())
     }
 
     /// Checks an operation of this handle against this node's policy, and records a denial.
-    #[doc(hidden)]
-    pub fn check_own(&self, verb: Verb, subject: &str) -> Result<(), Denied> {
+    #[internal]
+    pub(crate) fn check_own(&self, verb: Verb, subject: &str) -> Result<(), Denied> {
         let checked = self.own_rights().of(self.acts_for()).check(verb, subject);
         checked.inspect_err(|denied| self.guard().denied(denied))
     }
 
     /// Checks that this handle may publish a message, and charges its rate quota.
-    #[doc(hidden)]
-    pub fn admit_publication(&self, subject: &str, payload: &[u8]) -> Result<(), InvalidMessage> {
+    #[internal]
+    pub(crate) fn admit_publication(
+        &self,
+        subject: &str,
+        payload: &[u8],
+    ) -> Result<(), InvalidMessage> {
         let message = Message { system: false, ..Message::of_system(subject, payload) };
         let rights = self
             .handle
@@ -96,14 +101,14 @@ impl Mesh {
     }
 
     /// Follows the changes of the policy and of the allow-list.
-    #[doc(hidden)]
-    pub fn rights_changes(&self) -> watch::Receiver<()> {
+    #[internal]
+    pub(crate) fn rights_changes(&self) -> watch::Receiver<()> {
         self.handle.shared.rights_changed.subscribe()
     }
 
     /// Completes when `check` fails, which runs now and whenever rights change. Records the denial.
-    #[doc(hidden)]
-    pub async fn until_denied(&self, check: impl Fn() -> Result<(), Denied>) -> Denied {
+    #[internal]
+    pub(crate) async fn until_denied(&self, check: impl Fn() -> Result<(), Denied>) -> Denied {
         let mut changes = self.rights_changes();
         loop {
             if let Err(denied) = check() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use zmesh_base::{NodeId, Time};
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 use zmesh_transport::keys::{PublicKey, Role};
 use zmesh_transport::transport::Route;
 

@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use zmesh_base::{Incarnation, RequestId};
 use zmesh_protocol::headers::{Headers, InvalidHeader};
+use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_protocol::subject::{InvalidSubject, Subject};
 
@@ -196,7 +197,6 @@ impl Envelope {
     }
 
     /// The unverified id of the request at the start of `bytes`; `None` if it is not a request.
-    #[doc(hidden)]
     pub fn partial_request_id(bytes: &[u8]) -> Option<RequestId> {
         let header = Header::parse(bytes).ok()?;
         (header.kind == Kind::Request.number()).then_some(header.request)
@@ -240,7 +240,6 @@ impl Envelope {
 
     /// Like [`decode_with_headers`](Self::decode_with_headers), but does not allocate for headers
     /// that equal those of an `earlier` envelope.
-    #[doc(hidden)]
     pub fn decode_after(
         frame: Bytes,
         limits: &Limits,

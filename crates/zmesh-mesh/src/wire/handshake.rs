@@ -15,7 +15,6 @@ pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 pub const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
 
 /// The feature bit for envelopes with [headers](zmesh_protocol::headers).
-#[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
 
 /// The feature bit of a node that asks for gossip with a [`GossipDigest`].

@@ -57,7 +57,6 @@ impl GossipDigest {
 }
 
 /// Encodes gossip with a second list: nodes that are dialed, but must not be trusted as peers.
-#[doc(hidden)]
 pub fn encode_gossip(peers: &[&KnownPeer], discoverable: &[&KnownPeer]) -> Vec<u8> {
     if discoverable.is_empty() { to_array(&(peers,)) } else { to_array(&(peers, discoverable)) }
 }
@@ -79,7 +78,6 @@ pub fn dialing_subscribers(gossip: &[u8]) -> Vec<NodeId> {
 }
 
 /// The second list of [`encode_gossip`], if the payload has one.
-#[doc(hidden)]
 pub fn discoverable(gossip: &[u8]) -> Vec<KnownPeer> {
     let lists = decode_known::<(IgnoredAny, Vec<KnownPeer>)>(gossip);
     let mut nodes = lists.map(|(_, nodes)| nodes).unwrap_or_default();

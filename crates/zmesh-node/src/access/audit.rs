@@ -16,6 +16,7 @@ use zmesh_client::log;
 use zmesh_client::log::{Log, Topic};
 use zmesh_commands::kv::command::policy::PolicyChange;
 use zmesh_commands::log::{Record, Refusal, TopicOptions, TopicView};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::rights::guard::{Denial, Denials};
 use zmesh_mesh::{Call, HandlerError, RegisterError};
 use zmesh_protocol::access::AUDIT_TOPIC;

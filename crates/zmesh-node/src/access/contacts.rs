@@ -4,6 +4,7 @@
 
 use zmesh_base::NodeId;
 use zmesh_commands::log::GROUPS_LABEL;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::join::Contact;
 
 use crate::Node;

@@ -13,12 +13,15 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use zmesh_base::{Effect, watch};
+use zmesh_client::internals::*;
 use zmesh_client::kv::Kv;
 use zmesh_client::log::Log;
 use zmesh_client::replica::AsLocalReplica;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::Change;
 
 use super::copy::PolicyCopy;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Incarnation, NodeId, RequestId, SmallMap};
 use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
+use zmesh_protocol::internals::*;
 use zmesh_protocol::join::{Admission, Application, SUBJECT, Token};
 use zmesh_protocol::payload;
 use zmesh_protocol::payload::Format;

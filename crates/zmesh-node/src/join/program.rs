@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::join::Token;
 
 use super::{Applicant, ApplyError, linked_members};

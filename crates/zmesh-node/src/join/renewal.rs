@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh_mesh::Events;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::rights::credentials::read_token_file;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::join::Token;
 use zmesh_transport::keys::KeyPair;
 use zmesh_transport::transport::Address;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh_base::erased;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::link::dialer::DialerEvent;
 use zmesh_mesh::{Event, Events};
 use zmesh_protocol::join::{Contact, Token};

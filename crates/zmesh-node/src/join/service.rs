@@ -10,6 +10,7 @@ use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::JOIN_APPLICATIONS;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError, RegisterError};
 use zmesh_protocol::access::{Change, Policy, Redemption, Rejected};
 use zmesh_protocol::join::{Admission, Application, SUBJECT};

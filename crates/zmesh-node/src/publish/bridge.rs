@@ -19,9 +19,10 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::NodeId;
-use zmesh_mesh::InvalidMessage;
 use zmesh_mesh::handler::pattern_index::MAILBOX_PREFIX;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::sticky_weight;
+use zmesh_mesh::{InvalidMessage, Mesh};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::payload::Format;
@@ -36,7 +37,6 @@ use super::service::Service;
 use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
 use super::wire::Publication;
-use zmesh_mesh::Mesh;
 
 /// The flow control window of each publisher and pattern. Once a hung node has filled it, its
 /// publishers wait, and with them all other subscribers. So it takes most of a default send queue.

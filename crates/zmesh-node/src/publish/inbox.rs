@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use zmesh_base::{Incarnation, NodeId};
+use zmesh_protocol::internals::*;
 
 use super::allowance::Allowance;
 use super::counters::ReceivedTotals;

@@ -12,6 +12,8 @@ use zmesh_base::Incarnation;
 use zmesh_base::pending::Pending;
 use zmesh_client::log::{Error, ReadLimits, Stored, Tail, Topic};
 use zmesh_commands::log::{Record, Refusal, Start, WithHeaders};
+use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::{Denied, Verb};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Pattern;
@@ -21,7 +23,6 @@ use super::error::SubscribeError;
 use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
 use super::wire::{Kept, Publication};
-use zmesh_mesh::Mesh;
 
 /// Where a subscriber of a topic starts. Later messages follow without a gap.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -11,13 +11,13 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_mesh::handler::{HandlerFn, catch_panic};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::panic_message;
-use zmesh_mesh::{Call, Middleware, Next, Peer};
+use zmesh_mesh::{Call, Mesh, Middleware, Next, Peer};
 use zmesh_protocol::pattern::Verb;
 use zmesh_protocol::payload::Format;
 
 use super::message::{Loss, Message};
-use zmesh_mesh::Mesh;
 
 /// The next message or loss of a subscription; `None` at its end.
 pub(super) type NextItem = Option<Result<Message, Loss>>;

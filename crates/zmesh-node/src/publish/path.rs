@@ -5,10 +5,10 @@
 //! the relay.
 
 use zmesh_base::NodeId;
+use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::recipients::DRAINING_LABEL;
 use zmesh_mesh::peers::{REFUSES_LABEL, UNROUTED_LABEL, has_tunnels};
-
-use zmesh_mesh::Mesh;
 
 /// Maximum number of messages that a node relays concurrently.
 pub(super) const RELAYED_MAX: usize = 1_024;

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Buf;
 use zmesh_base::NodeId;
+use zmesh_client::internals::*;
 use zmesh_client::log::Topic;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::body::{Encoded, MessageBody};
 use zmesh_mesh::peers::PUBLISH_LABEL;
 use zmesh_mesh::trace::Span;
-use zmesh_mesh::{InvalidMessage, RequestError};
+use zmesh_mesh::{InvalidMessage, Mesh, RequestError};
 use zmesh_protocol::subject::Subject;
 
 use super::error::PublishError;
@@ -20,7 +22,6 @@ use super::path::PublishPath;
 use super::publisher::{HoldFor, OfferedMessage};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
-use zmesh_mesh::Mesh;
 
 /// A message that is sent when it is awaited. See [`Node::publish`](crate::Node::publish).
 #[must_use = "a message is published when it is awaited"]

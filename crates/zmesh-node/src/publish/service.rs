@@ -19,7 +19,7 @@ use zmesh_mesh::message::distance::{Distance, Reach};
 use zmesh_mesh::peers::{PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL};
 use zmesh_mesh::rights::guard::POLICY_WAIT;
 use zmesh_mesh::rights::permissions::{OwnRights, Principal};
-use zmesh_mesh::{HandlerError, TickError};
+use zmesh_mesh::{HandlerError, Mesh, TickError};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::subject::Subject;
@@ -33,7 +33,6 @@ use super::publisher::{
 use super::screening::Screening;
 use super::turns::Turns;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
-use zmesh_mesh::Mesh;
 
 mod bridging;
 mod delivery;
@@ -44,6 +43,8 @@ mod subscribing;
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
 use zmesh_base::SmallMap;
+use zmesh_mesh::internals::*;
+use zmesh_protocol::internals::*;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_base::Incarnation;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::{HandlerError, Peer, RegisterError};
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh, Peer, RegisterError};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::codec::{Malformed, Reader};
 use zmesh_transport::keys::Role;
@@ -20,7 +21,6 @@ use super::wire::{
     BURST, INTEREST, Interest, LOOKUP, MESSAGE, NOTICE, Publication, PublishEnvelope, RECEIPT,
     RELAY,
 };
-use zmesh_mesh::Mesh;
 
 /// Attaches the pub/sub service to a new node and registers its handlers.
 pub(crate) fn start_service(node: &Mesh) -> Result<(), RegisterError> {

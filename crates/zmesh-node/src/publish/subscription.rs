@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use zmesh_base::NodeId;
 use zmesh_client::log::Topic;
+use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::peers::PUBLISH_LABEL;
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::pattern::Pattern;
@@ -20,7 +22,6 @@ use super::message::{Loss, Message, PatternId};
 use super::middleware::{MiddlewareFilter, NextItem};
 use super::service::{CONFIRM_TIMEOUT, Service};
 use super::subscriber::Options;
-use zmesh_mesh::Mesh;
 
 /// The maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = zmesh_base::limit::QUEUE_GROUP_BYTES;

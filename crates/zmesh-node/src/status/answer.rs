@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STATUS_SUBJECTS;
 use zmesh_base::time::histogram::Durations;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{FarView, HandlerError, NodeStatus, PeerView, RegisterError};
 use zmesh_protocol::access::{Rights, Verb};
 use zmesh_transport::keys;
@@ -70,7 +71,6 @@ impl Overview {
 
     /// Removes the served patterns that have no subject which `rights` allow in some way, and
     /// the errors of tasks unless the rights are unrestricted.
-    #[doc(hidden)]
     #[must_use]
     pub fn seen_with(mut self, rights: &Rights) -> Self {
         let verbs = [Verb::Call, Verb::Publish, Verb::Serve, Verb::Subscribe];

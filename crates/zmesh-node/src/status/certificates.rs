@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::expiry::{NOTICE, rounded};
 
 use crate::Node;

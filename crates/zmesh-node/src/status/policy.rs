@@ -3,6 +3,7 @@
 //! Pure apart from querying the node, which answers from memory.
 
 use serde::{Deserialize, Serialize};
+use zmesh_mesh::internals::*;
 
 use crate::Node;
 

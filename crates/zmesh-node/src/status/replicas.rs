@@ -7,11 +7,14 @@ use zmesh_base::account::StatePlan;
 use zmesh_base::{NodeId, SmallMap};
 use zmesh_client::kv::SERVICE;
 use zmesh_client::replica::AsLocalReplica;
+use zmesh_commands::internals::*;
 use zmesh_commands::kv::Usage;
 use zmesh_commands::kv::command::outbox::Backlog;
 use zmesh_commands::kv::table::{CountLimited, GetUsage, ListBacklogs};
 use zmesh_commands::log::table::{DiskReport, GetDiskReport};
+use zmesh_member::internals::*;
 use zmesh_mesh::RegisterError;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_protocol::join::addresses::MemberAddress;
 use zmesh_replica::Progress;
@@ -61,7 +64,6 @@ pub fn serve(
 impl Overview {
     /// Collects [`Status::of`], the unlinked addresses, the latencies, the store's usage, the
     /// clock skew and the failing tasks.
-    #[doc(hidden)]
     pub async fn of(
         node: &Node,
         replica: Option<&zmesh_member::Replica>,

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 use zmesh_base::future::boxed;
+use zmesh_client::internals::*;
 
 use super::output::ReplyBudget;
 use super::watchers::{ChangeBacklog, WatchedKeys, Watchers};

@@ -11,12 +11,14 @@ use std::fmt;
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use zmesh_protocol::headers::{HEADERS_MAX, Headers};
+use zmesh_protocol::internals::*;
 use zmesh_protocol::json::{Checked, Coding, InvalidJson, Shape, excerpt, parse_with};
 use zmesh_protocol::payload::{ELEMENTS_MAX, PayloadError};
 
 use super::problem::HttpProblem;
 use super::request::Request;
 use crate::kv::script::{InvalidScript, Script};
+use zmesh_commands::internals::*;
 use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record, WithHeaders};
 
 /// The copies of a value on its way to another node: in a command, and in an envelope.

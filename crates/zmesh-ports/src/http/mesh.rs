@@ -11,9 +11,11 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::limit::{HTTP_STREAMS, HTTP_TOPIC_STREAMS};
+use zmesh_commands::internals::*;
 use zmesh_node::__private::is_stalled;
 use zmesh_node::Node;
 use zmesh_protocol::codec::Row;
+use zmesh_server::internals::*;
 
 use super::feed::WatchFeed;
 use super::monitor::Monitor;

@@ -18,6 +18,8 @@ pub(super) use text::Format;
 use text::{MetricsText, Number};
 use zmesh_base::member::Role;
 use zmesh_mesh::Direction;
+use zmesh_mesh::internals::*;
+use zmesh_server::internals::*;
 
 use super::consumers::{Consumers, GroupSource};
 use super::mesh::{Mesh, RouteMetrics};
@@ -30,6 +32,7 @@ use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
 use crate::service::Service;
 use crate::status::{Overview, Running, Status};
+use zmesh_member::internals::*;
 use crate::wal::{Disk, RealDisk};
 
 /// The data from which the metrics are rendered.

@@ -25,6 +25,7 @@ use roster::NodeRoster;
 use survey::Surveyor;
 use tokio::time::{sleep_until, timeout};
 use warnings::Warnings;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use crate::host::Host;

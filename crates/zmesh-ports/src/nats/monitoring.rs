@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use zmesh_mesh::internals::*;
 
 use super::info::{ClientTransport, VERSION};
 use super::jetstream::format_time;

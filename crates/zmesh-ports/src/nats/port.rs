@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::hub::SessionHub;

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::sleep;
 use zmesh_base::limit::STOP_WAIT_GRACE;
+use zmesh_node::internals::*;
 
 use super::credentials::{Credential, Credentials, Issuer};
 use super::grace::changed;

@@ -17,7 +17,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
+use zmesh_node::internals::*;
 
 use super::problem::Problem;
 use super::tokens::Tokens;

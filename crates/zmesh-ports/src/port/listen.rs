@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 use zmesh_base::future::boxed;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::report_certificate;
 use zmesh_node::Node;
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::sticky_weight;
 use zmesh_node::Node;
 

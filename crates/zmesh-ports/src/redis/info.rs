@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
+use zmesh_mesh::internals::*;
 
 use super::channels::Census;
 use super::introspection::{self, REDIS_VERSION, policy};

@@ -18,6 +18,8 @@ use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
 use zmesh_base::limit::REDIS_LAG_BYTES;
+use zmesh_client::internals::*;
+use zmesh_mesh::internals::*;
 
 pub(super) use self::coverage::DeliveredBy;
 use self::coverage::FeedCoverage;

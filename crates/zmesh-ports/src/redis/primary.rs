@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio::time::timeout;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 pub(super) use self::election::SILENCE_MAX;

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 use zmesh_base::erased;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Row;
 
 use super::channels;

@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 use zmesh_base::erased;
 use zmesh_base::limit::{PORT_REQUEST_TIMEOUT, REDIS_UNAUTHENTICATED_BYTES, STOP_GRACE};
+use zmesh_mesh::internals::*;
 
 use super::channels::Channels;
 use super::clients::ClientEntry;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use zmesh_node::Node;
+use zmesh_node::internals::*;
 
 use super::clients::Clients;
 use super::health::PortHealth;

@@ -19,6 +19,7 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
 use zmesh_client::replica::caller::{has_caller_left, until_caller_gives_up};
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::{always_in_session, has_leader};
 
 use super::scalars::scalars;
@@ -50,7 +51,6 @@ const UNDECODABLE_WRITE: Error = Error::classified(
 );
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
-#[doc(hidden)]
 pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use crate::access::{Identity, Verb};

@@ -14,6 +14,7 @@ use lines::{LineName, LinePlace, WaitLines};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use zmesh_client::internals::*;
 use zmesh_node::Node;
 
 use crate::kv::layout::HEADERS;

@@ -10,6 +10,7 @@ mod wire;
 
 pub use wire::{Answer, Code, Decoder, Request};
 use zmesh_member::Replica;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::connection::Protocol;

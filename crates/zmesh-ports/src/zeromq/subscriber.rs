@@ -11,7 +11,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::{add_unconfirmed, with_prefix};
+use zmesh_node::internals::*;
 
 use super::decoder::ZmtpInput;
 use super::peer::{BATCH_BYTES, ZmqPeer};

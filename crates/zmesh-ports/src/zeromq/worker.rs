@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::sleep_until;
 use zmesh_base::SmallSet;
 use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError};
 use zmesh_protocol::payload::Format;
 

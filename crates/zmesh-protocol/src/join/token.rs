@@ -14,8 +14,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
-use zmesh_base::NodeId;
 use zmesh_base::limit::JOIN_TOKEN_MEMBERS;
+use zmesh_base::{NodeId, internals};
 use zmesh_transport::keys::{KEY_BYTES, KeyPair, PublicKey, Role, Secret};
 
 use super::Contact;
@@ -55,11 +55,12 @@ enum Kind {
     Reusable,
 }
 
+#[internals]
 impl Token {
     /// Creates a token, and the record by which the cluster recognizes it. The keys in `record` are
     /// replaced by those of the secret.
-    #[doc(hidden)]
-    pub fn issue(secret: Secret, cluster: &str, mut record: JoinToken) -> (Self, JoinToken) {
+    #[internal]
+    pub(crate) fn issue(secret: Secret, cluster: &str, mut record: JoinToken) -> (Self, JoinToken) {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let terms = Terms {
             cluster: cluster.to_owned(),
@@ -77,8 +78,8 @@ impl Token {
     }
 
     /// A token whose [guest key](Self::guest) is the key of the administrator `name`.
-    #[doc(hidden)]
-    pub fn of_administrator(secret: Secret, cluster: &str, name: NodeId) -> Self {
+    #[internal]
+    pub(crate) fn of_administrator(secret: Secret, cluster: &str, name: NodeId) -> Self {
         let cluster = cluster.to_owned();
         let name = Some(name);
         let kind = Kind::Identity;
@@ -92,9 +93,9 @@ impl Token {
     }
 
     /// The same token with other members.
-    #[doc(hidden)]
+    #[internal]
     #[must_use]
-    pub fn with_members(mut self, members: &[Contact]) -> Self {
+    pub(crate) fn with_members(mut self, members: &[Contact]) -> Self {
         self.terms.members = members.iter().take(JOIN_TOKEN_MEMBERS).cloned().collect();
         self
     }
@@ -146,27 +147,27 @@ impl Token {
     }
 
     /// The members that the token names.
-    #[doc(hidden)]
-    pub fn members(&self) -> &[Contact] {
+    #[internal]
+    pub(crate) fn members(&self) -> &[Contact] {
         &self.terms.members
     }
 
     /// The keys with which the token is presented.
-    #[doc(hidden)]
-    pub fn applicant(&self) -> KeyPair {
+    #[internal]
+    pub(crate) fn applicant(&self) -> KeyPair {
         self.secret.key_pair("applicant")
     }
 
     /// The keys with which a command connects without a key of its own; `None` for a single-use
     /// token.
-    #[doc(hidden)]
-    pub fn guest(&self) -> Option<KeyPair> {
+    #[internal]
+    pub(crate) fn guest(&self) -> Option<KeyPair> {
         (self.terms.kind != Kind::Once).then(|| self.secret.key_pair("guest"))
     }
 
     /// Whether the token admits keys, unlike [an administrator's](Self::of_administrator).
-    #[doc(hidden)]
-    pub fn is_redeemable(&self) -> bool {
+    #[internal]
+    pub(crate) fn is_redeemable(&self) -> bool {
         self.terms.kind != Kind::Identity
     }
 }

@@ -25,7 +25,6 @@ const STEPPED: u8 = 8;
 const TIME_MAX: u64 = (1 << 47) - 1;
 
 /// A reading of the leader's clock.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Stamp {
     /// Log time: milliseconds since the Unix epoch.
@@ -36,7 +35,6 @@ pub struct Stamp {
 }
 
 /// The clock of a state machine: the result of the stamps that it has applied.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Logged {
     /// The latest time, or 0 before the first stamp.

@@ -158,7 +158,6 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// these followers form a majority with the leader, the read completes immediately with the
     /// level `leader`, and the client must verify that they are in the response's term. Otherwise
     /// this performs a regular read.
-    #[doc(hidden)]
     pub fn read_in_parallel(&mut self, followers: &[u64], query: Bytes, deadline: Time, ticket: T) {
         // Do not wait for entries to be applied: the response must carry the term at this instant.
         let is_current =

@@ -69,7 +69,6 @@ impl Stamping {
 impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     /// Passes in the wall clock, in milliseconds since the Unix epoch, as read at `now`. Call it
     /// before the frames and the turn of that instant. A core without a wall clock stamps nothing.
-    #[doc(hidden)]
     pub fn set_wall(&mut self, now: Time, wall: u64) {
         self.stamping.read_at = now;
         if self.machine.takes_stamps() && self.stamping.clock.set_wall(now, wall) {

@@ -26,12 +26,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+pub use error::SnapshotError;
+pub use job::{Job, JobDone};
 use parking_lot::Mutex;
 use uuid::Uuid;
 use zmesh_base::SmallMap;
-
-pub use error::SnapshotError;
-pub use job::{Job, JobDone};
 
 use self::codec::{BLOCK_BYTES, FileReader, FileWriter, Sums};
 use crate::consensus::Snapshot;
@@ -196,7 +195,6 @@ impl SnapshotFiles {
     /// # Errors
     ///
     /// [`SnapshotError`]: there is no such file, or it is damaged.
-    #[doc(hidden)]
     pub fn inspect(&self, point: Point) -> Result<Snapshot, SnapshotError> {
         let path = self.final_path(point);
         let (found, sums) = self.check(&path)?;

@@ -200,7 +200,6 @@ impl Store {
 
     /// Whether the sync interval has elapsed since this method first saw unsynced writes. A driver
     /// calls this in every turn.
-    #[doc(hidden)]
     pub fn sync_due(&mut self, now: Time) -> bool {
         if !self.wal.lock().has_unsynced() {
             self.unsynced_since = None;
@@ -254,7 +253,6 @@ impl Store {
     }
 
     /// Creates a writer for use on another thread.
-    #[doc(hidden)]
     pub fn writer(&self) -> Writer {
         let wal = Arc::clone(&self.wal);
         let syncs = Arc::clone(&self.syncs);

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::polling::{Contention, Saturation};
 
 use super::error::StoreError;
 use super::snapshot::SnapshotFiles;
-use zmesh_base::polling::{Contention, Saturation};
-
 use super::worker::{DiskThread, PendingCall};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
@@ -35,7 +34,6 @@ const _: () = assert!(FEATURE_LEVEL == FORMAT_VERSION);
 
 /// The write handle to a replica's WAL.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Writer {
     pub(crate) wal: Arc<Mutex<Wal>>,
     pub(crate) files: SnapshotFiles,
@@ -101,7 +99,6 @@ impl Writer {
     }
 
     /// Syncs everything that was written.
-    #[doc(hidden)]
     pub fn sync(&self) -> Result<(), StoreError> {
         let mut wal = self.wal.lock();
         Ok(self.timed(|| wal.sync())?)

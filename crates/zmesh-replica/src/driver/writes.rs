@@ -9,6 +9,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+
 use super::ReplicaDriver;
 use super::handle::{DriverHandle, Leadership};
 use super::mesh::NodeAccess;

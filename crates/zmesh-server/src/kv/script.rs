@@ -102,7 +102,6 @@ impl Script {
     /// # Errors
     ///
     /// [`InvalidScript`]: the script is too long.
-    #[doc(hidden)]
     pub fn bytes_needed(json: &[u8]) -> Result<usize, InvalidScript> {
         // UTF-16 can be measured only once it is decoded, so assume the worst.
         if json.iter().take(4).any(|byte| *byte == 0) {
@@ -125,7 +124,6 @@ impl Script {
     }
 
     /// The operations other than `expire` and `persist`, each with a path such as `then[2]`.
-    #[doc(hidden)]
     pub fn operations(&self) -> impl Iterator<Item = (String, &Operation)> {
         [("then", &self.then), ("else", &self.otherwise)].into_iter().flat_map(|(part, actions)| {
             let actions = actions.iter().enumerate();
@@ -136,7 +134,6 @@ impl Script {
 
     /// Rewrites the JSON report of a run, which has `succeeded` and one item of `results` per step,
     /// to have one item per operation. `expire` and `persist` report whether the key was `found`.
-    #[doc(hidden)]
     pub fn condense(&self, outcome: &Outcome, mut report: Value) -> Value {
         if self.has_outputs() {
             report["already_processed"] = outcome.was_processed.into();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
+use zmesh_mesh::internals::*;
 
 use super::RelayClients;
 use crate::codec::Row;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_client::internals::*;
 use zmesh_commands::log::consumers::failure::RecordState;
 use zmesh_commands::log::consumers::table::GetJobState;
 use zmesh_member::leader_task::{Leader, TaskError};

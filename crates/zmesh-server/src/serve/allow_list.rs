@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use zmesh_base::SmallSet;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
+use zmesh_transport::internals::*;
 use zmesh_transport::keys::{AllowList, InvalidAllowList, KeyFileError, read_sound_allow_list};
 
 /// Interval between polls of the allow-list. A revocation takes effect within two intervals.

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh_client::kv::Kv;
+use zmesh_commands::internals::*;
 use zmesh_commands::kv::command::ceiling::Ceiling;
 use zmesh_commands::kv::table::{GetState, GetUsage, SetCeiling};
 use zmesh_commands::kv::{Limits, State, Usage};
 use zmesh_member::Replica;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_replica::{Progress, Status};
+use zmesh_transport::internals::*;
 
 /// The label with a member's own ceiling: its [numbers](Ceiling::numbers), separated by a space.
 const LABEL: &str = "_kv.memory";

@@ -9,7 +9,6 @@ use super::{TestCluster, TestClusterBuilder};
 impl TestClusterBuilder {
     /// Limits the feature level that a node supports, until it is
     /// [upgraded](TestCluster::upgrade).
-    #[doc(hidden)]
     pub fn feature_level(mut self, level: u32) -> Self {
         self.config.level = level;
         self
@@ -18,7 +17,6 @@ impl TestClusterBuilder {
 
 impl TestCluster {
     /// Makes each node support the newest feature level from its next start.
-    #[doc(hidden)]
     pub fn upgrade(&mut self) {
         Arc::make_mut(&mut self.config).level = FEATURE_LEVEL;
     }

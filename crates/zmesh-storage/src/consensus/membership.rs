@@ -119,7 +119,6 @@ impl Bootstrap {
 
     /// Records that this cluster replaces `cluster`, whose bootstrap is `former`, and every cluster
     /// that `former` replaced.
-    #[doc(hidden)]
     pub fn instead_of(mut self, cluster: Uuid, former: &Self) -> Self {
         let all = std::iter::once(cluster).chain(former.former.iter().copied());
         self.former = all.take(FORMER_MAX).collect();
@@ -191,7 +190,6 @@ impl Membership {
     }
 
     /// An empty membership, used as a placeholder until one is read.
-    #[doc(hidden)]
     pub fn none() -> Self {
         Self { names: SmallMap::new(), conf: ConfState::default(), level: LEVEL_MIN }
     }
@@ -202,7 +200,6 @@ impl Membership {
     }
 
     /// Raises the agreed feature level. It never decreases.
-    #[doc(hidden)]
     pub fn agree(&mut self, level: u32) {
         self.level = self.level.max(level);
     }
@@ -407,7 +404,6 @@ pub(super) fn encode_changes(changes: &[Change]) -> Bytes {
 /// ```text
 /// level  0 u8 | level u32
 /// ```
-#[doc(hidden)]
 pub fn encode_level(level: u32) -> Bytes {
     let mut out = BytesMut::with_capacity(5);
     out.put_u8(0);
@@ -417,7 +413,6 @@ pub fn encode_level(level: u32) -> Bytes {
 
 /// Decodes the output of [`encode_level`]; `None` for any other bytes, or for a level that this
 /// build does not support.
-#[doc(hidden)]
 pub fn decode_level(data: &Bytes) -> Option<u32> {
     match data.split_first_chunk::<5>() {
         Some((&[0, a, b, c, d], [])) => Some(u32::from_le_bytes([a, b, c, d])),
@@ -431,7 +426,6 @@ const AGREED: RangeInclusive<u32> = LEVEL_MIN + 1..=LEVEL_MAX;
 
 /// Decodes changes; `None` if malformed. Empty input is an empty list: the entry with which Raft
 /// leaves joint consensus.
-#[doc(hidden)]
 pub fn decode_changes(data: &Bytes) -> Option<Vec<Change>> {
     if data.is_empty() {
         return Some(Vec::new());

@@ -100,13 +100,11 @@ impl RaftOutbox {
 
 impl<L: Log> Consensus<L> {
     /// Enables delaying messages that no quorum needs. The owner must honor [`Self::poll_timeout`].
-    #[doc(hidden)]
     pub fn enable_thrifty(&mut self) {
         self.outbox.is_thrifty = true;
     }
 
     /// Makes the next [`Self::take_frames`] flush all delayed messages.
-    #[doc(hidden)]
     pub fn send_to_all(&mut self) {
         self.outbox.due = self.now;
     }

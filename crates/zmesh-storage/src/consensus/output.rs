@@ -20,7 +20,6 @@ pub struct Persist {
 
 impl Persist {
     /// Merges the next write into this one, for writes queued behind a slow disk.
-    #[doc(hidden)]
     pub fn absorb(&mut self, next: Self) {
         self.number = next.number;
         self.hard_state = next.hard_state.or(self.hard_state);
@@ -31,7 +30,6 @@ impl Persist {
     }
 
     /// Total size of the commands in this write.
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }

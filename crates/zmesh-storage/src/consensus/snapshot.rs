@@ -37,7 +37,6 @@ pub struct Offer {
 
 impl Offer {
     /// An offer without a Raft message, for tests of the transfer.
-    #[doc(hidden)]
     pub fn new(from: u64, snapshot: Snapshot) -> Self {
         Self { from, snapshot, message: Message::default() }
     }

@@ -27,7 +27,6 @@ impl<L: Log> Consensus<L> {
 
     /// Whether this replica is the leader, has committed an entry in its term, and forms a majority
     /// of the voters together with `others`.
-    #[doc(hidden)]
     pub fn leads_with(&self, others: &[u64]) -> bool {
         let voters = &self.membership.conf_state().voters;
         let is_among = |voter: &&u64| **voter == self.raft_id || others.contains(voter);
@@ -50,7 +49,6 @@ impl<L: Log> Consensus<L> {
 
     /// Like [`leader`](Self::leader), but only if it was heard within the longest election timeout.
     /// Learners and removed members never campaign, so they would otherwise follow it forever.
-    #[doc(hidden)]
     pub fn live_leader(&self) -> Option<u64> {
         let oldest = self.ticks.saturating_sub(self.options.election_ticks_max());
         let leader = self.leader()?;
@@ -138,7 +136,6 @@ impl<L: Log> Consensus<L> {
 
     /// How many of the committed entries after `index` fit into `bytes_max`, if not all do. One
     /// always fits, unless it cannot be read. This reads the entries.
-    #[doc(hidden)]
     pub fn fitting_after(&self, index: u64, bytes_max: u64) -> Option<u64> {
         let missing = self.commit().checked_sub(index).filter(|missing| *missing > 0)?;
         if index + 1 < self.node.store().log_first_index() {

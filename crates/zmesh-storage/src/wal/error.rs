@@ -152,7 +152,6 @@ pub enum WalError {
 }
 
 /// Whether the disk is full or the quota is exceeded.
-#[doc(hidden)]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

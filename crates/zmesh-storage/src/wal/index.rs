@@ -54,7 +54,6 @@ pub(super) fn path_of(segment: &Path) -> PathBuf {
 }
 
 /// Whether the file has the extension of an index file.
-#[doc(hidden)]
 pub fn is_index(path: &Path) -> bool {
     path.extension() == Some(OsStr::new(EXTENSION))
 }

@@ -29,14 +29,12 @@ use uuid::Uuid;
 
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::error::{WalError, is_full};
-use super::zeros;
-use super::{HardState, Identity, Point};
+use super::{HardState, Identity, Point, zeros};
 use crate::id::{NODE_ID_BYTES_MAX, NodeId};
 
 /// The newest directory format that this build reads. A new directory starts at version 1; a caller
 /// that writes something earlier builds do not support [raises the
 /// version](super::Wal::require_format).
-#[doc(hidden)]
 pub const FORMAT_VERSION: u32 = 8;
 const FORMAT_VERSION_MIN: u32 = 1;
 

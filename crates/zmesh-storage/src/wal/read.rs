@@ -10,9 +10,8 @@ use bytes::Bytes;
 use super::error::WalError;
 use super::outline::{BLOCK_BYTES, Block};
 use super::record::{self, Damage, RecordContent, encoded_bytes};
-use super::rescan;
 use super::segment::{Segment, offset_of};
-use super::{Entry, Wal};
+use super::{Entry, Wal, rescan};
 
 /// Maximum size of one disk read, unless a single entry is larger.
 const READ_BYTES_MAX: u64 = 4 << 20;
@@ -66,7 +65,6 @@ impl Wal {
     /// # Errors
     ///
     /// As for [`Self::entries`].
-    #[doc(hidden)]
     pub fn check_after(&self, index: u64) -> Result<(), WalError> {
         let end =
             self.outline.blocks.first().map_or_else(|| self.last_index() + 1, |block| block.index);

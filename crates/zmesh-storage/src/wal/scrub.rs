@@ -15,10 +15,8 @@ use super::disk::{Disk, parent};
 use super::error::WalError;
 use super::read_only::ReadOnlyDisk;
 use super::record::{self, Damage, HEADER_BYTES, RecordContent};
-use super::rescan;
 use super::segment::{START, Segment, SegmentName, offset_of};
-use super::zeros;
-use super::{Identity, Wal};
+use super::{Identity, Wal, rescan, zeros};
 
 /// An in-progress scrub of one sealed segment.
 #[derive(Debug)]
@@ -40,7 +38,6 @@ impl Wal {
     }
 
     /// The path of the segment that follows the sealed ones.
-    #[doc(hidden)]
     pub fn active_path(&self) -> &Path {
         &self.active.path
     }
@@ -76,7 +73,6 @@ impl SegmentScrub {
 
     /// Also verifies that the segment ends where the segment at `next` begins, which shows if its
     /// last records were replaced by zeros.
-    #[doc(hidden)]
     #[must_use]
     pub fn followed_by(self, next: &Path) -> Self {
         let last_expected = SegmentName::of(next).and_then(|name| name.first_index.checked_sub(1));

@@ -12,9 +12,8 @@
 //! Invariant: the bytes after the last record are zero before another record is written.
 
 use super::error::WalError;
-use super::recovery;
 use super::segment::{START, Segment};
-use super::{Point, Wal};
+use super::{Point, Wal, recovery};
 
 /// A segment is nearly full when its free space is below its size divided by this. That remainder
 /// is kept for pending writes when the disk is full.
@@ -96,7 +95,6 @@ impl Wal {
     }
 
     /// Whether [`find_room`](Self::find_room) has work to do.
-    #[doc(hidden)]
     pub fn needs_space(&self) -> bool {
         self.needs_segment() || self.gauge.is_stale
     }

@@ -13,7 +13,6 @@ use super::{Point, Wal};
 
 /// The data appended since the last sync.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Unsynced {
     /// `None` if there is nothing to sync.
     file: Option<Arc<dyn DiskFile>>,
@@ -28,7 +27,6 @@ impl Unsynced {
     /// # Errors
     ///
     /// Any I/O error. It must be passed to [`Wal::synced`].
-    #[doc(hidden)]
     pub fn sync(&self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| file.sync_data())
     }
@@ -49,7 +47,6 @@ impl Wal {
     }
 
     /// Captures the data that needs syncing.
-    #[doc(hidden)]
     pub fn unsynced(&self) -> Unsynced {
         let active = &self.active;
         Unsynced {
@@ -64,7 +61,6 @@ impl Wal {
     /// # Errors
     ///
     /// As [`sync`](Self::sync).
-    #[doc(hidden)]
     pub fn synced(&mut self, unsynced: &Unsynced, result: io::Result<()>) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         if let Err(error) = result {

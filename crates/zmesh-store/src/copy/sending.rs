@@ -11,6 +11,7 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 use super::{CopiedRow, ListedRow, StoreChange};
 use crate::KvMachine;
 use crate::codec::Wire;
+use zmesh_commands::internals::*;
 use crate::mvcc::KeyStore;
 
 /// The size up to which rows are collected in one listing.

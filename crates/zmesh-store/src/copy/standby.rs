@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::account::STORE_COPIES;
+use zmesh_commands::internals::*;
 use zmesh_protocol::replica::copy::{CLOCK_SHIFT_MIN, CopyVerdict};
 use zmesh_replica::__private::Copying;
 

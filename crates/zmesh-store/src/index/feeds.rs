@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::codec::Wire;
 use crate::kv::command::outbox::Feed;
 use crate::rows::layout::Row;
 use crate::rows::mirror::is_of_system;

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use zmesh_commands::internals::*;
 
 use crate::clock::ClockReading;
 use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};

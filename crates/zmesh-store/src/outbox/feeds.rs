@@ -11,9 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
+use zmesh_commands::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use super::EntryStamp;
+use crate::codec::Wire;
 use crate::draft::{Draft, RowChanges};
 use crate::keys::view::KeyView;
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};

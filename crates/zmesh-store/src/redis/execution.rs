@@ -13,15 +13,15 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_commands::restriction::Restriction;
 use zmesh_replica::__private::pinned_bytes_max;
+use zmesh_replica::internals::*;
 
 use super::batch::{BatchEnd, Outcome, RedisBatch};
-use super::cost;
 use super::cost::BatchCost;
 use super::restricted::exceed_quota;
 use super::scripts::{ScriptMode, Scripting};
 use super::spool::REPLIES_BYTES_MAX;
 use super::switch::script_id;
-use super::{BatchMode, REPLIES_BYTES, commands};
+use super::{BatchMode, REPLIES_BYTES, commands, cost};
 use crate::clock::ClockReading;
 use crate::codec::{Malformed, Wire};
 use crate::draft::{Draft, DraftAccess, Drafted};

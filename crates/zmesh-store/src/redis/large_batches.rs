@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_commands::restriction::Restriction;
+use zmesh_replica::internals::*;
 
 use super::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
 use super::reply::{Answer, Error};

@@ -39,6 +39,7 @@ mod pack;
 use bytes::{BufMut, Bytes};
 pub(crate) use chunks::{CHUNK_BYTES, CHUNKED_BYTES_MIN, chunk_row, read_chunks};
 pub use pack::Pack;
+use zmesh_commands::internals::*;
 
 use crate::codec::{Malformed, Reader};
 use crate::kv::command::edit::CollectionShape;

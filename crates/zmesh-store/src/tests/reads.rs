@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_protocol::replica::submission::{CommandId, Outcome as Submitted, Submission};
+use zmesh_replica::internals::*;
 
 use super::timed::{NOON, Timed};
 use crate::KvMachine;

@@ -12,6 +12,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_commands::internals::*;
 
 use crate::KvMachine;
 use crate::kv::command::{Annotations, Response, Usage};

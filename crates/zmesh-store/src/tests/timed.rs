@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
+use zmesh_commands::internals::*;
 
 use crate::KvMachine;
 use crate::codec::Row;

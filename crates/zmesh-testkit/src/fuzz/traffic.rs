@@ -8,6 +8,7 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use zmesh::replica::Client;
+use zmesh_mesh::internals::*;
 
 use super::grammar::{Expansion, Symbol};
 use super::machines::Fuzzed;

@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::SystemTime;
 
-use zmesh_base::{SmallMap, SmallSet};
+use zmesh_base::{SmallMap, SmallSet, internals};
 
 use super::PublicKey;
 use crate::id::NodeId;
@@ -103,6 +103,7 @@ pub struct AllowList {
     applicants: BTreeSet<PublicKey>,
 }
 
+#[internals]
 impl AllowList {
     /// Adds `key`, or replaces its entry.
     pub fn insert(&mut self, key: PublicKey, allowed: Allowed) {
@@ -112,8 +113,8 @@ impl AllowList {
 
     /// Adds a key that an address or a join token names, unless it has an entry. The access policy
     /// overrides such a key, unlike an inserted one.
-    #[doc(hidden)]
-    pub fn imply(&mut self, key: PublicKey, allowed: Allowed) {
+    #[internal]
+    pub(crate) fn imply(&mut self, key: PublicKey, allowed: Allowed) {
         if let Entry::Vacant(free) = self.keys.entry(key) {
             free.insert(allowed);
             self.implied.insert(key);
@@ -121,26 +122,26 @@ impl AllowList {
     }
 
     /// [Implies](Self::imply) every key of `other`.
-    #[doc(hidden)]
-    pub fn imply_all(&mut self, other: &Self) {
+    #[internal]
+    pub(crate) fn imply_all(&mut self, other: &Self) {
         other.iter().for_each(|(key, allowed)| self.imply(*key, allowed.clone()));
     }
 
     /// Whether `key` has an entry that is not merely [implied](Self::imply).
-    #[doc(hidden)]
-    pub fn is_explicit(&self, key: &PublicKey) -> bool {
+    #[internal]
+    pub(crate) fn is_explicit(&self, key: &PublicKey) -> bool {
         self.keys.contains_key(key) && !self.implied.contains(key)
     }
 
     /// Lets nodes dial `key` and gossip its address, as long as it has a role.
-    #[doc(hidden)]
-    pub fn make_discoverable(&mut self, key: PublicKey) {
+    #[internal]
+    pub(crate) fn make_discoverable(&mut self, key: PublicKey) {
         self.discoverable.insert(key);
     }
 
     /// Whether nodes dial `key`: it is a peer's, or [discoverable](Self::make_discoverable).
-    #[doc(hidden)]
-    pub fn is_dialed(&self, key: &PublicKey) -> bool {
+    #[internal]
+    pub(crate) fn is_dialed(&self, key: &PublicKey) -> bool {
         match self.role(key) {
             Role::Peer => true,
             Role::Admin | Role::Client => self.discoverable.contains(key),
@@ -149,14 +150,14 @@ impl AllowList {
     }
 
     /// Lets the key of a join token connect in order to present the token.
-    #[doc(hidden)]
-    pub fn add_applicant(&mut self, key: PublicKey) {
+    #[internal]
+    pub(crate) fn add_applicant(&mut self, key: PublicKey) {
         self.applicants.insert(key);
     }
 
     /// Whether `key` belongs to a join token. An entry for the key, even a revocation, wins.
-    #[doc(hidden)]
-    pub fn is_applicant(&self, key: &PublicKey) -> bool {
+    #[internal]
+    pub(crate) fn is_applicant(&self, key: &PublicKey) -> bool {
         self.applicants.contains(key) && !self.keys.contains_key(key)
     }
 

@@ -86,7 +86,6 @@ impl Address {
     }
 
     /// Whether the address has an IPv6 zone, which is meaningful only on this machine.
-    #[doc(hidden)]
     pub fn has_zone(&self) -> bool {
         matches!(self, Self::Tcp { host, .. } if host.contains('%'))
     }

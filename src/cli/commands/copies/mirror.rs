@@ -14,6 +14,7 @@ use zmesh::{Address, Effect, ErrorCode, Node, mirror};
 use zmesh_base::future::boxed;
 use zmesh_copies::mirror::{ClusterComparison, Status, Undone};
 use zmesh_copies::scope::replaced_name;
+use zmesh_protocol::internals::*;
 
 use crate::cli::connect::client::{self, Client};
 use crate::cli::output::failure::{Exit, Failure, note_change};

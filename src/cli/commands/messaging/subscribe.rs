@@ -8,6 +8,7 @@ use zmesh::call::Format;
 use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::publish::{History, Loss, Message, OnSlow, SubscribeError, Subscription};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::json::{to_json, try_to_json};
 
 use crate::cli::connect::client::{Client, VISITOR_LABEL};

@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 use zmesh::config::Sync;
 use zmesh::serve::{PreparedServer, Server};
 use zmesh::{Address, NodeId};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::pattern::Pattern;
 
 use super::config::{self, ConfigArgs};

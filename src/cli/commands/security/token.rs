@@ -6,6 +6,7 @@ use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
 use zmesh::{ErrorCode, NodeId};
 use zmesh_node::__private::cluster_time;
+use zmesh_protocol::internals::*;
 
 use super::access::{Force, failed, unread, warn_of_stale_tokens};
 use super::grants::{GrantFlags, require_client, warn_of_rights};

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use zmesh::jobs::Jobs;
 use zmesh::log::Topic;
+use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::table::ListJobNotes;
 

@@ -29,11 +29,13 @@ use crate::kv::error::Error;
 use crate::replica::ClientError;
 
 mod keeper;
-mod kept;
-mod leased;
+pub(crate) mod kept;
+pub(crate) mod leased;
 
 use keeper::LeaseKeeper;
 pub use kept::KeptLease;
+use zmesh_base::internals;
+use zmesh_mesh::internals::*;
 
 /// The key prefix for locks.
 const PREFIX: &str = "_lock/";
@@ -77,6 +79,7 @@ pub struct Guard {
     keeper: LeaseKeeper,
 }
 
+#[internals]
 impl Kv {
     /// Acquires a lock, in FIFO order. The lock is renewed in the background and expires `ttl`
     /// after the last renewal.
@@ -111,9 +114,9 @@ impl Kv {
     }
 
     /// Like [`elect`](Self::elect), but gives up after `wait`. With zero, it only tries.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn elect_within(
+    pub(crate) async fn elect_within(
         &self,
         name: &str,
         value: Bytes,
@@ -306,6 +309,7 @@ impl Kv {
     }
 }
 
+#[internals]
 impl Guard {
     /// The name of the lock.
     pub fn name(&self) -> &str {
@@ -355,8 +359,8 @@ impl Guard {
     }
 
     /// Like [`lost`](Self::lost), but does not borrow the guard, and also ends after a release.
-    #[doc(hidden)]
-    pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
+    #[internal]
+    pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         self.keeper.lost()
     }
 

@@ -1,13 +1,14 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
 mod json;
-mod transaction;
+pub(crate) mod transaction;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 pub use transaction::{Committed, DeliveryTime, OutboxTxn};
-use zmesh_base::{NodeId, erased};
+use zmesh_base::{NodeId, erased, internals};
+use zmesh_commands::internals::*;
 pub use zmesh_commands::kv::command::outbox::Backlog;
 use zmesh_commands::kv::command::outbox::{GroupId, Lane, OutboxResponse};
 use zmesh_commands::kv::table::{
@@ -17,6 +18,7 @@ use zmesh_commands::kv::table::{
 use zmesh_commands::kv::{Feed, InvalidCommand};
 use zmesh_commands::log::relayed::{Run, revision_of};
 use zmesh_commands::log::{Record, Refusal, TopicOptions, WithHeaders, is_name};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use super::{Kv, Task};
@@ -69,6 +71,7 @@ pub enum OutboxCommand {
     RestoreDelayed(RestoreDelayed),
 }
 
+#[internals]
 impl Kv {
     /// Creates a feed: from then on, every change of a key with `prefix` is appended to `topic`,
     /// exactly once and in order. Succeeds if the feed exists with the same prefix and topic.
@@ -201,8 +204,8 @@ impl Kv {
 
     /// Records that a consumer group has processed these records in the cluster that it was copied
     /// from. Repeating that changes nothing.
-    #[doc(hidden)]
-    pub async fn add_processed(&self, group: &GroupId, runs: &[Run]) -> Result<(), Error> {
+    #[internal]
+    pub(crate) async fn add_processed(&self, group: &GroupId, runs: &[Run]) -> Result<(), Error> {
         for runs in runs.chunks(RUNS_MAX) {
             let group = group.clone();
             let runs = runs.to_vec();
@@ -211,8 +214,8 @@ impl Kv {
         Ok(())
     }
 
-    #[doc(hidden)]
-    pub async fn processed_rows(
+    #[internal]
+    pub(crate) async fn processed_rows(
         &self,
         revision: u64,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {
@@ -220,8 +223,8 @@ impl Kv {
     }
 
     /// Submits a command of the outbox, and waits until it is applied.
-    #[doc(hidden)]
-    pub async fn change_outbox(
+    #[internal]
+    pub(crate) async fn change_outbox(
         &self,
         command: &OutboxCommand,
     ) -> Result<(NodeId, OutboxResponse), Error> {

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use zmesh_base::{NodeId, erased};
+use zmesh_commands::internals::*;
 use zmesh_commands::kv::command::Annotations;
 use zmesh_commands::kv::command::replies::Lookup;
 use zmesh_commands::kv::table::{GetEntry, ListKeys};
 use zmesh_commands::kv::{
     Attributes, Entry, Failure, KeyRange, Kind, PAGE_BYTES_MAX, Page, Selection,
 };
+use zmesh_mesh::internals::*;
 
 use super::requests::{Respondent, StoreAnswer};
 use super::{Kv, Revision, Task};

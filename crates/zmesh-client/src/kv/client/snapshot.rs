@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use zmesh_base::{Time, erased};
+use zmesh_base::{Time, erased, internals};
 use zmesh_commands::kv::KeyRange;
 use zmesh_commands::kv::command::LogTime;
 use zmesh_commands::kv::command::replies::Pinned;
 use zmesh_commands::kv::table::{PinState, UnpinState};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Row;
 
 use super::{Kv, List, Revision};
@@ -19,7 +20,6 @@ use crate::kv::error::Error;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A pinned state of the store.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct StoreSnapshot {
     kv: Kv,
@@ -32,12 +32,13 @@ pub struct StoreSnapshot {
     pub time: LogTime,
 }
 
+#[internals]
 impl Kv {
     /// Pins the current state. A store that accepts no writes cannot pin it, and relies on its
     /// history.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
+    pub(crate) async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let kv = self.pinned().await?;
         let node = self.client.node();
         let usage = kv.usage().await?;

@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use zmesh_base::internals;
 use zmesh_base::pending::Pending;
 use zmesh_commands::kv::table::{GetEvents, GetRowEvents};
 use zmesh_commands::kv::{
@@ -72,35 +73,36 @@ pub struct Watch {
     has_ended: bool,
 }
 
+#[internals]
 impl Kv {
     /// Reads one page of changes from the leader. The page may be empty.
-    #[doc(hidden)]
-    pub async fn changes(&self, query: EventQuery) -> Result<Events, Error> {
+    #[internal]
+    pub(crate) async fn changes(&self, query: EventQuery) -> Result<Events, Error> {
         Ok(self.ask(Respondent::Leader, &GetEvents { query }, 0, None).await?.found)
     }
 
     /// Reads one page of changes from any replica, waiting up to the timeout for a change.
-    #[doc(hidden)]
-    pub async fn next_changes(&self, query: EventQuery) -> Result<Events, Error> {
+    #[internal]
+    pub(crate) async fn next_changes(&self, query: EventQuery) -> Result<Events, Error> {
         let query = GetEvents { query };
         Ok(long_poll(|| self.ask(Respondent::Waiting(None), &query, 0, None)).await?.found)
     }
 
     /// Like [`next_changes`](Self::next_changes), for the rows that store the keys in the query's
     /// range. The page may also have rows of other keys: those of Redis consumer groups.
-    #[doc(hidden)]
-    pub async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
+    #[internal]
+    pub(crate) async fn next_row_changes(&self, query: EventQuery) -> Result<Events, Error> {
         Ok(long_poll(|| self.ask_rows(Respondent::Waiting(None), query.clone())).await?.found)
     }
 
     /// Like [`next_row_changes`](Self::next_row_changes), from the leader and without waiting.
-    #[doc(hidden)]
-    pub async fn row_changes(&self, query: EventQuery) -> Result<Events, Error> {
+    #[internal]
+    pub(crate) async fn row_changes(&self, query: EventQuery) -> Result<Events, Error> {
         Ok(self.ask_rows(Respondent::Leader, query).await?.found)
     }
 
-    #[doc(hidden)]
-    pub async fn row_events(&self, query: EventQuery) -> Result<Events, Error> {
+    #[internal]
+    pub(crate) async fn row_events(&self, query: EventQuery) -> Result<Events, Error> {
         let (node, applied) = self.client.query(GetEvents { query }.request()?).await?;
         Ok(decode::<GetEvents>(node, applied)?.found)
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::internals;
 use zmesh_commands::kv::command::edit::{Expiry, KvEdit, LargeEdit, Step};
 use zmesh_commands::kv::command::is_internal;
 use zmesh_commands::kv::table::{
@@ -229,6 +230,7 @@ impl Add {
     }
 }
 
+#[internals]
 impl Txn {
     pub(super) fn new(kv: &Kv) -> Self {
         Self { kv: kv.clone(), edit: KvEdit::default() }
@@ -267,8 +269,8 @@ impl Txn {
     }
 
     /// Adds a step to run if all conditions hold.
-    #[doc(hidden)]
-    pub fn then_step(mut self, step: Step) -> Self {
+    #[internal]
+    pub(crate) fn then_step(mut self, step: Step) -> Self {
         self.edit.then.push(step);
         self
     }
@@ -286,8 +288,8 @@ impl Txn {
     }
 
     /// Creates a transaction from its parts.
-    #[doc(hidden)]
-    pub fn of_edit(kv: &Kv, edit: KvEdit) -> Self {
+    #[internal]
+    pub(crate) fn of_edit(kv: &Kv, edit: KvEdit) -> Self {
         Self { kv: kv.clone(), edit }
     }
 }
@@ -332,9 +334,10 @@ fn first(settled: Settled) -> Result<StepResult, Error> {
     }
 }
 
+#[internals]
 impl Kv {
-    #[doc(hidden)]
-    pub async fn apply_large_edit(&self, edit: LargeEdit) -> Result<Settled, Error> {
+    #[internal]
+    pub(crate) async fn apply_large_edit(&self, edit: LargeEdit) -> Result<Settled, Error> {
         Ok(self.command(&ApplyLargeEdit { edit }).await?.found)
     }
 }

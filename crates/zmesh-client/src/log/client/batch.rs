@@ -15,8 +15,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use zmesh_base::Effect;
+use zmesh_commands::internals::*;
 use zmesh_commands::log::{Refusal, WithHeaders};
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::PendingWrite;
 
 use super::appended::Appended;

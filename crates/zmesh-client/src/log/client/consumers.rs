@@ -1,6 +1,6 @@
 //! The client side of consumer groups.
 
-pub(in crate::log) mod ages;
+pub(crate) mod ages;
 mod changes;
 pub(in crate::log) mod claim;
 pub(in crate::log) mod consumer;
@@ -11,7 +11,7 @@ mod failure_text;
 mod fetching;
 pub(in crate::log) mod group;
 mod joined;
-mod policy;
-pub(in crate::log) mod receipt;
+pub(crate) mod policy;
+pub(crate) mod receipt;
 mod recent;
-pub(in crate::log) mod worker;
+pub(crate) mod worker;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Clock, NodeId, Time, erased};
+use zmesh_base::{Clock, NodeId, Time, erased, internals};
 use zmesh_commands::log::ancestry::TopicAncestor;
 use zmesh_commands::log::command::with_topic_id;
 use zmesh_commands::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
@@ -22,11 +22,12 @@ use crate::log::error::Error;
 use crate::log::request;
 use crate::replica::Client;
 
+#[internals]
 impl Topic {
     /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is
     /// deducted from the timeout.
-    #[doc(hidden)]
-    pub async fn client(&self) -> Result<Cow<'_, Client>, Error> {
+    #[internal]
+    pub(crate) async fn client(&self) -> Result<Cow<'_, Client>, Error> {
         if let Some(client) = self.client.get() {
             return Ok(Cow::Borrowed(client));
         }

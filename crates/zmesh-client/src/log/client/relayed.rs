@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use uuid::Uuid;
-use zmesh_base::{Time, erased};
+use zmesh_base::{Time, erased, internals};
 use zmesh_commands::log::relayed::{Intake, Lineage, Parcel, RelayedOffset};
 use zmesh_commands::log::table::{FindRelayed, GetIntake, GetIntakeAt, GetLineage};
 use zmesh_protocol::codec::Row;
@@ -33,6 +33,7 @@ pub(super) struct RelayLookups {
     lineages: Mutex<BTreeMap<(Uuid, String, String, u64), Lineage>>,
 }
 
+#[internals]
 impl Topic {
     /// Whether the handle is for an [existing](Self::existing) topic.
     pub(crate) fn must_exist(&self) -> bool {
@@ -62,8 +63,8 @@ impl Topic {
     }
 
     /// What the topic accepts, and what it has received from the store `source`.
-    #[doc(hidden)]
-    pub async fn intake(&self, source: u64) -> Result<Intake, Error> {
+    #[internal]
+    pub(crate) async fn intake(&self, source: u64) -> Result<Intake, Error> {
         let query = GetIntake { topic: self.valid_name()?, source };
         request::query(&*self.client().await?, query).await
     }
@@ -80,16 +81,20 @@ impl Topic {
 
     /// Like [`intake`](Self::intake), without what the store has committed after `revision`. Returns
     /// `None` if the log no longer knows where that begins.
-    #[doc(hidden)]
-    pub async fn intake_at(&self, source: u64, revision: u64) -> Result<Option<Intake>, Error> {
+    #[internal]
+    pub(crate) async fn intake_at(
+        &self,
+        source: u64,
+        revision: u64,
+    ) -> Result<Option<Intake>, Error> {
         let query = GetIntakeAt { topic: self.valid_name()?, source, revision };
         request::query(&*self.client().await?, query).await
     }
 
     /// The lineage of a consumer group, if it exists.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn lineage(&self, group: &str) -> Result<Option<Lineage>, Error> {
+    pub(crate) async fn lineage(&self, group: &str) -> Result<Option<Lineage>, Error> {
         self.lineage_in(&self.client().await?.pinned().await?, group).await
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use zmesh_base::erased;
+use zmesh_base::{erased, internals};
 use zmesh_commands::log::command::answer::NamedPage;
 use zmesh_commands::log::schedule::{Due, FirstScheduled, Listing};
 use zmesh_commands::log::table::{
@@ -176,6 +176,7 @@ impl ScheduledRecord {
     }
 }
 
+#[internals]
 impl Topic {
     /// Cancels a [scheduled record](Scheduling). Returns true if it was pending: it will never be
     /// appended. Returns false if it was already appended or cancelled, or never existed.
@@ -226,9 +227,9 @@ impl Topic {
     }
 
     /// Runs [`ListScheduled`].
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn list_schedule(
+    pub(crate) async fn list_schedule(
         &self,
         after: u64,
         limit: u32,
@@ -239,9 +240,9 @@ impl Topic {
     }
 
     /// Submits a command that is answered with a number.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
+    pub(crate) async fn change_schedule(&self, command: &ScheduleCommand) -> Result<u64, Error> {
         let client = self.client().await?;
         match command.clone() {
             ScheduleCommand::Cancel(cancel) => request::command(&client, cancel).await,

@@ -16,6 +16,7 @@ use zmesh_commands::log::table::{
     FindRecords, GetSubjects, ListFiltered, PurgeRecords,
 };
 use zmesh_commands::log::{Append, Refusal, Start, WithHeaders, consumers};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Wire;
 use zmesh_protocol::headers::Headers;
 

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, Time};
 use zmesh_commands::log::{Page, Refusal, Start};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 use zmesh_protocol::headers::Headers;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Clock, Effect, NodeId, erased};
+use zmesh_base::{Clock, Effect, NodeId, erased, internals};
 use zmesh_commands::log::command::answer::AppendedRange;
 use zmesh_commands::log::command::append_of;
 use zmesh_commands::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
@@ -14,6 +14,7 @@ use zmesh_commands::log::{
     record,
 };
 use zmesh_mesh::call::Context;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::trace::Span;
 use zmesh_protocol::codec::Row;
 use zmesh_protocol::headers::Headers;
@@ -30,6 +31,7 @@ use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::error::Error;
 use crate::log::normalized::Normalized;
 use crate::log::request;
+use zmesh_commands::internals::*;
 use crate::replica::{Client, ClientError, delegate};
 
 /// A handle to one topic. Clones are cheap and share one append order.
@@ -94,6 +96,7 @@ impl BatchAppender for Topic {
     }
 }
 
+#[internals]
 impl Topic {
     pub(super) fn new(log: Log, name: String) -> Self {
         let batcher = Arc::new(Batcher::new());
@@ -396,8 +399,8 @@ impl Topic {
         &self.known_topic
     }
 
-    #[doc(hidden)]
-    pub fn name_bytes(&self) -> Bytes {
+    #[internal]
+    pub(crate) fn name_bytes(&self) -> Bytes {
         Bytes::from(self.name.clone())
     }
 

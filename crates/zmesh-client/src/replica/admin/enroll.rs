@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use zmesh_base::internals;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
 use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 
@@ -20,11 +22,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between warnings that the node is still no voter.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
+#[internals]
 impl Admin {
     /// Makes this node a voter of the service in the background, unless it is one. Its replica also
     /// joins a cluster that the other initial members have formed without it, instead of stopping.
-    #[doc(hidden)]
-    pub fn enroll(mut self) {
+    #[internal]
+    pub(crate) fn enroll(mut self) {
         self.node.set_system_label(ENROLLS_LABEL, Some("1".to_owned()));
         self.node = self.node.weak();
         self.node.clone().spawn_task(async move { self.become_voter().await });

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 use zmesh_base::Time;
 use zmesh_base::memory::SMALL_BYTES_MAX;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::operation::OperationKind;

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::merged::MergedWriter;
 use zmesh_protocol::replica::operation::OperationKind;

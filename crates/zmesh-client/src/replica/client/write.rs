@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::{Effect, NodeId, Time, erased};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::ack::{Acks, Applied};
 use zmesh_protocol::replica::operation::OperationKind;
 use zmesh_protocol::replica::submission::{CommandId, Outcome, SessionError, Submission};

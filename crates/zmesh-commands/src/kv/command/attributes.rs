@@ -42,7 +42,6 @@ pub struct Attributes {
 }
 
 /// A reading of the store's replicated clock.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
 pub struct LogTime {
     /// Milliseconds since the Unix epoch, or 0 while the store has no clock.

@@ -5,6 +5,7 @@
 //!
 //! Pure. A change to [`Ceiling::fit`] needs a new feature level.
 
+
 use super::Limits;
 use crate::codec::Malformed;
 

@@ -5,6 +5,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use zmesh_base::internals;
 
 use crate::codec::{Malformed, Wire};
 
@@ -34,9 +35,9 @@ pub enum Kind {
     Stream = 5,
 }
 
+#[internals]
 impl Kind {
     /// The names, in the order of the types' numbers.
-    #[doc(hidden)]
     pub const NAMES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
     const ALL: [Self; 6] =
         [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
@@ -47,14 +48,14 @@ impl Kind {
     }
 
     /// The type with this stored number.
-    #[doc(hidden)]
-    pub fn from_number(number: u8) -> Result<Self, Malformed> {
+    #[internal]
+    pub(crate) fn from_number(number: u8) -> Result<Self, Malformed> {
         Self::ALL.get(usize::from(number)).copied().ok_or(Malformed)
     }
 
     /// The text that stands for a collection where a value is expected.
-    #[doc(hidden)]
-    pub fn describe(self, length: u64) -> Bytes {
+    #[internal]
+    pub(crate) fn describe(self, length: u64) -> Bytes {
         format!("({self} of length {length})").into()
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Pure.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use zmesh_base::internals;
 use zmesh_protocol::json::encoded;
 
 use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
@@ -65,7 +66,6 @@ pub struct Backlog {
 /// One incarnation of a consumer group.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
 #[wire(ensure = |it: &Self| is_name(&it.topic))]
-#[doc(hidden)]
 pub struct GroupId {
     #[wire(with = Name)]
     pub topic: Bytes,
@@ -76,7 +76,6 @@ pub struct GroupId {
 
 /// A record as one consumer group processes it. All deliveries of the record have the same job.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
-#[doc(hidden)]
 pub struct ClaimedJob {
     pub group: GroupId,
     /// See [`Lineage`](crate::log::relayed::Lineage).
@@ -201,6 +200,7 @@ impl LaneEntry {
     }
 }
 
+#[internals]
 impl Feed {
     /// Converts the feed to JSON. A prefix that is not UTF-8 is in base64.
     pub fn to_json(&self) -> serde_json::Value {
@@ -212,19 +212,9 @@ impl Feed {
     }
 
     /// Creates a feed that copies no keys.
-    #[doc(hidden)]
-    pub fn new(name: String, topic: String, prefix: Bytes, record_bytes_max: u32) -> Self {
+    #[internal]
+    pub(crate) fn new(name: String, topic: String, prefix: Bytes, record_bytes_max: u32) -> Self {
         Self { name, topic, prefix, record_bytes_max, copying: None }
-    }
-
-    #[doc(hidden)]
-    pub fn write(&self, out: &mut BytesMut) {
-        Wire::write(self, out);
-    }
-
-    #[doc(hidden)]
-    pub fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        Wire::read(input).map_err(|_| Malformed)
     }
 
     fn check_limits(&self) -> Result<(), InvalidCommand> {

@@ -3,6 +3,7 @@
 //! Pure.
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::internals;
 
 use super::{InvalidCommand, KEY_BYTES_MAX};
 use crate::codec::{Key, Wire};
@@ -12,15 +13,14 @@ use crate::codec::{Key, Wire};
 #[wire(error = InvalidCommand, check = Self::check_bounds)]
 pub struct KeyRange {
     /// The inclusive start; empty means unbounded.
-    #[doc(hidden)]
     #[wire(with = Key)]
     pub start: Bytes,
     /// The exclusive end; empty means unbounded.
-    #[doc(hidden)]
     #[wire(with = Key)]
     pub end: Bytes,
 }
 
+#[internals]
 impl KeyRange {
     /// Every key.
     pub fn all() -> Self {
@@ -60,8 +60,8 @@ impl KeyRange {
     }
 
     /// The remainder of the range from `key` inclusive, in the given direction.
-    #[doc(hidden)]
-    pub fn starting_at(&self, key: &Bytes, is_reverse: bool) -> Self {
+    #[internal]
+    pub(crate) fn starting_at(&self, key: &Bytes, is_reverse: bool) -> Self {
         if is_reverse {
             Self { start: self.start.clone(), end: successor(key) }
         } else {
@@ -70,8 +70,8 @@ impl KeyRange {
     }
 
     /// The remainder of the range from `key` exclusive, in the given direction.
-    #[doc(hidden)]
-    pub fn without(&self, key: &Bytes, is_reverse: bool) -> Self {
+    #[internal]
+    pub(crate) fn without(&self, key: &Bytes, is_reverse: bool) -> Self {
         if is_reverse {
             Self { start: self.start.clone(), end: key.clone() }
         } else {
@@ -97,8 +97,9 @@ fn successor(key: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// A prefix that ends in 0xff has no successor of the same length.
     #[test]

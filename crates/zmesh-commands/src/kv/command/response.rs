@@ -216,7 +216,6 @@ pub enum Failure {
     #[error("the results of the transaction are too large")]
     ResultsTooLarge,
     /// The collection that a step of a restore or mirror continues has expired or was deleted.
-    #[doc(hidden)]
     #[error("step {step} refers to a collection that does not exist")]
     NoCollection {
         /// The zero-based index of the step.

@@ -3,6 +3,7 @@
 //! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::internals;
 
 use super::attributes::LogTime;
 use super::ceiling::Ceiling;
@@ -45,7 +46,6 @@ pub struct Usage {
     /// The number of keys that the responding replica has evicted since it started.
     pub evicted: u64,
     /// The number of expired keys that the responding replica has deleted since it started.
-    #[doc(hidden)]
     #[serde(skip)]
     pub expired: u64,
     /// The bytes beyond the limit that only locks, leased keys and queue consumers may use.
@@ -54,26 +54,27 @@ pub struct Usage {
     pub is_full: bool,
     /// The eviction policy.
     pub eviction: Eviction,
-    #[doc(hidden)]
+    /// A reading of the store's replicated clock.
     #[serde(skip)]
     pub time: LogTime,
-    #[doc(hidden)]
+    /// How much the smallest member can hold, if that is known.
     #[serde(skip)]
     pub ceiling: Option<Ceiling>,
     /// Set exactly if `ceiling` is.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub configured_limits: Option<Limits>,
 }
 
+#[internals]
 impl Eviction {
     /// The policy with this stored number.
-    #[doc(hidden)]
-    pub fn from_number(number: u8) -> Result<Self, Malformed> {
+    #[internal]
+    pub(crate) fn from_number(number: u8) -> Result<Self, Malformed> {
         [Self::Off, Self::Expiring].get(usize::from(number)).copied().ok_or(Malformed)
     }
 }
 
+#[internals]
 impl Usage {
     /// The limits as they were set with `Kv::limits`. Those in [`state`](Self::state) are in
     /// force, and are lower if a member has too little memory.
@@ -87,14 +88,14 @@ impl Usage {
         (self.time.now > 0).then(|| self.time.to_wall(self.time.now))
     }
 
-    #[doc(hidden)]
-    pub fn encode(&self) -> Bytes {
+    #[internal]
+    pub(crate) fn encode(&self) -> Bytes {
         self.to_bytes()
     }
 
     /// Decodes the usage, or the state from a member of an earlier release.
-    #[doc(hidden)]
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
+    #[internal]
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidResponse> {
         Ok(Self::from_bytes(bytes.clone())?)
     }
 }

@@ -19,7 +19,6 @@ pub enum WheelKind {
 
 impl WheelKind {
     /// The number used in commands and timer ids.
-    #[doc(hidden)]
     pub const fn number(self) -> u8 {
         match self {
             Self::Deliveries => 0,
@@ -28,7 +27,6 @@ impl WheelKind {
     }
 
     /// The length of one round.
-    #[doc(hidden)]
     pub fn step(self, timeout: Duration) -> Duration {
         timeout / self.steps()
     }
@@ -36,7 +34,6 @@ impl WheelKind {
     /// Whether the full timeout has passed from an event in `round` to the round `now`. The first
     /// is not counted, because it started before the event. Expiry is therefore up to one round
     /// late, but never early.
-    #[doc(hidden)]
     pub fn has_expired(self, round: u64, now: u64) -> bool {
         now.saturating_sub(round) > u64::from(self.steps())
     }

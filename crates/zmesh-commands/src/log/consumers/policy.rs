@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use zmesh_base::internals;
 
 use super::fields::Float;
 use super::options::{TIMEOUT_MAX, as_millis};
 use super::refusal::Refusal;
-use crate::codec::{Malformed, Reader, Wire};
+use crate::codec::{Reader, Wire};
 
 /// How a consumer group retries and orders its records. The ordering is fixed when the consumer
 /// group is created with `Group::create_with`.
@@ -74,7 +75,6 @@ pub struct PolicyStatus {
     pub blocked_records: u64,
     /// In a copy from an earlier release that no consumer has joined, the records that the source
     /// had finished and that are delivered again.
-    #[doc(hidden)]
     #[serde(skip)]
     pub repeats: u64,
     /// Whether the consumer group is paused with `Group::pause`.
@@ -83,6 +83,7 @@ pub struct PolicyStatus {
     pub is_paused: bool,
 }
 
+#[internals]
 impl GroupPolicy {
     /// Sets [`backoff`](Self#structfield.backoff).
     #[must_use]
@@ -110,14 +111,9 @@ impl GroupPolicy {
         if is_valid { Ok(()) } else { Err(Refusal::InvalidOptions) }
     }
 
-    #[doc(hidden)]
-    pub fn put(&self, out: &mut BytesMut) {
+    #[internal]
+    pub(crate) fn put(&self, out: &mut BytesMut) {
         self.write(out);
-    }
-
-    #[doc(hidden)]
-    pub fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        Self::from_bytes(input.front(Self::default().size())?)
     }
 }
 
@@ -152,7 +148,6 @@ impl Backoff {
     }
 
     /// The delay after attempt `tries`. Equal seeds give equal jitter.
-    #[doc(hidden)]
     pub fn delay(&self, tries: u32, seed: u64) -> Duration {
         // `powi` may round differently on another platform.
         let mut growth = 1.0;
@@ -190,11 +185,13 @@ impl PartialEq for Backoff {
 
 impl Eq for Backoff {}
 
+#[internals]
 impl PolicyStatus {
-    #[doc(hidden)]
-    pub const fn new(
+    #[internal]
+    pub(crate) const fn new(
         policy: GroupPolicy,
-        (blocked_keys, blocked_records): (u64, u64),
+        blocked_keys: u64,
+        blocked_records: u64,
         repeats: u64,
     ) -> Self {
         Self { policy, blocked_keys, blocked_records, repeats, is_paused: false }

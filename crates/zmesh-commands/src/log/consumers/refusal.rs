@@ -49,7 +49,6 @@ pub enum Refusal {
 
 impl Refusal {
     /// All variants.
-    #[doc(hidden)]
     pub const ALL: [Self; 9] = [
         Self::Differs,
         Self::Full,

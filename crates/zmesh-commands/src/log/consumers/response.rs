@@ -4,9 +4,11 @@
 
 use std::time::Duration;
 
+use zmesh_base::internals;
+
 use super::fields::{GroupText, RoundedUp};
 use super::options::GroupOptions;
-use crate::codec::{Malformed, Reader, Wire};
+use crate::codec::{Reader, Wire};
 
 /// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
@@ -138,16 +140,12 @@ pub struct Counts {
     pub skipped: u64,
 }
 
+#[internals]
 impl Counts {
     /// The counters in wire order.
-    #[doc(hidden)]
-    pub const fn numbers(&self) -> [u64; 7] {
+    #[internal]
+    pub(crate) const fn numbers(&self) -> [u64; 7] {
         let Self { acked, redelivered, expired, lost, buried, dropped, skipped } = *self;
         [acked, redelivered, expired, lost, buried, dropped, skipped]
-    }
-
-    #[doc(hidden)]
-    pub fn read(input: &mut &[u8]) -> Result<Self, Malformed> {
-        Self::from_bytes(input.front(Self::default().size())?)
     }
 }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 
 use super::ExportError;
 use super::groups::DumpedGroups;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
+use zmesh_mesh::internals::*;
 
 use crate::dump::line::{Line, QueueLine};
 use crate::kv::whole::concurrently;

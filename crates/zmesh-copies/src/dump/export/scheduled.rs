@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use zmesh_client::internals::*;
 use zmesh_log::payloads::id_in;
 use zmesh_protocol::headers::Headers;
 

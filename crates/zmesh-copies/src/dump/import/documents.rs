@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::kv::command::edit::Step;
+use zmesh_commands::internals::*;
 use crate::kv::{KeyRange, Operation};
 
 /// The prefixes of docs/internals/documents.md. In a dump, all changes precede all heads.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use zmesh_client::internals::*;
+
 use super::error::ImportError;
 use crate::dump::subjects::DumpedIndex;
 use crate::kv;

@@ -6,7 +6,9 @@ use std::io::BufRead;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;

@@ -3,6 +3,7 @@
 //! Pure.
 
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 use crate::log::Stored;
 

@@ -11,6 +11,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::common_end;
 use zmesh_log::payloads::id_in;
 use zmesh_protocol::headers::Headers;

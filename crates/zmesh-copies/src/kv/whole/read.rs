@@ -13,6 +13,9 @@ use tokio::sync::{OnceCell, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use zmesh_base::erased;
 use zmesh_base::future::{BoxFuture, boxed};
+use zmesh_client::internals::*;
+use zmesh_commands::internals::*;
+use zmesh_mesh::internals::*;
 
 use super::key::{
     ElementsCost, Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, string_cost,

@@ -13,6 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_client::internals::*;
+use zmesh_mesh::internals::*;
 
 use super::key::{Key, KeyContent, StoredElement};
 use super::read::PinnedView;

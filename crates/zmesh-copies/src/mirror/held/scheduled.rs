@@ -2,6 +2,7 @@
 //! copy of their topic lacks.
 
 use uuid::Uuid;
+use zmesh_client::internals::*;
 use zmesh_log::payloads::id_in;
 
 use super::HeldKind;

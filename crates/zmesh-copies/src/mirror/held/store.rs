@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use uuid::Uuid;
+use zmesh_client::internals::*;
 
 use super::{HeldKind, HeldLane, HeldName, HeldTail, is_released};
 use crate::codec::Wire;

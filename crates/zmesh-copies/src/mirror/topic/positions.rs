@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 
 use crate::log::control::MirrorAction;
 use crate::log::groups::GroupError;

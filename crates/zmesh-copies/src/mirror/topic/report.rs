@@ -14,6 +14,7 @@ use crate::log::QueueOptions;
 use crate::log::positions::hold;
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::outbox::RelayedRevision;
+use zmesh_client::internals::*;
 use crate::mirror::{MirrorError, REPORT_INTERVAL, held};
 
 /// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the

@@ -9,10 +9,11 @@
 
 use std::collections::VecDeque;
 
-use crate::log::ScheduleCommand;
+use zmesh_client::internals::*;
+
 use crate::log::schedule::{IDS_MAX, Listing};
 use crate::log::table::{CancelScheduled, CopyScheduled};
-use crate::log::{Error, Refusal, Topic};
+use crate::log::{Error, Refusal, ScheduleCommand, Topic};
 
 /// A state of a topic's schedule. It changes whenever a record is scheduled or cancelled.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use zmesh_base::erased;
-use zmesh_mesh::HandlerError;
-use zmesh_mesh::Mesh;
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_node::access::Access;
+use zmesh_node::internals::*;
 use zmesh_replica::digest::RULES;
 
 use super::of_member;

@@ -14,8 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_base::time::{Clock, Time};
-use zmesh_mesh::HandlerError;
-use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
 use super::{full_disk, of_member, other_source};

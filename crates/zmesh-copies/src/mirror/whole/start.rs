@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use zmesh_base::erased;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;

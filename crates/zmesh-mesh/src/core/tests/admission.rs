@@ -3,6 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken};
+use zmesh_transport::internals::*;
 use zmesh_transport::keys::Role;
 
 use super::authorization::{key, keyed, list};

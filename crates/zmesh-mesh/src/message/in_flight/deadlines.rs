@@ -153,7 +153,6 @@ impl<T> Requests<T> {
     }
 
     /// The requests in flight with their deadlines and tickets.
-    #[doc(hidden)]
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, Time, &T)> {
         let deadlines = self.deadlines.iter();
         deadlines.filter_map(|&Reverse((at, id))| Some((id, at, &self.pending(id)?.ticket)))

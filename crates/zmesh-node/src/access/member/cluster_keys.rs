@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use zmesh_base::watch;
 use zmesh_commands::kv::command::policy::PolicyTable;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, key_holders};
 

@@ -14,6 +14,7 @@ use zmesh_commands::kv::command::policy::PolicyTable;
 use zmesh_commands::log::GROUPS_LABEL;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
 use zmesh_mesh::RegisterError;
+use zmesh_mesh::internals::*;
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_transport::keys::{KEY_BYTES, PublicKey, Role};
 

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use zmesh_base::{Time, watch};
+use zmesh_client::internals::*;
 use zmesh_client::kv::Kv;
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError};
+use zmesh_mesh::internals::*;
 
 use crate::Node;
 use crate::access::contacts;

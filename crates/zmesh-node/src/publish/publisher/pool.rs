@@ -12,6 +12,7 @@ use bytes::Bytes;
 use zmesh_base::NodeId;
 use zmesh_base::limit::PUBLISHER_POOL_BYTES;
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 /// The send queues are this many times as large.
 const QUEUE_FACTOR: usize = 32;

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
+
 use super::{CONFIRM_TIMEOUT, Service};
 use crate::publish::error::SubscribeError;
 use crate::publish::message::{Loss, Message};
 use crate::publish::publisher::Publisher;
-use zmesh_mesh::Mesh;
 
 impl Service {
     /// Adds a pattern that may have a queue group of its own, and returns its id.

@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time};
-use zmesh_mesh::{RequestError, TickError};
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{Mesh, RequestError, TickError};
 use zmesh_protocol::headers::Headers;
 
 use super::{LinkedNodes, Publishing, Service, sent};
 use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, KeptTick, SentBatch};
 use crate::publish::screening::Screening;
 use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT, TickPosition};
-use zmesh_mesh::Mesh;
 
 impl Service {
     /// Starts the task, unless it runs.

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::NodeId;
+use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::peers::REFUSES_LABEL;
 
 use super::{Publishing, Service};
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{Interest, LOOKUP};
-use zmesh_mesh::Mesh;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

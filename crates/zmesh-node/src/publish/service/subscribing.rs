@@ -10,10 +10,11 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use zmesh_base::memory::Priority;
 use zmesh_base::{Incarnation, NodeId, Time, watch};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::link::identity::LeaveReason;
 use zmesh_mesh::peers::SUBSCRIBES_LABEL;
 use zmesh_mesh::rights::permissions::Behalf;
-use zmesh_mesh::{Event, Events, Lagged, RequestError};
+use zmesh_mesh::{Event, Events, Lagged, Mesh, RequestError};
 use zmesh_protocol::access::{Denied, Verb};
 use zmesh_protocol::labels::LABELS_MAX;
 
@@ -27,7 +28,6 @@ use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
 use crate::publish::wire::{
     Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
 };
-use zmesh_mesh::Mesh;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

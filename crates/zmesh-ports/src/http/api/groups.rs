@@ -4,6 +4,7 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
 use zmesh_base::limit::HTTP_FETCH_RECORDS;
+use zmesh_client::internals::*;
 
 use super::topics::fields;
 use crate::http::mesh::Mesh;
@@ -11,8 +12,9 @@ use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::groups::GroupPolicy;
-use crate::log::groups::{Fetched, Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
+use crate::log::groups::{
+    Fetched, Group, GroupOptions, GroupPolicy, Receipt, Start, TIMEOUT_MAX, Verdict,
+};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
 const VERDICTS: &str = "\"verdict\" must be ack, nack, retry, postpone, extend or bury; postpone \

@@ -15,6 +15,7 @@ use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::kv::Kv;
+use zmesh_protocol::internals::*;
 use crate::replica::session::IdempotencyKey;
 
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");

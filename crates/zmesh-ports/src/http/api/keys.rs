@@ -6,11 +6,12 @@ use hyper::{Method, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
+use zmesh_commands::internals::*;
 
 use super::conditional::{Guarded, in_one_cluster, tagged};
-use super::idempotency;
-use super::leases;
 use super::watches::watch;
+use super::{idempotency, leases};
 use crate::error::{Effect, ErrorCode};
 use crate::http::conditions::Preconditions;
 use crate::http::entries::{entry, milliseconds, with_attributes};

@@ -3,6 +3,7 @@
 use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_client::internals::*;
 
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};

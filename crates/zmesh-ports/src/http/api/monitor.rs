@@ -6,6 +6,7 @@
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_mesh::internals::*;
 
 use crate::access::Verb;
 use crate::http::entries::milliseconds;

@@ -4,6 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use zmesh_mesh::internals::*;
 
 use crate::access::Verb;
 use crate::http::mesh::Mesh;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::Response;
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_commands::internals::*;
 use zmesh_protocol::json::encoded;
 
 use super::keys::quoted;

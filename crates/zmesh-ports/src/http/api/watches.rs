@@ -8,6 +8,8 @@ use std::sync::Arc;
 use hyper::Response;
 use tokio::sync::Semaphore;
 use zmesh_base::limit::HTTP_WATCH_BYTES;
+use zmesh_client::internals::*;
+use zmesh_node::internals::*;
 
 use super::events::{self, EventSender, event, last_event_id};
 use crate::access::{Access, Verb};

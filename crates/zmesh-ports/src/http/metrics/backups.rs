@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use zmesh_client::backup::{BackupPhase, BackupState};
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::text::MetricsText;

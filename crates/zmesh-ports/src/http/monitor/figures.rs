@@ -2,6 +2,9 @@
 //!
 //! Pure.
 
+use zmesh_member::internals::*;
+use zmesh_mesh::internals::*;
+
 use super::history::NamedFigures;
 use crate::status::{Latency, Overview};
 use crate::time::histogram::LIMITS;

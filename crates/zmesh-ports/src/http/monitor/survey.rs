@@ -6,6 +6,7 @@ use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_base::limit::{CONSOLE_NODES, CONSOLE_SURVEYED_NODES};
 use zmesh_mesh::RequestError;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::conditions::MirrorFact;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use zmesh_mesh::internals::*;
 
 use super::acks::AckedDelivery;
 use super::appender::StreamAppender;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::erased;
+use zmesh_mesh::internals::*;
 
 use super::backend::{StreamLog, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_client::replica::caller::until_caller_gives_up;
+use zmesh_mesh::internals::*;
 
 use super::error::{ApiError, ApiResult};
 use super::names;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use zmesh_mesh::internals::*;
 
 use super::backend::StreamTopic;
 use super::consumer_config::ConsumerConfig;

@@ -13,11 +13,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{sleep, sleep_until, timeout};
 use zmesh_base::erased;
 use zmesh_base::limit::OUTAGE_MAX;
+use zmesh_mesh::internals::*;
 
 use super::acks::{self, AckedDelivery};
 use super::advisories::StreamAdvisory;
@@ -43,7 +45,6 @@ use crate::nats::hub::DrainHolds;
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
 use crate::time::{Clock, Time};
-use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 
 /// How long a dispatcher without clients stays.
 const LINGER: Duration = RECONNECT_TIMEOUT;

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use zmesh_base::future::boxed;
 use zmesh_base::{SmallMap, SmallSet};
+use zmesh_mesh::internals::*;
 
 use super::appender::StreamAppender;
 use super::backend::PAGE_BYTES;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::has_leader;
 
 use super::backend::{PAGE_BYTES, StreamLog, StreamTopic};

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::member::Role;
 use zmesh_member::Replica;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::claimed_leaders;
 use zmesh_node::Node;
 use zmesh_node::status::{self, Follower, ReplicaStatus, Running};

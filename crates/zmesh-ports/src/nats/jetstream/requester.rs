@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use zmesh_node::internals::*;
+
 use super::backend::StreamLog;
 use super::error::ApiResult;
 use crate::access::{Identity, Rights, Verb};

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout_at};
+use zmesh_mesh::internals::*;
+use zmesh_server::internals::*;
 
 use super::announcements::AnnouncementHandler;
 use super::api::ApiCall;

@@ -6,6 +6,9 @@
 
 use std::borrow::Cow;
 
+use zmesh_mesh::internals::*;
+use zmesh_node::internals::*;
+
 use super::super::decoder::Message;
 use super::super::inboxes::{is_inbox, is_owner};
 use super::super::permit::Permit;

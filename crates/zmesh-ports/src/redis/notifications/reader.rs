@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
+use zmesh_client::internals::*;
 use zmesh_node::__private::has_leader;
 use zmesh_node::access::Access;
+use zmesh_node::internals::*;
 
 use crate::access::{Identity, Verb};
 use crate::id::NodeId;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_node::internals::*;
 
 use super::super::channels::{Channels, Kind, Subscribed};
 use super::Session;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_mesh::internals::*;
 
 use super::super::request::{Executor, Request};
 use super::super::socket::MustClose;

@@ -4,6 +4,7 @@
 //! accepts the tokens of all identities, and those of the password file.
 
 use bytes::Bytes;
+use zmesh_mesh::internals::*;
 
 use super::super::clients::{self, DEFAULT_USER};
 use super::super::introspection;

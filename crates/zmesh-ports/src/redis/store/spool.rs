@@ -5,6 +5,7 @@ use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::future::boxed;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
+use zmesh_mesh::internals::*;
 
 use super::reply_memory;
 use crate::codec::{Row, Wire};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use zmesh_base::timestamp::parse_due;
+use zmesh_client::internals::*;
 use zmesh_protocol::headers::Headers;
 
 use super::{Fields, Script};

@@ -13,6 +13,7 @@
 
 use bytes::Bytes;
 use zmesh_base::limit::{PACK_BYTES, PACK_ELEMENTS};
+use zmesh_commands::internals::*;
 
 use super::{Row, element_row, member_part, score_part};
 use crate::kv::command::Kind;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_commands::internals::*;
 use zmesh_commands::log::schedule::Due;
 use zmesh_protocol::access::Change;
 use zmesh_protocol::access::amendment::Amendment;

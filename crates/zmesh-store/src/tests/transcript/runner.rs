@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_replica::internals::*;
 
 use super::super::timed::Timed;
 use super::cases::{self, Line};

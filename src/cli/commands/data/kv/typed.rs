@@ -5,6 +5,7 @@
 
 use serde_json::Value;
 use zmesh::kv::{Attributes, Entry, Kind};
+use zmesh_commands::internals::*;
 
 use super::{StoreSession, print};
 

@@ -21,6 +21,7 @@ use zmesh::jobs::Jobs;
 use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
+use zmesh_client::internals::*;
 use zmesh_client::jobs::ResultKey;
 
 use super::{Effect, LogFailure, LogSession, mistyped, print};

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use zmesh::config::Period;
 use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Error, Refusal};
+use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::ValidName;
 use zmesh_commands::log::consumers::PENDING_MAX;

@@ -13,6 +13,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Time, watch};
 use zmesh_commands::kv::{Failure, KeyRange, Lease};
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::pending_count::Counted;
 use zmesh_mesh::lifecycle::{Draining, Item, Participant, Phase, Stage};
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use zmesh_base::{Clock, Effect, erased};
+use zmesh_base::{Clock, Effect, erased, internals};
 
 use super::keeper::LeaseKeeper;
 use crate::kv::client::{Kv, Revision};
@@ -13,18 +13,18 @@ use crate::kv::error::Error;
 use crate::replica::ClientError;
 
 /// A lease that lives until it is revoked or dropped.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct KeptLease {
     id: Revision,
     keeper: LeaseKeeper,
 }
 
+#[internals]
 impl Kv {
     /// [Grants](Self::grant) a lease, and renews it in the background.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn grant_kept(&self, ttl: Duration) -> Result<KeptLease, Error> {
+    pub(crate) async fn grant_kept(&self, ttl: Duration) -> Result<KeptLease, Error> {
         loop {
             let kv = self.pinned().await?;
             let clock = Clock::start();

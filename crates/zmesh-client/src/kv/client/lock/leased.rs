@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
-use zmesh_base::{Clock, erased};
+use zmesh_base::{Clock, erased, internals};
 use zmesh_commands::kv::{Condition, Failure, KeyRange};
 
 use super::{Fence, keeper, key_of};
 use crate::kv::client::Kv;
 use crate::kv::error::Error;
 
+#[internals]
 impl Kv {
     /// Acquires a lock for the lifetime of a lease. If another client still holds it after `wait`,
     /// leaves the queue and returns `None`.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn lock_by(
+    pub(crate) async fn lock_by(
         &self,
         name: &str,
         lease: u64,
@@ -56,8 +57,8 @@ impl Kv {
     }
 
     /// Releases a lock or leaves its queue, without revoking the lease.
-    #[doc(hidden)]
-    pub async fn unlock_by(&self, name: &str, lease: u64) -> Result<u64, Error> {
+    #[internal]
+    pub(crate) async fn unlock_by(&self, name: &str, lease: u64) -> Result<u64, Error> {
         let (kv, key) = self.queue_key(name, lease).await?;
         Ok(kv.clear(key).await?.revision)
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use zmesh_base::erased;
+use zmesh_base::{erased, internals};
 use zmesh_commands::kv::command::outbox::{DelayedParcel, Output, Transacted};
 use zmesh_commands::kv::table::{TransactJobs, TransactOutbox};
 use zmesh_commands::kv::{Condition, InvalidCommand, Operation, StepResult, Unmet};
@@ -13,6 +13,7 @@ use zmesh_commands::log::consumers::table::JobCheck;
 use zmesh_commands::log::relayed::{Parcel, RelayedOffset};
 use zmesh_commands::log::schedule::Due;
 use zmesh_commands::log::{WithHeaders, is_name};
+use zmesh_mesh::internals::*;
 
 use crate::kv::client::write::issued_number;
 use crate::kv::client::{Fence, Kv, Task, Txn};
@@ -80,7 +81,6 @@ pub struct Committed {
     /// [`Delivery::is_processed`] tells them apart.
     pub was_processed: bool,
     /// The positions of those deliveries, counting `then` before `otherwise`.
-    #[doc(hidden)]
     pub processed: Vec<u32>,
     /// The first condition that failed, if any. In that case the `otherwise` branch ran.
     pub unmet: Option<Unmet>,
@@ -159,6 +159,7 @@ impl From<Txn> for OutboxTxn {
     }
 }
 
+#[internals]
 impl OutboxTxn {
     /// See [`Txn::when`].
     pub fn when(self, condition: Condition) -> Self {
@@ -214,8 +215,8 @@ impl OutboxTxn {
     }
 
     /// Like [`then_ack`](Self::then_ack), for a delivery that the caller does not own.
-    #[doc(hidden)]
-    pub fn then_claim(mut self, claim: Claim) -> Self {
+    #[internal]
+    pub(crate) fn then_claim(mut self, claim: Claim) -> Self {
         self.branches[0].claims.push(claim);
         self
     }
@@ -242,8 +243,8 @@ impl OutboxTxn {
     }
 
     /// Like [`then_claim`](Self::then_claim), if any condition fails.
-    #[doc(hidden)]
-    pub fn otherwise_claim(mut self, claim: Claim) -> Self {
+    #[internal]
+    pub(crate) fn otherwise_claim(mut self, claim: Claim) -> Self {
         self.branches[1].claims.push(claim);
         self
     }

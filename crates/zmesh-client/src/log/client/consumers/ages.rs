@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use zmesh_base::erased;
+use zmesh_base::{erased, internals};
 use zmesh_commands::log::Refusal;
 use zmesh_commands::log::consumers::failure::OldestJobs;
 use zmesh_commands::log::consumers::table::ListOldest;
 use zmesh_commands::log::health::TopicHealth;
 use zmesh_commands::log::table::GetHealth;
+use zmesh_mesh::internals::*;
 
 use super::error::GroupError;
 use crate::log::{Error, ReadLimits, Topic, request};
@@ -24,9 +25,10 @@ pub struct GroupAges {
     pub running: Option<Duration>,
 }
 
+#[internals]
 impl Topic {
-    #[doc(hidden)]
-    pub async fn health(&self) -> Result<TopicHealth, Error> {
+    #[internal]
+    pub(crate) async fn health(&self) -> Result<TopicHealth, Error> {
         let client = self.client().await?;
         let query = GetHealth { topic: self.valid_name()?, now: client.node().wall().unix_ms() };
         request::query(&client, query).await

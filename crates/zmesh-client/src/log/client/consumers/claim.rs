@@ -13,7 +13,6 @@ use crate::log::{Bookmark, Error, ReadLimits};
 
 /// A delivery, without the right to settle it.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Claim {
     pub(super) group: Arc<Group>,
     pub(super) member: u64,

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use zmesh_base::{Effect, erased, watch};
 use zmesh_commands::log::consumers::{BATCH_MAX, GroupOptions};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::{Item, Phase};
 
 use super::delivery::Delivery;

@@ -12,6 +12,7 @@ use zmesh_commands::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_protocol::codec::{Malformed, Row};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 use super::error::GroupError;
 use super::group::Group;

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use zmesh_base::{Effect, Time};
+use zmesh_base::{Effect, Time, internals};
 use zmesh_commands::log::Record;
 use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Settlement, TIMEOUT_MAX, Verdict};
 use zmesh_mesh::lifecycle::pending_count::Counted;
@@ -108,6 +108,7 @@ impl Future for Confirmation {
     }
 }
 
+#[internals]
 impl Delivery {
     pub(super) fn new(
         stored: Stored,
@@ -217,8 +218,8 @@ impl Delivery {
         self.start_failure(&error, "", true).await
     }
 
-    #[doc(hidden)]
-    pub fn start_failure(
+    #[internal]
+    pub(crate) fn start_failure(
         mut self,
         error: &impl Display,
         traceback: &str,
@@ -268,8 +269,8 @@ impl Delivery {
     }
 
     /// The delivery, for a store transaction that acknowledges it.
-    #[doc(hidden)]
-    pub fn claim(&self) -> Claim {
+    #[internal]
+    pub(crate) fn claim(&self) -> Claim {
         let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
         let record = Claimed::Delivered {
             offset: self.offset,
@@ -286,8 +287,8 @@ impl Delivery {
 
     /// Returns the record to the consumer group without counting an attempt, for a binding that
     /// has not passed it to its application.
-    #[doc(hidden)]
-    pub fn release(mut self) {
+    #[internal]
+    pub(crate) fn release(mut self) {
         self.ticket.on_drop = DeliveryReport::Verdict(Verdict::Release);
     }
 

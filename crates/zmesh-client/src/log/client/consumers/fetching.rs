@@ -19,6 +19,7 @@ use zmesh_commands::log::consumers::table::{
 };
 use zmesh_commands::log::consumers::{Delivered, Refusal, Settlement};
 use zmesh_commands::log::jobs::StopReason;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 use zmesh_protocol::headers::Headers;
 

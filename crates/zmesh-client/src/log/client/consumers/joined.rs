@@ -10,6 +10,7 @@ use zmesh_commands::log::consumers::GroupOptions;
 use zmesh_commands::log::consumers::table::JoinGroup;
 use zmesh_commands::log::jobs::StopReason;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::pending_count::Counted;
 use zmesh_mesh::lifecycle::{Draining, Item, Participant, Stage};
 

@@ -1,7 +1,7 @@
 //! Shell: Creates consumer groups with a policy, and reads their policies.
 
 use bytes::Bytes;
-use zmesh_base::erased;
+use zmesh_base::{erased, internals};
 use zmesh_commands::log::Start;
 use zmesh_commands::log::consumers::table::{
     CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
@@ -62,10 +62,11 @@ impl Group {
     }
 }
 
+#[internals]
 impl Topic {
     /// The policies of all consumer groups.
-    #[doc(hidden)]
-    pub async fn policies(&self) -> Result<Policies, Error> {
+    #[internal]
+    pub(crate) async fn policies(&self) -> Result<Policies, Error> {
         let query = self.wrap_query(&ListPolicies {})?;
         let answer = self.client().await?.query(query).await?;
         let decode = |bytes: &Bytes| ListPolicies::response(&QueryGroups::response(bytes)?);

@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use zmesh_base::{Clock, erased};
+use zmesh_base::{Clock, erased, internals};
 use zmesh_commands::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use zmesh_commands::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use zmesh_protocol::headers::Headers;
@@ -28,7 +28,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Identifies one delivery of one record. The text form is `MEMBER.DELIVERY.BOOKMARK`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Receipt {
     member: u64,
     delivery: u64,
@@ -37,24 +36,24 @@ pub struct Receipt {
 
 /// A record delivered to a consumer.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Fetched {
-    #[doc(hidden)]
+    /// The record.
     pub record: Stored,
-    #[doc(hidden)]
+    /// The headers of the record.
     pub headers: Headers,
-    #[doc(hidden)]
+    /// How often the record has been delivered.
     pub tries: u32,
-    #[doc(hidden)]
+    /// What settles this delivery.
     pub receipt: Receipt,
 }
 
+#[internals]
 impl Group {
     /// Fetches up to `max` records as the consumer `name`, joining if necessary. Waits up to `wait`
     /// if none are available.
-    #[doc(hidden)]
+    #[internal]
     #[erased]
-    pub async fn fetch_as(
+    pub(crate) async fn fetch_as(
         &self,
         name: &str,
         max: u32,
@@ -92,14 +91,18 @@ impl Group {
     }
 
     /// Settles a delivery with the given verdict.
-    #[doc(hidden)]
-    pub async fn settle(&self, receipt: Receipt, verdict: Verdict) -> Result<(), GroupError> {
+    #[internal]
+    pub(crate) async fn settle(
+        &self,
+        receipt: Receipt,
+        verdict: Verdict,
+    ) -> Result<(), GroupError> {
         self.report_one(receipt, DeliveryReport::Verdict(verdict), "").await
     }
 
     /// Reports a failed delivery, which is redelivered after the backoff.
-    #[doc(hidden)]
-    pub async fn retry(&self, receipt: Receipt) -> Result<(), GroupError> {
+    #[internal]
+    pub(crate) async fn retry(&self, receipt: Receipt) -> Result<(), GroupError> {
         self.report_one(receipt, DeliveryReport::Retry, "").await
     }
 
@@ -198,10 +201,11 @@ impl Group {
     }
 }
 
+#[internals]
 impl Delivery {
     /// Names the delivery for another process, which can then acknowledge it in a transaction.
-    #[doc(hidden)]
-    pub fn path(&self) -> String {
+    #[internal]
+    pub(crate) fn path(&self) -> String {
         let Settlement { offset, delivery } = self.settlement();
         let record = Bookmark { origin: self.origin, offset };
         Receipt { member: self.member(), delivery, record }.path(&self.group)
@@ -234,13 +238,11 @@ impl Receipt {
     }
 
     /// The path that names the delivery in HTTP, and in the `ack` of a JSON transaction.
-    #[doc(hidden)]
     pub fn path(self, group: &Group) -> String {
         format!("/v1/topics/{}/groups/{}/deliveries/{self}", group.topic().name(), group.name())
     }
 
     /// The delivery, for a store transaction that acknowledges it.
-    #[doc(hidden)]
     pub fn claim(self, group: &Group) -> Claim {
         Claim {
             group: group.clone().into(),
@@ -250,7 +252,7 @@ impl Receipt {
         }
     }
 
-    #[doc(hidden)]
+    /// Reads the text form of a receipt.
     pub fn parse(text: &str) -> Option<Self> {
         let (member, rest) = text.split_once('.')?;
         let (delivery, record) = rest.split_once('.')?;

@@ -2,7 +2,7 @@
 //!
 //! This file has the options and the handle. The [`pool`] does the work.
 
-pub(in crate::log) mod job;
+pub(crate) mod job;
 mod lease;
 mod pool;
 mod prefetch;
@@ -20,6 +20,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, erased, watch};
 use zmesh_commands::log::consumers::BATCH_MAX;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::{Draining, Participant, Stage};
 
 use super::error::{GroupError, node_stopped};

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use zmesh_base::feature::LEVEL_MAX;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::Filter;
 use zmesh_protocol::replica::labels;
 use zmesh_transport::keys::Role;

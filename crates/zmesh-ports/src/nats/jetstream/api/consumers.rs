@@ -1,6 +1,7 @@
 //! Shell: The requests that define and describe consumers.
 
 use serde_json::{Value, json};
+use zmesh_mesh::internals::*;
 
 use super::super::advisories::StreamAdvisory;
 use super::super::backend::StreamTopic;

@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_mesh::internals::*;
+
 use super::super::acks;
 use super::super::backend::PAGE_BYTES;
 use super::super::catalog::KnownStream;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use zmesh_base::internals;
 
 use super::lease::JobLease;
 use crate::log::client::consumers::delivery::Delivery;
@@ -27,6 +28,7 @@ pub struct Job {
     lease: Arc<JobLease>,
 }
 
+#[internals]
 impl Job {
     pub(super) fn new(
         delivery: Delivery,
@@ -104,8 +106,8 @@ impl Job {
         InterceptedJob { returned, worker }
     }
 
-    #[doc(hidden)]
-    pub fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+    #[internal]
+    pub(crate) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
         let lease = Arc::clone(&self.lease);
         async move { lease.lost().await }
     }

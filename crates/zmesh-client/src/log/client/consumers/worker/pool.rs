@@ -23,6 +23,7 @@ use zmesh_base::{Clock, watch};
 use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Verdict};
 use zmesh_commands::log::jobs::StopReason;
 use zmesh_mesh::Mesh;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};

@@ -13,6 +13,7 @@ use tokio::task;
 use zmesh_base::{Clock, Time};
 use zmesh_commands::log::consumers::{BATCH_MAX, GroupOptions, Settlement};
 use zmesh_mesh::call::Context;
+use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::catch_panic;
 use zmesh_mesh::trace::Span;
 

@@ -1,0 +1,4 @@
+//! The methods of public types that only other crates of the workspace may call.
+
+pub use crate::headers::HeadersInternals as _;
+pub use crate::join::token::TokenInternals as _;
