@@ -34,11 +34,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, kill_process};
+use zmesh::Node;
 use zmesh::kv::Kv;
 use zmesh::log::{Log, Record, Topic};
 use zmesh::route::Filter;
 use zmesh::transport::Kind;
-use zmesh::{Node, log};
 use zmesh_testkit::bench;
 use zmesh_testkit::bench::usage::Usage;
 use zmesh_testkit::processes::{DEADLINE, HEARTBEAT, Processes};

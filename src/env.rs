@@ -91,6 +91,10 @@ pub fn builder_from(
 }
 
 /// Reads a join token from a file. The error never contains a token, even if the path is one.
+///
+/// # Errors
+///
+/// The file cannot be read, or has no token.
 pub fn read_join_token(file: &Path) -> Result<Token, String> {
     zmesh_mesh::rights::credentials::read_token_file(file)
 }

@@ -41,38 +41,38 @@
 //!
 //! # API overview
 //!
+//! A [`Node`] dereferences to its [`Mesh`], so each method of that is also one of the node.
+//!
 //! | to | use |
 //! |---|---|
-//! | start, configure and stop a node | [`Builder`], [`env::builder`], [`Node::drain`], [`Node::stop`] |
-//! | send a request to whoever serves its subject | [`Node::call`]: see [`call`] |
-//! | send a request to one, any or all | [`Node::request`], [`Node::request_any`], [`Node::request_all`] |
-//! | send a tick to one, any or all | [`Node::tick`], [`Node::tick_any`], [`Node::tick_all`]; with backpressure: [`Node::tick_wait`] |
+//! | start, configure and stop a node | [`Builder`], [`env::builder`], [`Mesh::drain`], [`Mesh::stop`] |
+//! | send a request to whoever serves its subject | [`Mesh::call`]: see [`call`] |
+//! | send a request to one, any or all | [`Mesh::request`], [`Mesh::request_any`], [`Mesh::request_all`] |
+//! | send a tick to one, any or all | [`Mesh::tick`], [`Mesh::tick_any`], [`Mesh::tick_all`]; with backpressure: [`Mesh::tick_wait`] |
 //! | publish and subscribe | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
-//! | handle messages | [`Node::serve`], [`Node::on_tick`]; for limits, ordering and raw bytes: [`Node::on`] |
+//! | handle messages | [`Mesh::serve`], [`Mesh::on_tick`]; for limits, ordering and raw bytes: [`Mesh::on`] |
 //! | reach nodes behind NAT, and other sites | [`Builder::uplink`]: see [`site`] |
 //! | choose peers | [`route::Filter`] over labels, [`route::Choice`] among those that match |
-//! | see which peers join and leave | [`Node::events`], [`Node::peers`], [`Node::wait_for_peers`] |
+//! | see which peers join and leave | [`Mesh::events`], [`Mesh::peers`], [`Mesh::wait_for_peers`] |
 //! | check whether an operation took effect | [`RequestError::effect`], [`kv::Error::effect`], [`ErrorCode`] |
 //! | set, read, list and clear keys | [`kv::Kv`] |
 //! | write conditionally, or several keys atomically | [`kv::Set`], [`kv::Txn`] |
 //! | watch keys for changes | [`kv::Watch`] |
 //! | acquire a lock, or elect a leader | [`kv::Kv::lock`], [`kv::Kv::elect`], [`kv::Guard`] |
 //! | append, read and tail records | [`log::Log`], [`log::Topic`], [`log::Tail`] |
+//! | run background jobs | [`jobs::Jobs`] |
 //! | share a topic in a consumer group | [`log::groups::Group`], [`log::groups::Consumer`] |
 //! | edit a shared document | [`document::Document`] |
-//! | run a member as `zmesh serve` does | [`serve::Server`] |
+//! | run a member with its ports, as `zmesh serve` does | [`serve::Server`] |
 //! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
 //! | add, promote and remove members from any node | [`replica::Admin`] |
 //! | join a secure cluster with a token | [`Builder::join_token`], [`env::builder`]: see [`join`] |
 //! | manage identities and permissions | [`access::Access`], `zmesh access` |
 //! | back up and restore everything | [`dump`], `zmesh dump` |
 //! | mirror a topic or keys to another cluster | [`mirror`], `zmesh mirror` |
-//! | query another node's status | [`zmesh_node::status::ask`] |
-//! | serve programs without a zmesh node | [`gateway`](zmesh_ports::http) over HTTP, [`tcp`](zmesh_ports::tcp) over Redis or plain TCP |
 //! | test | [`testing::TestCluster`], [`transport::memory`] |
 //!
-//! The manual in the repository's `docs` folder has a guide to each feature. Internal layers, such
-//! as `wal`, `consensus`, `link` and `protocol`, are exported but hidden from these pages.
+//! The manual in the repository's `docs` folder has a guide to each feature.
 //!
 //! # General guarantees
 //!

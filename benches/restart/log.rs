@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use zmesh::__private::report::chart;
-use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh::__private::report::chart::{self, Chart, Curve};
 use zmesh_storage::wal::{Disk, Entry, EntryKind, Identity, Options, RealDisk, Wal};
 use zmesh_testkit::bench::usage::memory;
 

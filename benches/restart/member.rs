@@ -7,8 +7,7 @@ use hdrhistogram::Histogram;
 use zmesh::log::{Log, Record, Topic};
 use zmesh::replica::Role;
 use zmesh::{Node, NodeId};
-use zmesh_node::status;
-use zmesh_node::status::Status;
+use zmesh_node::status::{self, Status};
 use zmesh_testkit::bench::usage::memory;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 

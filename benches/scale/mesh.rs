@@ -8,13 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
-use zmesh::__private::report::chart;
-use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh::__private::report::chart::{self, Chart, Curve};
 use zmesh::publish::Subscription;
 use zmesh::route::Filter;
 use zmesh::transport::memory::{MemoryTransport, Network};
 use zmesh::transport::{BindError, Counters, Transport};
-use zmesh::{Address, Event, HandlerError, LeaveReason, Node, Peer, transport};
+use zmesh::{Address, Event, HandlerError, LeaveReason, Node, Peer};
 use zmesh_transport::transport::{DialError, LinkId, Route, RoutingId, SendError};
 
 use super::{Options, print};

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use zmesh::__private::report::chart;
-use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh::__private::report::chart::{self, Chart, Curve};
 use zmesh::Node;
 use zmesh::route::Filter;
 use zmesh_testkit::bench::usage::{Usage, memory};

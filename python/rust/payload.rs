@@ -19,9 +19,9 @@ use zmesh::call::Format;
 use zmesh::json::PayloadError;
 use zmesh::{Effect, ErrorCode};
 use zmesh_protocol::json::marks::find_typed_text;
-use zmesh_protocol::payload::DEPTH_MAX;
 use zmesh_protocol::payload::typed_text::TypedText;
-use zmesh_protocol::{payload, value};
+use zmesh_protocol::payload::{self, DEPTH_MAX};
+use zmesh_protocol::value;
 
 use crate::callback;
 use crate::error::Failure;

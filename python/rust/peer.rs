@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use zmesh::route::InvalidFilter;
-use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError, route};
+use zmesh::route::{self, InvalidFilter};
+use zmesh::{Direction, ErrorCode, FarView, PeerView, RequestError};
 use zmesh_mesh::message::peer_choice::Candidate;
 
 use crate::convert::Pairs;

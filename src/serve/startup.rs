@@ -25,8 +25,8 @@ use crate::host::Host;
 use crate::join::Token;
 use crate::keys::{KeyPair, read_key_pair};
 use crate::replica::Admin;
-use zmesh_client::internals::*;
 use crate::{Call, Node, NodeId, Outcome, RegisterError};
+use zmesh_client::internals::*;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";

@@ -6,8 +6,8 @@ use std::str::FromStr;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::keys::{AllowList, Allowed, Role};
-use zmesh_transport::internals::*;
 use crate::{Address, NodeId};
+use zmesh_transport::internals::*;
 
 /// The address of a node to join, optionally with its name: `[NAME@]ADDRESS`.
 ///

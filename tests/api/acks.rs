@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use zmesh::kv::Kv;
-use zmesh::replica::{AckLevel, Acknowledged, Acks, Client};
+use zmesh::replica::{self, AckLevel, Acknowledged, Acks, Client};
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode, replica};
+use zmesh::{Effect, ErrorCode};
 use zmesh_commands::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{InSync, Progress, Store};
-use zmesh_storage::consensus::Log;
-use zmesh_storage::{consensus, wal};
+use zmesh_storage::consensus::{self, Log};
+use zmesh_storage::wal;
 use zmesh_testkit::raw::Raw;
 
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use zmesh::access::{Change, JoinToken};
 use zmesh::host::Host;
-use zmesh::join::{Terms, Token};
+use zmesh::join::{self, Terms, Token};
 use zmesh::keys::{AllowList, KeyPair, Role};
 use zmesh::kv::Kv;
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::Kind;
-use zmesh::{HandlerError, Node, Peer, join};
+use zmesh::{HandlerError, Node, Peer};
 use zmesh_node::internals::*;
 use zmesh_node::join::{Applicant, ApplyError};
 use zmesh_testkit::waiting::{DEADLINE, until};
+use zmesh_transport::internals::*;
 
 /// The only member of a cluster with keys.
 struct Member {

@@ -10,8 +10,7 @@ use zmesh::replica::{Replica, ReplicaSettings};
 use zmesh::testing::TestCluster;
 use zmesh::{Node, transport};
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
-use zmesh_node::status;
-use zmesh_node::status::{Build, Overview, Status};
+use zmesh_node::status::{self, Build, Overview, Status};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// What the steps of a [`Probe`] do.

@@ -11,9 +11,10 @@ use zmesh::log::groups::GroupOptions;
 use zmesh::log::{
     Bookmark, Lag, Log, OnLag, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions,
 };
-use zmesh::replica::{AckLevel, Acks, Role};
+use zmesh::replica::{self, AckLevel, Acks, Role};
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode, Headers, Node, replica};
+use zmesh::{Effect, ErrorCode, Headers, Node};
+use zmesh_client::internals::*;
 use zmesh_commands::log::table::ReadRecords;
 use zmesh_commands::log::{Append, Read, group_of};
 use zmesh_protocol::codec::Row;

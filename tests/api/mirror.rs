@@ -7,10 +7,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use zmesh::kv::{Error, Failure, KeyRange, Kv};
-use zmesh::log::{ReadLimits, Record, Refusal, Stored, Topic};
+use zmesh::log::{self, ReadLimits, Record, Refusal, Stored, Topic};
 use zmesh::mirror::{self, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
-use zmesh::{Address, Headers, Node, log};
+use zmesh::{Address, Headers, Node};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 mod failover;

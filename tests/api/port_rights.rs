@@ -27,6 +27,7 @@ mod nats;
 mod redis;
 mod verbs;
 mod zeromq;
+use zmesh_ports::tcp::kv::Replies;
 
 /// The clients in the policy. The token of each is [`token`] of its name.
 const IDENTITIES: [&str; 2] = ["app", "other"];
@@ -220,7 +221,7 @@ fn ports(
     exposure.origins = vec!["https://app.example".to_owned()];
     let log = zmesh_ports::tcp::log::Options { topic: PLAIN_TOPIC.to_owned(), redirect: false };
     let servers = [
-        ("kv", Server::kv(node, host, &address, zmesh_ports::tcp::kv::Replies::Blog)),
+        ("kv", Server::kv(node, host, &address, Replies::Blog)),
         ("log", Server::log(node, host, &address, log)),
         ("nats", Server::nats(node, &address, NatsOptions::default())),
         ("redis", Server::redis_with(node, host, &address, &security)),

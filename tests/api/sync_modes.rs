@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use zmesh::replica::{AckLevel, Acks, SyncMode};
+use zmesh::ErrorCode;
+use zmesh::replica::{self, AckLevel, Acks, SyncMode};
 use zmesh::testing::TestCluster;
-use zmesh::{ErrorCode, replica};
 use zmesh_replica::{Progress, Status};
 
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -195,6 +195,16 @@ fn background_tasks_start_with_spawn_task() {
     }
 }
 
+/// A hidden item is still public, so users could come to depend on it.
+#[test]
+fn nothing_is_hidden_but_private_modules() {
+    for (file, text) in source_folders().flat_map(|folder| sources(&folder)) {
+        let code = code(&text).replace("#[doc(hidden)]\npub mod __private", "");
+        let is_hiding = code.contains("doc(hidden)") && !file.contains("zmesh-derive");
+        assert!(!is_hiding, "{file}: do not export the item, or mark the method `#[internal]`");
+    }
+}
+
 #[test]
 fn every_file_says_what_it_is_for() {
     for (file, text) in rust_files() {

@@ -6,8 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use zmesh::route::Filter;
+use zmesh::transport::Kind;
 use zmesh::transport::memory::Network;
-use zmesh::transport::{self, Kind};
 use zmesh::{
     Address, Builder, Event, HandlerError, Heartbeat, LeaveReason, Node, Peer, RequestError,
 };

@@ -22,8 +22,7 @@ use zmesh_mesh::wire::system::{
 };
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
-use zmesh_protocol::payload;
-use zmesh_protocol::payload::{DEPTH_MAX, ELEMENTS_MAX};
+use zmesh_protocol::payload::{self, DEPTH_MAX, ELEMENTS_MAX};
 use zmesh_protocol::replica::submission::{Outcome, SessionError, Submission};
 use zmesh_protocol::subject::{SUBJECT_BYTES_MAX, Subject};
 use zmesh_replica::{Sessions, StateMachine};

@@ -31,8 +31,8 @@ use zmesh_commands::log::table::DefineGroup;
 use zmesh_node::__private::state_account;
 use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_protocol::codec::Row;
-use zmesh_storage::wal::{Disk, MemoryDisk};
-use zmesh_storage::{consensus, wal};
+use zmesh_storage::consensus;
+use zmesh_storage::wal::{self, Disk, MemoryDisk};
 
 const DAY: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -16,8 +16,7 @@ use zmesh_base::account::StatePlan;
 use zmesh_node::__private::state_account;
 use zmesh_ports::tcp::RedisStore;
 use zmesh_server::kv::redis::batch::RedisBatch;
-use zmesh_storage::wal;
-use zmesh_storage::wal::MemoryDisk;
+use zmesh_storage::wal::{self, MemoryDisk};
 use zmesh_transport::transport::Options;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);

@@ -10,8 +10,7 @@ use zmesh::log::{Log, Record};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
 use zmesh::{Address, ErrorCode, Node};
-use zmesh_storage::wal;
-use zmesh_storage::wal::{Disk, MemoryDisk, OpenMode};
+use zmesh_storage::wal::{self, Disk, MemoryDisk, OpenMode};
 use zmesh_transport::transport::Options;
 
 /// Takes all free space, as another program would.

@@ -9,8 +9,7 @@ use zmesh::replica::{Replica, ReplicaSettings};
 use zmesh::transport::memory::Network;
 use zmesh::{Address, Node, NodeId};
 use zmesh_base::Wall;
-use zmesh_storage::wal;
-use zmesh_storage::wal::MemoryDisk;
+use zmesh_storage::wal::{self, MemoryDisk};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// More than the wait after a restart.

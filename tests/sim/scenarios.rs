@@ -18,9 +18,9 @@ use zmesh_replica::{
     Core, Done, MemberChange, Reply, Setup, StateMachine, Status, Store, Waiting, settle,
 };
 use zmesh_storage::consensus::membership::{Bootstrap, Change, Member};
-use zmesh_storage::consensus::{Log, Persist, Refusal};
+use zmesh_storage::consensus::{self, Log, Persist, Refusal};
+use zmesh_storage::wal;
 use zmesh_storage::wal::{Fault, MemoryDisk, Operation as DiskOperation};
-use zmesh_storage::{consensus, wal};
 
 const SECOND: Duration = Duration::from_secs(1);
 

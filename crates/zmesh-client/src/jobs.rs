@@ -31,8 +31,7 @@ use zmesh_commands::log::{QueueOptions, QueueStatus};
 use zmesh_mesh::AsMesh;
 
 use crate::kv::Kv;
-use crate::log;
-use crate::log::{Log, Topic, request};
+use crate::log::{self, Log, Topic, request};
 
 /// The jobs of one queue or topic. Cloning is cheap.
 #[derive(Clone, Debug)]

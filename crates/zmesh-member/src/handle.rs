@@ -14,8 +14,7 @@ use zmesh_client::replica::AsLocalReplica;
 use zmesh_client::replica::client::local::{LocalFuture, LocalReplica};
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{AsMesh, Mesh, RegisterError};
-use zmesh_protocol::replica::ack;
-use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
+use zmesh_protocol::replica::ack::{self, Acknowledged, Acks, Applied};
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_protocol::replica::submission::{Outcome, Submission};
@@ -26,6 +25,7 @@ use zmesh_storage::wal::{Disk, RealDisk};
 use super::admission::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
 use super::mesh::{NodeMesh, withdraw};
+use super::placement;
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
 use super::successor::successor;
@@ -196,7 +196,7 @@ impl Replica {
         let disk_gauge = DiskGauge::new(Arc::clone(&disk), settings.data_dir.clone());
         let running = Arc::clone(&shared);
         let of_node = node.clone();
-        crate::placement::spawn_replica(&node, name, async move {
+        placement::spawn_replica(node, name, async move {
             // Waiting callers must also be notified of a panic.
             let _guard = PanicGuard(Arc::clone(&running));
             let started = tokio::select! {
@@ -514,6 +514,10 @@ impl WeakReplica {
     }
 
     /// Like [`Replica::wait`], but does not keep the replica running meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replica::wait`].
     pub async fn wait(&self, query: Bytes, timeout: Duration) -> Reply {
         let shared = Arc::clone(&self.0.upgrade().ok_or(ReplicaError::Stopped)?.shared);
         shared.driver.wait(query, shared.driver.clock.now() + timeout).await

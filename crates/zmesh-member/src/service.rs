@@ -38,8 +38,7 @@ use zmesh_client::replica::locator::{Locator, Locators, PROBE, kind_of};
 use zmesh_mesh::handler::shortcut::OfferedRequest;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError, Mesh, RegisterError, RequestError};
-use zmesh_protocol::replica::ack;
-use zmesh_protocol::replica::ack::Acks;
+use zmesh_protocol::replica::ack::{self, Acks};
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::operation::{
     MemberVerb, OperationKind, OperationResponse, bootstrap_subject, encode_term, frames_subject,

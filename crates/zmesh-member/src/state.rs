@@ -7,9 +7,9 @@ use bytes::Bytes;
 use zmesh_base::Time;
 use zmesh_client::replica::locator::Locator;
 use zmesh_mesh::trace::Span;
-use zmesh_protocol::replica::ack::Acks;
+use zmesh_protocol::replica::ack::{self, Acks};
 use zmesh_protocol::replica::operation::OperationKind;
-use zmesh_protocol::replica::{ack, submission};
+use zmesh_protocol::replica::submission;
 use zmesh_replica::__private::{DriverHandle, DriverInput, PinnedCuts};
 use zmesh_replica::Reply;
 

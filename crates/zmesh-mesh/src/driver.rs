@@ -18,8 +18,7 @@ use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
 use zmesh_base::{Time, watch};
-use zmesh_transport::transport;
-use zmesh_transport::transport::{Route, Transport};
+use zmesh_transport::transport::{self, Route, Transport};
 
 use self::busy_poll::BusyPoll;
 use self::closing::{Closing, Transit};

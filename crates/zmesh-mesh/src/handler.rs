@@ -28,9 +28,9 @@ use zmesh_base::{Clock, NodeId, RequestId, Time, internals};
 use zmesh_protocol::access::{Identity, Rights};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Verb;
-use zmesh_protocol::payload::Format;
+use zmesh_protocol::payload::{self, Format};
 use zmesh_protocol::subject::Subject;
-use zmesh_protocol::{payload, value};
+use zmesh_protocol::value;
 use zmesh_transport::transport::Route;
 
 use self::context::Context;
@@ -348,6 +348,10 @@ where
 }
 
 /// Runs application code, and returns its panic instead of unwinding.
+///
+/// # Errors
+///
+/// The payload of the panic.
 pub async fn catch_panic<F: Future>(future: F) -> std::thread::Result<F::Output> {
     let mut future = Box::pin(future);
     // A future that has panicked is never polled again.

@@ -306,6 +306,10 @@ impl Mesh {
 }
 
 /// Runs `future`, and returns the message of its panic if it has one.
+///
+/// # Errors
+///
+/// The future has panicked.
 pub async fn catch_panic<F: Future>(future: F) -> Result<F::Output, String> {
     let mut future = pin!(future);
     // The caller discards all that the future has borrowed mutably, so nothing sees a broken state.

@@ -92,6 +92,10 @@ impl Memory {
     }
 
     /// Shares a response with its other readers, if it is large.
+    ///
+    /// # Errors
+    ///
+    /// [`Exhausted`]: the budget has no space for it.
     pub fn share(&self, response: Bytes) -> Result<Bytes, Exhausted> {
         if response.len() > SMALL_BYTES_MAX {
             self.responses.share(response, Priority::Reply)

@@ -8,11 +8,10 @@ use zmesh_base::{Clock, Incarnation, NodeId, Wall, watch};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX, Labels};
 use zmesh_transport::keys::{AllowList, KeyPair};
-use zmesh_transport::transport;
 #[cfg(feature = "libzmq")]
 use zmesh_transport::transport::libzmq::ZmqTransport;
 use zmesh_transport::transport::native::NativeTransport;
-use zmesh_transport::transport::{Address, InvalidAddress, Transport};
+use zmesh_transport::transport::{self, Address, InvalidAddress, Transport};
 
 use crate::core::{Core, Settings, system_bytes_max};
 use crate::driver::Driver;
@@ -132,6 +131,10 @@ impl Options {
 
     /// Builds the bare node and its driver, which the caller must spawn. The caller first
     /// registers its services, so that no peer finds one missing.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`]: the options are invalid, or the address cannot be bound.
     pub fn build(mut self) -> Result<(Mesh, impl Future<Output = ()> + Send), StartError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let node = NodeId::new(&self.id).map_err(|error| StartError::Options(error.to_string()))?;

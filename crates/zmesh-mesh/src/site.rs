@@ -53,6 +53,10 @@ pub struct Sites {
 }
 
 /// Validates and returns the hub addresses of a node that is about to start.
+///
+/// # Errors
+///
+/// [`StartError`]: an address is malformed, or the node may not dial it.
 pub fn hubs(options: &Options, sites: &SiteSettings) -> Result<Vec<Address>, StartError> {
     let hubs = sites.uplinks.iter().cloned().collect::<Result<Vec<_>, _>>()?;
     hubs.iter().try_for_each(|hub| options.may_dial_outside(hub))?;
@@ -61,6 +65,10 @@ pub fn hubs(options: &Options, sites: &SiteSettings) -> Result<Vec<Address>, Sta
 
 /// Starts inter-site routing on a new node. Every node can be a hub, and learns routes from the
 /// other nodes of its site.
+///
+/// # Errors
+///
+/// [`RegisterError`]: one of its subjects has a handler already.
 pub fn start_service(
     node: &Mesh,
     hubs: Vec<Address>,

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use zmesh_base::{Incarnation, NodeId};
 use zmesh_protocol::labels::Labels;
-use zmesh_transport::transport;
-use zmesh_transport::transport::Address;
+use zmesh_transport::transport::{self, Address};
 
 use crate::peers::PeerView;
 

@@ -13,7 +13,8 @@ use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict};
 #[cfg(feature = "replica")]
 use zmesh_replica::__private::PinnedCuts;
 
-use crate::access::{Access, Change};
+use crate::Builder;
+use crate::access::{self, Access, Change};
 pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
 pub use crate::nats_streams::NatsStreamsRequest;
@@ -23,7 +24,6 @@ pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
 pub use crate::status::replicas::{backlogs, redis_limited};
-use crate::{Builder, access};
 
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &zmesh_client::replica::Client) -> bool {

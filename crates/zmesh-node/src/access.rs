@@ -11,8 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use zmesh_base::feature::Feature;
 use zmesh_base::{NodeId, erased};
-use zmesh_client::kv;
-use zmesh_client::kv::Kv;
+use zmesh_client::kv::{self, Kv};
 use zmesh_commands::kv::command::policy::{PolicyCommand, PolicyTable};
 use zmesh_mesh::{Mesh, RegisterError};
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};

@@ -40,8 +40,8 @@ pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 use zmesh_base::{NodeId, internals};
 use zmesh_mesh::Mesh;
 
-use zmesh_mesh::internals::*;
 use crate::Node;
+use zmesh_mesh::internals::*;
 
 #[internals]
 impl Node {

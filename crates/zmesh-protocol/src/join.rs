@@ -9,8 +9,8 @@
 
 use serde::{Deserialize, Serialize};
 use zmesh_base::NodeId;
-use zmesh_transport::keys::{AllowList, Allowed, Proof, PublicKey, Role};
 use zmesh_transport::internals::*;
+use zmesh_transport::keys::{AllowList, Allowed, Proof, PublicKey, Role};
 use zmesh_transport::transport::Address;
 
 pub mod addresses;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::payload::{Format, PayloadError};
-use crate::{json, payload, value};
+use crate::payload::{self, Format, PayloadError};
+use crate::{json, value};
 
 /// Encodes a value as compact JSON, for any call that takes the value of a key or of a record.
 ///

@@ -88,6 +88,10 @@ impl Subject {
     }
 
     /// Validates the subject bytes of a received frame and keeps them without copying.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidSubject`]: the bytes are no subject.
     #[inline]
     pub fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
         Self::check(&bytes)?;

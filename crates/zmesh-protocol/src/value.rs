@@ -9,9 +9,8 @@ use std::marker::PhantomData;
 
 use serde::de::{DeserializeOwned, DeserializeSeed};
 
-use crate::json::Shape;
-use crate::payload::{ELEMENTS_MAX, Format, PayloadError};
-use crate::{json, payload};
+use crate::json::{self, Shape};
+use crate::payload::{self, ELEMENTS_MAX, Format, PayloadError};
 
 /// Decodes MessagePack, or raw bytes that are JSON. An empty raw payload is `null`.
 ///

@@ -71,10 +71,7 @@ pub async fn run<M: StateMachine + Send + 'static>(
     let tick_interval = options.consensus.tick_interval;
     let promise = options.consensus.election_timeout_min / 2;
     let stall_timeout = pulse::stall_timeout(options.consensus.election_timeout_max);
-    let (disk, dir) = store.place();
-    let former = promise::begin(disk, dir, promise)
-        .inspect_err(|error| tracing::warn!(%error, "read leases cannot rely on this replica"))
-        .ok();
+    let former = begin_promise(&store, promise);
     let setup = Setup {
         raft_id: store.identity().raft_id,
         incarnation: resources.incarnation,
@@ -135,6 +132,14 @@ pub async fn run<M: StateMachine + Send + 'static>(
     driver.end_write().await;
     driver.end_job().await;
     ended
+}
+
+/// Records how long this run promises not to vote, and returns the promise of the previous run.
+fn begin_promise(store: &Store, promise: Duration) -> Option<Duration> {
+    let (disk, dir) = store.place();
+    promise::begin(disk, dir, promise)
+        .inspect_err(|error| tracing::warn!(%error, "read leases cannot rely on this replica"))
+        .ok()
 }
 
 fn publish_identity(shared: &DriverHandle, store: &Store) {

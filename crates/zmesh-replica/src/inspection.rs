@@ -16,9 +16,17 @@ pub type Checked = Result<Option<Bytes>, Denied>;
 /// know.
 pub trait Inspector: Debug + Sync {
     /// Checks a command. A policy exists, but it may not be enforced.
+    ///
+    /// # Errors
+    ///
+    /// The caller may not submit the command.
     fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked;
 
     /// Checks a query of a caller whose rights are restricted.
+    ///
+    /// # Errors
+    ///
+    /// The caller may not run the query.
     fn query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked;
 
     /// What a command changes, if no client may submit it even without a policy.
@@ -28,6 +36,10 @@ pub trait Inspector: Debug + Sync {
 
     /// Reports the denials in the response to a command that the check has replaced. An error
     /// replaces the response, and means that the command has changed nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`]: the caller lacks a right that the command needed.
     fn review(&self, _inspection: &Inspection<'_>, _response: &Bytes) -> Result<(), Denied> {
         Ok(())
     }

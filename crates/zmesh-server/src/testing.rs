@@ -23,9 +23,9 @@ use crate::host::{Host, HostError};
 use crate::id::{InvalidNodeId, NodeId};
 use crate::kv::{Kv, SERVICE};
 use crate::log::Log;
-use crate::transport::Address;
 use crate::transport::memory::Network;
-use crate::{transport, wal};
+use crate::transport::{self, Address};
+use crate::wal;
 
 mod health;
 mod levels;

@@ -236,6 +236,10 @@ impl<L: Log> Consensus<L> {
     }
 
     /// Checks that a replica is a member or has been admitted.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal`]: it is neither.
     pub fn check_sender(&self, from: u64) -> Result<(), Refusal> {
         if self.membership.contains(from) || self.admitted.contains(&from) {
             return Ok(());

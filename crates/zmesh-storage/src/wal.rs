@@ -416,6 +416,10 @@ impl Wal {
 
     /// Durably discards a WAL that was never appended to. [`Self::open`] then creates a new one in
     /// its place, with any identity.
+    ///
+    /// # Errors
+    ///
+    /// [`WalError`]: its files could not be removed.
     pub fn discard(mut self) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         self.store(|contents| *contents = SlotContents::new(contents.identity.clone()))

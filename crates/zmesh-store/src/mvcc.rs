@@ -38,7 +38,6 @@
 pub(crate) mod pins;
 mod rows;
 
-
 use crate::cow::{Map, MapPath};
 use crate::history::archive::Archive;
 use crate::history::key_spans::KeySpans;

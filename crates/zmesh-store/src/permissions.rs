@@ -11,8 +11,7 @@ mod queries;
 
 use bytes::Bytes;
 use zmesh_commands::log::jobs::topic_of_result;
-use zmesh_commands::restriction;
-use zmesh_commands::restriction::{ByteAllowance, Restriction};
+use zmesh_commands::restriction::{self, ByteAllowance, Restriction};
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 

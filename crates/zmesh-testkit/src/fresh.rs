@@ -8,8 +8,7 @@ use zmesh::replica::Options;
 use zmesh_base::Time;
 use zmesh_replica::{Core, Setup, StateMachine, Store};
 use zmesh_storage::consensus::membership::{Bootstrap, Member};
-use zmesh_storage::wal;
-use zmesh_storage::wal::MemoryDisk;
+use zmesh_storage::wal::{self, MemoryDisk};
 
 /// The initial members of a cluster, `n1` and so on, whose Raft ids equal their numbers.
 pub fn members(count: u64) -> Bootstrap {

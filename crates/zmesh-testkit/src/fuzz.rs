@@ -31,19 +31,17 @@ use zmesh_log::{Groups, LogMachine};
 use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits};
 use zmesh_mesh::wire::frame::Envelopes;
 use zmesh_mesh::wire::system::System;
-use zmesh_ports::tcp;
-use zmesh_ports::tcp::{Decode, Decoded, RedisDecoder, Scanned};
+use zmesh_ports::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::json;
 use zmesh_protocol::pattern::Pattern;
-use zmesh_protocol::payload::Format;
+use zmesh_protocol::payload::{self, Format};
 use zmesh_protocol::replica::stamp::Stamp;
 use zmesh_protocol::subject::Subject;
-use zmesh_protocol::{json, payload};
 use zmesh_replica::{Core, NoAppliedLog, Sessions, StateMachine, Store, image_bytes, settle};
 use zmesh_storage::consensus::Persist;
 use zmesh_storage::consensus::membership::{Bootstrap, encode_level};
-use zmesh_storage::wal;
-use zmesh_storage::wal::{Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
+use zmesh_storage::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 
 use crate::fresh;
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::kv::{Guard, Kv};
+use zmesh::kv::{self, Guard, Kv};
 use zmesh::replica::ClientError;
-use zmesh::{Effect, ErrorCode, kv};
+use zmesh::{Effect, ErrorCode};
 use zmesh_client::internals::*;
 use zmesh_client::kv::KeptLease;
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use zmesh::kv;
-use zmesh::kv::{Event, KeyRange, Kv, Position, Revision};
+use zmesh::kv::{self, Event, KeyRange, Kv, Position, Revision};
 use zmesh_client::internals::*;
 use zmesh_commands::kv::{EventQuery, PAGE_BYTES_MAX};
 

@@ -21,8 +21,8 @@ use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
 use crate::join::Token;
 use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role};
-use zmesh_transport::internals::*;
 use crate::{Node, NodeId};
+use zmesh_transport::internals::*;
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,7 +12,6 @@ use zmesh::call::Format;
 use zmesh::kv::KvMachine;
 use zmesh::log::TopicOptions;
 use zmesh_base::{RequestId, Time};
-use zmesh_client::internals::*;
 use zmesh_commands::kv::table::{
     AtLeast, ClearKey, CompactHistory, GetEntry, GetValue, GrantLease, KeepLease, ListLeases,
     RevokeLease, SetKey,

@@ -11,6 +11,7 @@ use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{get, request, serve};
+use zmesh_mesh::internals::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_is_described_and_an_expiring_token_is_an_alert() {

@@ -12,8 +12,7 @@ use zmesh::serve::Server;
 use zmesh_base::limit::{self, LimitValue};
 use zmesh_base::memory::{Budget, Priority};
 use zmesh_mesh::internals::*;
-use zmesh_node::status;
-use zmesh_node::status::ResourceStatus;
+use zmesh_node::status::{self, ResourceStatus};
 use zmesh_testkit::generated::assert_current;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

@@ -8,6 +8,7 @@ use zmesh_server::kv::notifications::messages;
 use zmesh_server::kv::redis::batch::{Outcome, RedisBatch};
 
 use super::{Site, batch, redis, run};
+use zmesh_client::internals::*;
 
 const APP: &str = "app read app/; app write app/; app read public/";
 

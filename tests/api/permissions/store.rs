@@ -25,6 +25,7 @@ use zmesh_replica::{FEATURE_LEVEL, Sessions, image_bytes};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Site, client, denied, redis};
+use zmesh_mesh::internals::*;
 
 const APP: &str = "app read app/; app write app/";
 const TTL: Duration = Duration::from_secs(600);

@@ -7,6 +7,7 @@ use serde_json::Value;
 use zmesh_testkit::waiting::until;
 
 use super::joining::Machines;
+use zmesh_protocol::internals::*;
 
 impl Machines {
     fn write(&self, file: &str, text: &str) {

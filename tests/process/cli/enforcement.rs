@@ -7,6 +7,7 @@ use zmesh::kv::Kv;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::joining::Machines;
+use zmesh_protocol::internals::*;
 
 const WARNING: &str = "NOT ENFORCED";
 

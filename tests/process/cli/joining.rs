@@ -10,6 +10,7 @@ use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::until;
 
 use super::{Run, finish, zmesh};
+use zmesh_protocol::internals::*;
 
 /// The machines `a` to `d`. Each has a port, and a data directory of its name.
 pub(super) struct Machines {

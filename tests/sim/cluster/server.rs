@@ -17,7 +17,7 @@ use zmesh::host::Host;
 use zmesh::kv::{self, Kv};
 use zmesh::replica::{Leadership, ReplicaSettings, StopCause, Stopped};
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Address, Node, NodeId, Peer, transport};
+use zmesh::{Address, Node, NodeId, Peer};
 use zmesh_base::{Time, Wall};
 use zmesh_replica::{FEATURE_LEVEL, understand_only};
 use zmesh_storage::wal::{Disk, Keep, MemoryDisk};

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use zmesh::host::Host;
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::{Network, Station};
-use zmesh::{Address, Node, NodeId, log};
+use zmesh::{Address, Node, NodeId};
 use zmesh_base::Wall;
 use zmesh_storage::wal::{Disk, MemoryDisk};
 use zmesh_transport::transport::Options;

@@ -12,10 +12,10 @@ use zmesh::host::Host;
 use zmesh::kv::Kv;
 use zmesh::replica::{self, ReplicaSettings, Role};
 use zmesh::transport::memory::{Faults, Network};
-use zmesh::{Address, Heartbeat, Node, NodeId, transport};
+use zmesh::{Address, Heartbeat, Node, NodeId};
 use zmesh_base::{Time, Wall};
-use zmesh_storage::wal::{Keep, MemoryDisk};
-use zmesh_storage::{consensus, wal};
+use zmesh_storage::consensus;
+use zmesh_storage::wal::{self, Keep, MemoryDisk};
 
 use crate::document::editor::{DOCUMENT, Editor, mirror};
 use crate::document::foreign;

@@ -16,8 +16,8 @@ use zmesh_commands::kv::table::SetKey;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{Core, Store, settle};
 use zmesh_storage::consensus::membership::Bootstrap;
-use zmesh_storage::consensus::wire::Envelope;
-use zmesh_storage::consensus::{Log, Persist, wire};
+use zmesh_storage::consensus::wire::{self, Envelope};
+use zmesh_storage::consensus::{Log, Persist};
 use zmesh_testkit::fresh;
 
 const STEP: Duration = Duration::from_millis(20);

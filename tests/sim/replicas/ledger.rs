@@ -7,7 +7,6 @@ use std::io::Read;
 use bytes::Bytes;
 use zmesh::kv::{KvMachine, Limits};
 use zmesh::replica::{AppliedLog, Effects, Image, InvalidSnapshot};
-use zmesh_client::internals::*;
 use zmesh_replica::{SessionLimits, Sessions, StateMachine, image_bytes};
 use zmesh_testkit::journal::{CLEAR, Journal};
 

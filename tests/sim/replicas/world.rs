@@ -17,8 +17,7 @@ use zmesh_replica::{
 };
 use zmesh_storage::consensus::membership::{Bootstrap, Member, Membership};
 use zmesh_storage::consensus::{Log, wire};
-use zmesh_storage::wal;
-use zmesh_storage::wal::{Disk, HardState, Keep, MemoryDisk};
+use zmesh_storage::wal::{self, Disk, HardState, Keep, MemoryDisk};
 
 use crate::replicas::history::History;
 use crate::replicas::ledger::{Ledger, in_sessions};

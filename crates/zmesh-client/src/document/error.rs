@@ -10,8 +10,8 @@ use zmesh_base::error::ErrorCode;
 use zmesh_mesh::HandlerError;
 
 use super::json::Unfit;
-use zmesh_mesh::internals::*;
 use crate::kv;
+use zmesh_mesh::internals::*;
 
 /// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
 /// been applied. Only some store errors leave the outcome unknown.

@@ -21,8 +21,7 @@ use zmesh_mesh::lifecycle::Phase;
 use super::error::Error;
 use super::holder::{DraftChange, Gap, Holder};
 use super::record;
-use crate::kv;
-use crate::kv::{Kv, Txn};
+use crate::kv::{self, Kv, Txn};
 use crate::replica::ClientError;
 
 /// The delay before retrying an unreachable store.

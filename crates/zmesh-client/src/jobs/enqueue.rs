@@ -15,8 +15,7 @@ use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::id::JobId;
 use super::{Error, JobHandle, Jobs, encode};
-use crate::log;
-use crate::log::{Scheduling, Topic};
+use crate::log::{self, Scheduling, Topic};
 
 const KEEP_RESULT: Duration = Duration::from_secs(3_600);
 /// Further queues of one node are not checked.

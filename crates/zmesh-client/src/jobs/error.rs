@@ -9,8 +9,8 @@ use zmesh_mesh::HandlerError;
 use zmesh_protocol::payload::PayloadError;
 
 use crate::log::groups::GroupError;
-use zmesh_mesh::internals::*;
 use crate::{kv, log};
+use zmesh_mesh::internals::*;
 
 /// Why an operation of [`Jobs`](super::Jobs) has failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

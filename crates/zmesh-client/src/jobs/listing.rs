@@ -13,8 +13,7 @@ use super::id::JobId;
 use super::results::{key_of, tries_key};
 use super::status::tries_of;
 use super::{Error, JobState, JobStatus, Jobs, QueueSummary};
-use crate::log;
-use crate::log::{Log, request};
+use crate::log::{self, Log, request};
 use crate::paged::page_size;
 
 /// Some jobs of a queue.

@@ -14,8 +14,8 @@ use zmesh_commands::log::{Record, WithHeaders, is_name, record};
 use zmesh_mesh::internals::*;
 
 use super::{Error, Jobs, Timing, encode};
-use crate::kv::Kv;
-use crate::{kv, log};
+use crate::kv::{self, Kv};
+use crate::log;
 
 /// A periodic job that is declared when it is awaited. See [`Jobs::periodic`].
 #[derive(Debug)]

@@ -21,8 +21,7 @@ use zmesh_protocol::headers::Headers;
 
 use super::id::JobId;
 use super::{Error, JobState, Jobs, decode};
-use crate::log;
-use crate::log::request;
+use crate::log::{self, request};
 
 /// The longest time for which a replica holds the question whether a job is over.
 const AWAIT_MAX: Duration = Duration::from_secs(30);

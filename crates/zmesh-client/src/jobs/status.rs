@@ -17,9 +17,8 @@ use zmesh_protocol::payload::Format;
 use super::id::JobId;
 use super::results::tries_key;
 use super::{Error, JobHandle, JobState};
-use crate::log;
 use crate::log::groups::Delivery;
-use crate::log::request;
+use crate::log::{self, request};
 
 /// What a job is doing, or what has become of it. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -9,8 +9,8 @@ use zmesh_protocol::payload::PayloadError;
 use super::command::{Failure, InvalidCommand, Kind, Response};
 use crate::log;
 use crate::log::groups::GroupError;
-use zmesh_mesh::internals::*;
 use crate::replica::ClientError;
+use zmesh_mesh::internals::*;
 
 /// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

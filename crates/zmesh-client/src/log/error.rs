@@ -9,8 +9,8 @@ use zmesh_mesh::HandlerError;
 use super::command::InvalidCommand;
 use super::command::refusal::Refusal;
 use super::record::InvalidRecord;
-use zmesh_mesh::internals::*;
 use crate::replica::ClientError;
+use zmesh_mesh::internals::*;
 
 /// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

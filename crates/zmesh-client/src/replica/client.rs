@@ -23,9 +23,8 @@ use zmesh_mesh::message::stalls::mark::Kind;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::replica::operation::OperationKind;
-use zmesh_protocol::replica::submission;
 use zmesh_protocol::replica::submission::{
-    CommandId, IdempotencyKey, Inquiry, Outcome, Submission,
+    self, CommandId, IdempotencyKey, Inquiry, Outcome, Submission,
 };
 
 use super::ack::{self, Acknowledged, Acks, Applied};

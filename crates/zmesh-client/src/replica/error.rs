@@ -139,6 +139,10 @@ pub trait ClientErrorExt: Sized {
 
     /// Checks that an operation bound to the cluster `was` (`None` if unbound) may be sent to a
     /// replica of the cluster `is` (`None` if not yet formed).
+    ///
+    /// # Errors
+    ///
+    /// The two clusters differ.
     fn check(was: Option<Uuid>, is: Option<Uuid>) -> Result<(), Self>;
 
     /// The error for a deadline that passed before anything was sent.

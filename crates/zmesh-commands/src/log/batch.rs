@@ -90,6 +90,10 @@ impl Batch {
     }
 
     /// Decodes batches to the end of the input. Offset gaps between batches are allowed.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`]: the input is no sequence of batches.
     pub fn take_all(input: &mut Bytes) -> Result<Vec<Self>, Malformed> {
         let mut batches = Vec::<Self>::new();
         while !input.is_empty() {

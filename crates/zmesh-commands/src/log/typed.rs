@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_protocol::json::marks::mark_json;
-use zmesh_protocol::payload::{Format, PayloadError};
-use zmesh_protocol::{payload, stored, value};
+use zmesh_protocol::payload::{self, Format, PayloadError};
+use zmesh_protocol::{stored, value};
 
 use crate::log::record::Record;
 

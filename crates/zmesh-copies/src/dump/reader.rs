@@ -7,7 +7,6 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_commands::internals::*;
 use zmesh_log::payloads;
 use zmesh_node::access::AUDIT_TOPIC;
 use zmesh_protocol::access::ledger::StoredPolicy;

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_client::internals::*;
-use zmesh_commands::log::consumers;
-use zmesh_commands::log::consumers::BATCH_MAX;
 use zmesh_commands::log::consumers::table::{
     AsGroupRefusal, ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted,
     RestoreFailures,
 };
+use zmesh_commands::log::consumers::{self, BATCH_MAX};
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_log::position::{AsPosition, GroupPosition};
 

@@ -26,8 +26,8 @@ use crate::kv::outbox::{runs_after, steps_after};
 use crate::kv::{self, Entry, Revision};
 use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
-use zmesh_client::internals::*;
 use crate::replica::ClientError;
+use zmesh_client::internals::*;
 
 /// The prefixes of the checkpoint keys.
 pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];

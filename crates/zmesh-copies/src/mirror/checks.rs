@@ -12,8 +12,8 @@ use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
 use crate::log::{self, Log, TopicView};
-use zmesh_client::internals::*;
 use crate::replica::{Client, ClientError};
+use zmesh_client::internals::*;
 
 /// How long the first contact with the source may take without a warning.
 const CONTACT_WARNING_DELAY: Duration = Duration::from_secs(5);

@@ -15,8 +15,8 @@ use crate::kv::outbox::{PROCESSED, SOURCE, entry_of, entry_rows, number};
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Entry, KeyRange, Kv, Revision};
 use crate::log::name::put_name;
-use zmesh_client::internals::*;
 use crate::log::relayed::{Run, revision_of};
+use zmesh_client::internals::*;
 
 /// Finds out up to which revision of the source the copy of a topic has the outbox's records.
 pub(super) struct RelayedRevision {

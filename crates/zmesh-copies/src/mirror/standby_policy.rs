@@ -68,7 +68,7 @@ impl<'a> StandbyPolicy<'a> {
     /// for an undo. The target's client identities count as copied from the source. Their keys do
     /// not, because a copied key is dropped if the source lacks it, and that could not be undone.
     pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {
-        let own = Access::of(&self.target).with_timeout(OPERATION_TIMEOUT).read().await?;
+        let own = Access::of(self.target).with_timeout(OPERATION_TIMEOUT).read().await?;
         let clients = own.identities.iter().filter(|(_, it)| it.role == Role::Client);
         let adopted =
             AdoptedKeys(clients.map(|(name, _)| (name.clone(), BTreeSet::new())).collect());
@@ -115,7 +115,7 @@ impl<'a> StandbyPolicy<'a> {
             Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
         };
         policy_copy::rewrite(
-            &Access::of(&self.target).with_timeout(OPERATION_TIMEOUT),
+            &Access::of(self.target).with_timeout(OPERATION_TIMEOUT),
             &ledger,
             next,
         )

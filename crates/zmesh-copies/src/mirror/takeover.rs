@@ -16,8 +16,8 @@ use super::{MirrorError, What, target};
 use crate::feed_repair;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
-use zmesh_commands::internals::*;
 use crate::log::{self, Log, Stored, Topic, TopicView, WithHeaders};
+use zmesh_commands::internals::*;
 
 /// The size up to which held records are copied in one command.
 const STEP_BYTES: usize = 256 << 10;

@@ -14,8 +14,8 @@ use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::LEVEL_MAX;
 
 use crate::log::batch::Batch;
-use zmesh_commands::internals::*;
 use crate::log::record::{self, InvalidRecord, Record};
+use zmesh_commands::internals::*;
 
 /// Maximum keys tracked per round: 1 million, or about 64 MiB. With more keys the round ends early,
 /// and the next one continues from there.

@@ -3,8 +3,7 @@
 //! Pure. Invariant: bytes are decoded as the state machine decodes them, and denied if that fails.
 
 use bytes::Bytes;
-use zmesh_commands::restriction;
-use zmesh_commands::restriction::Restriction;
+use zmesh_commands::restriction::{self, Restriction};
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage};
 

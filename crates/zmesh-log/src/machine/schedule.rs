@@ -23,11 +23,10 @@ use crate::log::table::{
 };
 use crate::log::{SCHEDULE_DELAY_MAX, SCHEDULED_MAX};
 use crate::replica::AppliedLog;
-use crate::schedule::payloads;
-use crate::schedule::payloads::ScheduledPayloads;
+use crate::schedule::payloads::{self, ScheduledPayloads};
 use crate::schedule::pending::{ScheduleEntry, TopicSchedule};
-use zmesh_commands::internals::*;
 use crate::schedule::{Due, FirstScheduled, IDS_MAX, Listing};
+use zmesh_commands::internals::*;
 
 /// Ids start from the time, so that a restored cluster or a promoted mirror does not repeat those of
 /// its source. With this many per millisecond, they are exact in JSON until the year 2248.

@@ -9,8 +9,7 @@ use zmesh_protocol::headers::Headers;
 use super::*;
 use crate::codec::{Encoding, Wire};
 use crate::consumers::table::AsGroupRefusal;
-use crate::control;
-use crate::control::MirrorControl;
+use crate::control::{self, MirrorControl};
 use crate::log::table::{
     AdvanceAge, AsRefusal, ClearCursor, ConfigureTopic, CopyRecords, CreateTopic, DeleteTopic,
     FindOffset, GetCursor, NextRelocation, RelocateRecords, SetCursor, TrimTopic, response_to,

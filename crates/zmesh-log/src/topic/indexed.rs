@@ -16,8 +16,8 @@ use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, Subj
 use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, WithHeaders, record};
 use crate::position::HOLD;
 use crate::replica::Logged;
-use zmesh_commands::internals::*;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
+use zmesh_commands::internals::*;
 
 /// How long the bytes of removed records stay at least.
 pub const TRIM_DELAY_MS: u64 = 5_000;

@@ -76,6 +76,10 @@ impl Drop for WakeOnDrop {
 }
 
 /// Attaches the call service to a new node and registers its handlers.
+///
+/// # Errors
+///
+/// [`RegisterError`]: one of its subjects has a handler already.
 pub fn start_service(node: &Mesh) -> Result<(), RegisterError> {
     node.attach(Arc::new(Service::new(node)));
     let on = |subject| node.on_system(subject, Role::Client).concurrent(usize::MAX);

@@ -9,12 +9,12 @@ use zmesh_base::{Incarnation, NodeId, RequestId};
 use zmesh_transport::keys::PublicKey;
 
 use super::*;
-use crate::message::Message;
 use crate::error::{InvalidMessage, TickError};
 use crate::event::Direction;
 use crate::link::dialer::DialerEvent;
 use crate::link::listener::ListenerEvent;
 use crate::link::table::STRAY_SENDS_MAX;
+use crate::message::Message;
 use crate::message::peer_choice::{Choice, Filter};
 use crate::wire::envelope::{Kind, Outgoing};
 use crate::wire::handshake::{Handshake, RefuseReason};

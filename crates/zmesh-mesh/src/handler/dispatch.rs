@@ -32,9 +32,9 @@ use self::handoff::Handoff;
 use self::job::{HandlerJob, RunningHandler, TickAck, finish, reply};
 use super::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, QueuedMessage};
 use super::registry::{Handler, Order, SHARED_QUEUE};
-use super::shortcut::Finish;
+use super::shortcut::{self, Finish};
 use super::unfinished::Hold;
-use super::{Call, Middleware, Outcome, shortcut};
+use super::{Call, Middleware, Outcome};
 use crate::core::Core;
 use crate::error::HandlerError;
 use crate::link::send_queue::QueueLimits;
@@ -43,8 +43,8 @@ use crate::message::flow_control::FLOW_CONTROL_SUBJECT;
 use crate::message::{CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, ReplyTo};
 use crate::rights::permissions::Principal;
 use crate::rights::permissions::cache::{CacheSlot, CheckCache};
-use crate::shared::blocked_worker::Requeue;
-use crate::shared::{Shared, Ticket, blocked_worker};
+use crate::shared::blocked_worker::{self, Requeue};
+use crate::shared::{Shared, Ticket};
 use crate::trace::Span;
 
 /// Time between two checks of a queue that holds messages of different subjects.

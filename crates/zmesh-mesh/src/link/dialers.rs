@@ -8,8 +8,7 @@ use std::time::Duration;
 use zmesh_base::Time;
 use zmesh_transport::transport::{Address, LinkId};
 
-use super::dialer;
-use super::dialer::Dialer;
+use super::dialer::{self, Dialer};
 
 /// How long a link stays open so that its goodbye can be sent.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use zmesh_base::NodeId;
-use zmesh_transport::keys::{AllowList, PublicKey, Role};
 use zmesh_transport::internals::*;
+use zmesh_transport::keys::{AllowList, PublicKey, Role};
 use zmesh_transport::transport::Address;
 
 /// How a node decides which other nodes to trust.

@@ -8,11 +8,10 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time};
 use zmesh_transport::transport::{Address, LinkId, Route, RoutingId};
 
-use super::dialer::{Dialer, DialerEvent};
+use super::dialer::{self, Dialer, DialerEvent};
 use super::identity::{LeaveReason, PeerInfo};
-use super::listener::ListenerEvent;
+use super::listener::{self, ListenerEvent};
 use super::table::{LeftPeer, direction};
-use super::{dialer, listener};
 use crate::core::{Core, Output};
 use crate::discovery;
 use crate::event::{Event, Source};

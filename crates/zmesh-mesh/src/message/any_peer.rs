@@ -8,8 +8,7 @@ use serde::de::DeserializeOwned;
 use zmesh_base::NodeId;
 
 use super::peer_choice::{Choice, Filter};
-use super::request;
-use super::request::{Request, RequestTarget};
+use super::request::{self, Request, RequestTarget};
 use crate::error::TickError;
 use crate::mesh::Mesh;
 

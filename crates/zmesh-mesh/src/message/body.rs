@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use zmesh_protocol::headers::Headers;
-use zmesh_protocol::payload;
-use zmesh_protocol::payload::Format;
+use zmesh_protocol::payload::{self, Format};
 
 use super::Message;
 use crate::error::InvalidMessage;
@@ -38,6 +37,10 @@ impl MessageBody {
     }
 
     /// Sets a header.
+    ///
+    /// # Errors
+    ///
+    /// The header is invalid, or the headers become too large.
     pub fn with_header(mut self, name: &str, value: &str) -> Encoded {
         self.headers.insert(name, value)?;
         Ok(self)

@@ -28,8 +28,7 @@ use crate::wire::envelope::{Envelope, HEADER_BYTES, Kind, Limits};
 use crate::wire::frame::Envelopes;
 use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
 use crate::wire::part::Part;
-use crate::wire::system;
-use crate::wire::system::{GossipDigest, KnownPeers, Ping, System};
+use crate::wire::system::{self, GossipDigest, KnownPeers, Ping, System};
 
 /// Where the frame that is being read came from.
 struct FrameOrigin {

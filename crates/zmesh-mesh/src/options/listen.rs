@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 use zmesh_transport::transport::Address;
 
-use zmesh_protocol::internals::*;
 use super::Options;
+use zmesh_protocol::internals::*;
 
 impl Options {
     /// Sets the address to bind, if the node has to choose it.

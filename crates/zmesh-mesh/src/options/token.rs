@@ -14,6 +14,10 @@ use crate::error::StartError;
 impl Options {
     /// Completes the keys, addresses and allow-list from the token. Returns the token, whether
     /// the node's key was generated for this start, and the addresses that the node dials.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::Options`]: the links cannot be encrypted, or no key could be generated.
     pub fn apply_token(&mut self) -> Result<Option<(Token, bool, Vec<Address>)>, StartError> {
         let Some(token) = self.token.clone() else { return Ok(None) };
         if self.transport.is_some() || self.insecure {

@@ -20,8 +20,8 @@ use super::permissions::Principal;
 use crate::core::{Core, Output};
 use crate::discovery;
 use crate::message::Inbound;
-use zmesh_transport::internals::*;
 use crate::wire::envelope::{Envelope, Kind, Limits};
+use zmesh_transport::internals::*;
 
 /// How long an application may occupy a handler.
 const APPLICATION_TIME_MAX: Duration = Duration::from_secs(10);

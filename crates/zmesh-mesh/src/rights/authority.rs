@@ -22,8 +22,7 @@ use super::key_refusals::KeyRefusals;
 use super::permissions::{current, unknown};
 use crate::discovery::{Discovery, TARGETS_MAX};
 use crate::link::trust::Trust;
-use crate::wire::system;
-use crate::wire::system::{KnownPeer, KnownPeers};
+use crate::wire::system::{self, KnownPeer, KnownPeers};
 
 /// How many applications a member accepts per second with one token.
 const APPLICATIONS_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).expect("not zero");

@@ -9,9 +9,9 @@ use zmesh_transport::transport::{LinkId, Route};
 
 use crate::core::{Core, Output};
 use crate::discovery;
-use crate::link::dialer::DialerEvent;
+use crate::link::dialer::{self, DialerEvent};
+use crate::link::listener;
 use crate::link::trust::Trust;
-use crate::link::{dialer, listener};
 use crate::message::recipients::DRAINING_LABEL;
 use crate::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_LABEL};
 use crate::wire::handshake::{Handshake, Refusal, RefuseReason};

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use zmesh_protocol::join::Token;
-use zmesh_transport::keys;
-use zmesh_transport::keys::KeyPair;
+use zmesh_transport::keys::{self, KeyPair};
 use zmesh_transport::transport::Address;
 
 /// A node's keys, and its address, which contains the public key.

@@ -84,6 +84,10 @@ impl PolicyGuard {
 
     /// Counts an operation against the rate quotas, and records a denial. Without such a quota, it
     /// takes no lock.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`]: a quota is used up.
     #[inline]
     pub fn charge(&self, rights: &Rights, uses: &[(Verb, impl AsRef<[u8]>)]) -> Result<(), Denied> {
         if !rights.has_rate_quota() {
@@ -94,6 +98,10 @@ impl PolicyGuard {
     }
 
     /// Checks the right, charges the rate quotas, and records a denial.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`]: the right is missing, or a quota is used up.
     #[inline]
     pub fn admit(&self, rights: &Rights, verb: Verb, name: &[u8]) -> Result<(), Denied> {
         rights.check(verb, name).inspect_err(|denied| self.denied(denied))?;

@@ -240,6 +240,10 @@ impl Envelope {
 
     /// Like [`decode_with_headers`](Self::decode_with_headers), but does not allocate for headers
     /// that equal those of an `earlier` envelope.
+    ///
+    /// # Errors
+    ///
+    /// As [`decode_with_headers`](Self::decode_with_headers).
     pub fn decode_after(
         frame: Bytes,
         limits: &Limits,

@@ -15,8 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use zmesh_base::{Incarnation, NodeId};
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX, Labels};
-use zmesh_protocol::payload;
-use zmesh_protocol::payload::PayloadError;
+use zmesh_protocol::payload::{self, PayloadError};
 use zmesh_transport::transport::Address;
 
 use super::envelope::Kind;

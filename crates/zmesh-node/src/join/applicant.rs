@@ -13,8 +13,7 @@ use zmesh_base::{Incarnation, NodeId, RequestId, SmallMap};
 use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
 use zmesh_protocol::internals::*;
 use zmesh_protocol::join::{Admission, Application, SUBJECT, Token};
-use zmesh_protocol::payload;
-use zmesh_protocol::payload::Format;
+use zmesh_protocol::payload::{self, Format};
 use zmesh_transport::keys::{KeyPair, Proof};
 use zmesh_transport::transport::native::NativeTransport;
 use zmesh_transport::transport::{

@@ -11,8 +11,8 @@ use zmesh_mesh::{HandlerError, InvalidMessage, RequestError, TickError};
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::pattern::InvalidPattern;
 
-use zmesh_mesh::internals::*;
 use super::publisher::SUBSCRIPTIONS_MAX;
+use zmesh_mesh::internals::*;
 
 /// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have
 /// received it.

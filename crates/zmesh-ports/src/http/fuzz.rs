@@ -5,8 +5,7 @@
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
-use zmesh_protocol::payload;
-use zmesh_protocol::payload::Format;
+use zmesh_protocol::payload::{self, Format};
 
 use super::conditions::Preconditions;
 use super::input::{self, HttpPayload};

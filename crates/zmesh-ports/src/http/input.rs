@@ -18,8 +18,8 @@ use zmesh_protocol::payload::{ELEMENTS_MAX, PayloadError};
 use super::problem::HttpProblem;
 use super::request::Request;
 use crate::kv::script::{InvalidScript, Script};
-use zmesh_commands::internals::*;
 use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record, WithHeaders};
+use zmesh_commands::internals::*;
 
 /// The copies of a value on its way to another node: in a command, and in an envelope.
 pub(super) const COPIES: usize = 2;

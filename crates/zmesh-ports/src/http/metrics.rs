@@ -32,8 +32,8 @@ use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
 use crate::service::Service;
 use crate::status::{Overview, Running, Status};
-use zmesh_member::internals::*;
 use crate::wal::{Disk, RealDisk};
+use zmesh_member::internals::*;
 
 /// The data from which the metrics are rendered.
 struct Numbers {

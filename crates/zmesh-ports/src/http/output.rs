@@ -14,8 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
-use zmesh_protocol::json;
-use zmesh_protocol::json::{Coding, NoJsonForm, to_base64};
+use zmesh_protocol::json::{self, Coding, NoJsonForm, to_base64};
 use zmesh_protocol::payload::Format;
 
 use crate::memory::{Budget, Exhausted, Priority, Reservation, SMALL_BYTES_MAX};

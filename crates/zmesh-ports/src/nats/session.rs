@@ -22,8 +22,9 @@ use zmesh_base::erased;
 use zmesh_base::limit::{NATS_CONNECT_TIMEOUT, NATS_UNANSWERED_PINGS, STOP_GRACE};
 use zmesh_node::Node;
 
-use super::calls::ClientCalls;
+use super::calls::{self, ClientCalls};
 use super::decoder::{self, Message, NatsInput, Operation};
+use super::frame;
 use super::inboxes::is_inbox;
 use super::info::{ClientTransport, Connect, Notice};
 use super::jetstream::{ClientWorkload, StreamUser};
@@ -32,7 +33,6 @@ use super::router::{Destinations, QueueMembership, RECONNECT_TIMEOUT};
 use super::shared::Shared;
 use super::subscriptions::{self, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
-use super::{calls, frame};
 use crate::access::Rights;
 use crate::memory::Priority;
 use crate::port::ClientStream;

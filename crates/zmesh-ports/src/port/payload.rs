@@ -5,8 +5,7 @@
 use std::io;
 
 use bytes::Bytes;
-use zmesh_protocol::json;
-use zmesh_protocol::json::to_base64;
+use zmesh_protocol::json::{self, to_base64};
 use zmesh_protocol::payload::Format;
 
 use crate::memory::Priority;

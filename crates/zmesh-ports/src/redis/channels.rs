@@ -20,7 +20,6 @@ use message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 use zmesh_base::limit::REDIS_LAG_BYTES;
-use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 use zmesh_node::internals::*;
 

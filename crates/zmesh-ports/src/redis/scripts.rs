@@ -18,7 +18,6 @@ use super::scalars::scalars;
 use super::shared::Shared;
 use super::sources::Sources;
 use super::store::Store;
-use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};
@@ -26,7 +25,7 @@ use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
 use crate::kv::table::{CancelScript, FindScript, KillFoundScript};
-use crate::kv::{Rehearsal, rehearse};
+use crate::kv::{self, Rehearsal, rehearse};
 use crate::port::problem::Problem;
 
 /// How often the port runs a script whose keys keep changing.

@@ -13,8 +13,8 @@ use crate::call::Calling;
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{KeyRange, Kv, Set};
 use crate::log::{self, ReadLimits, Record, Start, Stored, Topic};
-use zmesh_commands::internals::*;
 use crate::port::problem::Problem;
+use zmesh_commands::internals::*;
 
 /// The frames of a successful reply, and their format.
 pub(super) type Reply = (Format, Vec<Bytes>);

@@ -11,7 +11,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use zmesh_mesh::internals::*;
 use zmesh_node::__private::{add_unconfirmed, with_prefix};
 use zmesh_node::internals::*;
 

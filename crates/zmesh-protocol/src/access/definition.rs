@@ -16,8 +16,7 @@ use zmesh_transport::keys::{PublicKey, Role};
 use super::identity::Who;
 use super::quota::{Quota, Scope};
 use super::rule::Rule;
-use super::text;
-use super::text::InvalidPolicy;
+use super::text::{self, InvalidPolicy};
 use super::token::TokenHash;
 
 /// The maximum size of an encoded policy.

@@ -17,8 +17,7 @@ use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, Seq
 use serde::ser::{self, Serialize, SerializeMap, SerializeSeq, Serializer};
 
 use super::excerpt;
-use crate::payload;
-use crate::payload::{Format, typed_text};
+use crate::payload::{self, Format, typed_text};
 
 /// The maximum size of the JSON text of a map key that is not a string.
 const KEY_TEXT_BYTES_MAX: usize = 64 << 10;

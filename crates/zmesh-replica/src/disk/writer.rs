@@ -99,6 +99,10 @@ impl Writer {
     }
 
     /// Syncs everything that was written.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`]: the sync failed, so the writes may be lost.
     pub fn sync(&self) -> Result<(), StoreError> {
         let mut wal = self.wal.lock();
         Ok(self.timed(|| wal.sync())?)

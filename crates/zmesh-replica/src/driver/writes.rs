@@ -9,7 +9,6 @@
 use std::pin::pin;
 use std::time::Duration;
 
-
 use super::ReplicaDriver;
 use super::handle::{DriverHandle, Leadership};
 use super::mesh::NodeAccess;

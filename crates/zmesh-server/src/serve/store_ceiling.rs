@@ -18,7 +18,6 @@ use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 use zmesh_protocol::codec::{Encoding, Row};
 use zmesh_replica::{Progress, Status};
-use zmesh_transport::internals::*;
 
 /// The label with a member's own ceiling: its [numbers](Ceiling::numbers), separated by a space.
 const LABEL: &str = "_kv.memory";

@@ -45,7 +45,7 @@ impl RaftThreads {
             (0..count).map(|number| spawn(number, running.clone())).collect();
         let (runtimes, stops): (Vec<_>, _) = started?.into_iter().unzip();
         for (group, runtime) in (0..log_groups).zip(runtimes.iter().cycle()) {
-            zmesh_member::place_replica(&node, Service::Log(group).name(), runtime.clone());
+            zmesh_member::place_replica(node, Service::Log(group).name(), runtime.clone());
         }
         Ok(Self { stops, ended: Mutex::new(ended) })
     }

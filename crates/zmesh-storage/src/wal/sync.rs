@@ -61,6 +61,10 @@ impl Wal {
     /// # Errors
     ///
     /// As [`sync`](Self::sync).
+    ///
+    /// # Panics
+    ///
+    /// The WAL was written during the sync.
     pub fn synced(&mut self, unsynced: &Unsynced, result: io::Result<()>) -> Result<(), WalError> {
         self.check_not_poisoned()?;
         if let Err(error) = result {

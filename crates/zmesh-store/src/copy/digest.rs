@@ -13,8 +13,8 @@ use crate::leases::LeaseTerms;
 use crate::mvcc::KeyStore;
 use crate::rows::layout::{NOTIFIED, SCRIPTS, WORK_LIMIT};
 use crate::rows::outbox::{FEEDS, OUTBOX, SCHEDULES};
-use zmesh_commands::internals::*;
 use crate::rows::version::VersionMetadata;
+use zmesh_commands::internals::*;
 
 /// Assigns rows to the parts of the digest by their prefix. The first match counts.
 const PARTS: [(&[u8], &str); 7] = [

@@ -11,8 +11,8 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 use super::{CopiedRow, ListedRow, StoreChange};
 use crate::KvMachine;
 use crate::codec::Wire;
-use zmesh_commands::internals::*;
 use crate::mvcc::KeyStore;
+use zmesh_commands::internals::*;
 
 /// The size up to which rows are collected in one listing.
 const LISTING_BYTES: usize = 64 << 10;

@@ -16,12 +16,12 @@ use zmesh_replica::__private::pinned_bytes_max;
 use zmesh_replica::internals::*;
 
 use super::batch::{BatchEnd, Outcome, RedisBatch};
-use super::cost::BatchCost;
+use super::cost::{self, BatchCost};
 use super::restricted::exceed_quota;
 use super::scripts::{ScriptMode, Scripting};
 use super::spool::REPLIES_BYTES_MAX;
 use super::switch::script_id;
-use super::{BatchMode, REPLIES_BYTES, commands, cost};
+use super::{BatchMode, REPLIES_BYTES, commands};
 use crate::clock::ClockReading;
 use crate::codec::{Malformed, Wire};
 use crate::draft::{Draft, DraftAccess, Drafted};

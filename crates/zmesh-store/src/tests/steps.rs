@@ -8,6 +8,7 @@ use crate::kv::{Comparison, Condition, Field, KeyRange, Operation, Transaction};
 
 /// One test step. Leases are chosen from those already granted.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most steps are commands")]
 pub(super) enum Step {
     Do(StoreCommand),
     Expire { lease: usize, is_kept: bool },

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use zmesh::mirror::{
-    ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, What,
+    self, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, What,
 };
-use zmesh::{Address, Effect, ErrorCode, Node, mirror};
+use zmesh::{Address, Effect, ErrorCode, Node};
 use zmesh_base::future::boxed;
 use zmesh_copies::mirror::{ClusterComparison, Status, Undone};
 use zmesh_copies::scope::replaced_name;

@@ -14,10 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 use zmesh::config::Period;
-use zmesh::kv::{Error, Fence, Kind, Kv};
+use zmesh::kv::{self, Error, Fence, Kind, Kv};
 use zmesh::log::Log;
 use zmesh::replica::ClientError;
-use zmesh::{Effect, ErrorCode, kv};
+use zmesh::{Effect, ErrorCode};
 use zmesh_base::{Clock, Time};
 use zmesh_commands::kv::VALUE_BYTES_MAX;
 use zmesh_protocol::json::Coding;
@@ -392,12 +392,12 @@ mod tests {
         assert_eq!(done.exit(), Exit::Unreachable, "an available result takes precedence");
     }
 
-    /// Deleting keys or raising the size limit frees no lease.
+    /// Deleting other keys or raising the size limit makes no space in a lease.
     #[test]
-    fn too_many_leases_is_not_mistaken_for_a_full_store() {
+    fn full_lease_is_not_mistaken_for_a_full_store() {
         let failure = write_failed(&kv::Failure::LeaseFull.into(), Duration::from_secs(5));
         let text = format!("{failure:?}");
-        assert!(text.contains("zmesh kv lease list") && !text.contains(WHEN_FULL), "{text}");
+        assert!(text.contains("a TTL instead") && !text.contains(WHEN_FULL), "{text}");
     }
 
     /// Lock names may contain any character, including `@`.

@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 use zmesh::call::Format;
 use zmesh::{ErrorCode, Node, RequestError, Undecoded};
 use zmesh_base::text;
-use zmesh_protocol::json;
-use zmesh_protocol::json::{InvalidJson, NoJsonForm, to_base64, to_json, try_to_json};
+use zmesh_protocol::json::{self, InvalidJson, NoJsonForm, to_base64, to_json, try_to_json};
 
 use super::recipients::{self, Outcomes, RecipientArgs};
 use crate::cli::arguments::headers::HeaderArgs;

@@ -3,8 +3,7 @@
 
 use serde::Serialize;
 use zmesh::{Direction, Incarnation, NodeId, RelayReason, Unlinked};
-use zmesh_node::status;
-use zmesh_node::status::{Overview, Peer, RemoteNode};
+use zmesh_node::status::{self, Overview, Peer, RemoteNode};
 
 use super::unlinked;
 use crate::cli::connect::client::Client;

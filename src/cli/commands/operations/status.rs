@@ -11,9 +11,8 @@ use zmesh::replica::Role;
 use zmesh::site::Sites;
 use zmesh::{NodeId, Unlinked, mirror};
 use zmesh_base::SmallSet;
-use zmesh_node::status;
 use zmesh_node::status::{
-    FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
+    self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
 };
 use zmesh_protocol::replica::roster::Divergence;
 use zmesh_protocol::replica::stamp::CLOCK_SKEW_MAX;

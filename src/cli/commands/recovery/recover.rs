@@ -19,8 +19,7 @@ use zmesh_log::LogMachine;
 use zmesh_member::new_raft_id;
 use zmesh_replica::{RecoverError, Recovered, Report, Sessions, recover};
 use zmesh_server::host::{GROUPS_FILE, RECOVERY_DIR};
-use zmesh_storage::wal;
-use zmesh_storage::wal::{Disk, OpenMode, RealDisk};
+use zmesh_storage::wal::{self, Disk, OpenMode, RealDisk};
 
 use super::{check, credentials};
 use crate::cli::Context;

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use zmesh_base::Time;
 use zmesh_replica::{StateMachine, image_bytes};
-use zmesh_storage::consensus::wire;
-use zmesh_storage::consensus::wire::Envelope;
+use zmesh_storage::consensus::wire::{self, Envelope};
 
 use crate::replicas::ledger::{Ledger, in_sessions};
 

@@ -23,8 +23,7 @@ use zmesh_protocol::headers::Headers;
 
 use super::{Kv, Task};
 use crate::kv::error::Error;
-use crate::log;
-use crate::log::Topic;
+use crate::log::{self, Topic};
 use crate::paged::{ListPart, PagedList};
 
 /// Maximum runs of processed records per command.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
-use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy};
+use zmesh_commands::log::consumers::{self, GroupOptions, GroupPolicy};
 use zmesh_commands::log::subjects::{
     AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict,
     OUTLINES_BYTES_MAX, PurgeRange, RecordOutline, RecordSearch, SubjectFilter, SubjectOptions,
@@ -15,7 +15,7 @@ use zmesh_commands::log::table::{
     AppendEach, ClaimSubjects, CountSubjects, DefineGroup, DefineSubjects, FindOverlap,
     FindRecords, GetSubjects, ListFiltered, PurgeRecords,
 };
-use zmesh_commands::log::{Append, Refusal, Start, WithHeaders, consumers};
+use zmesh_commands::log::{Append, Refusal, Start, WithHeaders};
 use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Wire;
 use zmesh_protocol::headers::Headers;

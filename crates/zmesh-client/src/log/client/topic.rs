@@ -31,8 +31,8 @@ use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::error::Error;
 use crate::log::normalized::Normalized;
 use crate::log::request;
-use zmesh_commands::internals::*;
 use crate::replica::{Client, ClientError, delegate};
+use zmesh_commands::internals::*;
 
 /// A handle to one topic. Clones are cheap and share one append order.
 ///

@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use uuid::Uuid;
-use zmesh_protocol::replica::submission;
-use zmesh_protocol::replica::submission::{CommandId, Submission};
+use zmesh_protocol::replica::submission::{self, CommandId, Submission};
 
 use super::sequence::SequenceNumber;
 

@@ -20,9 +20,9 @@ use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::ack::Applied;
-use zmesh_protocol::replica::merged::MergedWriter;
+use zmesh_protocol::replica::merged::{self, MergedWriter};
 use zmesh_protocol::replica::operation::OperationKind;
-use zmesh_protocol::replica::{merged, submission};
+use zmesh_protocol::replica::submission;
 
 use super::Client;
 use super::request::ReplicaAnswer;

@@ -9,9 +9,8 @@ use parking_lot::Mutex;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time, erased};
 use zmesh_mesh::message::stalls::mark::Kind;
-use zmesh_protocol::replica::ack::{AckLevel, Acks, Applied};
-use zmesh_protocol::replica::operation::OperationKind;
-use zmesh_protocol::replica::{ack, operation};
+use zmesh_protocol::replica::ack::{self, AckLevel, Acks, Applied};
+use zmesh_protocol::replica::operation::{self, OperationKind};
 
 use super::binding::ClusterRoute;
 use super::parallel::Parallel;

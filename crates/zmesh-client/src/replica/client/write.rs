@@ -6,10 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::{Effect, NodeId, Time, erased};
 use zmesh_mesh::internals::*;
-use zmesh_protocol::replica::ack::{Acks, Applied};
+use zmesh_protocol::replica::ack::{self, Acks, Applied};
 use zmesh_protocol::replica::operation::OperationKind;
-use zmesh_protocol::replica::submission::{CommandId, Outcome, SessionError, Submission};
-use zmesh_protocol::replica::{ack, submission};
+use zmesh_protocol::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
 
 use super::attempts::{Overtime, RetryState};
 use super::identity::{CommandIdentity, CommandName};
@@ -335,8 +334,8 @@ mod tests {
     use parking_lot::Mutex;
     use zmesh_base::error::ErrorCode;
     use zmesh_base::feature::LEVEL_MAX;
+    use zmesh_mesh::HandlerError;
     use zmesh_mesh::message::peer_choice::Filter;
-    use zmesh_mesh::{HandlerError, Mesh};
     use zmesh_protocol::replica::ack::AckLevel;
     use zmesh_protocol::replica::{labels, operation};
     use zmesh_transport::keys::Role;

@@ -5,7 +5,6 @@
 //!
 //! Pure. A change to [`Ceiling::fit`] needs a new feature level.
 
-
 use super::Limits;
 use crate::codec::Malformed;
 

@@ -11,7 +11,7 @@ use zmesh_base::internals;
 use super::fields::Float;
 use super::options::{TIMEOUT_MAX, as_millis};
 use super::refusal::Refusal;
-use crate::codec::{Reader, Wire};
+use crate::codec::Wire;
 
 /// How a consumer group retries and orders its records. The ordering is fixed when the consumer
 /// group is created with `Group::create_with`.

@@ -8,7 +8,7 @@ use zmesh_base::internals;
 
 use super::fields::{GroupText, RoundedUp};
 use super::options::GroupOptions;
-use crate::codec::{Reader, Wire};
+use crate::codec::Wire;
 
 /// A record assigned to a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]

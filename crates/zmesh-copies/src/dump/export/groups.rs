@@ -16,8 +16,8 @@ use crate::log::position::HOLD;
 use crate::log::positions::{failures, paused, positions};
 use crate::log::relayed::{Lineage, Run};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
-use zmesh_client::internals::*;
 use crate::subjects::group_terms;
+use zmesh_client::internals::*;
 
 /// The consumer groups by topic name and id.
 #[derive(Debug, Default)]

@@ -11,8 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use zmesh_commands::internals::*;
-
 use super::{Cut, ExportError};
 use crate::codec::Wire;
 use crate::dump::Writer;

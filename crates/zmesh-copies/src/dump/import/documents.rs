@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::kv::command::edit::Step;
-use zmesh_commands::internals::*;
 use crate::kv::{KeyRange, Operation};
+use zmesh_commands::internals::*;
 
 /// The prefixes of docs/internals/documents.md. In a dump, all changes precede all heads.
 const CHANGES: &[u8] = b"_document.changes/";

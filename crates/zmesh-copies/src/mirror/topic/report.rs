@@ -14,8 +14,8 @@ use crate::log::QueueOptions;
 use crate::log::positions::hold;
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::outbox::RelayedRevision;
-use zmesh_client::internals::*;
 use crate::mirror::{MirrorError, REPORT_INTERVAL, held};
+use zmesh_client::internals::*;
 
 /// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the
 /// operator has time to notice. The hold is renewed after a tenth of that.

@@ -10,8 +10,8 @@ use crate::mirror::checks::{Clusters, check_start, first_contact};
 use crate::mirror::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, aside, outbox, target,
 };
-use zmesh_client::internals::*;
 use crate::subjects::index_of;
+use zmesh_client::internals::*;
 
 /// A copy that is ready for records.
 pub(super) struct StartedCopy {

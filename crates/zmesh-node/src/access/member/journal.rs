@@ -1,8 +1,7 @@
 //! Shell: Appends the journal of policy changes to the audit topic, each change once.
 
 use zmesh_base::erased;
-use zmesh_client::log;
-use zmesh_client::log::{Log, Topic};
+use zmesh_client::log::{self, Log, Topic};
 use zmesh_commands::kv::command::policy::PolicyChange;
 use zmesh_commands::log::{Refusal, TopicView};
 use zmesh_protocol::access::AUDIT_TOPIC;

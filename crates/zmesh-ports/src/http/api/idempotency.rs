@@ -15,8 +15,8 @@ use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::kv::Kv;
-use zmesh_protocol::internals::*;
 use crate::replica::session::IdempotencyKey;
+use zmesh_protocol::internals::*;
 
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 

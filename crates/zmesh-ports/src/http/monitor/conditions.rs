@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use zmesh_base::{SmallMap, SmallSet};
-use zmesh_member::internals::*;
 
 use super::figures::{LOST, TERM};
 use super::history::{FigureHistory, SeriesSubject};

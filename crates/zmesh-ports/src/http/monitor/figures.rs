@@ -2,9 +2,6 @@
 //!
 //! Pure.
 
-use zmesh_member::internals::*;
-use zmesh_mesh::internals::*;
-
 use super::history::NamedFigures;
 use crate::status::{Latency, Overview};
 use crate::time::histogram::LIMITS;

@@ -5,8 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::kv;
-use zmesh::kv::Lease;
+use zmesh::kv::{self, Lease};
 use zmesh_store::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use super::StoreSession;

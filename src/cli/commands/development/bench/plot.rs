@@ -3,8 +3,7 @@
 //! Pure. Each result has one row: latencies up to the 99.99th percentile on the left, and
 //! throughput over time on the right, where a failover shows as a gap.
 
-use zmesh::__private::report::chart;
-use zmesh::__private::report::chart::Chart;
+use zmesh::__private::report::chart::{self, Chart};
 
 use super::recorder::Row;
 

@@ -1,8 +1,7 @@
 //! Benchmark output: a table, JSON lines and plots.
 
 use serde::Serialize;
-use zmesh::__private::report::chart;
-use zmesh::__private::report::chart::{Chart, Curve};
+use zmesh::__private::report::chart::{self, Chart, Curve};
 use zmesh::__private::report::usage::Machine;
 use zmesh::transport::Kind;
 use zmesh_base::SmallMap;

@@ -18,9 +18,8 @@ use zmesh_mesh::internals::*;
 use crate::kv::client::write::issued_number;
 use crate::kv::client::{Fence, Kv, Task, Txn};
 use crate::kv::error::Error;
-use crate::log;
 use crate::log::groups::Delivery;
-use crate::log::{Claim, Topic};
+use crate::log::{self, Claim, Topic};
 
 /// A transaction that also appends records or acknowledges deliveries, created by
 /// [`Txn::then_append`] or [`Txn::then_ack`]. Await it to commit it.

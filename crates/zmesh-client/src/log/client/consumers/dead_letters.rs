@@ -16,9 +16,8 @@ use zmesh_protocol::internals::*;
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::log;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::{Error, ReadLimits, Stored};
+use crate::log::{self, Error, ReadLimits, Stored};
 use crate::paged::{ListPart, PagedList, page_size};
 use crate::replica::ClientError;
 

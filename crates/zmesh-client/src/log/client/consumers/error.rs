@@ -6,8 +6,8 @@ use zmesh_commands::log::consumers::Refusal;
 use zmesh_mesh::HandlerError;
 
 use crate::log::Error;
-use zmesh_mesh::internals::*;
 use crate::replica::ClientError;
+use zmesh_mesh::internals::*;
 
 /// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken
 /// effect.

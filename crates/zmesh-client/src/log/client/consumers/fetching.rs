@@ -28,9 +28,8 @@ use super::error::GroupError;
 use super::group::{Group, decode};
 use super::joined::{JoinedConsumer, join};
 use super::recent::{DecodedPage, LIFETIME, RecentPages};
-use crate::log;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::{Error, ReadLimits, Stored};
+use crate::log::{self, Error, ReadLimits, Stored};
 use crate::replica::ClientError;
 
 /// The pause after a failed fetch, or an empty one that a replica had reported records for. It

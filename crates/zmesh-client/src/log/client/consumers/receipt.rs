@@ -18,8 +18,7 @@ use super::delivery::Delivery;
 use super::error::GroupError;
 use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group, decode};
-use crate::log;
-use crate::log::{Bookmark, Error, ReadLimits, Stored};
+use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
 
 /// Byte limit of one fetch. Records beyond it are released.
 const FETCHED_BYTES_MAX: usize = 1 << 20;
