@@ -25,6 +25,7 @@ const LAYERS: &[&[&str]] = &[
     &["wal"],
     &["consensus"],
     &["replica"],
+    &["access", "call", "document", "jobs", "join", "levels", "link", "publish", "route", "site"],
     &["kv", "log", "restriction"],
     &["cuts", "relay"],
     &["scheduler"],

@@ -23,7 +23,6 @@ mod access;
 mod api;
 mod conditions;
 mod consumers;
-mod contract;
 mod cors;
 mod entries;
 mod feed;

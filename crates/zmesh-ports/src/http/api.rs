@@ -3,7 +3,6 @@
 use hyper::{Response, StatusCode};
 use zmesh_base::erased;
 
-use super::contract;
 use super::health::{self, Health};
 use super::mesh::{Mesh, RouteMetrics};
 use super::metrics::{Format, metrics};
@@ -11,7 +10,7 @@ use super::page;
 use super::problem::HttpProblem;
 use super::request::{Request, preferred};
 use super::response::{self, Body};
-use super::routes::HttpRoute;
+use super::routes::{HttpRoute, contract};
 
 mod conditional;
 mod dead_letters;

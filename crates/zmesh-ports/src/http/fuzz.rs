@@ -7,13 +7,14 @@ use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
 use zmesh_protocol::payload::{self, Format};
 
+use super::access;
 use super::conditions::Preconditions;
 use super::input::{self, HttpPayload};
 use super::output::ReplyBudget;
 use super::request::Request;
-use super::routes::HttpRoute;
+use super::routes::{HttpRoute, contract};
 use super::site::PublicSite;
-use super::{access, contract};
+
 use crate::memory::{Budget, Priority};
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;

@@ -106,7 +106,7 @@ impl Request {
     }
 
     /// Returns a header's value, if it is present and valid text. Only for headers that are safe to
-    /// ignore, or that the [contract](super::contract) has checked.
+    /// ignore, or that the [contract](super::routes::contract) has checked.
     pub(super) fn text(&self, name: impl AsHeaderName) -> Option<&str> {
         self.headers.get(name)?.to_str().ok().map(str::trim)
     }
@@ -143,7 +143,7 @@ impl Request {
         Err(HttpProblem::invalid(format!("unknown parameter {name:?}: {known}")))
     }
 
-    /// Parses the query parameters. The route's [contract](super::contract) limits their names.
+    /// Parses the query parameters. The route's [contract](super::routes::contract) limits their names.
     pub(super) fn query(&self) -> Result<Parameters, HttpProblem> {
         let mut given = BTreeMap::new();
         for pair in self.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {

@@ -5,11 +5,13 @@
 //!
 //! Pure.
 
+pub(super) mod contract;
+
 use std::sync::LazyLock;
 
 use matchit::{Params, Router};
 
-use super::contract::{Contract, delete, get, get_with_any_parameters, post, put};
+use self::contract::{Contract, delete, get, get_with_any_parameters, post, put};
 use super::page;
 use super::problem::HttpProblem;
 

@@ -14,10 +14,10 @@ use hyper::header::{EXPECT, HeaderMap};
 use tokio::time::{timeout, timeout_at};
 use zmesh_base::limit::{HTTP_BODY_BYTES, PORT_REQUEST_TIMEOUT};
 
-use super::contract;
 use super::half_close::HalfClose;
 use super::input::COPIES;
 use super::problem::HttpProblem;
+use super::routes::contract;
 use crate::error::{Effect, ErrorCode};
 use crate::memory::{Priority, Reservation, SMALL_BYTES_MAX};
 use crate::port::caller::Caller;

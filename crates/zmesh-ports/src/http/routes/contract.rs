@@ -9,14 +9,14 @@
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, IF_NONE_MATCH, TRANSFER_ENCODING};
 use hyper::{Method, StatusCode};
 
-use super::conditions::Preconditions;
-use super::problem::HttpProblem;
-use super::request::{Form, Request};
-use super::routes::HttpRoute;
+use super::HttpRoute;
+use crate::http::conditions::Preconditions;
+use crate::http::problem::HttpProblem;
+use crate::http::request::{Form, Request};
 
 /// What one method of a route accepts.
 #[derive(Clone, Debug)]
-pub(super) struct Contract {
+pub(in crate::http) struct Contract {
     /// `GET` includes `HEAD`.
     method: Method,
     /// `None` accepts any, for files and probes, to which tools append their own.
@@ -41,28 +41,28 @@ const WRITE_GUARDS: &[&str] = &[
     "repr-digest",
 ];
 
-pub(super) fn get(parameters: &'static [&'static str]) -> Contract {
+pub(in crate::http) fn get(parameters: &'static [&'static str]) -> Contract {
     Contract::new(Method::GET, parameters)
 }
 
-pub(super) fn put(parameters: &'static [&'static str]) -> Contract {
+pub(in crate::http) fn put(parameters: &'static [&'static str]) -> Contract {
     Contract::new(Method::PUT, parameters)
 }
 
-pub(super) fn post(parameters: &'static [&'static str]) -> Contract {
+pub(in crate::http) fn post(parameters: &'static [&'static str]) -> Contract {
     Contract::new(Method::POST, parameters)
 }
 
-pub(super) fn delete(parameters: &'static [&'static str]) -> Contract {
+pub(in crate::http) fn delete(parameters: &'static [&'static str]) -> Contract {
     Contract::new(Method::DELETE, parameters)
 }
 
-pub(super) fn get_with_any_parameters() -> Contract {
+pub(in crate::http) fn get_with_any_parameters() -> Contract {
     Contract { parameters: None, ..get(&[]) }
 }
 
 /// Rejects a request that has anything which the route's handler would ignore.
-pub(super) fn check(route: HttpRoute<'_>, request: &Request) -> Result<(), HttpProblem> {
+pub(in crate::http) fn check(route: HttpRoute<'_>, request: &Request) -> Result<(), HttpProblem> {
     let all = route.contracts();
     let method = if request.is_read() { &Method::GET } else { &request.method };
     let Some(mut contract) = all.iter().find(|it| it.method == *method).cloned() else {
@@ -88,7 +88,7 @@ pub(super) fn check(route: HttpRoute<'_>, request: &Request) -> Result<(), HttpP
 
 /// Returns whether ignoring this header could make a request do what its client has ruled out.
 /// Common misspellings count too.
-pub(super) fn is_guard(name: &HeaderName, is_read: bool) -> bool {
+pub(in crate::http) fn is_guard(name: &HeaderName, is_read: bool) -> bool {
     let name = name.as_str().replace('_', "-");
     let name = name.strip_prefix("x-").unwrap_or(&name);
     let is_condition =
@@ -107,15 +107,15 @@ impl Contract {
         Self { method, parameters, stream_parameters: None, guards: &[], has_body: false }
     }
 
-    pub(super) fn body(self) -> Self {
+    pub(in crate::http) fn body(self) -> Self {
         Self { has_body: true, ..self }
     }
 
-    pub(super) fn guards(self, guards: &'static [&'static str]) -> Self {
+    pub(in crate::http) fn guards(self, guards: &'static [&'static str]) -> Self {
         Self { guards, ..self }
     }
 
-    pub(super) fn stream(self, parameters: &'static [&'static str]) -> Self {
+    pub(in crate::http) fn stream(self, parameters: &'static [&'static str]) -> Self {
         Self { stream_parameters: Some(parameters), ..self }
     }
 
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn openapi_describes_exactly_what_each_route_accepts() {
-        let document: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
+        let document: Value = serde_json::from_str(include_str!("../openapi.json")).unwrap();
         let owned =
             |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<BTreeSet<_>>();
         for (path, methods) in document["paths"].as_object().unwrap() {
