@@ -1,7 +1,7 @@
 //! Requests by subject: a call reaches whichever node serves its subject.
 //!
-//! Every request handler of a node, such as one from [`Node::serve`], is a *server* of its pattern.
-//! So is every [offer](Node::offer). [`Node::call`] sends a request to one server, which may be in
+//! Every request handler of a node, such as one from [`Mesh::serve`], is a *server* of its pattern.
+//! So is every [offer](crate::Mesh::offer). [`Mesh::call`] sends a request to one server, which may be in
 //! another site or on the calling node.
 //!
 //! - **The choice.** The most specific pattern wins, as among the handlers of one node. Among its
@@ -11,7 +11,7 @@
 //! - **No server, no wait.** If nobody serves the subject, a call fails immediately. Only while the
 //!   node's first links come up, it waits for them.
 //! - **Types can be declared once**, as a [`Subject`] or a [`StreamSubject`].
-//! - **Replies can be a stream**: see [`Node::serve_stream`] and [`Calling::stream`].
+//! - **Replies can be a stream**: see [`Mesh::serve_stream`] and [`Calling::stream`].
 //! - **A nested call inherits** the deadline and the trace of its handler: see [`Context`].
 //!
 //! ```
@@ -31,6 +31,10 @@
 //! assert_eq!(total, 6);
 //! # Ok(()) }
 //! ```
+//!
+//! [`Mesh::call`]: crate::Mesh::call
+//! [`Mesh::serve`]: crate::Mesh::serve
+//! [`Mesh::serve_stream`]: crate::Mesh::serve_stream
 
 pub use zmesh_mesh::call::{
     Answer, Calling, Context, Offer, OfferOptions, Replies, Reply, Sender, StreamSubject, Subject,

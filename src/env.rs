@@ -13,7 +13,7 @@
 //!
 //! A [join token](Builder::join_token) is all that a program needs to reach a secure cluster.
 //! Its file is [reread](Builder::join_token_file) when the members refuse the node.
-//! The key file and the allow-list are read once; [`Node::allow`] replaces the list later. A node
+//! The key file and the allow-list are read once; [`allow`](crate::Mesh::allow) replaces the list later. A node
 //! that listens or has an allow-list keeps its copy of the access policy beside the key file.
 
 // Shell: reads the environment, the key file and the allow-list.

@@ -2,7 +2,7 @@
 //! disk.
 //!
 //! A topic is a sequence of records. Each record has an immutable offset, counted from 0. [`Log`]
-//! is the client and works on any node; [`start`] runs a replica of one Raft group of topics. A
+//! is the client and works on any node; a [`Host`](crate::host::Host) runs the replicas. A
 //! topic is created by its first append or by [`Topic::create`].
 //!
 //! # Guarantees

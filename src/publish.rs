@@ -11,7 +11,7 @@
 //!   [unresponsive ones](Subscription::unconfirmed). A node that joins later is notified immediately.
 //! - A publisher keeps up to 32 MiB of unacknowledged messages, and remembers a disconnected
 //!   subscriber for five minutes. It waits for linked subscribers before that memory is full, and
-//!   before it [stops](Node::stop).
+//!   before it [stops](crate::Mesh::stop).
 //! - A loss is reported to the subscriber at its position ([`Loss`]), and counted at the publisher
 //!   ([`Node::subscribers`]). One that nobody can count is a [possible gap](Loss::is_possible_gap).
 //! - A node does not receive its own messages, unless it opts in with [`Subscribe::echo`].
@@ -44,6 +44,10 @@
 //!
 //! A node has up to 200,000 subscriptions, and serves up to 500,000 subscriptions of other nodes.
 //! Each [added pattern](Subscription::add) counts as one.
+//!
+//! [`Node::publish`]: crate::Node::publish
+//! [`Node::subscribe`]: crate::Node::subscribe
+//! [`Node::subscribers`]: crate::Node::subscribers
 
 pub use zmesh_node::publish::{
     History, Loss, Message, OnSlow, PatternId, Publications, Publish, PublishError, Subscribe,

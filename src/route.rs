@@ -1,9 +1,6 @@
-//! Peer selection: filters and load-balancing strategies.
+//! Peer selection: which nodes get a message for any or all of them.
 //!
-//! A [`Filter`] selects peers by what they announce. A [`Chooser`] picks one of the matching peers,
-//! using the strategy that a [`Choice`] names. Filters and choosers see a peer only as a
-//! [`Candidate`].
-//!
-//! Pure: randomness is passed in, and equal inputs give equal choices.
+//! A [`Filter`] selects peers by their ids and labels. If a message goes to only one of those, a
+//! [`Choice`] names the strategy that picks it.
 
-pub use zmesh_mesh::message::peer_choice::{Choice, Filter, InvalidFilter};
+pub use zmesh_mesh::message::peer_choice::{Candidate, Choice, Filter, InvalidFilter};

@@ -44,5 +44,7 @@
 //! assert_eq!(answer, "hello laptop");
 //! # Ok(()) }
 //! ```
+//!
+//! [`Builder::uplink`]: crate::Builder::uplink
 
 pub use zmesh_mesh::site::{Sites, Uplink};

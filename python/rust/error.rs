@@ -36,7 +36,7 @@ impl Failure {
     }
 
     /// Adds to the message why configured addresses of the node have no link.
-    pub(crate) fn unlinked(mut self, node: &zmesh::Node) -> Self {
+    pub(crate) fn unlinked(mut self, node: &zmesh::Mesh) -> Self {
         for unlinked in node.unlinked() {
             let address = unlinked.address.with_key(None);
             let cause = unlinked.cause;
@@ -76,7 +76,7 @@ impl Failure {
     }
 
     /// Like [`unlinked`](Self::unlinked), but only if no node was found.
-    pub(crate) fn explained(self, node: &zmesh::Node) -> Self {
+    pub(crate) fn explained(self, node: &zmesh::Mesh) -> Self {
         if self.code == ErrorCode::NodeNotFound { self.unlinked(node) } else { self }
     }
 

@@ -6,5 +6,7 @@
 //! simulation with several runtimes can set the time manually instead.
 //!
 //! This file is the I/O shell; the logic is in `core`, which is pure.
+//!
+//! [`Address`]: crate::Address
 
 pub use zmesh_transport::transport::memory::{Faults, MemoryTransport, Network, Station};

@@ -1,22 +1,7 @@
-//! A replica: Raft consensus, a WAL and a state machine.
+//! The client of any replicated service: it finds the leader, and repeats an operation until its deadline.
 //!
-//! [`Core`] holds the logic and does no I/O; [`Store`] owns the disk. A driver runs them in a loop,
-//! each iteration of which is called a turn:
-//!
-//! 1. pass in all pending inputs: frames, proposals, reads;
-//! 2. call [`Core::turn`] with the current time;
-//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then
-//!    either call [`Core::apply`], or pass the result of [`Core::take_persist`] to
-//!    [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because its clients
-//!    are waiting for their results. A follower writes first, because the leader is waiting for its
-//!    acknowledgement;
-//! 4. sleep until [`Core::poll_timeout`] or the next input.
-//!
-//! [`Replica`] is such a driver, on a [`Mesh`](zmesh_mesh::Mesh) and a real disk.
-//!
-//! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot
-//! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
-//! on another thread, and its result may be passed in with any later turn.
+//! A [`Client`] sends commands and queries as requests. Each command has an id within a [`session`], so a
+//! repeated one is applied once. [`Admin`] changes the members of a service.
 
 pub(crate) mod admin;
 pub mod caller;

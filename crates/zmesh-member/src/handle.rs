@@ -503,7 +503,7 @@ impl Replica {
     }
 }
 
-/// See [`Replica::downgrade`].
+/// A handle that does not keep its replica running.
 #[derive(Clone)]
 pub struct WeakReplica(std::sync::Weak<ReplicaOwner>);
 

@@ -41,7 +41,7 @@ impl Mesh {
     /// 3. Waits for locks fail. The application has up to 2 s to release the locks that it holds.
     /// 4. Pending writes, appends and publications complete. New writes fail without effect.
     /// 5. The remaining locks and elections are released, which their guards report as
-    ///    [lost](zmesh_client::kv::Guard::lost). Consumers leave their consumer groups.
+    ///    lost. Consumers leave their consumer groups.
     ///
     /// Returns the number of messages, deliveries and writes that were unfinished when `limit`
     /// expired, plus the locks and elections that the application did not release in step 3. With

@@ -1,9 +1,9 @@
 //! Shell: The lifecycle of a node: the runtime of its tasks, its phase, and the handles that take
-//! part in a [drain](crate::drain).
+//! part in a [drain](Mesh::drain).
 //!
 //! A handle that holds work registers a [`Participant`]. A drain runs the [`Stage`]s in order, and
 //! starts each one when all participants have completed the previous one. Short-lived items are too
-//! numerous for that, and are only [counted](Mesh::hold).
+//! numerous for that, and are only counted.
 //!
 //! Invariant: the phase only advances, and it reaches `Stopped` even if the runtime ends first.
 
@@ -42,7 +42,7 @@ pub trait Participant: Send + Sync + 'static {
     fn drain(self: Arc<Self>, stage: Stage) -> Draining;
 
     /// How many items of `stage` a stop would interrupt now, other than those that the node
-    /// [counts](Mesh::hold). They are added to the result of the drain.
+    /// counts. They are added to the result of the drain.
     fn unfinished(&self, _stage: Stage) -> usize {
         0
     }

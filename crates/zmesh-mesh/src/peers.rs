@@ -156,7 +156,7 @@ pub struct FarView {
 pub enum RelayReason {
     /// The node is in another site.
     OtherSite,
-    /// The node does not [listen](crate::options::Builder::listen), and has not dialed this one.
+    /// The node does not listen, and has not dialed this one.
     NotListening,
     /// The node listens, but its identity is not discoverable, so nobody learns its address.
     NotDiscoverable,

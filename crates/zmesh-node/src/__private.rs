@@ -4,6 +4,7 @@ use zmesh_base::erased;
 use zmesh_client::internals::*;
 use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
 use zmesh_commands::log::health::TopicHealth;
+#[cfg(feature = "replica")]
 use zmesh_member::internals::*;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::access::amendment::LedgerStep;
@@ -265,7 +266,7 @@ pub fn has_peers(node: &crate::Node) -> bool {
     node.has_peers()
 }
 
-/// The nodes that [`Node::request_all`](crate::Node::request_all) would ask.
+/// The nodes that `request_all` would ask.
 pub fn recipients(
     node: &crate::Node,
     filter: &zmesh_mesh::message::peer_choice::Filter,

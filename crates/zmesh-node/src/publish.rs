@@ -73,7 +73,7 @@ impl Node {
     /// Returns the nodes that have not done so within `limit`, and those that have
     /// [missed](Loss::Missed) a message since the previous call.
     ///
-    /// Unlike [`stop`](Self::stop), this waits beyond the ghost timeout.
+    /// Unlike [`stop`](Mesh::stop), this waits beyond the ghost timeout.
     /// A subscriber that has crashed looks the same, but the earlier waits for it count
     /// against `limit`.
     /// Messages that were published [via](Publish::via) a peer are that peer's to deliver.

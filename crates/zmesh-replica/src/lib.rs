@@ -1,7 +1,25 @@
 //! A replica of a state machine: sessions, the core that decides, the disk, and their driver.
 //!
 //! Nothing here knows a node or a socket. The driver reaches the other replicas through a
-//! [`NodeAccess`](__private::NodeAccess), which `zmesh-node` implements.
+//! [`NodeAccess`](__private::NodeAccess), which `zmesh-member` implements.
+//!
+//! [`Core`] holds the logic and does no I/O; [`Store`] owns the disk. A driver runs them in a loop,
+//! each iteration of which is called a turn:
+//!
+//! 1. pass in all pending inputs: frames, proposals, reads;
+//! 2. call [`Core::turn`] with the current time;
+//! 3. until no work is left: send [`Core::take_frames`], deliver [`Core::take_done`], and then
+//!    either call [`Core::apply`], or pass the result of [`Core::take_persist`] to
+//!    [`Store::persist`] and call [`Core::persisted`]. A leader applies first, because its clients
+//!    are waiting for their results. A follower writes first, because the leader is waiting for its
+//!    acknowledgement;
+//! 4. sleep until [`Core::poll_timeout`] or the next input.
+//!
+//! The module `driver` is such a driver, on a real disk.
+//!
+//! [`settle`] implements step 3 for a driver that writes on its own thread, including the snapshot
+//! work of [`do_file_work`]. [`Core::take_job`] returns work that must not block a turn. It may run
+//! on another thread, and its result may be passed in with any later turn.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 

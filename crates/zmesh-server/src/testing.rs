@@ -193,7 +193,7 @@ impl TestClusterBuilder {
     }
 
     /// Also runs a replica of a custom state machine on every node, as the service `name`. Its
-    /// client is [`replica::Client`]. [`TestCluster::wait_healthy`] does not check it.
+    /// client is [`Client`](zmesh_client::replica::Client). [`TestCluster::wait_healthy`] does not check it.
     pub fn service<M: zmesh_replica::StateMachine + Send + 'static>(
         mut self,
         name: &'static str,

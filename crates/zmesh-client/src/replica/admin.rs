@@ -100,7 +100,7 @@ impl Admin {
         roster.ok_or(ClientError::InvalidAnswer { node })
     }
 
-    /// Like [`Replica::add_learner`](zmesh_member::Replica::add_learner), but retries until the timeout.
+    /// Like `Replica::add_learner`, but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -117,7 +117,7 @@ impl Admin {
         self.change(MemberVerb::Add, member, timeout).await
     }
 
-    /// Like [`Replica::promote`](zmesh_member::Replica::promote), but retries until the timeout.
+    /// Like `Replica::promote`, but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -134,7 +134,7 @@ impl Admin {
         self.change(MemberVerb::Promote, member, timeout).await
     }
 
-    /// Like [`Replica::remove`](zmesh_member::Replica::remove), but retries until the timeout.
+    /// Like `Replica::remove`, but retries until the timeout.
     ///
     /// # Errors
     ///
@@ -166,7 +166,7 @@ impl Admin {
         }
     }
 
-    /// Like [`Replica::transfer`](zmesh_member::Replica::transfer), but retries until the timeout.
+    /// Like `Replica::transfer`, but retries until the timeout.
     ///
     /// # Errors
     ///

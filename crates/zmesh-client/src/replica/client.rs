@@ -486,7 +486,7 @@ impl Client {
     }
 
     /// The agreed feature level as last seen by this node; see
-    /// [`FEATURE_LEVEL`](zmesh_replica::FEATURE_LEVEL). The level never decreases, so all replicas support
+    /// the level of this build. The level never decreases, so all replicas support
     /// every feature up to it. A command of a higher level is refused as unknown.
     pub fn agreed_level(&self) -> u32 {
         if let Some(replica) = &self.local {

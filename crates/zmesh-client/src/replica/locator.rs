@@ -1,5 +1,5 @@
 //! Shell: Finds the replica that can serve a node's requests, and abandons those that wait for one
-//! that cannot. The [`selector`] decides.
+//! that cannot. The `selector` decides.
 //!
 //! A node has one [`Locator`] for each Raft group, shared by all its clients and by its own
 //! replica, so a silent leader is discovered once. A task watches the requests while there are any.
@@ -152,7 +152,7 @@ impl Locator {
         state.selector.choose(except)
     }
 
-    /// See [`ReplicaSelector::relay`]. If there is none yet, the search continues in the background.
+    /// See `ReplicaSelector::relay`. If there is none yet, the search continues in the background.
     pub fn relay(self: &Arc<Self>, node: &Mesh, since: Time) -> Option<NodeId> {
         let relay = self.state.lock().selector.relay(node.clock().now(), node.id(), since);
         if relay.is_none() {

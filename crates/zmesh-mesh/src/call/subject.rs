@@ -64,7 +64,7 @@ impl<P, R> Subject<P, R> {
         self.name
     }
 
-    /// See [`Mesh::call`].
+    /// See [`Mesh::call`](crate::Mesh::call).
     pub fn call(&self, node: &impl AsMesh, request: &P) -> Calling<R>
     where
         P: Serialize,
@@ -73,7 +73,7 @@ impl<P, R> Subject<P, R> {
         node.as_mesh().call(self.name, request)
     }
 
-    /// See [`Mesh::serve`].
+    /// See [`Mesh::serve`](crate::Mesh::serve).
     ///
     /// # Errors
     ///
@@ -153,7 +153,7 @@ impl<P, R> StreamSubject<P, R> {
         options(self.0.call(node.as_mesh(), request)).stream().await
     }
 
-    /// See [`Mesh::serve_stream`].
+    /// See [`Mesh::serve_stream`](crate::Mesh::serve_stream).
     ///
     /// # Errors
     ///

@@ -33,7 +33,7 @@ impl Unlinked {
 }
 
 impl Mesh {
-    /// The configured addresses ([`Builder::connect`](crate::options::Builder::connect)) that have no
+    /// The configured addresses (`Builder::connect`) that have no
     /// link, with the reasons. The node keeps retrying them. Its own addresses are omitted.
     pub fn unlinked(&self) -> Vec<Unlinked> {
         self.handle.shared.with(|core, now| core.unlinked(now))

@@ -29,7 +29,7 @@ impl Mesh {
     ///
     /// Requests are handled concurrently, up to 1,024 at a time. Further requests are queued, and
     /// their senders are served round-robin. A sender that exceeds the limits of
-    /// [`Builder::queue`](crate::options::Builder::queue) is refused with `BUSY`, and an expired
+    /// `Builder::queue` is refused with `BUSY`, and an expired
     /// request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers
     /// of raw bytes.
     ///
@@ -152,7 +152,7 @@ impl Mesh {
     /// Wraps all current and future handlers in a middleware. The first one added is the outermost.
     /// System handlers are not wrapped.
     ///
-    /// It also gets each publication, as a tick, when a [subscription](Self::subscribe) is read.
+    /// It also gets each publication, as a tick, when a subscription is read.
     /// The subscription skips a message that the middleware refuses or does not pass on. A message
     /// from a topic's history has no [identity](Peer::identity).
     pub fn wrap(&self, middleware: impl Middleware) {
@@ -224,7 +224,7 @@ impl On<'_> {
 
     /// Sets how many messages of one peer may be queued for this handler
     /// [default: none with [`concurrent`](Self::concurrent), otherwise the node's limit]. The
-    /// node's limit, [`Builder::queue`](crate::options::Builder::queue), always applies. Setting a
+    /// node's limit, `Builder::queue`, always applies. Setting a
     /// backlog gives the handler its own queue, so it runs independently of other handlers.
     pub fn backlog(mut self, messages: usize) -> Self {
         self.has_own_queue = true;

@@ -337,7 +337,7 @@ impl Outgoing<'_> {
     ///
     /// # Panics
     ///
-    /// If the subject is longer than [`SUBJECT_BYTES_MAX`] or the payload is 4 GiB or larger.
+    /// If the subject is longer than 255 bytes, or the payload is 4 GiB or larger.
     pub fn encode(&self) -> Bytes {
         self.encode_with(&Headers::new())
     }

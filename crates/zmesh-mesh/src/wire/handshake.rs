@@ -17,7 +17,7 @@ pub const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
 /// The feature bit for envelopes with [headers](zmesh_protocol::headers).
 pub const HEADERS_FEATURE: u64 = 1;
 
-/// The feature bit of a node that asks for gossip with a [`GossipDigest`].
+/// The feature bit of a node that asks for gossip with a [digest](super::system::GossipDigest).
 pub const DIGESTS_FEATURE: u64 = 2;
 
 /// What a node says about itself: the dialer in its `Hello`, and the listener in its `Welcome`.

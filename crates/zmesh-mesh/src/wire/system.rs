@@ -144,7 +144,8 @@ impl System {
     ///
     /// # Errors
     ///
-    /// [`SystemError`]: the message must be dropped. A handshake message that fails here is rejected with [`RefuseReason::Malformed`].
+    /// [`SystemError`]: the message must be dropped. A handshake that fails here is refused as
+    /// [malformed](super::handshake::RefuseReason::Malformed).
     pub fn decode(kind: Kind, payload: &[u8]) -> Result<Self, SystemError> {
         if payload.len() > SYSTEM_PAYLOAD_BYTES_MAX {
             return Err(SystemError::TooLarge { bytes: payload.len() });

@@ -133,7 +133,7 @@ impl Delivery {
     /// # Errors
     ///
     /// [`GroupError`]; [`GroupError::Stale`] if this consumer was too slow and the record was
-    /// reassigned. With [`Effect::Unknown`](zmesh_base::Effect::Unknown) the acknowledgement may
+    /// reassigned. With [`Effect::Unknown`] the acknowledgement may
     /// or may not have been applied; if not, the record is redelivered after the ack timeout.
     ///
     /// # Cancel safety
