@@ -68,7 +68,7 @@ class Models:
         if type(annotation).__name__ == "TypeAliasType":
             return self._restored(annotation.__value__, value, converts)
         if kind in UNIONS:
-            return self._restored(self._member(arguments, value, converts), value, converts)
+            return self._union(arguments, value, converts)
         if hasattr(kind, "model_validate") or is_record(kind):
             return self._record(annotation, value, converts)
         if isinstance(kind, type) and issubclass(kind, abc.Mapping) and type(value) is dict:
@@ -86,21 +86,27 @@ class Models:
             return self._reader(annotation)(value)
         return value
 
-    def _member(self, members: tuple[Any, ...], value: Any, converts: bool) -> Any:
+    def _union(self, members: tuple[Any, ...], value: Any, converts: bool) -> Any:
         members = tuple(it for it in members if it is not type(None))
         if len(members) == 1:
-            return members[0]
+            return self._restored(members[0], value, converts)
         fitting, readings = [], []
         for member in members:
             with contextlib.suppress(TypeError, ValueError):
                 readings.append(self._reader(member)(value))
                 fitting.append(member)
+        if not fitting:
+            return value
         try:
-            return fitting[closest(readings, value)] if fitting else Any
+            chosen = closest(readings, value)
         except ValueError:
             if converts:
                 raise
-            return fitting[0]
+            chosen = 0
+        if converts and len(fitting) > 1:
+            # Given a map, pydantic would choose again, and take the first member that fits.
+            return readings[chosen]
+        return self._restored(fitting[chosen], value, converts)
 
     def _collection(self, kind: Any, arguments: tuple[Any, ...], value: Any, converts: bool) -> Any:
         is_fixed = kind is tuple and ... not in arguments
