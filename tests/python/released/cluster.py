@@ -119,7 +119,7 @@ class Cluster:
         self.processes[JOINING] = self.sandbox.start(self.command(serve), self.folder, variables)
         if not self.admin_token:
             eventually(lambda: self.run(f"member add {name} --promote"))
-        self.processes[JOINING].wait_for("ready ")
+        self.processes[JOINING].wait_for('"ready":true')
 
     def check_directories(self) -> None:
         for member in self.members:
