@@ -35,12 +35,12 @@ const REGEX_NEST_MAX: u32 = 50;
 /// # Examples
 ///
 /// ```
-/// # use zmesh_protocol as zmesh;
 /// use zmesh_protocol::pattern::Pattern;
+///
 /// let pattern = Pattern::new("metrics.*.cpu")?;
 /// assert!(pattern.matches("metrics.alpha.cpu"));
 /// assert!(!pattern.matches("metrics.cpu"));
-/// # Ok::<(), zmesh::InvalidPattern>(())
+/// # Ok::<(), zmesh_protocol::pattern::InvalidPattern>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Pattern {

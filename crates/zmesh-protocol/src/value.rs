@@ -21,8 +21,8 @@ use crate::payload::{self, ELEMENTS_MAX, Format, PayloadError};
 /// # Examples
 ///
 /// ```
-/// # use zmesh_protocol as zmesh;
-/// use zmesh_mesh::wire::{envelope::Format, value};
+/// use zmesh_protocol::payload::Format;
+/// use zmesh_protocol::value;
 ///
 /// assert_eq!(value::decode::<Vec<u8>>(Format::Raw, b"[1, 2]"), Ok(vec![1, 2]));
 /// ```

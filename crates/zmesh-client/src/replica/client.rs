@@ -485,9 +485,9 @@ impl Client {
         route.replicas.iter().filter(|replica| *replica != self.node.id()).cloned().collect()
     }
 
-    /// The agreed feature level as last seen by this node; see
-    /// the level of this build. The level never decreases, so all replicas support
-    /// every feature up to it. A command of a higher level is refused as unknown.
+    /// The agreed feature level as last seen by this node: the highest that every replica of the
+    /// service understands. The level never decreases, so all replicas support every feature up to
+    /// it. A command of a higher level is refused as unknown.
     pub fn agreed_level(&self) -> u32 {
         if let Some(replica) = &self.local {
             return replica.agreed_level();

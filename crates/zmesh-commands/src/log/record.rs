@@ -96,7 +96,7 @@ impl Record {
     /// Adds headers.
     ///
     /// ```
-    /// # mod zmesh { pub use {zmesh_commands::log, zmesh::Headers}; }
+    /// # mod zmesh { pub use {zmesh_commands::log, zmesh_protocol::headers::Headers}; }
     /// use zmesh::{Headers, log::Record};
     /// let headers = Headers::from_pairs([("tenant", "a")])?;
     /// let order = Record::new("two apples").with_headers(headers);
