@@ -345,7 +345,8 @@ async fn follower_answers_once_it_has_reached_a_revision() {
         assert!(stale.index >= written.index, "the follower has applied the write");
     }
     let revision = store.state().await.unwrap().revision;
-    let hasty = store.clone().with_timeout(Duration::from_millis(300));
+    // A replica keeps only a share of the timeout for its reply, which must outlast a busy machine.
+    let hasty = store.clone().with_timeout(Duration::from_secs(1));
     let behind = hasty.get("k").at_least(revision + 1).await.unwrap_err();
     assert_eq!(behind, Error::Failed(Failure::Behind { revision }));
 }

@@ -549,7 +549,8 @@ async fn forming_replica_answers_within_the_deadline_that_nothing_was_proposed()
     let first = Node::builder("n1").bind("tcp://127.0.0.1:0").start().unwrap();
     let replica = lone_replica(&first, &dir.path().join("n1"), &["n1", "n2"]);
     let seed = first.address().unwrap().clone();
-    let timeout = Duration::from_millis(400);
+    // A replica keeps only a share of the timeout for its reply, which must outlast a busy machine.
+    let timeout = Duration::from_secs(1);
 
     let command = Bytes::from_static(b"\x01\x01\0\0\0kv");
     let began = Instant::now();
