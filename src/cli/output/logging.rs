@@ -21,7 +21,8 @@ use zmesh::config::LogFormat;
 use super::failure::{Exit, Failure};
 use super::terminal;
 
-/// Maximum lines queued for standard error, about 1 MiB; further lines are dropped.
+/// The lines that may wait for a blocked standard error; further lines are dropped. The queue can
+/// only count lines, so this stands for 1 MiB of memory at 256 bytes per line.
 const QUEUED_LINES_MAX: usize = 4_096;
 
 /// The thread that writes the lines, and the count of those that were dropped.

@@ -97,7 +97,7 @@ impl<'a> Draft<'a> {
         let order = store.order_of(start);
         let position = |row: &[u8]| order.position(row).unwrap_or_else(identity);
         // The positions of the stored rows that no run has covered yet. `None` ends the iterator,
-        // at once if the budget of work is spent.
+        // immediately if the budget of work is spent.
         let mut rest = self.visit(STEP).then(|| position(start)..position(end));
         let changes = changes.range(start, end);
         let mut changes = directed(changes, is_reverse);

@@ -49,7 +49,7 @@ impl LogMachine {
         let rows = &index.rows;
         let filter = &query.filter;
         let end = topic.end();
-        // A search either lists its offsets at once, or names a range, which is then walked only
+        // A search either lists all its offsets, or names a range, which is then walked only
         // as far as the page reaches.
         let (listed, range) = match query.search {
             RecordSearch::From(from) => (Vec::new(), from..end),
