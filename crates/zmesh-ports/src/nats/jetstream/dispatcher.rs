@@ -6,6 +6,7 @@
 //! but nothing to take, it waits for [news](super::readiness). If other ports push the same consumer,
 //! the records pass through the [`relay`]. If they pull from it, all take [turns](super::turns).
 
+mod lateness;
 mod outlet;
 
 use std::future::pending;
@@ -13,6 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lateness::Lateness;
 use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
@@ -107,6 +109,7 @@ pub(super) struct ConsumerDispatcher {
     may_have_more: bool,
     poll: Option<oneshot::Receiver<u64>>,
     last_exchange: Time,
+    lateness: Lateness,
     last_use: Time,
 }
 
@@ -144,6 +147,7 @@ impl ConsumerDispatcher {
             may_have_more: true,
             poll,
             last_exchange: clock.now(),
+            lateness: Lateness::default(),
             last_use: clock.now(),
         }
     }
@@ -334,6 +338,7 @@ impl ConsumerDispatcher {
             return Ok(());
         };
         self.seen.exchanges = taken.exchanges;
+        self.lateness.begin_exchange();
         self.poll = None;
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
         self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken, self.clock.now());
@@ -405,6 +410,11 @@ impl ConsumerDispatcher {
         let _turn = self.reads.turn().await?;
         let (handled, batches) = self.topic.read(outlet.stream.id, offsets, bytes_max).await?;
         let now = self.clock.now();
+        let waited = now.saturating_since(self.last_exchange);
+        if self.relay.is_none() && self.lateness.must_release(waited, outlet.ack_wait) {
+            self.unwanted.extend(records);
+            return Ok(records.len());
+        }
         for found in outlet.stream.reader(&self.appender.router).decode(&batches)? {
             // No record overtakes one that has found no room.
             if let Ok(at) = records[..handled].binary_search_by_key(&found.offset, |it| it.offset)
