@@ -2,10 +2,12 @@
 //!
 //! Logging never blocks or fails the caller, because a dedicated thread does the writes. If the
 //! disk is full, or the reader has closed or stalled, lines are dropped. The number of lines that
-//! found the queue full is logged when the process exits.
+//! found the queue full is logged as soon as the reader has caught up.
 
 use std::fmt;
-use std::io::Write;
+use std::io::{self, Write};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anstream::ColorChoice;
 use parking_lot::Mutex;
@@ -25,8 +27,12 @@ use super::terminal;
 /// only count lines, so this stands for 1 MiB of memory at 256 bytes per line.
 const QUEUED_LINES_MAX: usize = 4_096;
 
-/// The thread that writes the lines, and the count of those that were dropped.
-static WORKER: Mutex<Option<(WorkerGuard, ErrorCounter)>> = Mutex::new(None);
+/// The thread that writes the lines.
+static WORKER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+/// The count of the lines that found the queue full.
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+/// How many of those lines a warning has reported.
+static REPORTED: AtomicUsize = AtomicUsize::new(0);
 
 /// The layer that receives the spans of this process.
 pub(crate) type Spans = Box<dyn Layer<Registry> + Send + Sync>;
@@ -48,12 +54,14 @@ pub(crate) fn start(
         // The fields are escaped already, and the colours of the rest follow `ansi`.
         LogFormat::Text => Box::new(terminal::styled_stderr(ColorChoice::AlwaysAnsi)),
     };
+    let stderr = ReportingDrops(stderr);
     let (queue, worker) = NonBlockingBuilder::default()
         .buffered_lines_limit(QUEUED_LINES_MAX)
         .lossy(true)
         .thread_name("log")
         .finish(stderr);
-    *WORKER.lock() = Some((worker, queue.error_counter()));
+    *WORKER.lock() = Some(worker);
+    DROPPED.get_or_init(|| queue.error_counter());
     // Disable reporting of internal errors, which uses a macro that panics if the write to standard
     // error fails.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(queue);
@@ -67,15 +75,39 @@ pub(crate) fn start(
 
 /// Writes the queued lines. Waits at most a second, in case the reader has stalled.
 pub(crate) fn finish() {
-    let Some((worker, counter)) = WORKER.lock().take() else { return };
-    let dropped = counter.dropped_lines();
-    if dropped > 0 {
-        tracing::warn!(lines = dropped, "dropped log lines that could not be written");
-    }
-    if counter.dropped_lines() > dropped {
+    let Some(worker) = WORKER.lock().take() else { return };
+    if report_drops() < dropped_lines() {
         // The queue is still full. Dropping the guard would complain on standard output, which may
         // be the same stalled pipe.
         std::mem::forget(worker);
+    }
+}
+
+fn dropped_lines() -> usize {
+    DROPPED.get().map_or(0, ErrorCounter::dropped_lines)
+}
+
+/// Logs how many lines were dropped since the last report. Returns the total before that line.
+fn report_drops() -> usize {
+    let dropped = dropped_lines();
+    let lines = dropped.saturating_sub(REPORTED.fetch_max(dropped, Ordering::Relaxed));
+    if lines > 0 {
+        tracing::warn!(lines, "dropped log lines that could not be written");
+    }
+    dropped
+}
+
+/// Reports drops whenever the thread has emptied the queue, which is when it flushes.
+struct ReportingDrops(Box<dyn Write + Send>);
+
+impl Write for ReportingDrops {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        report_drops();
+        self.0.flush()
     }
 }
 

@@ -42,7 +42,8 @@ mod tests {
         let mut lateness = Lateness::default();
         waits.map(|waited| {
             lateness.begin_exchange();
-            lateness.must_release(Duration::from_millis(waited), ack_wait.map(Duration::from_millis))
+            lateness
+                .must_release(Duration::from_millis(waited), ack_wait.map(Duration::from_millis))
         })
     }
 
