@@ -8,5 +8,6 @@
 //! Pure: it uses only the reader or writer that it is given.
 
 pub use zmesh_copies::dump::{
-    Counts, DumpError, Export, ExportError, Header, Import, ImportError, Progress, Reader, Report,
+    Counts, DumpError, Export, ExportError, Header, Import, ImportError, Item, Progress, Reader,
+    Report,
 };

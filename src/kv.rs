@@ -45,11 +45,13 @@
 
 pub use zmesh_client::kv::{
     Add, Attributes, Backlog, Clear, ClearMany, Committed, Comparison, Condition, CreateFeed,
-    DeliveryTime, Entry, Error, Event, Eviction, Failure, Feed, Fence, Field, Get, GetMany, Guard,
-    InvalidCommand, InvalidRevision, KeyRange, KeyRef, Kind, Kv, Lease, Limits, List, Operation,
-    OutboxTxn, Page, PagedList, Pages, PendingRecord, Position, Revision, SERVICE, Selection, Set,
-    SetMany, Settled, Stale, State, StepResult, Transaction, Txn, Unmet, Usage, Watch, WatchFrom,
-    Written,
+    DeliveryTime, Entry, Error, Event, Events, Eviction, Failure, Feed, Fence, Field, Get, GetMany,
+    Guard, InvalidCommand, InvalidRevision, KeyRange, KeyRef, Kind, Kv, Lease, Limits, List,
+    Operation, OutboxTxn, Page, PagedList, Pages, PendingRecord, Position, Revision, SERVICE,
+    Selection, Set, SetMany, Settled, Stale, State, StepResult, Transaction, Txn, Unmet, Usage,
+    Watch, WatchFrom, Written,
 };
+pub use zmesh_commands::kv::command::attributes::LogTime;
+pub use zmesh_commands::kv::command::ceiling::Ceiling;
 #[cfg(feature = "replica")]
 pub use zmesh_server::kv::KvMachine;

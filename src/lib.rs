@@ -133,7 +133,7 @@ pub mod json {
 pub use zmesh_base::{Effect, ErrorCode, Incarnation, InvalidNodeId, NodeId};
 pub use zmesh_mesh::link::heartbeat::{Heartbeat, InvalidHeartbeat};
 pub use zmesh_mesh::link::identity::{LeaveReason, PeerInfo};
-pub use zmesh_mesh::link::trust::NotDialed;
+pub use zmesh_mesh::link::trust::{NotDialed, NotDialedReason};
 pub use zmesh_mesh::{
     Any, AsMesh, BoxedOutcome, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, InvalidLabels, InvalidMessage, Keep, Lagged, Mesh, Middleware, Next, NodeStatus, On,
@@ -143,5 +143,5 @@ pub use zmesh_mesh::{
 pub use zmesh_node::{Builder, IntoAddress, Node};
 pub use zmesh_protocol::headers::{Headers, InvalidHeader};
 pub use zmesh_protocol::labels::Labels;
-pub use zmesh_protocol::pattern::InvalidPattern;
+pub use zmesh_protocol::pattern::{InvalidPattern, Verb};
 pub use zmesh_transport::transport::{Address, InvalidAddress};

@@ -4,6 +4,8 @@
 //! address is its *listener*. The link is up from the handshake until either end says goodbye, or
 //! stays silent for the ghost timeout of the [`Heartbeat`](crate::Heartbeat).
 
+pub use zmesh_mesh::wire::handshake::RefuseReason;
+
 /// The end that connects.
 pub mod dialer {
     pub use zmesh_mesh::link::dialer::DialerEvent;

@@ -9,6 +9,6 @@
 //! neither loses nor duplicates anything.
 
 pub use zmesh_copies::mirror::{
-    ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, What, get,
-    promote, promote_all,
+    ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, Status, What,
+    get, promote, promote_all,
 };

@@ -6,15 +6,15 @@
 
 pub mod session;
 
-pub use zmesh_base::member::Role;
+pub use zmesh_base::member::{FollowerState, Role};
 pub use zmesh_client::replica::{
     AckLevel, Acknowledged, Acks, Admin, Applied, Client, ClientError, CommandId, InvalidAcks,
-    ReplicaError, Roster, RosterMember, StopCause, Stopped,
+    ReplicaError, Roster, RosterMember, RosterProgress, StopCause, Stopped,
 };
 #[cfg(feature = "replica")]
 pub use zmesh_member::{Replica, block_on};
 #[cfg(feature = "replica")]
 pub use zmesh_replica::{
-    Alarm, AppliedLog, Effects, Image, InvalidSnapshot, Leadership, Machine, Options,
-    ReplicaSettings, SyncMode,
+    Alarm, AppliedCommands, AppliedLog, AppliedLogError, Effects, Image, InvalidSnapshot,
+    Leadership, Machine, Options, ReplicaSettings, SyncMode,
 };

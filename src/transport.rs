@@ -5,4 +5,4 @@
 
 pub mod memory;
 
-pub use zmesh_transport::transport::{BindError, Counters, Kind, Transport};
+pub use zmesh_transport::transport::{BindError, Counters, Kind, Options, Transport};

@@ -12,6 +12,7 @@ use zmesh::replica::{self, AckLevel, Acknowledged, Acks, Client};
 use zmesh::testing::TestCluster;
 use zmesh::{Effect, ErrorCode};
 use zmesh_commands::kv::table::SetKey;
+use zmesh_member::internals::*;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{InSync, Progress, Store};
 use zmesh_storage::consensus::{self, Log};

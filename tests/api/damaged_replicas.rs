@@ -13,7 +13,9 @@ use zmesh::replica::{
     AppliedLog, Client, Effects, Image, InvalidSnapshot, Machine, Options, StopCause,
 };
 use zmesh::testing::TestCluster;
+use zmesh_member::internals::*;
 use zmesh_replica::Progress;
+use zmesh_server::internals::*;
 use zmesh_storage::wal;
 use zmesh_testkit::waiting::{DEADLINE, status, until};
 

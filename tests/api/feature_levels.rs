@@ -9,6 +9,7 @@ use zmesh::replica::{Replica, ReplicaError, ReplicaSettings};
 use zmesh::transport::memory::Network;
 use zmesh::{Address, Node};
 use zmesh_base::feature::LEVEL_FLOOR;
+use zmesh_member::internals::*;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::labels::{LEVEL_LABEL, raft_id_label};
 use zmesh_replica::FEATURE_LEVEL;

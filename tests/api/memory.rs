@@ -14,6 +14,7 @@ use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{ErrorCode, Node};
 use zmesh_base::memory::Priority;
+use zmesh_mesh::internals::*;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 const MIB: usize = 1 << 20;

@@ -17,6 +17,8 @@ use zmesh::transport::memory::Network;
 use zmesh::{Address, ErrorCode, Headers, Node};
 use zmesh_base::Wall;
 use zmesh_client::internals::*;
+use zmesh_node::internals::*;
+use zmesh_server::internals::*;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 use zmesh_transport::transport::Options;

@@ -13,6 +13,7 @@ use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
 use zmesh::{Address, Node};
 use zmesh_base::memory::Priority;
+use zmesh_mesh::internals::*;
 use zmesh_ports::tcp::Server;
 use zmesh_ports::tcp::kv::Replies;
 use zmesh_testkit::waiting::{DEADLINE, until};

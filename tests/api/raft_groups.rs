@@ -13,6 +13,7 @@ use zmesh::replica::{Client, Options, ReplicaSettings, Role};
 use zmesh::testing::TestCluster;
 use zmesh::{Heartbeat, Node};
 use zmesh_commands::log::group_of;
+use zmesh_server::internals::*;
 use zmesh_testkit::journal::Journal;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 

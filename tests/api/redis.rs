@@ -8,6 +8,7 @@ use zmesh::kv::Limits;
 use zmesh::testing::TestCluster;
 use zmesh_base::feature::Feature;
 use zmesh_ports::tcp::{RedisOptions, Security, Server};
+use zmesh_server::internals::*;
 use zmesh_storage::wal::Disk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

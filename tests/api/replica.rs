@@ -23,6 +23,7 @@ use zmesh_testkit::waiting::{DEADLINE, until};
 pub(crate) mod frozen;
 
 use frozen::FrozenDisk;
+use zmesh_member::internals::*;
 
 /// How far a busy machine may overrun a caller's deadline.
 const SLACK: Duration = Duration::from_secs(8);

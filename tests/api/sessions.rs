@@ -19,6 +19,7 @@ use zmesh::replica::{
 use zmesh::testing::TestCluster;
 use zmesh::transport::memory::Network;
 use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
+use zmesh_member::internals::*;
 use zmesh_protocol::replica::submission::Submission;
 use zmesh_replica::{FEATURE_LEVEL, Progress};
 use zmesh_storage::wal::{self, MemoryDisk};

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use zmesh::ErrorCode;
 use zmesh::replica::{self, AckLevel, Acks, SyncMode};
 use zmesh::testing::TestCluster;
+use zmesh_member::internals::*;
 use zmesh_replica::{Progress, Status};
+use zmesh_server::internals::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

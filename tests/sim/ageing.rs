@@ -29,8 +29,10 @@ use zmesh_base::account::{StatePart, StatePlan};
 use zmesh_commands::log::subjects::{GroupDefinition, GroupStart, ID_HEADER, TTL_HEADER};
 use zmesh_commands::log::table::DefineGroup;
 use zmesh_node::__private::state_account;
+use zmesh_node::internals::*;
 use zmesh_protocol::access::AUDIT_TOPIC;
 use zmesh_protocol::codec::Row;
+use zmesh_server::internals::*;
 use zmesh_storage::consensus;
 use zmesh_storage::wal::{self, Disk, MemoryDisk};
 

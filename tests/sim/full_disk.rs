@@ -10,6 +10,7 @@ use zmesh::log::{Log, Record};
 use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::Network;
 use zmesh::{Address, ErrorCode, Node};
+use zmesh_server::internals::*;
 use zmesh_storage::wal::{self, Disk, MemoryDisk, OpenMode};
 use zmesh_transport::transport::Options;
 

@@ -9,6 +9,8 @@ use zmesh::replica::{Replica, ReplicaSettings};
 use zmesh::transport::memory::Network;
 use zmesh::{Address, Node, NodeId};
 use zmesh_base::Wall;
+use zmesh_node::internals::*;
+use zmesh_server::internals::*;
 use zmesh_storage::wal::{self, MemoryDisk};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

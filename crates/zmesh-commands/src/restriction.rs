@@ -15,6 +15,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_protocol::access::{AUDIT_TOPIC, ByteQuota, Ranges, Rights, Span, Verb};
+use zmesh_protocol::internals::*;
 
 use crate::codec::{Malformed, Reader, Row, Writer};
 use crate::kv::KeyRange;

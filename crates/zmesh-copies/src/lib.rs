@@ -6,6 +6,7 @@ pub mod backup;
 mod cuts;
 pub mod dump;
 mod feed_repair;
+pub mod internals;
 mod kv;
 mod levels;
 mod log;

@@ -25,12 +25,11 @@ use zmesh_storage::wal::{Disk, RealDisk};
 use super::admission::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
 use super::mesh::{NodeMesh, withdraw};
-use super::placement;
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
 use super::successor::successor;
 use super::task_failures::{TaskFailure, TaskFailures};
-use super::{bootstrap, service};
+use super::{bootstrap, placement, service};
 
 /// A handle to a running replica. Clones are cheap and refer to the same replica.
 ///
@@ -151,7 +150,8 @@ impl Replica {
     /// # Panics
     ///
     /// Same as [`start`](Self::start).
-    pub fn start_on<M>(
+    #[internal]
+    pub(crate) fn start_on<M>(
         disk: Arc<dyn Disk>,
         node: &Mesh,
         name: &'static str,
@@ -176,7 +176,8 @@ impl Replica {
     /// # Panics
     ///
     /// Outside a tokio runtime.
-    pub fn try_start_on<M>(
+    #[internal]
+    pub(crate) fn try_start_on<M>(
         disk: Arc<dyn Disk>,
         node: &Mesh,
         name: &'static str,
@@ -263,7 +264,8 @@ impl Replica {
     }
 
     /// Watches the set of in-sync voters, which is empty while this replica is not the leader.
-    pub fn in_sync(&self) -> tokio::sync::watch::Receiver<InSync> {
+    #[internal]
+    pub(crate) fn in_sync(&self) -> tokio::sync::watch::Receiver<InSync> {
         self.handle.shared.driver.in_sync.subscribe_unordered()
     }
 
@@ -416,7 +418,8 @@ impl Replica {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn status(&self) -> Progress {
+    #[internal]
+    pub(crate) async fn status(&self) -> Progress {
         self.handle.shared.driver.status().await
     }
 

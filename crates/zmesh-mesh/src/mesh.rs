@@ -117,7 +117,8 @@ impl Mesh {
 
     /// The node's memory budget, from which its ports and replicas reserve memory for requests and
     /// replies. Its size follows from `Builder::memory_max`, and is 1 GiB without that.
-    pub fn budget(&self) -> &Budget {
+    #[internal]
+    pub(crate) fn budget(&self) -> &Budget {
         &self.handle.memory.budget
     }
 

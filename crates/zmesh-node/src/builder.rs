@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use zmesh_base::Wall;
+use zmesh_base::{Wall, internals};
 use zmesh_mesh::link::heartbeat::Heartbeat;
 use zmesh_mesh::link::send_queue::QueueLimits;
 use zmesh_mesh::message::peer_choice::Filter;
@@ -35,6 +35,7 @@ impl Node {
     }
 }
 
+#[internals]
 impl Builder {
     /// The name of the node's mesh [default: `zmesh`]. Nodes with different cluster names refuse
     /// each other.
@@ -180,7 +181,8 @@ impl Builder {
 
     /// The wall clock, for record timestamps and the store's time [default: the system clock]. For
     /// simulations.
-    pub fn wall(mut self, wall: Wall) -> Self {
+    #[internal]
+    pub(crate) fn wall(mut self, wall: Wall) -> Self {
         self.options.wall = wall;
         self
     }

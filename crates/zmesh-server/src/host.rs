@@ -13,6 +13,7 @@ use zmesh_base::account::StatePlan;
 use zmesh_base::{internals, watch};
 use zmesh_copies::CopyService;
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_member::leader_task::spawn_leader_task;
 use zmesh_mesh::RegisterError;
 use zmesh_mesh::internals::*;
@@ -215,7 +216,8 @@ impl Host {
     /// # Panics
     ///
     /// Panics in the same cases as [`start`](Self::start).
-    pub fn start_on(
+    #[internal]
+    pub(crate) fn start_on(
         disk: Arc<dyn Disk>,
         node: &Node,
         settings: &ReplicaSettings,
@@ -312,7 +314,8 @@ impl Host {
     /// # Cancel safety
     ///
     /// Nothing is lost if the future is dropped.
-    pub async fn disagreement(&self, node: &Node) -> GroupsDisagree {
+    #[internal]
+    pub(crate) async fn disagreement(&self, node: &Node) -> GroupsDisagree {
         let mut events = node.events();
         let ours = self.groups.to_string();
         while self.is_forming().await {

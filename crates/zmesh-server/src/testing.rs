@@ -29,12 +29,14 @@ use crate::wal;
 
 mod health;
 mod levels;
-mod power;
+pub(crate) mod power;
 mod running;
 mod services;
 
 use running::{Launch, RunningNode};
 use services::CustomService;
+use zmesh_base::internals;
+use zmesh_member::internals::*;
 
 /// How long a cluster may take to form and elect a leader, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -159,6 +161,7 @@ pub enum TestError {
     Wait(#[from] WaitError),
 }
 
+#[internals]
 impl TestClusterBuilder {
     /// Sets the failure detection timing [default: a ping every 100 ms, lost after 2 s].
     pub fn heartbeat(mut self, heartbeat: Heartbeat) -> Self {
@@ -174,7 +177,8 @@ impl TestClusterBuilder {
     }
 
     /// Sets the WAL options [default: segments of 4 MiB and no reserve].
-    pub fn wal(mut self, options: wal::Options) -> Self {
+    #[internal]
+    pub(crate) fn wal(mut self, options: wal::Options) -> Self {
         self.config.wal = options;
         self
     }

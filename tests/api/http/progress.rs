@@ -6,6 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use zmesh::kv::Kv;
 use zmesh::replica::Role;
 use zmesh_ports::tcp::Server;
+use zmesh_server::internals::*;
 use zmesh_testkit::waiting::{status, until};
 
 use super::*;

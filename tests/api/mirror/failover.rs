@@ -9,6 +9,7 @@ use zmesh::log::groups::{Consumer, GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, Mirror, MirrorError, State, What};
 use zmesh::testing::TestCluster;
+use zmesh_node::internals::*;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{all, append, keys, wait_for_same_keys, wait_for_same_records};

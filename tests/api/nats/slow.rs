@@ -2,6 +2,7 @@
 
 use zmesh::{Heartbeat, Node};
 use zmesh_base::memory::Priority;
+use zmesh_mesh::internals::*;
 use zmesh_ports::tcp::NatsOptions;
 use zmesh_testkit::waiting::{DEADLINE, until};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use zmesh::testing::TestCluster;
 use zmesh::{HandlerError, Node, Peer};
+use zmesh_mesh::internals::*;
 use zmesh_testkit::waiting::until;
 
 use super::{Port, error};

@@ -10,6 +10,7 @@ use zmesh::mirror::{self, ClusterMirror, State};
 use zmesh::replica::{Admin, Options, Replica};
 use zmesh::testing::TestCluster;
 use zmesh_replica::FEATURE_LEVEL;
+use zmesh_server::internals::*;
 use zmesh_storage::wal;
 use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 

@@ -9,6 +9,7 @@ use zmesh::Node;
 use zmesh::replica::{AckLevel, SyncMode};
 use zmesh::transport::memory::Station;
 use zmesh_base::{Time, Wall};
+use zmesh_node::internals::*;
 use zmesh_testkit::schema::CLIENTS;
 use zmesh_testkit::workload::Workload;
 

@@ -10,6 +10,8 @@ use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::{Network, Station};
 use zmesh::{Address, Node, NodeId};
 use zmesh_base::Wall;
+use zmesh_node::internals::*;
+use zmesh_server::internals::*;
 use zmesh_storage::wal::{Disk, MemoryDisk};
 use zmesh_transport::transport::Options;
 

@@ -19,6 +19,7 @@ use zmesh_testkit::final_state::{FinalState, SERVICES, agree, final_state, repor
 use zmesh_testkit::oracle::{Counts, Oracle};
 use zmesh_testkit::plan::{Kind, Mutant, Plan, ms};
 use zmesh_testkit::trace::Trace;
+use zmesh_transport::internals::*;
 
 use crate::cluster::bank::Bank;
 use crate::cluster::clients::Clients;

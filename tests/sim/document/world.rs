@@ -14,8 +14,11 @@ use zmesh::replica::{self, ReplicaSettings, Role};
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::{Address, Heartbeat, Node, NodeId};
 use zmesh_base::{Time, Wall};
+use zmesh_node::internals::*;
+use zmesh_server::internals::*;
 use zmesh_storage::consensus;
 use zmesh_storage::wal::{self, Keep, MemoryDisk};
+use zmesh_transport::internals::*;
 
 use crate::document::editor::{DOCUMENT, Editor, mirror};
 use crate::document::foreign;

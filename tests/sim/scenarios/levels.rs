@@ -3,6 +3,7 @@
 
 use zmesh::ErrorCode;
 use zmesh::replica::AckLevel;
+use zmesh_member::internals::*;
 use zmesh_replica::InSync;
 
 use super::*;

@@ -25,6 +25,7 @@ use super::operation::{self, MemberVerb, OperationKind};
 use super::roster::{HashReport, Roster};
 
 pub(crate) mod enroll;
+use zmesh_base::internals;
 
 /// Lists and changes the members of one service, without a local replica.
 ///
@@ -48,6 +49,7 @@ pub struct Admin {
     clock: Clock,
 }
 
+#[internals]
 impl Admin {
     /// Manages the members of `service`, such as `kv`.
     pub fn new(node: &impl AsMesh, service: &str) -> Self {
@@ -210,7 +212,8 @@ impl Admin {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn hashes(
+    #[internal]
+    pub(crate) async fn hashes(
         &self,
         node: &NodeId,
         timeout: Duration,

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh};
 use zmesh_node::__private::{pinned_cuts, submit_copy};

@@ -52,6 +52,7 @@ use preflight::{DumpPreview, Preflight};
 use subjects::RestoredIndex;
 use topic::Restored;
 use unchanged::Present;
+use zmesh_base::internals;
 use zmesh_node::internals::*;
 
 /// The timeout for one operation.
@@ -99,6 +100,7 @@ pub struct Import {
     indexes: Vec<RestoredIndex>,
 }
 
+#[internals]
 impl Import {
     /// The cursor that holds a [selected](Self::select) topic. Clearing it ends the hold.
     pub const HOLD_CURSOR: &str = RESTORED;
@@ -157,7 +159,8 @@ impl Import {
     /// until its cursor [`HOLD_CURSOR`](Self::HOLD_CURSOR) is cleared. After a [check](Self::check),
     /// a topic that lacks nothing is left as it is, and a whole import also holds the topics that it
     /// returns to the cluster from which they were dumped, if that has keys.
-    pub fn select(self, selection: DumpSelection) -> Self {
+    #[internal]
+    pub(crate) fn select(self, selection: DumpSelection) -> Self {
         Self { selection: Some(selection), ..self }
     }
 
@@ -172,7 +175,8 @@ impl Import {
     }
 
     /// Returns what the import will change, once it has been [checked](Self::check).
-    pub fn plan(&self) -> &ImportPlan {
+    #[internal]
+    pub(crate) fn plan(&self) -> &ImportPlan {
         &self.plan
     }
 
@@ -206,7 +210,8 @@ impl Import {
     }
 
     /// Returns the credentials of the dump that have become valid in the cluster.
-    pub fn revived_credentials(&self) -> &[RevivedCredentials] {
+    #[internal]
+    pub(crate) fn revived_credentials(&self) -> &[RevivedCredentials] {
         &self.revived
     }
 

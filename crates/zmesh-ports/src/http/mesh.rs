@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use zmesh_base::erased;
 use zmesh_base::limit::{HTTP_STREAMS, HTTP_TOPIC_STREAMS};
 use zmesh_commands::internals::*;
+use zmesh_mesh::internals::*;
 use zmesh_node::__private::is_stalled;
 use zmesh_node::Node;
 use zmesh_protocol::codec::Row;

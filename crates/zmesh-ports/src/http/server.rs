@@ -24,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::limit::{HTTP_HEADER_BYTES, HTTP_HEADERS_TIMEOUT, STOP_GRACE, STOP_WAIT_GRACE};
+use zmesh_mesh::internals::*;
 use zmesh_mesh::trace::Span;
 
 use super::api::events::EventSource;

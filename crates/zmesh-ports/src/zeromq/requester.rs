@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use zmesh_base::limit::{STOP_GRACE, STOP_WAIT_GRACE, ZEROMQ_MESSAGE_BYTES, ZEROMQ_REQUESTS};
+use zmesh_mesh::internals::*;
 
 use super::decoder::{ZmtpInput, size};
 use super::operations::{self, Reply};

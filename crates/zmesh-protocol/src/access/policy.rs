@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use zmesh_base::{NodeId, SmallMap};
+use zmesh_base::{NodeId, SmallMap, internals};
 use zmesh_transport::keys::{PublicKey, Role};
 
 use super::definition::{Definition, JoinToken, has_expired};
@@ -50,6 +50,7 @@ pub enum Decision {
     NotEnforced,
 }
 
+#[internals]
 impl Policy {
     /// Compiles a definition. It must be compiled again at its [next expiry](Self::next_expiry).
     pub fn new(definition: impl Into<Arc<Definition>>, now: SystemTime) -> Self {
@@ -199,7 +200,8 @@ impl Policy {
     }
 
     /// Explains the result of [`Rights::check`].
-    pub fn explain(&self, identity: &Identity, verb: Verb, name: &[u8]) -> Decision {
+    #[internal]
+    pub(crate) fn explain(&self, identity: &Identity, verb: Verb, name: &[u8]) -> Decision {
         if let Err(denied) = self.rights(identity).check(verb, name) {
             return Decision::Denied(denied);
         }

@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_base::internals;
 
 use super::denied::{Cause, Denied};
 use super::identity::Identity;
@@ -82,6 +83,7 @@ impl Grants {
     }
 }
 
+#[internals]
 impl Rights {
     /// The rights of an administrator, and of everybody in a mesh without a policy.
     pub const UNRESTRICTED: Self = Self(None);
@@ -165,7 +167,8 @@ impl Rights {
     }
 
     /// The allowed parts of the keys from `start` to `end`, sorted and disjoint.
-    pub fn parts(&self, verb: Verb, start: &[u8], end: &[u8]) -> Vec<Span> {
+    #[internal]
+    pub(crate) fn parts(&self, verb: Verb, start: &[u8], end: &[u8]) -> Vec<Span> {
         let start = Bytes::copy_from_slice(start);
         let end = Bytes::copy_from_slice(end);
         let mut parts = vec![Span { start, end }];

@@ -20,8 +20,10 @@ use zmesh_log::upkeep::cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivor
 use zmesh_log::upkeep::{KEYS_MAX, Latest};
 use zmesh_log::{HostedLog, LogMachine};
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_mesh::RegisterError;
+use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 use zmesh_replica::ReplicaSettings;
 

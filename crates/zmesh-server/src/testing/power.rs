@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use zmesh_base::internals;
 use zmesh_replica::SyncMode;
 
 use super::{TestCluster, TestClusterBuilder};
@@ -22,6 +23,7 @@ impl TestClusterBuilder {
     }
 }
 
+#[internals]
 impl TestCluster {
     /// Kills a node and simulates a power cut: unsynced writes are lost, and synced ones survive a
     /// restart.
@@ -38,7 +40,8 @@ impl TestCluster {
 
     /// Returns a node's disk, if the cluster uses
     /// [`memory_disks`](TestClusterBuilder::memory_disks).
-    pub fn disk(&self, number: usize) -> Option<&MemoryDisk> {
+    #[internal]
+    pub(crate) fn disk(&self, number: usize) -> Option<&MemoryDisk> {
         self.members[number].disk.as_ref()
     }
 }

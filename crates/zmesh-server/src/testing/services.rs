@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_node::Node;
 use zmesh_replica::{ReplicaSettings, StateMachine};
 

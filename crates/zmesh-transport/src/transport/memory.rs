@@ -16,6 +16,8 @@ use tokio::time::Sleep;
 
 mod core;
 
+use zmesh_base::internals;
+
 use self::core::Core;
 use super::{
     Address, BindError, Counters, DialError, Event, LinkId, Options, Report, Route, RoutingId,
@@ -73,6 +75,7 @@ impl TimeSource {
     }
 }
 
+#[internals]
 impl Network {
     /// A network without faults that draws every random choice from `seed`.
     pub fn new(seed: u64) -> Self {
@@ -92,7 +95,8 @@ impl Network {
 
     /// Sets the [manual clock](Self::by_hand) to `to`, and wakes the transports that have received
     /// something. Has no effect on a network that uses the runtime's clock.
-    pub fn advance(&self, to: Time) {
+    #[internal]
+    pub(crate) fn advance(&self, to: Time) {
         if let TimeSource::Manual(now) = &mut self.hub.lock().time_source {
             *now = to;
         }

@@ -20,6 +20,7 @@ use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh::{Effect, kv};
 use zmesh_copies::backup::BackupName;
 use zmesh_copies::dump::{PlannedTopic, RevivedCredentials};
+use zmesh_copies::internals::*;
 use zmesh_protocol::internals::*;
 
 use super::backup;

@@ -14,6 +14,7 @@ use zmesh::replica::Admin;
 use zmesh::{Effect, ErrorCode, NodeId};
 use zmesh_base::SmallMap;
 use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_client::internals::*;
 use zmesh_protocol::replica::roster::HashAt;
 
 use crate::cli::connect::client::Client;

@@ -25,6 +25,8 @@ use zmesh::replica::ReplicaSettings;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::{Address, Node};
 use zmesh_base::{Time, Wall};
+use zmesh_node::internals::*;
+use zmesh_server::internals::*;
 use zmesh_storage::wal::MemoryDisk;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;

@@ -16,6 +16,7 @@ use zmesh_replica::FEATURE_LEVEL;
 use zmesh_testkit::final_state::agree;
 use zmesh_testkit::oracle::Oracle;
 use zmesh_testkit::trace::Trace;
+use zmesh_transport::internals::*;
 
 use super::checker;
 use super::connection::Connection;

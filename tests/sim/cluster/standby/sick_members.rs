@@ -8,6 +8,8 @@ use std::path::Path;
 use zmesh::jobs::Jobs;
 use zmesh::replica::Admin;
 use zmesh_copies::dump::DumpSelection;
+use zmesh_copies::internals::*;
+use zmesh_member::internals::*;
 use zmesh_storage::wal::{Disk, MemoryDisk};
 
 use super::restores::{Parts, dump, parts};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use zmesh_mesh::internals::*;
 
 use super::Router;
 use crate::memory::{Priority, Reservation};

@@ -9,6 +9,7 @@ use zmesh::access::{Change, Definition, Identity, Policy, Quota, Rule, Scope, Ve
 use zmesh::config::Size;
 use zmesh::keys::Role;
 use zmesh_protocol::access::Decision;
+use zmesh_protocol::internals::*;
 
 use super::{Force, PolicySession};
 use crate::cli::arguments::or_none::OrNone;
