@@ -17,6 +17,7 @@ use zmesh::{Effect, ErrorCode, Headers, Node};
 use zmesh_client::internals::*;
 use zmesh_commands::log::table::ReadRecords;
 use zmesh_commands::log::{Append, Read, group_of};
+use zmesh_member::internals::*;
 use zmesh_protocol::codec::Row;
 use zmesh_replica::Progress;
 use zmesh_server::log::Upkeep;

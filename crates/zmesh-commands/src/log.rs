@@ -4,7 +4,6 @@ pub mod ancestry;
 pub mod batch;
 pub mod command;
 pub mod consumers;
-pub mod health;
 pub mod jobs;
 pub mod name;
 pub mod options;
@@ -36,6 +35,9 @@ pub use record::{
 };
 pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
 
+use crate::codec::Wire;
+use crate::log::groups::GroupStatus;
+
 /// The public types of consumer groups.
 pub mod groups {
     pub use super::consumers::failure::JobFailure;
@@ -45,4 +47,25 @@ pub mod groups {
         MEMBERS_MAX, MemberStatus, Outcome, PENDING_MAX, Refusal, Settlement, Start, TIMEOUT_MAX,
         TIMEOUT_MIN, Verdict, WheelKind,
     };
+}
+
+/// The verdicts on one topic.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub struct TopicHealth {
+    /// The records of a queue that has neither a consumer group nor a cursor.
+    pub unclaimed: u64,
+    /// The first consumer groups by name, without the temporary ones that take no acknowledgements.
+    pub groups: Vec<GroupHealth>,
+}
+
+/// The verdicts on one consumer group.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct GroupHealth {
+    /// Its numbers.
+    pub status: GroupStatus,
+    /// The records that it could deliver now, if nobody works for it and it is not paused.
+    pub unattended: u64,
+    /// The records that were removed before it had finished them. `None` in a topic in which new
+    /// records replace old ones by design.
+    pub lost: Option<u64>,
 }

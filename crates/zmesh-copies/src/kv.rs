@@ -3,7 +3,7 @@
 pub(crate) mod whole;
 
 pub(crate) use zmesh_client::kv::*;
-pub(crate) use zmesh_store::rows::{layout, mirror, outbox};
+pub(crate) use zmesh_store::rows::{layout, outbox};
 pub(crate) use zmesh_store::{KvMachine, LEASE_TTL_MIN, StoreBase, restore_allowance};
 
 use crate::codec::Wire as _;

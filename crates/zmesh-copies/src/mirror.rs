@@ -28,7 +28,6 @@ mod duplicates;
 mod held;
 mod json;
 mod keys;
-mod notes;
 mod outbox;
 mod promotion;
 mod replaced;
@@ -45,18 +44,24 @@ mod topic;
 mod upstream;
 mod whole;
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use checks::Clusters;
 pub use cluster::ClusterMirror;
 pub use cluster_promotion::{ClusterPromotion, force_promote_all, promote_all};
 pub(crate) use held::WaitingEntry;
 pub use promotion::{Promotion, Undone, force_undo, promote, undo};
 pub use revisions::get;
+use serde::{Deserialize, Serialize};
 pub use service::serve_requests;
 pub(crate) use standby::Standby;
 pub(crate) use standby_groups::is_standby;
 pub use status::{Report, State, Status, known, known_with_log, reports, status};
 pub use whole::compare::{ClusterComparison, compare};
 use zmesh_mesh::internals::*;
+use zmesh_node::access::Definition;
+use zmesh_protocol::access::ledger::{CredentialLedger, StoredPolicy};
 
 /// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
@@ -434,4 +439,38 @@ fn is_source_replaced(code: ErrorCode) -> bool {
 /// The name that stands for a whole cluster in errors and reports: the keys with the empty prefix.
 const fn all_keys() -> What {
     What::Keys(String::new())
+}
+
+/// Why a new topic is omitted.
+const NOT_YET: &str = "it was not copied yet";
+
+/// The value of the key [`CLUSTER`](super::checkpoint::CLUSTER).
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+struct ClusterNotes {
+    /// The source's access policy, without join tokens. Enforcing it could lock the mirror out, so
+    /// only a promotion applies it.
+    policy: Option<Definition>,
+    /// The source's revocations.
+    #[serde(skip_serializing_if = "CredentialLedger::is_empty")]
+    ledger: CredentialLedger,
+    /// Whether the target's data was replaced. A promotion then replaces the policy too.
+    replaces: bool,
+    /// The parts that are not being copied, such as `topic orders`, each with the reason.
+    omitted: BTreeMap<String, String>,
+}
+
+impl ClusterNotes {
+    /// Parses the value. Invalid JSON yields empty notes.
+    fn of(value: &[u8]) -> Self {
+        serde_json::from_slice(value).unwrap_or_default()
+    }
+
+    fn stored_policy(&self) -> Option<StoredPolicy> {
+        Some(StoredPolicy { definition: self.policy.clone()?, ledger: self.ledger.clone() })
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
 }

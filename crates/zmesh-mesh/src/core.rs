@@ -46,7 +46,7 @@ use crate::link::unlinked::causes::MissingLinks;
 use crate::link::unlinked::isolation::Isolation;
 use crate::message::in_flight::RequestTable;
 use crate::message::peer_choice::Chooser;
-use crate::message::recipients::barred::BarredNodes;
+use crate::message::recipients::BarredNodes;
 use crate::message::{Inbound, Reply, ReplyTo};
 use crate::peers::Peers;
 use crate::relay::tunnels::{Tunnels, tunnel_of};

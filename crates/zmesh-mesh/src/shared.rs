@@ -25,7 +25,7 @@ use crate::lifecycle::{Lifecycle, Phase};
 use crate::message::burst::{BURST_BYTES_MAX, Burst};
 use crate::message::flow_control::window::Windows;
 use crate::message::peer_choice::{Choice, Filter};
-use crate::message::stalls::mark::RequestMark;
+use crate::message::stalls::RequestMark;
 use crate::message::{Message, Reply};
 use crate::rights::guard::PolicyGuard;
 

@@ -3,7 +3,7 @@
 use zmesh_base::erased;
 use zmesh_client::internals::*;
 use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
-use zmesh_commands::log::health::TopicHealth;
+use zmesh_commands::log::TopicHealth;
 #[cfg(feature = "replica")]
 use zmesh_member::internals::*;
 use zmesh_mesh::internals::*;

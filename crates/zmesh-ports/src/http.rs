@@ -14,8 +14,8 @@ use std::{fmt, io};
 use zmesh_node::Node;
 
 use crate::host::Host;
+use crate::port::Security;
 use crate::port::listen::{ListenError, Listening, host_and_port};
-use crate::port::security::Security;
 use crate::status::Build;
 use crate::transport::Address;
 

@@ -46,7 +46,6 @@ use crate::feature::Feature;
 
 mod cuts;
 mod forwarding;
-mod inner_log;
 mod merging;
 mod names;
 #[allow(missing_docs, reason = "no API")]
@@ -63,6 +62,9 @@ pub use pins::{PinnedCuts, PinnedState};
 use responses::{KeptResponse, ResponseCache};
 use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
 use standby::StandbyProgress;
+use zmesh_protocol::replica::copy;
+
+use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 
 /// How far a [leap](StateMachine::leap) or a promotion raises the assigned numbers: more than a cluster
 /// uses in years.
@@ -505,6 +507,29 @@ fn inner_timer_id(id: u64) -> u64 {
 fn wrap_timer(alarm: Alarm) -> Alarm {
     let command = Submission::Once { command: alarm.command }.encode();
     Alarm { id: inner_timer_id(alarm.id), command, ..alarm }
+}
+
+/// The applied log, as the inner machine sees it.
+struct InnerLog<'a>(&'a dyn AppliedLog);
+
+#[deny(clippy::missing_trait_methods)]
+impl AppliedLog for InnerLog<'_> {
+    fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
+        let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
+        let inside = commands.into_iter();
+        let inside = inside.filter_map(|(index, bytes)| {
+            Some((index, submission::command_of(&bytes).or_else(|| copy::staged_changes(&bytes))?))
+        });
+        Ok(AppliedCommands { commands: inside.collect(), next })
+    }
+
+    fn now(&self) -> Option<u64> {
+        self.0.now()
+    }
+
+    fn depends_on_now(&self) {
+        self.0.depends_on_now();
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ pub mod script;
 
 pub use zmesh_client::kv::*;
 pub use zmesh_store::redis::{self, messages};
-pub use zmesh_store::rows::{layout, mirror};
+pub use zmesh_store::rows::layout;
 pub use zmesh_store::{
     KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, Rehearsal, due_times,
     notifications, rehearse,

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use zmesh_base::time::{Clock, Time};
-use zmesh_copies::internals::*;
 use zmesh_member::Replica;
 use zmesh_member::leader_task::{
     Leader, LeaderTask, RepeatedFailure, TaskError, spawn_leader_task,

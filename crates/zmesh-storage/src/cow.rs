@@ -6,9 +6,34 @@
 mod map;
 mod queue;
 mod set;
-mod sort_key;
 
 pub use map::{Map, MapPath, Range};
 pub use queue::Queue;
 pub use set::SortedSet;
-pub use sort_key::SortKey;
+
+/// A key whose order can be approximated by comparing bytes.
+pub trait SortKey: Ord {
+    /// Bytes that never decrease as the key increases. Different keys may have the same bytes,
+    /// which only makes a search slower. A key and its borrowed form must have the same.
+    fn sort_bytes(&self) -> impl AsRef<[u8]>;
+}
+
+impl SortKey for [u8] {
+    #[inline]
+    fn sort_bytes(&self) -> impl AsRef<[u8]> {
+        self
+    }
+}
+
+impl SortKey for u64 {
+    #[inline]
+    fn sort_bytes(&self) -> impl AsRef<[u8]> {
+        self.to_be_bytes()
+    }
+}
+
+impl<A: SortKey, B: Ord> SortKey for (A, B) {
+    fn sort_bytes(&self) -> impl AsRef<[u8]> {
+        self.0.sort_bytes()
+    }
+}

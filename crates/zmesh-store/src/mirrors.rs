@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::kv::command::{Failure, KeyRange};
 use crate::mvcc::KeyStore;
-use crate::rows::mirror::{MARKS, is_of_system};
+use crate::rows::{MARKS, is_of_system};
 
 /// Stands for the mark of all keys of a standby. No write can change it.
 const STANDBY_MARK: &[u8] = b"";

@@ -44,10 +44,10 @@ use crate::history::key_spans::KeySpans;
 use crate::history::{ChangedRow, HistoryEvent, LatestChange, RowHistory};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::{Failure, KeyRange, Limits, Position, State, ValueWriter, is_internal};
+use crate::rows::ReadMode;
 use crate::rows::key::{Key, bounds};
 use crate::rows::layout::{HEADERS, Row, with_name};
 use crate::rows::merge::{directed, merged};
-use crate::rows::read_mode::ReadMode;
 use crate::rows::score_index::ScoreIndex;
 use crate::rows::version::{Version, VersionNumbers};
 

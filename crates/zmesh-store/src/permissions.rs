@@ -27,7 +27,7 @@ use crate::kv::table::{
 use crate::redis::batch::RedisBatch;
 use crate::replica::{Checked, Inspection, Inspector};
 use crate::restricted::DENIED;
-use crate::rows::mirror::MARKS;
+use crate::rows::MARKS;
 
 /// The checks of the store.
 #[derive(Debug)]

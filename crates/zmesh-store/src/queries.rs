@@ -10,6 +10,7 @@ use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use pages::ENTRY_BYTES;
 use zmesh_commands::restriction::Restriction;
 use zmesh_protocol::replica::merged::{self, MergedWriter};
 
@@ -27,10 +28,9 @@ use crate::mvcc::KeyStore;
 use crate::outbox::due_times::DueTimes;
 use crate::outbox::processed;
 use crate::restricted::{listed, notified, owner, shows_feed};
+use crate::rows::ReadMode;
 use crate::rows::outbox::PROCESSED;
-use crate::rows::read_mode::ReadMode;
 use crate::{KvMachine, capacity, failed};
-use pages::ENTRY_BYTES;
 
 /// About how much larger than the query for a key its answer is.
 const USUAL_GROWTH: usize = 6;

@@ -14,7 +14,6 @@ mod db;
 pub(crate) mod execution;
 pub mod glob;
 pub(crate) mod large_batches;
-mod lookups;
 #[cfg(feature = "lua")]
 pub(crate) mod lua;
 pub mod messages;
@@ -27,20 +26,19 @@ pub(crate) mod spool;
 pub(crate) mod switch;
 mod watch;
 
+use args::Args;
+use batch::{BatchEnd, Outcome, RedisBatch};
 use bytes::{Bytes, BytesMut};
+use db::Db;
+use reply::{Error, OK, Reply, require};
+use scripts::{ScriptMode, Scripting};
+use spool::{REPLIES_BYTES_MAX, Spool, SpoolSize};
 use zmesh_base::feature::Feature;
 
 use crate::capacity::SpacePriority;
 use crate::draft;
 use crate::draft::{DraftAccess, DraftLimit, Drafted, Purge};
 use crate::keys::keyspace::Keyspace;
-
-use args::Args;
-use batch::{BatchEnd, Outcome, RedisBatch};
-use db::Db;
-use reply::{Error, OK, Reply, require};
-use scripts::{ScriptMode, Scripting};
-use spool::{REPLIES_BYTES_MAX, Spool, SpoolSize};
 
 /// The reply size after which the rest of a pipeline is deferred to another batch.
 pub(crate) const REPLIES_BYTES: usize = 128 << 10;
@@ -308,6 +306,30 @@ impl BatchReplies {
         self.bytes = bytes;
         self.all.push(encoded);
         Ok(())
+    }
+}
+
+/// The lookups of one batch.
+#[derive(Debug, Default)]
+struct LookupCounter {
+    /// The hits and the misses.
+    counts: [u32; 2],
+    is_counting: bool,
+    /// A command may look at one key several times, which counts once.
+    last: Option<Bytes>,
+}
+
+impl LookupCounter {
+    fn start(&mut self, name: &str, is_write: bool) {
+        self.is_counting = !is_write && name != "scan" && !name.starts_with('_');
+        self.last = None;
+    }
+
+    fn count(&mut self, key: &Bytes, is_found: bool) {
+        if self.is_counting && self.last.replace(key.clone()).is_none_or(|last| last != key) {
+            let count = &mut self.counts[usize::from(!is_found)];
+            *count = count.saturating_add(1);
+        }
     }
 }
 

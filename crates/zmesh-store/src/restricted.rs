@@ -9,19 +9,18 @@ use zmesh_base::feature::Feature;
 use zmesh_commands::restriction::{ByteAllowance, Restriction, within};
 use zmesh_protocol::access::Ranges;
 
-use crate::KvMachine;
 use crate::capacity::quotas::{collection, name};
 use crate::draft::RowChanges;
 use crate::keys::view::KeyView;
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::outbox::Feed;
 use crate::kv::command::{EventQuery, Events, Failure, KeyRange, Operation, Response};
-use crate::notifications;
+use crate::rows::ReadMode;
 use crate::rows::layout::{
     ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row,
 };
 use crate::rows::outbox::entry_of;
-use crate::rows::read_mode::ReadMode;
+use crate::{KvMachine, notifications};
 
 /// In a failure, the number of an operation that no command has. It marks a denial.
 pub(crate) const DENIED: u8 = u8::MAX;

@@ -23,7 +23,7 @@ use crate::leases::{LeaseTable, fence};
 use crate::mirrors;
 use crate::outbox::{EntryStamp, Outputs};
 use crate::rows::layout::{Row, header_row};
-use crate::rows::mirror::{is_note, is_of_system};
+use crate::rows::{is_note, is_of_system};
 
 /// Maximum keys that [`Operation::ClearRange`] deletes below feature level 8.
 const CLEARED_MAX: usize = zmesh_base::limit::CLEARED_KEYS;

@@ -8,6 +8,7 @@ use zmesh::{ErrorCode, Node, NodeId};
 use crate::plan::ms;
 use crate::schema::{COUNTER, GROUP, LAST, TOPIC};
 use crate::trace::Trace;
+use zmesh_client::internals::*;
 
 /// The replicated services under test.
 pub const SERVICES: [&str; 2] = ["kv", "log0"];

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use zmesh::replica::{ClientError, Replica};
+use zmesh_member::internals::*;
 use zmesh_replica::{Progress, Status};
 
 /// A timeout that expires only if something is broken.

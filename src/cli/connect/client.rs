@@ -20,7 +20,6 @@ use zmesh_mesh::message::peer_choice::Candidate;
 use zmesh_mesh::wire::handshake::RefuseReason;
 use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
 use zmesh_node::status::{self, AskError, Overview, Status};
-use zmesh_protocol::internals::*;
 use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 use crate::cli::output::failure::{Exit, Failure};

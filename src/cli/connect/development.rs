@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use zmesh::{Address, Labels};
-use zmesh_protocol::internals::*;
 
 use super::cluster_file::{ClusterFile, STATE_FILE, running_addresses};
 use crate::cli::output::failure::{Exit, Failure};

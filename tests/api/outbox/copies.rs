@@ -14,6 +14,7 @@ use zmesh_testkit::waiting::until;
 
 use super::operations::{dump, merge};
 use super::{Site, delivered_twice, join};
+use zmesh_copies::internals::*;
 
 impl Site {
     /// Processes the records of `jobs` until the consumer group has no lag. Returns the offsets

@@ -9,6 +9,7 @@ use zmesh_copies::dump::DumpSelection;
 use zmesh_testkit::waiting::until;
 
 use super::{Store, dumped};
+use zmesh_copies::internals::*;
 
 /// Enough for several edits.
 const KEYS: usize = 400;

@@ -3,7 +3,6 @@
 
 use zmesh::ErrorCode;
 use zmesh::replica::AckLevel;
-use zmesh_member::internals::*;
 use zmesh_replica::InSync;
 
 use super::*;

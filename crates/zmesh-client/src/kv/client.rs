@@ -34,7 +34,6 @@ mod read;
 mod requests;
 mod revision;
 pub(crate) mod snapshot;
-mod typed;
 pub(crate) mod watch;
 pub(crate) mod write;
 mod write_many;
@@ -48,6 +47,7 @@ pub use outbox::{
 pub use read::{Get, List, Pages, Stale};
 use requests::Respondent;
 pub use revision::{InvalidRevision, Revision};
+use serde::de::DeserializeOwned;
 pub use snapshot::StoreSnapshot;
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
@@ -533,5 +533,20 @@ impl Written {
     fn of(revision: u64, applied: &Applied) -> Self {
         let Applied { index, term, level, .. } = *applied;
         Self { revision, index, term, level, previous: None }
+    }
+}
+
+impl Get {
+    /// Runs the read and decodes the value as JSON. Returns `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`], and [`Error::Payload`] if the value is not a `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn decode<T: DeserializeOwned>(self) -> Result<Option<T>, Error> {
+        Ok(self.await?.as_ref().map(Entry::decode).transpose()?)
     }
 }

@@ -19,14 +19,11 @@ use super::table::ListTopics;
 use crate::paged::{ListPart, PagedList, page_size};
 use crate::replica::{AsLocalReplica, Client, ClientError, ClientErrorExt, LocalReplica};
 
-mod appended;
 mod appending;
 mod batch;
 pub mod consumers;
 mod cursor;
-mod discarding;
 mod discards;
-mod known_topic;
 mod lag;
 pub(crate) mod lookup;
 mod queue;
@@ -36,20 +33,24 @@ pub(crate) mod schedule;
 mod subjects;
 mod tail;
 pub(crate) mod topic;
-mod typed;
 
-pub use appended::{Accepted, Appended};
 pub use appending::Appending;
 pub use cursor::Cursor;
-pub use discarding::Discarding;
 pub use discards::{discarded_by, discarding};
 pub use lag::{Lag, OnLag};
 pub use read::ReadLimits;
 pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
+use serde::de::DeserializeOwned;
 pub use subjects::{define_subjects, define_subjects_as, log_clients};
 pub use tail::Tail;
 pub use topic::{Records, Stored, Topic};
 use zmesh_base::internals;
+use zmesh_commands::log::{QueueOptions, Start, TopicOptions};
+use zmesh_protocol::payload::PayloadError;
+use zmesh_protocol::replica::ack::AckLevel;
+
+use crate::log::bookmark::TopicOrigin;
+use crate::log::client::consumers::delivery::Delivery;
 
 /// The default operation timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -281,5 +282,107 @@ impl TopicsReader {
         let last = topics.last().filter(|_| topics.len() == usize::from(limit));
         let rest = last.map(|(last, _)| Self { after: last.clone(), ..self });
         Ok((topics, rest))
+    }
+}
+
+/// The result of a committed append.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+pub struct Appended {
+    /// The offset of the first record. The others follow consecutively.
+    pub first: u64,
+    /// The number of records.
+    pub count: u64,
+    /// The index of the command in the Raft log of the topic's Raft group.
+    pub index: u64,
+    /// The term of the responding leader.
+    pub term: u64,
+    /// The acknowledgement level reached.
+    pub level: AckLevel,
+}
+
+/// The result of an append. Which fields are set depends on the requested acknowledgement level.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Serialize)]
+pub struct Accepted {
+    /// The offset of the first record. It is `None` below acknowledgement level `quorum`, because
+    /// the append returns before offsets are assigned.
+    pub first: Option<u64>,
+    /// The number of records.
+    pub count: u64,
+    /// The index of the command in the Raft log of the topic's Raft group. It is `None` at
+    /// acknowledgement level `none`, which waits for no response.
+    pub index: Option<u64>,
+    /// The term of the responding leader, or `None` at acknowledgement level `none`.
+    pub term: Option<u64>,
+    /// The acknowledgement level reached.
+    pub level: AckLevel,
+}
+
+impl From<Appended> for Accepted {
+    fn from(appended: Appended) -> Self {
+        let Appended { first, count, index, term, level } = appended;
+        Self { first: Some(first), count, index: Some(index), term: Some(term), level }
+    }
+}
+
+/// A command that can discard unprocessed jobs.
+#[derive(Clone, Debug)]
+pub enum Discarding {
+    /// `Topic::configure`.
+    Configure(TopicOptions),
+    /// `Topic::configure_queue`.
+    ConfigureQueue(QueueOptions),
+    /// `Topic::delete`.
+    Delete,
+    /// The deletion of this consumer group.
+    DeleteGroup(String),
+    /// A move of this consumer group.
+    MoveGroup(String, Start),
+    /// `Topic::trim`.
+    Trim(u64),
+}
+
+/// The topic incarnation that a handle last saw, if any. Shared between clones.
+#[derive(Clone, Debug, Default)]
+pub(in crate::log) struct KnownTopic(Arc<Mutex<Option<TopicOrigin>>>);
+
+impl KnownTopic {
+    fn by(origin: TopicOrigin) -> Self {
+        Self(Arc::new(Mutex::new(Some(origin))))
+    }
+
+    fn get(&self) -> Option<TopicOrigin> {
+        *self.0.lock()
+    }
+
+    /// The incarnation that `offset` refers to. Returns `None` for offset 0, which is valid in
+    /// every incarnation.
+    fn of(&self, offset: u64) -> Option<TopicOrigin> {
+        self.get().filter(|_| offset > 0)
+    }
+
+    fn set(&self, origin: impl Into<Option<TopicOrigin>>) {
+        *self.0.lock() = origin.into();
+    }
+}
+
+impl Stored {
+    /// Decodes the record's value as JSON.
+    ///
+    /// # Errors
+    ///
+    /// As [`Record::decode`](zmesh_commands::log::Record::decode).
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
+        self.record.decode()
+    }
+}
+
+impl Delivery {
+    /// Decodes the record's value as JSON.
+    ///
+    /// # Errors
+    ///
+    /// As [`Record::decode`](zmesh_commands::log::Record::decode).
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
+        self.record.decode()
     }
 }

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, SmallSet, erased};
 use zmesh_mesh::internals::*;
-use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::message::stalls::Kind;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::error::ReplicaError;

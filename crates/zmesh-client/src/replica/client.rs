@@ -19,7 +19,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use uuid::Uuid;
 use zmesh_base::{Clock, NodeId, Time, erased};
-use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::message::stalls::Kind;
 use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_protocol::access::Identity;
 use zmesh_protocol::replica::operation::OperationKind;

@@ -21,7 +21,7 @@ use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, SmallMap, Time};
 use zmesh_mesh::internals::*;
-use zmesh_mesh::message::stalls::mark::{Kind, RequestMark};
+use zmesh_mesh::message::stalls::{Kind, RequestMark};
 use zmesh_mesh::peers::RequiredLabel;
 use zmesh_mesh::{Mesh, RequestError, Response};
 use zmesh_protocol::labels::Labels;

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-mod attributes;
+pub mod attributes;
 pub mod ceiling;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod edit;

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::TopicHealth;
 use super::ancestry::{ANCESTORS_MAX, TopicAncestor};
 use super::batch::{Batch, Batches};
 use super::command::answer::{
@@ -20,7 +21,6 @@ use super::command::query::Read;
 use super::command::refusal::Refusal;
 use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
-use super::health::TopicHealth;
 use super::jobs::{
     DiscardedJobs, JobNote, JobNotes, JobPlace, JobReport, JobReports, JobState, QueueSummary,
 };
@@ -36,8 +36,10 @@ use super::subjects::{
     RecordDemand, RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus,
     TakenRecords, TopicOutline,
 };
-use crate::codec::{Encoding, Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
-use crate::codec::{Row, Tagged, Trailing, Value, Wire};
+use crate::codec::{
+    Encoding, Feature, List, Name, Padded, Plain, Reader, Repeated, Rest, Row, Tagged, Trailing,
+    Value, Wire,
+};
 
 /// The encoding of a response without content.
 pub type AsDone = Tagged<0>;

@@ -26,6 +26,7 @@ use crate::dump::Export;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::kv::Kv;
+use zmesh_member::internals::*;
 
 /// The longest time between two decisions.
 const TICK_MAX: Duration = Duration::from_millis(500);

@@ -29,6 +29,7 @@ use zmesh_node::access::Access;
 use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::headers::Headers;
+use zmesh_store::rows::is_note;
 
 use super::elements::line_of;
 use super::group::DumpedGroup;
@@ -37,7 +38,6 @@ use super::line::{Line, TopicPlace};
 use super::{Counts, Header, PLACES_VERSION, WRITERS_VERSION, Writer, jobs};
 use crate::cuts::held::HeldCut;
 use crate::error::ErrorCode;
-use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::levels::await_agreement;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_store::rows::{REVISIONS, STEM_BYTES, TTL, note_name};
 
-use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyContent, PinnedView};
 use crate::kv::{Error, KeyRange};
 

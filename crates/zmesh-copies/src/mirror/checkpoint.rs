@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
+use zmesh_client::internals::*;
 
 use super::{REPORT_INTERVAL, What};
 use crate::error::ErrorCode;
@@ -27,7 +28,6 @@ use crate::kv::{self, Entry, Revision};
 use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
 use crate::replica::ClientError;
-use zmesh_client::internals::*;
 
 /// The prefixes of the checkpoint keys.
 pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
@@ -347,8 +347,9 @@ const fn former_interval_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use zmesh_store::rows::MARKS;
+
     use super::*;
-    use crate::kv::mirror::MARKS;
 
     #[test]
     fn keys_name_their_mirror() {

@@ -5,15 +5,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use uuid::Uuid;
+use zmesh_client::internals::*;
 use zmesh_mesh::Mesh;
+use zmesh_store::rows::is_of_system;
 
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, target, upstream};
-use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::scope::is_of_cluster;
 use crate::log::{self, Log, TopicView};
 use crate::replica::{Client, ClientError};
-use zmesh_client::internals::*;
 
 /// How long the first contact with the source may take without a warning.
 const CONTACT_WARNING_DELAY: Duration = Duration::from_secs(5);

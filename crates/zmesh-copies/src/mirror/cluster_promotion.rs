@@ -7,11 +7,10 @@ use zmesh_mesh::{AsMesh, Mesh};
 use zmesh_node::access::Access;
 use zmesh_node::internals::*;
 
-use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;
 use super::{
-    MirrorError, OPERATION_TIMEOUT, Promotion, What, checkpoint, checks, held, promote,
-    standby_promotion, status, takeover, target,
+    ClusterNotes, MirrorError, NOT_YET, OPERATION_TIMEOUT, Promotion, What, checkpoint, checks,
+    held, promote, standby_promotion, status, takeover, target,
 };
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};

@@ -1,8 +1,8 @@
 //! Shell: Compares the mirrored keys of two clusters, each at one revision.
 
 use zmesh_base::erased;
+use zmesh_store::rows::is_of_system;
 
-use crate::kv::mirror::is_of_system;
 use crate::kv::whole::{Key, KeyContent, Keys, PinnedView};
 use crate::kv::{Error, KeyRange};
 

@@ -22,13 +22,13 @@ use zmesh_base::erased;
 use zmesh_client::internals::*;
 use zmesh_commands::internals::*;
 use zmesh_mesh::internals::*;
+use zmesh_store::rows::SET_ASIDE_FOR;
 
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};
 use super::{MirrorError, What};
 use crate::kv::command::ValueWriter;
 use crate::kv::command::edit::{Expiry, Step};
-use crate::kv::mirror::SET_ASIDE_FOR;
 use crate::kv::whole::{
     KeyContent, PinnedView, Writer, collection_cost, string_cost, string_steps,
 };

@@ -15,12 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_commands::internals::*;
+use zmesh_store::rows::{REVISIONS, STEM_BYTES, TTL, note_name};
 
 use super::standby_groups::state_of;
 use crate::cuts::note::StandbyNote;
 use crate::kv::command::edit::Step;
 use crate::kv::command::{DATABASES, RESERVED};
-use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
 use crate::kv::whole::{Key, KeyContent, KeyRows, PinnedView, concurrently};
 use crate::kv::{
     Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,

@@ -21,7 +21,7 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::held::{self, HeldTail};
-use super::{OPERATION_TIMEOUT, What, notes, target};
+use super::{OPERATION_TIMEOUT, What, target};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, KeyRange};
@@ -170,7 +170,7 @@ impl Standby {
             return Ok(None);
         }
         let row = view.rows([KeyRange::key(checkpoint::CLUSTER)]).next().await?;
-        Ok(row.and_then(|row| notes::ClusterNotes::of(&row.value).stored_policy()))
+        Ok(row.and_then(|row| super::ClusterNotes::of(&row.value).stored_policy()))
     }
 
     /// The processed jobs of the topics that are not promoted yet. For a promoted topic, the

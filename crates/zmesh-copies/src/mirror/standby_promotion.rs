@@ -11,12 +11,11 @@ use zmesh_base::erased;
 use zmesh_mesh::Mesh;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
-use super::all_keys;
 use super::standby_groups::{StandbyGroups, state_of};
+use super::{ClusterNotes, all_keys};
 use crate::cuts::note::StandbyNote;
 use crate::kv::{self, Failure, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::mirror::checkpoint::{self, Promoted};
-use crate::mirror::notes::ClusterNotes;
 use crate::mirror::replaced::Replacement;
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What};
 

@@ -2,9 +2,10 @@
 //!
 //! Pure.
 
+use zmesh_commands::log::GroupHealth;
+
 use super::group::GroupState;
 use super::{BATCH_MAX, Bounds, Groups};
-use crate::log::health::GroupHealth;
 use crate::log::subjects::AckMode;
 
 /// A JetStream client never joins, and may pause between two requests. It counts as present for this

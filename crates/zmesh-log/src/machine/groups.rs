@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_commands::log::TopicHealth;
 
 use super::legacy::apply_timer_changes;
 use super::timers::LogTimer;
@@ -16,7 +17,6 @@ use crate::consumers::GroupContext;
 use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
 use crate::log::QueueOptions;
 use crate::log::command::refusal::Refusal;
-use crate::log::health::TopicHealth;
 use crate::log::options::TopicOptions;
 use crate::log::subjects::SubjectRetention;
 use crate::position::{AsPosition, HOLD, IN_USE, RESTORED};
@@ -260,9 +260,10 @@ impl LogMachine {
 
 /// Whether a consumer group stops following a mirror's source once it has accepted this command.
 fn makes_local(command: &ConsumerCommand) -> bool {
-    use ConsumerCommand::{ConfigureGroup, JoinUnlessDeleted, MoveGroup};
-    use ConsumerCommand::{DeleteGroup, DropDead, JoinGroup, RequeueDead};
-    use ConsumerCommand::{RetryRecords, SettleRecords, SkipRecords};
+    use ConsumerCommand::{
+        ConfigureGroup, DeleteGroup, DropDead, JoinGroup, JoinUnlessDeleted, MoveGroup,
+        RequeueDead, RetryRecords, SettleRecords, SkipRecords,
+    };
     matches!(command, DeleteGroup(_) | DropDead(_) | JoinGroup(_) | RequeueDead(_))
         || matches!(command, ConfigureGroup(_) | JoinUnlessDeleted(_) | MoveGroup(_))
         || matches!(command, RetryRecords(_) | SettleRecords(_) | SkipRecords(_))

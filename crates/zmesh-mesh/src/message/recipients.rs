@@ -1,7 +1,5 @@
 //! Selects the recipients of a message for any or all nodes that match a filter.
 
-pub(crate) mod barred;
-
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Incarnation, NodeId, Time};
 use zmesh_protocol::access::Verb;
@@ -156,5 +154,32 @@ impl<T> Core<T> {
         let message = format!("{}; {joined} peers have joined", RequestError::NoNodesMatchFilter);
         let code = ErrorCode::NoNodesMatchFilter;
         self.event(Event::Error { source: Source::Node, code, message });
+    }
+}
+
+/// A set whose memory is reused from one message to the next.
+#[derive(Default)]
+pub(crate) struct BarredNodes(Vec<NodeId>);
+
+impl BarredNodes {
+    /// Replaces the set with `nodes`, which are in the order of their ids.
+    pub(crate) fn refill<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeId>) {
+        self.0.clear();
+        self.0.extend(nodes.cloned());
+        debug_assert!(self.0.is_sorted());
+    }
+
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, node: &NodeId) -> bool {
+        self.0.binary_search(node).is_ok()
+    }
+
+    pub(crate) fn first(&self) -> Option<&NodeId> {
+        self.0.first()
     }
 }

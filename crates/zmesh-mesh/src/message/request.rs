@@ -18,7 +18,7 @@ use super::Reply;
 use super::body::{Encoded, header_methods};
 use super::failover::Failover;
 use super::peer_choice::{Choice, Filter};
-use super::stalls::mark::RequestMark;
+use super::stalls::RequestMark;
 use crate::error::RequestError;
 use crate::peers::RequiredLabel;
 use crate::shared::{InFlight, Shared, Ticket};

@@ -37,14 +37,16 @@ use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope
 mod bridging;
 mod delivery;
 mod drain;
-mod lookup;
 mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
 use zmesh_base::SmallMap;
 use zmesh_mesh::internals::*;
+use zmesh_mesh::peers::REFUSES_LABEL;
 use zmesh_protocol::internals::*;
+
+use crate::publish::wire::LOOKUP;
 
 /// How often a publisher checks for subscribers that are permanently gone.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -479,7 +481,7 @@ impl Publishing {
     fn check_ready(&mut self, node: &Mesh, now: Time) -> Result<(), Time> {
         while let Some(silent) = self.table.poll_lookup(now) {
             if let Some(&link) = self.links.nodes.get(&silent) {
-                node.spawn_task(lookup::look_up(node.weak().itself(), silent, link));
+                node.spawn_task(look_up(node.weak().itself(), silent, link));
             }
         }
         let interests = || earliest(self.table.expects_until(now), self.table.next_lookup());
@@ -547,4 +549,32 @@ impl LinkedNodes {
         };
         (links, restricted.into_iter().collect())
     }
+}
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Looks up the subscriptions of `silent`, and wakes the messages that wait for them.
+async fn look_up(node: Mesh, silent: NodeId, link: LinkedNode) {
+    let found = ask_relay(&node, &silent, link).await;
+    let service = Service::of(&node);
+    let mut publishing = service.publishing.lock();
+    let now = service.clock.now();
+    service.refresh(&node, now, &mut publishing);
+    let Publishing { table, links, .. } = &mut *publishing;
+    let current = links.nodes.get(&silent);
+    if let Some(current) = current.filter(|it| it.incarnation == link.incarnation) {
+        table.looked_up(now, &silent, *current, found);
+        Service::start_delivery(&node, &mut publishing);
+        service.schedule_delivery(&mut publishing);
+    }
+    service.changed.notify_waiters();
+}
+
+/// A node that pauses completes no handshake, so it is reached through a relay.
+async fn ask_relay(node: &Mesh, silent: &NodeId, link: LinkedNode) -> Option<Interest> {
+    let mut routes = node.reachable().into_iter();
+    let route = routes.find(|it| it.node == *silent && !it.labels.contains_key(REFUSES_LABEL))?;
+    let incarnation = Bytes::copy_from_slice(&link.incarnation.0.to_le_bytes());
+    let request = node.system_request(&route.via, LOOKUP, incarnation).timeout(LOOKUP_TIMEOUT);
+    Interest::decode(request.await.ok()?).ok()
 }

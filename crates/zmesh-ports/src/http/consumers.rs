@@ -6,8 +6,8 @@ use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::limit::REPORTED_ROWS;
 use zmesh_commands::log::consumers::table::ListOldest;
-use zmesh_commands::log::health::{GroupHealth, TopicHealth};
 use zmesh_commands::log::jobs::QueueStop;
+use zmesh_commands::log::{GroupHealth, TopicHealth};
 use zmesh_member::Replica;
 
 use crate::codec::{Malformed, Row};

@@ -24,7 +24,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::limit::{HTTP_HEADER_BYTES, HTTP_HEADERS_TIMEOUT, STOP_GRACE, STOP_WAIT_GRACE};
-use zmesh_mesh::internals::*;
 use zmesh_mesh::trace::Span;
 
 use super::api::events::EventSource;
@@ -42,8 +41,7 @@ use crate::memory::Priority;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::credentials::{Credential, Credentials, anonymous};
 use crate::port::grace::cut_off;
-use crate::port::per_identity::PerIdentity;
-use crate::port::{self, Connection, Port};
+use crate::port::{self, Connection, PerIdentity, Port};
 
 /// The state shared by all connections.
 pub(super) struct HttpServer {

@@ -13,7 +13,6 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{EXPECT, HeaderMap};
 use tokio::time::{timeout, timeout_at};
 use zmesh_base::limit::{HTTP_BODY_BYTES, PORT_REQUEST_TIMEOUT};
-use zmesh_mesh::internals::*;
 
 use super::half_close::HalfClose;
 use super::input::COPIES;

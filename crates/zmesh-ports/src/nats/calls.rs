@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use zmesh_base::erased;
 use zmesh_base::limit::NATS_CALL_TIMEOUT;
-use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError, RequestError};
 use zmesh_node::Node;
 use zmesh_protocol::headers::Headers;

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::port::security::Security;
+use crate::port::Security;
 use crate::transport::Address;
 
 /// The options of [`Server::nats`](crate::tcp::Server::nats).

@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use zmesh_base::erased;
 use zmesh_base::limit::{NATS_CONNECT_TIMEOUT, NATS_UNANSWERED_PINGS, STOP_GRACE};
-use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::calls::{self, ClientCalls};

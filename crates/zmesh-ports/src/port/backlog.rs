@@ -14,7 +14,6 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use zmesh_base::limit::PIPELINE_BACKLOG_BYTES;
-use zmesh_mesh::internals::*;
 
 use super::caller::Caller;
 use super::charge::{Charge, FREE_BYTES};

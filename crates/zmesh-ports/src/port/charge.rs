@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use zmesh_mesh::internals::*;
 
 use super::caller::Caller;
 use super::problem::Problem;

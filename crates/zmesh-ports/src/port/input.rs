@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::sync::OwnedSemaphorePermit;
-use zmesh_mesh::internals::*;
 
 use super::caller::Caller;
 use super::charge::{self, Charge, FREE_BYTES};

@@ -23,11 +23,10 @@ use super::caller::{Caller, Gate};
 use super::credentials::Issuer;
 use super::grace::CLOSE_TIMEOUT;
 use super::problem::Problem;
-use super::security::Security;
 use super::tls::Certificate;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
-use super::{ClientStream, Connection, Port};
+use super::{ClientStream, Connection, Port, Security};
 use crate::transport::Address;
 
 /// The listen backlog. If it is full, a client's TCP stack retries only after a second.

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
-use zmesh_mesh::internals::*;
 
 use super::caller::Caller;
 use super::charge::FREE_BYTES;

@@ -22,9 +22,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, CertificateError, RootCertStore, ServerConfig};
 use zeroize::Zeroizing;
-
-use super::security::Security;
 use zmesh_base::time::Wall;
+
+use super::Security;
 
 /// The interval at which the files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);

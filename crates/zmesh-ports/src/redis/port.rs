@@ -6,10 +6,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use zmesh_node::Node;
 
-use super::all_clients;
-use super::options::RedisOptions;
 use super::session::{self, NO_SLOT};
 use super::shared::{CONNECTIONS_MAX, Handles, Shared};
+use super::{RedisOptions, all_clients};
 use crate::kv::Kv;
 use crate::kv::redis::reply::Reply;
 use crate::log::Log;

@@ -16,8 +16,8 @@ use zmesh_node::Node;
 
 pub(super) use self::election::SILENCE_MAX;
 use self::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch};
+use super::RedisOptions;
 use super::health::PortHealth;
-use super::options::RedisOptions;
 use crate::id::NodeId;
 use crate::publish::{Bridge, Loss};
 use crate::time::Time;

@@ -13,11 +13,10 @@ use zmesh_base::erased;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Row;
 
-use super::channels;
 use super::scalars::scalars;
 use super::shared::Shared;
-use super::sources::Sources;
 use super::store::Store;
+use super::{Sources, channels};
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};

@@ -9,21 +9,20 @@ use zmesh_node::internals::*;
 use super::clients::Clients;
 use super::health::PortHealth;
 use super::notifications::NotificationFeeds;
-use super::options::RedisOptions;
 use super::outage::OutageStyle;
 use super::primary::Sentinel;
 use super::slow_log::SlowLog;
-use super::sources::Sources;
 use super::statistics::Statistics;
 use super::store::Store;
 use super::topics::Topics;
 use super::waiters::Waiters;
+use super::{RedisOptions, Sources};
 use crate::access::{Identity, Verb};
 use crate::kv::Kv;
 use crate::kv::redis::reply::Answer;
 use crate::log::Log;
+use crate::port::PerIdentity;
 use crate::port::credentials::rights_of;
-use crate::port::per_identity::PerIdentity;
 use crate::port::problem::Problem;
 
 /// The maximum number of clients, as in Redis.

@@ -16,10 +16,9 @@ use crate::kv::Kv;
 use crate::log::Log;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::credentials::{Credential, Credentials};
-use crate::port::per_identity::PerIdentity;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
-use crate::port::{Connection, Port};
+use crate::port::{Connection, PerIdentity, Port};
 use crate::transport::refusal_log::RefusalLog;
 use crate::transport::zmtp::{self, Codec};
 

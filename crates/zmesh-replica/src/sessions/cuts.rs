@@ -7,9 +7,8 @@ use bytes::Bytes;
 use zmesh_protocol::codec::Wire;
 use zmesh_protocol::replica::copy::{self, CopyQuery};
 
-use super::Sessions;
-use super::inner_log::InnerLog;
 use super::pins::{PinnedCuts, PinnedState};
+use super::{InnerLog, Sessions};
 use crate::applied_log::AppliedLog;
 use crate::machine::StateMachine;
 

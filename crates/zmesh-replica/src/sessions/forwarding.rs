@@ -10,11 +10,10 @@ use bytes::Bytes;
 use zmesh_protocol::codec::Wire;
 use zmesh_protocol::replica::copy::CopyCommand;
 
-use super::inner_log::InnerLog;
 use super::names::KEY_BYTES;
 use super::retention::Retain;
 use super::session::ClientSession;
-use super::{LEAP, Sessions, snapshot, wrap_timer};
+use super::{InnerLog, LEAP, Sessions, snapshot, wrap_timer};
 use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::applied_log::AppliedLog;
 use crate::feature::Feature;

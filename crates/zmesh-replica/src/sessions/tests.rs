@@ -4,8 +4,7 @@ use std::io::Read;
 
 use proptest::prelude::*;
 
-use super::inner_log::InnerLog;
-use super::*;
+use super::{InnerLog, *};
 use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use crate::machine::{FEATURE_LEVEL, Image, InvalidSnapshot, image_bytes};
 use crate::submission::NUMBER_MAX;

@@ -6,7 +6,6 @@
 
 mod disk_space;
 mod eraser;
-mod key_scans;
 mod pager;
 mod queues;
 mod releaser;
@@ -17,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_log::upkeep::cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
-use zmesh_log::upkeep::{KEYS_MAX, Latest};
+use zmesh_log::upkeep::{KEYS_MAX, KeyScan, Latest};
 use zmesh_log::{HostedLog, LogMachine};
 use zmesh_member::Replica;
 use zmesh_member::internals::*;
@@ -114,7 +113,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 }
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
-    spawn_leader_task(replica, key_scans::KeyScanner::default);
+    spawn_leader_task(replica, KeyScanner::default);
     spawn_leader_task(replica, disk_space::Reclaimer::default);
     spawn_leader_task(replica, releaser::Releaser::default);
     spawn_leader_task(replica, move || Maintenance {
@@ -252,4 +251,28 @@ async fn relocate(leader: &Leader, slack_bytes: u64) -> Result<(), TaskError> {
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
+}
+
+/// A scan that is proposed twice changes nothing, so a step can be cancelled anywhere.
+#[derive(Default)]
+struct KeyScanner {
+    /// The consumer groups take turns after this scan, whether or not it succeeded.
+    last: KeyScan,
+}
+
+impl LeaderTask for KeyScanner {
+    const NAME: &'static str = "key scans";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        let command = leader.wait(self.last.next_query()).await?;
+        let Some(scan) = KeyScan::peek(&command) else { return Ok(()) };
+        self.last = scan;
+        if self.last.is_empty() {
+            let topic = self.last.topic.escape_ascii();
+            let error = "an ordered consumer group stalls: this leader cannot read its records";
+            return Err(format!("{error} in {topic}").into());
+        }
+        leader.propose(command).await?;
+        Ok(())
+    }
 }

@@ -13,6 +13,7 @@ use zmesh_commands::kv::command::ceiling::Ceiling;
 use zmesh_commands::kv::table::{GetState, GetUsage, SetCeiling};
 use zmesh_commands::kv::{Limits, State, Usage};
 use zmesh_member::Replica;
+use zmesh_member::internals::*;
 use zmesh_member::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_mesh::internals::*;
 use zmesh_node::Node;

@@ -24,9 +24,9 @@ use crate::mvcc::NewValue;
 use crate::replica::{AppliedLog, Effects};
 use crate::rows::key::Key;
 use crate::rows::layout::{ELEMENTS, HEADERS, Header, NOTIFIED, TRIMS, WORK_LIMIT, is_score_row};
-use crate::rows::mirror::{SET_ASIDE, SET_ASIDE_FOR};
 use crate::rows::outbox::{DELAYED, OUTBOX, delayed_of, delayed_row};
 use crate::rows::version::Version;
+use crate::rows::{SET_ASIDE, SET_ASIDE_FOR};
 use crate::{KvMachine, mirrors};
 
 /// The number of differences after which a commit drops the history that they have added.

@@ -13,8 +13,8 @@ use super::{Draft, DraftAccess};
 use crate::kv::command::KeyRange;
 use crate::mvcc::NewValue;
 use crate::notifications::{Flags, GENERIC, NEW, Notification};
+use crate::rows::is_of_system;
 use crate::rows::layout::{Header, NOTIFICATIONS, Row, header_row, split_key};
-use crate::rows::mirror::is_of_system;
 use crate::rows::version::Version;
 
 /// The size after which notifications continue in another row.

@@ -16,9 +16,9 @@ use super::key_spans::KeySpans;
 use super::{ChangedRow, HistoryEvent};
 use crate::cow::Queue;
 use crate::kv::command::{DATABASES, KeyRange, Limits, Position, RESERVED};
+use crate::rows::ReadMode;
 use crate::rows::layout::{HEADERS, Header, Row};
 use crate::rows::outbox::OUTBOX;
-use crate::rows::read_mode::ReadMode;
 use crate::rows::version::Version;
 
 /// Changes that have left the history, oldest first.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::codec::Wire;
 use crate::kv::command::outbox::Feed;
+use crate::rows::is_of_system;
 use crate::rows::layout::Row;
-use crate::rows::mirror::is_of_system;
 use crate::rows::outbox::FEEDS;
 use crate::rows::version::{Version, cost};
 

@@ -17,7 +17,6 @@ use crate::notifications::{EXPIRED, Flags};
 use crate::rows::layout::{
     ELEMENTS, EXPIRIES, GARBAGE, HEADERS, Header, Pack, element_row_of, header_row, with_name,
 };
-use crate::rows::mirror;
 
 /// Maximum elements deleted in the command itself. Ticks reclaim larger numbers.
 pub(crate) const REMOVED_MAX: usize = 256;
@@ -251,5 +250,5 @@ impl<'a> Keyspace<'a> {
 
 /// Whether a name is off limits for Redis clients.
 pub(crate) fn is_reserved(key: &[u8]) -> bool {
-    key.starts_with(RESERVED) || mirror::is_of_system(key)
+    key.starts_with(RESERVED) || crate::rows::is_of_system(key)
 }

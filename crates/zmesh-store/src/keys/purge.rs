@@ -13,8 +13,8 @@ use crate::clock::ClockReading;
 use crate::draft::{DraftAccess, Purge};
 use crate::kv::command::{KeyRange, RESERVED, ValueWriter};
 use crate::mvcc::KeyStore;
+use crate::rows::is_of_system;
 use crate::rows::layout::stored_key;
-use crate::rows::mirror::is_of_system;
 use crate::{KvMachine, mirrors};
 
 /// The number of keys in one part.

@@ -24,9 +24,9 @@ use crate::log::relayed::{Parcel, sequence};
 use crate::log::{RECORD_BYTES_MAX, Record, WithHeaders};
 use crate::mvcc::NewValue;
 use crate::rows::layout::{Header, Row, header_row, read_chunks};
-use crate::rows::mirror::{TOPIC_MARKS, is_of_system};
 use crate::rows::outbox::{FEEDS, entry_of, entry_rows};
 use crate::rows::version::Version;
+use crate::rows::{TOPIC_MARKS, is_of_system};
 use crate::{KvMachine, mirrors};
 
 /// The first ordinal of a feed's records within a revision. Those of the transaction come first.

@@ -20,8 +20,8 @@ use crate::queries::Unwrapped;
 use crate::redis::batch::RedisBatch;
 use crate::replica::{Checked, Inspector};
 use crate::rows::layout::{ELEMENTS, HEADERS, NOTIFICATIONS, Row, TRIMS};
-use crate::rows::mirror::REVISIONS;
-use crate::rows::read_mode::ReadMode;
+use crate::rows::{REVISIONS, ReadMode};
+use zmesh_protocol::internals::*;
 
 impl RightsCheck<'_, '_> {
     pub(super) fn query(&mut self, bytes: &Bytes) -> Checked {

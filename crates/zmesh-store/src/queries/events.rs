@@ -17,8 +17,8 @@ use crate::kv::command::{
     Entry, Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
 };
 use crate::mvcc::KeyStore;
+use crate::rows::ReadMode;
 use crate::rows::layout::{Header, Pack, ROW_BYTES_MAX, Row, header_row, header_rows};
-use crate::rows::read_mode::ReadMode;
 use crate::rows::version::Version;
 
 /// Maximum changes scanned for a page of events.

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use super::events::{RowOwners, size};
 use crate::kv::command::{Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, Position};
 use crate::mvcc::KeyStore;
+use crate::rows::ReadMode;
 use crate::rows::layout::Row;
-use crate::rows::read_mode::ReadMode;
 
 /// How long a range stays watched after a poll, in milliseconds: usually, while there are many, and
 /// if its buffer has lost what was asked for, so that a watch that has ended causes no more copies.

@@ -11,9 +11,9 @@ use zmesh_base::limit::REDIS_BLOCKING_BYTES;
 use zmesh_commands::restriction::within;
 use zmesh_protocol::access::Ranges;
 
+use super::LookupCounter;
 use super::batch::{BatchEnd, Blocked, size};
 use super::glob::Glob;
-use super::lookups::LookupCounter;
 use super::reply::{Answer, Error, ListForm, ListedStrings, Reply, require};
 use crate::capacity::SpacePriority;
 use crate::draft::{DraftLimit, STEP};
@@ -21,12 +21,12 @@ pub(super) use crate::keys::keyspace::Object;
 use crate::keys::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED, VALUE_BYTES_MAX};
+use crate::rows::is_of_system;
 use crate::rows::layout::{
     CHUNKED_BYTES_MIN, HEADERS, Header, LIST_HEAD, Pack, Row, around, header_row, is_inner, mixed,
     split_key, stored_key,
 };
 use crate::rows::merge::merged;
-use crate::rows::mirror::is_of_system;
 
 /// The memory of an element without its bytes: while a command refers to it, in a copy with its
 /// [`Reply`], and in RESP.

@@ -11,7 +11,6 @@ mod json;
 mod limits;
 mod msgpack;
 mod patterns;
-mod random;
 mod resp;
 mod structs;
 
@@ -21,6 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
+use limits::{ScriptRun, run_of};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 use zmesh_base::memory::{Budget, Priority};
@@ -30,9 +31,6 @@ use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
 use super::switch::Switch;
 use crate::kv::command::ceiling::Ceiling;
-pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
-use limits::{ScriptRun, run_of};
-use random::Rand48;
 
 /// The chunk name of a script, as in Redis.
 const CHUNK: &str = "@user_script";
@@ -328,4 +326,23 @@ fn positions(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
         last = key.max(last);
     }
     Ok(Some((count, last)))
+}
+
+/// The state of the generator; only the low 48 bits matter.
+#[derive(Debug)]
+struct Rand48(u64);
+
+impl Rand48 {
+    /// As after `math.randomseed`, which takes the low 32 bits of the whole part.
+    #[expect(clippy::cast_possible_truncation, reason = "Lua truncates too")]
+    fn seeded(seed: f64) -> Self {
+        Self((seed as i64).cast_unsigned() << 16 | 0x330e)
+    }
+
+    /// The next number, from 0 to below 1.
+    fn fraction(&mut self) -> f64 {
+        const MAX: u64 = (1 << 31) - 1;
+        self.0 = self.0.wrapping_mul(0x0005_deec_e66d).wrapping_add(11);
+        (((self.0 >> 17) & MAX) % MAX) as f64 / MAX as f64
+    }
 }

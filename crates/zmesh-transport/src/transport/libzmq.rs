@@ -37,20 +37,18 @@ mod receive;
 mod zap;
 
 use contexts::Contexts;
+pub use limits::check_descriptors;
 use link::ZmqLink;
 use listener::Listener;
 use options::ZmqSettings;
 use readiness::{Key, WatchedSocket};
 use receive::SocketReader;
 
-pub use limits::check_descriptors;
-
-use super::idle::IdleTimeout;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
-    Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
-    RoutingId, SendError, Transport,
+    Address, BindError, Counters, DialError, Event, IdleTimeout, Linger, LinkId, Options, Report,
+    Route, RoutingId, SendError, Transport,
 };
 use crate::keys::{AllowList, KeyPair};
 

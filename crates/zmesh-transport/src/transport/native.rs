@@ -47,17 +47,15 @@ use socket::{Acceptor, NO_INPROC, PeerStream};
 use tls::TlsKeys;
 use wire::{Item, LocalEnd};
 
-use super::idle::IdleTimeout;
 use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::zmtp::WireError;
 use super::zmtp::curve::{CurveSession, LookupAnswers};
 use super::{
-    Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
-    RoutingId, SendError, Transport,
+    Address, BindError, Counters, DialError, Event, IdleTimeout, Linger, LinkId, Options, Report,
+    Route, RoutingId, SendError, Transport,
 };
-
 use crate::keys::{AllowList, KeyPair};
 
 /// Interval between timeout checks of all connections.

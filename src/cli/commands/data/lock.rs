@@ -29,12 +29,17 @@ use crate::cli::{Connect, Context, period_above_zero};
 
 mod job;
 mod members;
-mod terminal;
 mod watchdog;
 
+use std::fs::File;
+
 use job::{JobChange, LockedJob};
+use rustix::process::{Pid, getpid};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
 pub(crate) use watchdog::{Args as WatchdogArgs, run as watch};
 use watchdog::{SAME_SIGNAL, Watchdog};
+
+use crate::cli::process;
 
 /// The variables that carry the fencing token and the cluster that issued it.
 const FENCE: &str = "ZMESH_FENCE";
@@ -348,5 +353,34 @@ fn finished(status: ExitStatus) -> Result<(), Failure> {
         (None, None) => {
             Err(Failure::new(Exit::Unknown, "the command exited with an unknown status"))
         }
+    }
+}
+
+/// The terminal of this process.
+#[derive(Debug)]
+struct Terminal {
+    device: File,
+    /// The process group of this process.
+    group: Pid,
+}
+
+impl Terminal {
+    /// Opens the controlling terminal. Returns `None` if there is none, as under cron and systemd.
+    fn open() -> Option<Self> {
+        let group = process::find(getpid())?.group?;
+        let device = File::options().read(true).write(true).open("/dev/tty").ok()?;
+        Some(Self { device, group })
+    }
+
+    /// Whether a process group is in the foreground.
+    fn is_foreground(&self, group: Pid) -> bool {
+        tcgetpgrp(&self.device).is_ok_and(|it| it == group)
+    }
+
+    /// Moves a process group to the foreground. Only a member of the current foreground group may
+    /// do so; the system stops any other process that tries.
+    fn give(&self, group: Pid) {
+        // The terminal may have just been closed, which is harmless.
+        let _ignored = tcsetpgrp(&self.device, group);
     }
 }

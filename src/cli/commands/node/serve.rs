@@ -143,7 +143,7 @@ pub(crate) async fn run(
         Err(error) => Err(not_started(error)),
     };
     exporter.iter().for_each(Exporter::finish);
-    data_dir.iter().for_each(|dir| process::ownership::give_to_owner_of(dir, dir));
+    data_dir.iter().for_each(|dir| process::give_to_owner_of(dir, dir));
     ended
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     confirm(args, &best)?;
     // Print only at the end, so that a closed standard output cannot stop the recovery halfway.
     let written = write(&disk, &best.dir, &services, &args.to)?;
-    crate::cli::process::ownership::give_to_owner_of(&best.dir, &args.to);
+    crate::cli::process::give_to_owner_of(&best.dir, &args.to);
     if best.dir.join(zmesh_node::access::POLICY_FILE).exists() {
         tracing::warn!(
             "this member may have missed revocations: compare `zmesh access list` with your records"

@@ -58,7 +58,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         let repaired = repair(args, &disk, &reports, context);
         if args.apply {
-            crate::cli::process::ownership::give_to_owner_of(&args.dir, &args.dir);
+            crate::cli::process::give_to_owner_of(&args.dir, &args.dir);
         }
         repaired.and_then(|()| credentials::verify(&args.dir))
     }

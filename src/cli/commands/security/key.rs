@@ -16,7 +16,7 @@ use zmesh_transport::keys::{put_in_allow_list, read_sound_allow_list, write_key_
 use crate::cli::Context;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::process::ownership::give_to_owner_of;
+use crate::cli::process::give_to_owner_of;
 
 /// Subcommands of `zmesh key`.
 #[derive(Debug, clap::Subcommand)]

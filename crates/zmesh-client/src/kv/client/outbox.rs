@@ -1,11 +1,11 @@
 //! Shell: The outbox: feeds, and what waits in the store for the log.
 
-mod json;
 pub(crate) mod transaction;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde_json::Value;
 pub use transaction::{Committed, DeliveryTime, OutboxTxn};
 use zmesh_base::{NodeId, erased, internals};
 use zmesh_commands::internals::*;
@@ -23,7 +23,7 @@ use zmesh_protocol::headers::Headers;
 
 use super::{Kv, Task};
 use crate::kv::error::Error;
-use crate::log::{self, Topic};
+use crate::log::{self, Stored, Topic};
 use crate::paged::{ListPart, PagedList};
 
 /// Maximum runs of processed records per command.
@@ -311,5 +311,18 @@ impl LaneReader {
         };
         let rest = Self { after, until: Some(until), ..self };
         Ok((records, (revision_of(after) <= until).then_some(rest)))
+    }
+}
+
+impl PendingRecord {
+    /// Converts the record to JSON, like a stored one with `revision` instead of `offset`.
+    pub fn to_json(&self) -> Value {
+        let stored = Stored { offset: 0, timestamp: 0, record: self.record.clone() };
+        let mut json = stored.to_json_with(&self.headers);
+        if let Some(fields) = json.as_object_mut() {
+            fields.retain(|name, _| name != "offset" && name != "timestamp");
+            fields.insert("revision".to_owned(), self.revision.into());
+        }
+        json
     }
 }

@@ -8,7 +8,7 @@ use std::{fmt, mem};
 use zmesh_commands::log::WithHeaders;
 use zmesh_commands::log::schedule::Due;
 
-use super::appended::Appended;
+use super::Appended;
 use super::schedule::Scheduling;
 use super::topic::Topic;
 use crate::log::error::Error;

@@ -21,7 +21,7 @@ use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::PendingWrite;
 
-use super::appended::Appended;
+use super::Appended;
 use crate::log::error::Error;
 use crate::replica::{ClientError, Departure, until_caller_leaves};
 

@@ -7,7 +7,6 @@ pub(in crate::log) mod consumer;
 pub(in crate::log) mod dead_letters;
 pub mod delivery;
 pub(in crate::log) mod error;
-mod failure_text;
 mod fetching;
 pub(in crate::log) mod group;
 mod joined;
@@ -15,3 +14,20 @@ pub(crate) mod policy;
 pub(crate) mod receipt;
 mod recent;
 pub(crate) mod worker;
+
+use zmesh_commands::log::consumers::failure::shortened;
+use zmesh_commands::log::jobs::shortened_traceback;
+
+/// Why an attempt has failed. Either part may be empty.
+#[derive(Clone, Debug, Default)]
+struct FailureText {
+    error: String,
+    traceback: String,
+}
+
+impl FailureText {
+    fn new(error: &str, traceback: &str) -> Self {
+        let traceback = shortened_traceback(traceback).to_owned();
+        Self { error: shortened(error).to_owned(), traceback }
+    }
+}

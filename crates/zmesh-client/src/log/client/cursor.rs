@@ -5,7 +5,7 @@ use zmesh_base::erased;
 use zmesh_commands::log::table::{ClearCursor, GetCursor, ListCursors, SetCursor};
 use zmesh_commands::log::{Expected, PAGE_ROWS_MAX};
 
-use super::known_topic::KnownTopic;
+use super::KnownTopic;
 use super::topic::Topic;
 use crate::log::bookmark::TopicOrigin;
 use crate::log::error::Error;

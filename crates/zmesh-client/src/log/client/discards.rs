@@ -11,9 +11,8 @@ use zmesh_commands::log::table::{
 };
 use zmesh_protocol::codec::Row;
 
-use super::Topic;
 use super::consumers::group::encode;
-use super::discarding::Discarding;
+use super::{Discarding, Topic};
 use crate::log::groups::GroupError;
 use crate::log::normalized::Normalized;
 use crate::log::{Error, request};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, erased, internals};
+use zmesh_commands::internals::*;
 use zmesh_commands::log::command::answer::AppendedRange;
 use zmesh_commands::log::command::append_of;
 use zmesh_commands::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
@@ -22,17 +23,13 @@ use zmesh_protocol::json;
 use zmesh_protocol::replica::ack::{Acknowledged, Acks, Applied};
 use zmesh_protocol::replica::submission::IdempotencyKey;
 
-use super::Log;
-use super::appended::{Accepted, Appended};
 use super::batch::{BatchAppender, Batcher};
-use super::discarding::Discarding;
-use super::known_topic::KnownTopic;
+use super::{Accepted, Appended, Discarding, KnownTopic, Log};
 use crate::log::bookmark::{Bookmark, TopicOrigin};
 use crate::log::error::Error;
 use crate::log::normalized::Normalized;
 use crate::log::request;
 use crate::replica::{Client, ClientError, delegate};
-use zmesh_commands::internals::*;
 
 /// A handle to one topic. Clones are cheap and share one append order.
 ///

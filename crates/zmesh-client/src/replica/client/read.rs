@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time, erased};
-use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::message::stalls::Kind;
 use zmesh_protocol::replica::ack::{self, AckLevel, Acks, Applied};
 use zmesh_protocol::replica::operation::{self, OperationKind};
 

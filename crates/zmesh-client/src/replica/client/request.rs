@@ -9,7 +9,7 @@ use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Effect, NodeId, Time, erased};
 use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
-use zmesh_mesh::message::stalls::mark::Kind;
+use zmesh_mesh::message::stalls::Kind;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;
 

@@ -10,6 +10,7 @@ use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::TopicAncestor;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::headers::Headers;
+use zmesh_store::rows::{MARKS, is_of_system};
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts};
@@ -25,7 +26,6 @@ use crate::dump::selection::is_bucket;
 use crate::dump::subjects::DumpedIndex;
 use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
-use crate::kv::mirror::{MARKS, is_of_system};
 use crate::kv::whole::{
     ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };

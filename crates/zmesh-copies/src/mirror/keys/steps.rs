@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_store::rows::is_of_system;
 
 use crate::kv::command::edit::{CollectionShape, Step};
 use crate::kv::layout::{Header, Row};
-use crate::kv::mirror::is_of_system;
 use crate::kv::whole::KeyRows;
 use crate::kv::{Entry, Event, KeyRange, Kind};
 
@@ -217,9 +217,10 @@ fn collection(row: Option<&Entry>) -> Option<Header> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::kv::layout::{element_row, header_row, trim_row};
-    use proptest::prelude::*;
 
     fn entry(revision: u64, key: &Bytes, value: Bytes) -> Entry {
         Entry { key: key.clone(), value, revision, created: revision, version: 1, lease: None }

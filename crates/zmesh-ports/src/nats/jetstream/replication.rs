@@ -22,6 +22,7 @@ use crate::id::NodeId;
 use crate::log::{self, GROUPS_MAX};
 use crate::replica::Client;
 use crate::time::Time;
+use zmesh_member::internals::*;
 
 /// How long a leader's status is reused, and how long a description waits for a new one.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);

@@ -3,8 +3,6 @@
 //! JetStream needs no rule for subjects: the log checks the rights on the topic. Subscribers get
 //! the same message only as far as the rules for its subject allow.
 
-use zmesh_mesh::internals::*;
-
 use super::super::decoder::Message;
 use super::super::hub::{HubOutcome, QueueChooser};
 use super::super::jetstream::{StreamDestination, StreamRequester};

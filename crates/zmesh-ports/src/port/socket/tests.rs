@@ -8,7 +8,6 @@ use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use zmesh_base::limit::PORT_WRITE_TIMEOUT;
-use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
 use super::*;

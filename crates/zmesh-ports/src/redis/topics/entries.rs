@@ -6,7 +6,6 @@
 //! Pure.
 
 use bytes::BytesMut;
-use zmesh_mesh::internals::*;
 
 use crate::kv::redis::reply::Reply;
 use crate::memory::{Priority, SMALL_BYTES_MAX};

@@ -16,7 +16,7 @@ use super::needs::LISTING;
 use crate::draft::STEP;
 use crate::index::scan_order::ScanPlace;
 use crate::kv::command::KeyRange;
-use crate::rows::mirror::is_of_system;
+use crate::rows::is_of_system;
 
 /// They are quick because a page has a limit of its own, and a trial would build the index of the
 /// first scan.

@@ -16,8 +16,7 @@ use zmesh_base::memory::{Exhausted, Reservation};
 
 use super::super::reply::Error;
 use super::super::switch::{KILLED, Switch};
-use super::Invocation;
-use super::random::Rand48;
+use super::{Invocation, Rand48};
 use crate::draft::Draft;
 
 /// The limit below feature level 5, where two attempts must fit into the timeout of a request.

@@ -13,8 +13,7 @@
 //!   has never stopped (issue 3937). With `ZMQ_IMMEDIATE`, each connection has a queue of its own.
 
 use crate::keys::{KeyPair, PublicKey};
-use crate::transport::idle::IdleTimeout;
-use crate::transport::{Options, RoutingId};
+use crate::transport::{IdleTimeout, Options, RoutingId};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 128;

@@ -21,11 +21,10 @@ use super::socket::PeerStream;
 use super::tls::{self, Session, TlsKeys};
 use super::wire::{Item, LocalEnd, PeerCodec};
 use crate::keys::PublicKey;
-use crate::transport::idle::IdleTimeout;
 use crate::transport::refusal_log::RefusalLog;
 use crate::transport::zmtp::curve::CurveSession;
 use crate::transport::zmtp::{self, WireError};
-use crate::transport::{Linger, LinkId, Options, RoutingId, SendError};
+use crate::transport::{IdleTimeout, Linger, LinkId, Options, RoutingId, SendError};
 
 /// Handshake timeout, so that idle connections do not pile up.
 const HANDSHAKE: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use zmesh::ErrorCode;
 use zmesh::kv::{KeyRange, StepResult};
 use zmesh::replica::Acks;
 use zmesh_commands::kv::PAGE_BYTES_MAX;
-use zmesh_server::kv::mirror::{MARKS, is_of_system};
+use zmesh_store::rows::{MARKS, is_of_system};
 
 use super::review::{Review, preview};
 use super::{Fenced, StoreSession, print};

@@ -14,8 +14,8 @@ use rustix::process::{
 };
 use tokio::signal::unix::{self, SignalKind, signal};
 
+use super::Terminal;
 use super::members::JobProcesses;
-use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use crate::cli::process::{self, Process};
 

@@ -31,8 +31,8 @@ use uuid::Uuid;
 use zmesh::config::Period;
 use zmesh_base::future::boxed;
 
+use super::Terminal;
 use super::members::{JobProcesses, MARK};
-use super::terminal::Terminal;
 use crate::cli::Connect;
 use crate::cli::commands::data::kv::StoreSession;
 use crate::cli::output::failure::{Exit, Failure};

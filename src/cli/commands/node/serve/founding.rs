@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use zmesh::serve::Server;
-use zmesh_protocol::internals::*;
 
 use crate::cli::commands::security::token::{self, Lifetime};
 use crate::cli::output::failure::Failure;

@@ -216,7 +216,7 @@ fn quarantine_within(
     })?;
     // Only the copies of the credentials are left in it.
     drop(fs::remove_dir_all(&new));
-    crate::cli::process::ownership::give_to_owner_of(dir, &aside);
+    crate::cli::process::give_to_owner_of(dir, &aside);
     Ok(aside)
 }
 
@@ -242,7 +242,7 @@ fn prepare(
         fs::File::open(new.join(GROUPS_FILE))?.sync_all()?;
     }
     credentials::carry_over(old, new)?;
-    crate::cli::process::ownership::give_to_owner_of(old, new);
+    crate::cli::process::give_to_owner_of(old, new);
     disk.sync_dir(new)
 }
 

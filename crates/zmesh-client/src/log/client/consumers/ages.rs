@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use zmesh_base::{erased, internals};
-use zmesh_commands::log::Refusal;
 use zmesh_commands::log::consumers::failure::OldestJobs;
 use zmesh_commands::log::consumers::table::ListOldest;
-use zmesh_commands::log::health::TopicHealth;
 use zmesh_commands::log::table::GetHealth;
+use zmesh_commands::log::{Refusal, TopicHealth};
 use zmesh_mesh::internals::*;
 
 use super::error::GroupError;

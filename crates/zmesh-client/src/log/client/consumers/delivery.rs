@@ -20,9 +20,9 @@ use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Settlement, TIMEOUT_MAX
 use zmesh_mesh::lifecycle::pending_count::Counted;
 use zmesh_protocol::headers::Headers;
 
+use super::FailureText;
 use super::claim::{Claim, Claimed};
 use super::error::{GroupError, node_stopped};
-use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group};
 use crate::log::Stored;
 use crate::log::bookmark::TopicOrigin;

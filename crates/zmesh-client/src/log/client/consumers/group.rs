@@ -20,8 +20,8 @@ use zmesh_commands::log::table::{ChangeGroups, QueryGroups};
 use zmesh_protocol::codec::{Encoding, Malformed, Row};
 use zmesh_protocol::replica::ack::Applied;
 
+use super::FailureText;
 use super::error::GroupError;
-use super::failure_text::FailureText;
 use crate::log::{Discarding, Error, Topic, request};
 
 /// Maximum rows per response.

@@ -13,10 +13,10 @@ use zmesh_commands::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use zmesh_commands::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use zmesh_protocol::headers::Headers;
 
+use super::FailureText;
 use super::claim::{Claim, Claimed};
 use super::delivery::Delivery;
 use super::error::GroupError;
-use super::failure_text::FailureText;
 use super::group::{DeliveryReport, Group, decode};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
 

@@ -27,10 +27,10 @@ use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
 
 use super::queue::{JobLimits, JobQueue, LaneQueue, RunningJob, WorkerLane, work};
+use crate::log::client::consumers::FailureText;
 use crate::log::client::consumers::consumer::Consumer;
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::error::GroupError;
-use crate::log::client::consumers::failure_text::FailureText;
 use crate::log::client::consumers::group::{DeliveryReport, Group};
 
 /// Extensions per [lease](LaneQueue::lease).
