@@ -28,7 +28,6 @@ use zmesh_transport::transport::{self, Address, LinkId, Route, RoutingId, SendEr
 use self::drop_log::DropLog;
 use self::outputs::OutputQueue;
 use crate::discovery::gossip::Gossip;
-use crate::discovery::unreached::Unreached;
 use crate::discovery::{self, Discovery};
 use crate::error::{HandlerError, RequestError};
 use crate::event::{Event, Source};
@@ -50,6 +49,7 @@ use crate::message::recipients::BarredNodes;
 use crate::message::{Inbound, Reply, ReplyTo};
 use crate::peers::Peers;
 use crate::relay::tunnels::{Tunnels, tunnel_of};
+use crate::relay::unreached::Unreached;
 use crate::rights::authority::Authority;
 use crate::rights::principals::Principals;
 use crate::status::Counters;

@@ -15,7 +15,6 @@
 //! address nor our own id; gossip adds at most [`TARGETS_MAX`] addresses.
 
 pub(crate) mod gossip;
-pub(crate) mod unreached;
 
 use std::collections::VecDeque;
 use std::time::Duration;

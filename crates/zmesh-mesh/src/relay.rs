@@ -6,3 +6,4 @@ mod relaying;
 pub(crate) mod remote_nodes;
 pub(crate) mod routes;
 pub(crate) mod tunnels;
+pub(crate) mod unreached;

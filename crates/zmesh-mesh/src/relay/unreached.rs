@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use zmesh_base::{NodeId, SmallMap, Time, earliest};
 
-use super::TARGETS_MAX;
+use crate::discovery::TARGETS_MAX;
 
 /// How long a dial may take, and how long at most while other links keep coming up.
 const DIAL_WAIT: Duration = Duration::from_millis(600);
