@@ -201,7 +201,9 @@ impl Mesh {
             }
         };
         let participants = shared.lifecycle.participants();
-        let of_stage = |&stage: &Stage| participants.iter().map(move |it| it.unfinished(stage));
+        let of_stage = |&stage: &Stage| {
+            participants.iter().map(move |participant| participant.unfinished(stage))
+        };
         messages + stages.iter().flat_map(of_stage).sum::<usize>()
     }
 

@@ -297,7 +297,7 @@ impl Mesh {
         let mut all = self.handle.shared.lifecycle.participants.lock();
         // Removing the dropped ones only before the list grows keeps the amortized cost constant.
         if all.len() == all.capacity() {
-            all.retain(|it| it.strong_count() > 0);
+            all.retain(|participant| participant.strong_count() > 0);
             let alive = all.len();
             all.reserve(alive);
         }

@@ -309,8 +309,9 @@ impl Mesh {
         let joined = || {
             self.handle.shared.with(|core, _| {
                 let peers = core.matching(filter);
-                let counts =
-                    |it: &&NodeId| !filter.is_any() || core.peers().relayed_identity(it).is_none();
+                let counts = |peer: &&NodeId| {
+                    !filter.is_any() || core.peers().relayed_identity(peer).is_none()
+                };
                 (peers.iter().filter(counts).count(), peers)
             })
         };

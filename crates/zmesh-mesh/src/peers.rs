@@ -334,7 +334,10 @@ impl Peers {
 
     /// See [`Remote::paths`].
     pub(crate) fn paths(&self, node: &NodeId) -> &[Vec<NodeId>] {
-        self.peers.get(node).and_then(|peer| peer.remote.as_ref()).map_or(&[], |it| &it.paths)
+        self.peers
+            .get(node)
+            .and_then(|peer| peer.remote.as_ref())
+            .map_or(&[], |remote| &remote.paths)
     }
 
     /// The id of a routable node.
@@ -468,7 +471,8 @@ impl Peers {
         incarnation: Incarnation,
     ) -> Option<Route> {
         let mut links = self.peers.get(node)?.links();
-        links.find(|it| (it.0, it.2) == (direction, incarnation)).map(|it| it.1)
+        let link = links.find(|&(side, _, of)| side == direction && of == incarnation);
+        link.map(|(_, route, _)| route)
     }
 
     /// Nodes that match, linked or not, in the order of their ids.
@@ -505,13 +509,18 @@ impl Peers {
 
     /// The routes on which `node` has joined.
     pub(crate) fn links(&self, node: &NodeId) -> Vec<Route> {
-        self.peers.get(node).into_iter().flat_map(PeerEntry::links).map(|it| it.1).collect()
+        self.peers
+            .get(node)
+            .into_iter()
+            .flat_map(PeerEntry::links)
+            .map(|(_, route, _)| route)
+            .collect()
     }
 
     /// The routes on which `node` has joined with an incarnation other than `incarnation`.
     pub(crate) fn others(&self, node: &NodeId, incarnation: Incarnation) -> Vec<Route> {
         let links = self.peers.get(node).into_iter().flat_map(PeerEntry::links);
-        links.filter(|it| it.2 != incarnation).map(|it| it.1).collect()
+        links.filter(|&(.., of)| of != incarnation).map(|(_, route, _)| route).collect()
     }
 
     /// The incarnation of `node` at the other end of its direct link.

@@ -142,7 +142,8 @@ impl Shared {
     pub(crate) fn stop(&self) {
         if !self.read(Core::is_stopped) {
             let participants = self.lifecycle.participants();
-            let ticks: Vec<_> = participants.iter().flat_map(|it| it.last_ticks()).collect();
+            let ticks: Vec<_> =
+                participants.iter().flat_map(|participant| participant.last_ticks()).collect();
             self.with(|core, now| {
                 for (to, subject, payload) in &ticks {
                     // A tick that does not fit in the queue is counted as dropped.
@@ -241,7 +242,8 @@ impl Shared {
     /// See [`Mesh::extend_burst`](crate::mesh::Mesh::extend_burst).
     pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
         let mut state = self.state.lock();
-        let burst = state.burst.as_mut().filter(|it| it.tail.len() + bytes <= BURST_BYTES_MAX);
+        let burst =
+            state.burst.as_mut().filter(|burst| burst.tail.len() + bytes <= BURST_BYTES_MAX);
         burst.map(|burst| write(&mut burst.tail)).is_some()
     }
 

@@ -274,7 +274,9 @@ impl Attempts {
         }
         let subject = &self.options.subject;
         self.node.check(subject, &self.body.payload).map_err(RequestError::Invalid)?;
-        self.node.check_own(Verb::Call, subject).map_err(|it| RequestError::Invalid(it.into()))
+        self.node
+            .check_own(Verb::Call, subject)
+            .map_err(|denied| RequestError::Invalid(denied.into()))
     }
 
     /// The error of a call that has no server left.

@@ -194,7 +194,11 @@ impl Directory {
 
     /// When [`poll_asks`](Self::poll_asks) is next due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.nodes.values().filter(|it| it.is_stale).filter_map(|it| it.asking.due()).min()
+        self.nodes
+            .values()
+            .filter(|known| known.is_stale)
+            .filter_map(|known| known.asking.due())
+            .min()
     }
 
     /// Records whether asking a node has succeeded.
@@ -216,7 +220,7 @@ impl Directory {
 
     /// Applies a node's changes, unless they are already known.
     pub(super) fn apply(&mut self, node: &NodeId, update: ServerUpdate) -> Result<(), Unapplied> {
-        let known = self.nodes.get(node).filter(|it| it.reach.incarnation == update.origin);
+        let known = self.nodes.get(node).filter(|known| known.reach.incarnation == update.origin);
         let known = known.ok_or(Unapplied::Origin)?;
         if update.revision <= known.revision {
             return Ok(());
@@ -292,7 +296,7 @@ impl Directory {
         let known = self.nodes.get(node)?;
         let KnownServer { entry, load, turn, shuffle } = known.servers.get(&id)?;
         let offer = entry.is_addressed.then_some(id);
-        let tried = query.tried.iter().find(|it| it.offer == offer && it.node == *node);
+        let tried = query.tried.iter().find(|tried| tried.offer == offer && tried.node == *node);
         let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag)
             || query.needs_handler && (entry.terms.is_fallback || entry.terms.may_only_listen);
         // A draining node still accepts its own calls, which its unfinished handlers may need.
@@ -301,8 +305,8 @@ impl Directory {
             return None;
         }
         let restricted = self.restricted.get(node);
-        let is_denied =
-            restricted.is_some_and(|it| !it.rights().allows(Verb::Serve, query.subject));
+        let is_denied = restricted
+            .is_some_and(|principal| !principal.rights().allows(Verb::Serve, query.subject));
         // The error of a server that was tried is the one to report.
         if is_denied && !query.tried.is_empty() {
             return None;
@@ -334,7 +338,7 @@ impl Directory {
     }
 
     fn remove(&mut self, node: &NodeId, id: u64) {
-        if let Some(server) = self.nodes.get_mut(node).and_then(|it| it.servers.remove(&id)) {
+        if let Some(server) = self.nodes.get_mut(node).and_then(|known| known.servers.remove(&id)) {
             self.index.remove(&server.entry.pattern, &(node.clone(), id));
             self.servers -= 1;
         }

@@ -169,7 +169,8 @@ impl On<'_> {
         let max = self.node().payload_bytes_max();
         self.addressed(addressed(move |call| {
             sender::run(call.peer.clone(), max, |replies| {
-                let handling = decode_request(&call).map(|it| handler(call.peer, it, replies));
+                let handling =
+                    decode_request(&call).map(|request| handler(call.peer, request, replies));
                 async move { handling?.await.map_err(Into::into) }
             })
         }))

@@ -58,7 +58,7 @@ impl ServerWatchers {
     ) -> Vec<(NodeId, Incarnation, u64)> {
         let mut due = Vec::new();
         self.0.retain(|node, watcher| {
-            if reachable.get(node).is_none_or(|it| it.incarnation != watcher.incarnation) {
+            if reachable.get(node).is_none_or(|reach| reach.incarnation != watcher.incarnation) {
                 return now - *watcher.absent_since.get_or_insert(now) < ABSENT_TTL;
             }
             watcher.absent_since = None;
@@ -77,7 +77,7 @@ impl ServerWatchers {
 
     /// Records the revision that a watcher has after an update; `None` if the update failed.
     pub(super) fn answered(&mut self, now: Time, node: &NodeId, of: Incarnation, has: Option<u64>) {
-        if let Some(watcher) = self.0.get_mut(node).filter(|it| it.incarnation == of) {
+        if let Some(watcher) = self.0.get_mut(node).filter(|watcher| watcher.incarnation == of) {
             watcher.updating.end(now, has.is_some());
             watcher.known = has.unwrap_or(watcher.known);
         }
@@ -91,7 +91,9 @@ impl ServerWatchers {
     }
 
     fn behind(&self, revision: u64) -> impl Iterator<Item = &ServerWatcher> {
-        self.0.values().filter(move |it| it.known < revision && it.absent_since.is_none())
+        self.0
+            .values()
+            .filter(move |watcher| watcher.known < revision && watcher.absent_since.is_none())
     }
 }
 

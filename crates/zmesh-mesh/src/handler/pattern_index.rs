@@ -102,7 +102,7 @@ mod tests {
         ) {
             let mut index = Index::default();
             let mut expected = Vec::new();
-            for (key, pattern) in patterns.iter().map(|it| Pattern::new(it).unwrap()).enumerate() {
+            for (key, pattern) in patterns.iter().map(|text| Pattern::new(text).unwrap()).enumerate() {
                 expected.extend(pattern.matches(&subject).then_some(key));
                 index.insert(pattern, key);
             }

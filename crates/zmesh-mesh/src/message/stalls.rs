@@ -52,7 +52,7 @@ impl Mesh {
             });
             let mut selected: Vec<_> = selected.collect();
             for (_, to, sent, mark) in marked(core, watcher) {
-                let Some((.., traffic)) = selected.iter_mut().find(|it| it.0 == *to) else {
+                let Some((.., traffic)) = selected.iter_mut().find(|entry| entry.0 == *to) else {
                     continue;
                 };
                 traffic.requests += 1;

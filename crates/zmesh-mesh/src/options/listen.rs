@@ -13,9 +13,10 @@ impl Options {
         if !self.listens || self.bind.is_some() {
             return;
         }
-        let members = self.token.iter().flat_map(|it| it.members()).map(|it| &it.address);
+        let members =
+            self.token.iter().flat_map(|token| token.members()).map(|member| &member.address);
         let seeds = Vec::from_iter(self.seeds.iter().flatten().chain(members));
-        let remote = seeds.iter().filter(|seed| !seed.is_local()).find_map(|it| source_ip(it));
+        let remote = seeds.iter().filter(|seed| !seed.is_local()).find_map(|seed| source_ip(seed));
         let is_local = seeds.is_empty() || seeds.iter().any(|seed| seed.is_local());
         match remote.or_else(|| is_local.then_some(Ipv4Addr::LOCALHOST.into())) {
             Some(ip) => self.bind = Some(Ok(Address::tcp(ip.to_string(), 0))),

@@ -31,7 +31,7 @@ impl Options {
             self.keys = Some(keys.map_err(|error| StartError::Options(error.to_string()))?);
         }
         // An address without a key is looked up, as one whose member was replaced.
-        for seed in self.seeds.iter_mut().flatten().filter(|it| it.key().is_none()) {
+        for seed in self.seeds.iter_mut().flatten().filter(|seed| seed.key().is_none()) {
             *seed = seed.clone().with_key(token.cluster_key());
         }
         self.seeds.extend(token.members().iter().map(|member| Ok(member.address.clone())));

@@ -31,7 +31,7 @@ impl OwnKeys {
 
     /// Only one task of a node may call this.
     pub(super) fn replace(&self, keys: KeyPair) -> &Self {
-        let address = self.address.clone().map(|it| it.with_key(Some(keys.public())));
+        let address = self.address.clone().map(|address| address.with_key(Some(keys.public())));
         self.current().next.get_or_init(|| Box::new(Self::new(Some(keys), address)))
     }
 }

@@ -55,7 +55,7 @@ impl Principal {
     /// Identifies this value and its clones, which have the same rights, for as long as one exists.
     #[inline]
     pub(crate) fn address(&self) -> usize {
-        self.0.as_ref().map_or(0, |it| Arc::as_ptr(it).addr())
+        self.0.as_ref().map_or(0, |shared| Arc::as_ptr(shared).addr())
     }
 
     /// The sender of a message from `identities`, which is empty for a trusted node without a name.
@@ -73,7 +73,8 @@ impl Principal {
         }
         let role = all.iter().map(Identity::role).fold(role, Role::min);
         let identities = (!all.is_empty()).then(|| Behalf::new(all));
-        let rights = identities.as_ref().map_or(Rights::UNRESTRICTED, |it| it.rights(policy));
+        let rights =
+            identities.as_ref().map_or(Rights::UNRESTRICTED, |behalf| behalf.rights(policy));
         Self(Some(Arc::new(KnownIdentities { origin, identities, role, rights })))
     }
 
@@ -152,7 +153,8 @@ impl Behalf {
 
     /// What all the identities may do.
     pub(crate) fn rights(&self, policy: &Policy) -> Rights {
-        let each = self.0.identities.iter().map(|it| policy.rights(&current(it, policy)));
+        let each =
+            self.0.identities.iter().map(|identity| policy.rights(&current(identity, policy)));
         each.reduce(|all, next| all.and(&next)).unwrap_or(Rights::UNRESTRICTED)
     }
 

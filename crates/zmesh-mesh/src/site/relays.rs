@@ -34,7 +34,9 @@ pub(super) fn is_relay<'a>(
     own: RelayCandidate<'_>,
     others: impl Iterator<Item = RelayCandidate<'a>>,
 ) -> bool {
-    let rank = |it: RelayCandidate<'_>| (it.is_service, !it.is_member, sticky_weight(&[], it.node));
+    let rank = |relay: RelayCandidate<'_>| {
+        (relay.is_service, !relay.is_member, sticky_weight(&[], relay.node))
+    };
     let better = Vec::from_iter(others.filter(|other| rank(*other) < rank(own)));
     better.len() < RELAYS && better.iter().all(|other| other.is_service == own.is_service)
 }
@@ -64,7 +66,8 @@ mod tests {
 
     #[test]
     fn few_nodes_relay_and_the_members_are_among_them() {
-        let names = Vec::from_iter((0..50).map(|it| NodeId::new(&format!("n{it}")).unwrap()));
+        let names =
+            Vec::from_iter((0..50).map(|number| NodeId::new(&format!("n{number}")).unwrap()));
         let all = || {
             (0..).zip(&names).map(|(at, node)| RelayCandidate {
                 node,
@@ -73,6 +76,9 @@ mod tests {
             })
         };
         let relays = Vec::from_iter(all().filter(|own| is_relay(*own, all())));
-        assert_eq!((relays.len(), relays.iter().filter(|it| it.is_member).count()), (RELAYS, 3));
+        assert_eq!(
+            (relays.len(), relays.iter().filter(|relay| relay.is_member).count()),
+            (RELAYS, 3)
+        );
     }
 }

@@ -233,7 +233,8 @@ impl Service {
             let now = service.clock.now();
             let State { uplinks, table, linked, .. } = &mut *state;
             let view = NodeView { table, linked };
-            let actions = uplinks.as_mut().map(|it| it.answered(now, &hub, answer, &view));
+            let actions =
+                uplinks.as_mut().map(|uplinks| uplinks.answered(now, &hub, answer, &view));
             drop(state);
             service.perform(&own, actions.unwrap_or_default());
             service.step(&own);
@@ -429,8 +430,12 @@ impl Participant for Service {
 fn withdraw_forbidden(node: &Mesh, neighbour: &NodeId, page: &mut RoutePage) -> usize {
     let mut count = 0;
     for (remote, offer) in &mut page.nodes {
-        let forbidden = offer.take_if(|it| {
-            !node.trusts_relay(neighbour, remote, it.labels.get(IDENTITY_LABEL).map(String::as_str))
+        let forbidden = offer.take_if(|offer| {
+            !node.trusts_relay(
+                neighbour,
+                remote,
+                offer.labels.get(IDENTITY_LABEL).map(String::as_str),
+            )
         });
         let Some(forbidden) = forbidden.filter(|_| node.peer(remote.as_str()).is_none()) else {
             continue;

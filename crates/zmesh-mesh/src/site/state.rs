@@ -75,7 +75,7 @@ impl SiteLink {
 
     /// Whether the peer subscribes, but publishers that only dial have neither a link nor a route.
     fn is_unrouted_subscriber(&self) -> bool {
-        let is_dialed = self.labels.get(LISTENS_LABEL).is_some_and(|it| it == "1");
+        let is_dialed = self.labels.get(LISTENS_LABEL).is_some_and(|value| value == "1");
         let is_reached =
             (is_dialed || is_hidden(&self.labels)) && !self.labels.contains_key(REFUSES_LABEL);
         self.labels.contains_key(SUBSCRIBES_LABEL) && !is_reached
@@ -95,7 +95,7 @@ impl State {
                 relays_others: link
                     .labels
                     .get(RELAYS_LABEL)
-                    .is_some_and(|it| it != node.id().as_str()),
+                    .is_some_and(|name| name != node.id().as_str()),
                 node: link.node.clone(),
                 incarnation: link.incarnation,
                 labels: Arc::new(labels),
@@ -128,17 +128,17 @@ impl State {
             }
         };
         let flag = |is_set: bool| is_set.then(|| "1".to_owned());
-        let inside = || self.linked.iter().filter(|it| it.uplink.is_none() && !it.wants_hub);
+        let inside = || self.linked.iter().filter(|link| link.uplink.is_none() && !link.wants_hub);
         let mut asked = inside().filter_map(|link| link.labels.get(UNLINKED_LABEL));
-        let is_asked = asked.any(|names| names.split(' ').any(|it| it == node.id().as_str()));
+        let is_asked = asked.any(|names| names.split(' ').any(|name| name == node.id().as_str()));
         set(LEADS_LABEL, flag(is_asked || self.table.leads_outside()));
         let is_service = node.is_hidden_service();
         set(RELAYED_LABEL, flag(is_service));
         let is_member = labels.contains_key(MEMBERS_LABEL);
-        let others = inside().filter(|link| link.may_relay).map(|it| RelayCandidate {
-            node: &it.node,
-            is_member: it.is_member,
-            is_service: it.labels.contains_key(RELAYED_LABEL),
+        let others = inside().filter(|link| link.may_relay).map(|link| RelayCandidate {
+            node: &link.node,
+            is_member: link.is_member,
+            is_service: link.labels.contains_key(RELAYED_LABEL),
         });
         let own = RelayCandidate { node: node.id(), is_member, is_service };
         let is_relay = node.address().is_some() && relays::is_relay(own, others);
@@ -150,9 +150,11 @@ impl State {
     /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
     /// as a hub but has not been admitted yet.
     fn side(&self, link: &SiteLink) -> Option<SiteSide> {
-        let is_joined =
-            self.joined.get(&link.node).is_some_and(|it| it.incarnation == link.incarnation);
-        if is_joined || self.uplinks.as_ref().is_some_and(|it| it.is_hub(&link.node)) {
+        let is_joined = self
+            .joined
+            .get(&link.node)
+            .is_some_and(|joined| joined.incarnation == link.incarnation);
+        if is_joined || self.uplinks.as_ref().is_some_and(|uplinks| uplinks.is_hub(&link.node)) {
             return Some(SiteSide::Outside);
         }
         match link {
@@ -196,7 +198,7 @@ impl State {
             seen.is_some_and(|seen| seen.revision >= seen.began.max(1))
         };
         node.set_routes_from(
-            self.linked.iter().filter(has_sent).map(|it| it.node.clone()).collect(),
+            self.linked.iter().filter(has_sent).map(|link| link.node.clone()).collect(),
         );
     }
 

@@ -295,7 +295,9 @@ impl RouteTable {
     }
 
     fn is_outside(&self, neighbour: &NodeId) -> bool {
-        self.neighbours.get(neighbour).is_some_and(|it| it.neighbour.side == SiteSide::Outside)
+        self.neighbours
+            .get(neighbour)
+            .is_some_and(|state| state.neighbour.side == SiteSide::Outside)
     }
 
     fn is_usable(&self, via: &NodeId, offer: &RouteOffer) -> bool {
@@ -315,8 +317,10 @@ impl RouteTable {
         if !is_draining {
             self.draining.remove(node);
         } else if self.draining.insert(node.clone()) {
-            let remote = self.nodes.keys().filter(|it| !self.neighbours.contains_key(*it));
-            Vec::from_iter(remote.cloned()).iter().for_each(|it| self.choose(it));
+            let remote = self.nodes.keys().filter(|node| !self.neighbours.contains_key(*node));
+            for node in Vec::from_iter(remote.cloned()) {
+                self.choose(&node);
+            }
         }
     }
 
@@ -338,7 +342,7 @@ impl RouteTable {
         };
         let best = self.routes(node).min_by_key(rank);
         debug_assert!(
-            best.as_ref().is_none_or(|it| !it.offer.path.contains(&self.own)),
+            best.as_ref().is_none_or(|route| !route.offer.path.contains(&self.own)),
             "a route passes through this node"
         );
         let other = best.as_ref().and_then(|best| {
@@ -348,11 +352,12 @@ impl RouteTable {
         self.note_duplicate(node, best.as_ref(), other.as_ref());
         if is_same {
             // Its other paths may have changed.
-            self.remote_changed.extend(best.filter(|it| it.via != *node).map(|_| node.clone()));
+            self.remote_changed
+                .extend(best.filter(|route| route.via != *node).map(|_| node.clone()));
             return;
         }
         let is_draining =
-            best.as_ref().is_some_and(|it| it.offer.labels.contains_key(DRAINING_LABEL));
+            best.as_ref().is_some_and(|route| route.offer.labels.contains_key(DRAINING_LABEL));
         self.revision += 1;
         let former = self.nodes.get(node).map(|known| (known.changed, known.route.is_none()));
         if let Some((changed, was_gone)) = former {
@@ -372,7 +377,8 @@ impl RouteTable {
     /// Drops the oldest tombstones if there are too many.
     fn forget(&mut self) {
         while self.gone > TOMBSTONES_MAX {
-            let is_gone = |node: &NodeId| self.nodes.get(node).is_none_or(|it| it.route.is_none());
+            let is_gone =
+                |node: &NodeId| self.nodes.get(node).is_none_or(|entry| entry.route.is_none());
             let oldest = self.changes.iter().find(|(_, node)| is_gone(node));
             let Some((revision, node)) = oldest.map(|(at, node)| (*at, node.clone())) else {
                 return;
@@ -438,7 +444,7 @@ impl RouteTable {
     /// Whether another site is reached only through this node.
     pub(crate) fn is_only_link(&self) -> bool {
         let mut outside =
-            self.neighbours.iter().filter(|it| it.1.neighbour.side == SiteSide::Outside);
+            self.neighbours.iter().filter(|(_, state)| state.neighbour.side == SiteSide::Outside);
         outside.any(|(node, _)| !self.has_other_route(node))
     }
 
@@ -486,8 +492,10 @@ impl RouteTable {
             .labels
             .get(UNLINKED_LABEL)
             .filter(|_| chosen.labels.contains_key(IDENTITY_LABEL));
-        let named =
-            named.iter().flat_map(|it| it.split(' ')).filter_map(|it| self.nodes.get_key_value(it));
+        let named = named
+            .iter()
+            .flat_map(|names| names.split(' '))
+            .filter_map(|name| self.nodes.get_key_value(name));
         for (last, _) in named.filter(|(_, known)| known.route.is_some()) {
             let pairs = paths.iter().filter(|path| path.len() == 2 && path[0] != *last);
             paths.extend(Vec::from_iter(pairs.map(|path| vec![path[0].clone(), last.clone()])));
@@ -495,7 +503,8 @@ impl RouteTable {
         let mut paths = Vec::from_iter(paths);
         let pair = format!("{} {node}", self.own);
         paths.sort_by_cached_key(|path| {
-            let weights = Vec::from_iter(path.iter().map(|it| sticky_weight(pair.as_bytes(), it)));
+            let weights =
+                Vec::from_iter(path.iter().map(|hop| sticky_weight(pair.as_bytes(), hop)));
             (path.iter().any(|relay| self.draining.contains(relay)), path.len(), weights)
         });
         paths.truncate(PATHS_MAX);

@@ -59,12 +59,14 @@ impl Denials {
     }
 
     fn merge(&mut self, new: Denial) {
-        let of_identity = self.distinct.iter().filter(|it| it.origin() == new.origin()).count();
+        let of_identity =
+            self.distinct.iter().filter(|denial| denial.origin() == new.origin()).count();
         let fits = self.distinct.len() < AUDITED_DENIALS
             && of_identity < AUDITED_IDENTITY_DENIALS
             && new.denied.what.len() <= WHAT_BYTES_MAX;
-        let is_same = |it: &&mut Denial| {
-            (&it.denied, &it.node, &it.reported_by) == (&new.denied, &new.node, &new.reported_by)
+        let is_same = |denial: &&mut Denial| {
+            (&denial.denied, &denial.node, &denial.reported_by)
+                == (&new.denied, &new.node, &new.reported_by)
         };
         match self.distinct.iter_mut().find(is_same) {
             Some(same) => same.count = same.count.saturating_add(new.count),

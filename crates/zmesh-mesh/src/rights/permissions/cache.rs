@@ -79,7 +79,9 @@ mod tests {
         let mut allowed = CheckCache::<u8>::default();
         let slot = CacheSlot::of(b"peer", subjects[0]);
         let found = |allowed: &CheckCache<u8>, peer: u8| {
-            subjects.map(|it| allowed.contains(CacheSlot::of(b"peer", it), it, |it| *it == peer))
+            subjects.map(|subject| {
+                allowed.contains(CacheSlot::of(b"peer", subject), subject, |cached| *cached == peer)
+            })
         };
         assert_eq!(found(&allowed, 1), [false; 3]);
         for subject in subjects {
