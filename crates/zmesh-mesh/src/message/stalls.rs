@@ -4,9 +4,12 @@
 //! The watcher inspects the node's table of requests, so a watched request needs no timer or lock
 //! of its own.
 
+mod mark;
+
 use zmesh_base::{NodeId, RequestId, Time, internals};
 use zmesh_protocol::labels::Labels;
 
+pub use self::mark::{Kind, RequestMark};
 use crate::core::Core;
 use crate::mesh::Mesh;
 use crate::shared::Ticket;
@@ -97,26 +100,4 @@ fn marked(
         let Ticket::Watched(_, mark) = ticket else { return None };
         (mark.watcher == watcher).then_some((request, to, sent, *mark))
     })
-}
-
-/// Marks a request as watched. It is small, because every request in flight has space for one.
-#[derive(Clone, Copy, Debug)]
-pub struct RequestMark {
-    /// The watcher that has sent the request.
-    pub watcher: u32,
-    /// What the watcher may do to the request.
-    pub kind: Kind,
-    /// The size of the payload, in KiB.
-    pub kib: u16,
-}
-
-/// What a watcher may expect of a request, and do to it.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
-    /// A long poll: its reply may take until the deadline, and it may be abandoned.
-    LongPoll,
-    /// Its reply is due immediately, but it cannot be sent again, so it is never abandoned.
-    Once,
-    /// Its reply is due immediately, and it may be abandoned.
-    Repeatable,
 }
