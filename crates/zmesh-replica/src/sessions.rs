@@ -497,10 +497,14 @@ fn cached(response: &Bytes, effects: &mut Effects) -> Bytes {
     effects.cached_response.take().unwrap_or_else(|| response.clone())
 }
 
-/// See [`session_timer_id`].
+/// Gives each timer of the inner state machine an id of its own.
+///
+/// Those below 2⁶³ become even. The others become odd, like those of the [sessions](session_timer_id),
+/// so they are scattered: a session's id is a log index, and therefore small.
 fn inner_timer_id(id: u64) -> u64 {
-    debug_assert!(id <= u64::MAX / 2, "timer ids of a state machine are below 2^63");
-    id.wrapping_mul(2)
+    const SCATTER: u64 = 0x9E37_79B9_7F4A_7C14;
+    let rotated = id.rotate_left(1);
+    if rotated.is_multiple_of(2) { rotated } else { rotated ^ SCATTER }
 }
 
 /// Wraps a timer of the inner state machine.

@@ -121,7 +121,7 @@ impl Fingerprint {
     }
 }
 
-/// Session timers have odd ids; the inner state machine's timers have even ids.
+/// Session timers have odd ids, which leaves the even ones to the inner state machine.
 pub(super) fn session_timer_id(session: u64) -> u64 {
     session.wrapping_mul(2).wrapping_add(1)
 }

@@ -534,3 +534,11 @@ proptest! {
         }
     }
 }
+
+/// A program may use a hash as the id of an alarm, or its highest bit as a flag.
+#[test]
+fn every_alarm_id_has_a_timer_of_its_own() {
+    let inner = (0..100).flat_map(|id| [id, id | 1 << 63, u64::MAX - id]).map(inner_timer_id);
+    let all = std::collections::BTreeSet::from_iter(inner.chain((0..100).map(session_timer_id)));
+    assert_eq!(all.len(), 400);
+}
