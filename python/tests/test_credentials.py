@@ -72,7 +72,7 @@ def test_node_continues_with_the_new_token_in_its_file(
 
 def test_worker_and_consumer_that_are_shut_out_end(member: Member) -> None:
     with ThreadPoolExecutor() as pool, zmesh.Node(join_token_file=member.token, timeout=10) as node:
-        worker = node.log.worker("jobs", "workers", print).__enter__()
+        worker = node.log.worker("jobs", "workers", lambda job: None).__enter__()
         consumer = node.log.join("jobs", "consumers").__enter__()
         token = member.run("access rotate shop")
         for ended in (pool.submit(worker.wait), pool.submit(consumer.__next__)):

@@ -58,9 +58,20 @@ def test_default_stays_only_without_a_payload(node: zmesh.Node) -> None:
     assert results == ["May", "this month"]
     seen: list[str] = []
     node.log.append("appended", '"May"')
-    with node.log.worker("appended", "g", lambda job, month="", *, db="db": seen.extend([month, db])):
+
+    def note(job: zmesh.Delivery, month: str = "", *, db: str = "db") -> None:
+        seen.extend([month, db])
+
+    with node.log.worker("appended", "g", note):
         wait_until(lambda: seen)
     assert seen == ["May", "db"]
+
+
+def test_record_never_replaces_a_default_that_may_be_a_flag(node: zmesh.Node) -> None:
+    with pytest.raises(TypeError, match="keyword-only"):
+        node.log.worker("flags", "g", lambda job, dry_run=False: None)
+    with pytest.raises(TypeError, match="functools.wraps"):
+        node.log.worker("flags", "g", lambda *arguments: None)
 
 
 @pytest.mark.parametrize("api", ["node", "log"])

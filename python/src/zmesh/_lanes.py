@@ -35,6 +35,12 @@ class Lane:
         if self.time_limit is not None and not seconds(self.time_limit) > 0:
             raise ValueError(f"a time limit must be above 0, not {self.time_limit}")
         self._payload = _Payload.of(self.handler)
+        # A job's sender has passed its payload on purpose, but every record of a topic has a value.
+        if self._payload and self._payload.is_ambiguous and not self.is_queue:
+            raise TypeError(
+                f"the second parameter of {self.handler!r} would get the value of each record: annotate "
+                "it with that type, or make it keyword-only; a decorator needs `functools.wraps`"
+            )
 
     def arguments(self, record: Record) -> list[object]:
         """Returns what follows the job in the call of the handler."""
@@ -85,6 +91,9 @@ class _Payload:
         self._annotation = payload_annotation(function)
         self._read = job_reader(self._annotation)
         self._is_optional = is_optional
+        *_, parameter = list(inspect.signature(function).parameters.values())[:2]
+        self.is_ambiguous = is_optional and parameter.annotation is parameter.empty
+        """Whether it may be a dependency or a flag instead, as in `lambda job, db=db`."""
 
     @classmethod
     def of(cls, function: Callable[..., object]) -> _Payload | None:
