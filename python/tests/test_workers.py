@@ -70,7 +70,7 @@ def test_default_stays_only_without_a_payload(node: zmesh.Node) -> None:
 def test_record_never_replaces_a_default_that_may_be_a_flag(node: zmesh.Node) -> None:
     with pytest.raises(TypeError, match="keyword-only"):
         node.log.worker("flags", "g", lambda job, dry_run=False: None)
-    with pytest.raises(TypeError, match="functools.wraps"):
+    with pytest.raises(TypeError, match="a decorator"):
         node.log.worker("flags", "g", lambda *arguments: None)
 
 
