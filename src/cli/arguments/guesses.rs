@@ -24,7 +24,7 @@ const SYNONYMS: [&[&str]; 8] = [
 ];
 
 /// A command, words that may follow it, and the next step.
-const OTHER_WAYS: [(&str, &[&str], &str); 10] = [
+const OTHER_WAYS: [(&str, &[&str], &str); 12] = [
     ("zmesh", &["consumer", "consumers"], "see `zmesh log groups`"),
     ("zmesh", &["cron", "schedule"], "see `zmesh log periodic`"),
     ("zmesh", &["del", "rm"], "see `zmesh kv clear` for a key, or `zmesh log delete` for a topic"),
@@ -35,7 +35,15 @@ const OTHER_WAYS: [(&str, &[&str], &str); 10] = [
     ("zmesh cluster", &["delete", "remove", "rm"], "stop the cluster, then delete its directory"),
     ("zmesh job", &["purge"], "see `zmesh job cancel`, or `zmesh log delete` for a whole queue"),
     ("zmesh job", &["result", "status", "wait"], "see `zmesh job show`, and its --wait"),
+    ("zmesh log", &["result"], RESULT_STEP),
+    (
+        "zmesh mirror",
+        &["end", "finish", "stop"],
+        "`zmesh mirror promote` ends a mirror and keeps its copy",
+    ),
 ];
+
+const RESULT_STEP: &str = "a job has a result: see `zmesh job enqueue` and `zmesh job show --wait`";
 
 /// Flags with which other tools take an address.
 const ADDRESS_FLAGS: [&str; 8] =
@@ -55,6 +63,9 @@ pub(crate) fn hint(zmesh: &Command, args: &[OsString], error: &Error) -> Option<
     }
     if let Some(flag) = error.get(ContextKind::InvalidArg) {
         let flag = flag.to_string();
+        if path == "zmesh log append" && flag.ends_with("-result") {
+            return Some(RESULT_STEP.to_owned());
+        }
         return secret_hint(&flag).or_else(|| address_hint(command, &flag).map(str::to_owned));
     }
     let word = error.get(ContextKind::InvalidSubcommand)?.to_string().to_lowercase();
@@ -129,6 +140,9 @@ mod tests {
             ("get a", Some("did you mean `zmesh kv get` or `zmesh doc get`?")),
             ("job revoke", Some("did you mean `zmesh job cancel`?")),
             ("job status mails 1", Some("see `zmesh job show`, and its --wait")),
+            ("mirror end --all", Some("`zmesh mirror promote` ends a mirror and keeps its copy")),
+            ("log result mails 1", Some(RESULT_STEP)),
+            ("log append mails a --result", Some(RESULT_STEP)),
             ("kv help", Some("see `zmesh kv -h`")),
             ("kv get a --port 7700", Some("use --connect tcp://HOST:PORT")),
             ("backup remove", None),
