@@ -23,6 +23,10 @@ pub enum NotText {
         /// The zero-based offset of the first invalid byte.
         offset: usize,
     },
+    /// They have no such mark, but a zero byte, as most UTF-16 has. Read as UTF-8, a secret would
+    /// silently be another one.
+    #[error("not UTF-8 text: it has a zero byte, so it may be UTF-16 without a byte order mark")]
+    Zero,
 }
 
 /// Decodes text. The result has no byte order mark, and `\n` in place of `\r\n`.
@@ -36,6 +40,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
         return Ok(plain(&Zeroizing::new(text)));
     }
     match str::from_utf8(bytes) {
+        Ok(text) if text.contains('\0') => Err(NotText::Zero),
         Ok(text) => Ok(plain(text)),
         Err(error) => Err(NotText::Utf8 { offset: error.valid_up_to() }),
     }
@@ -119,6 +124,7 @@ mod tests {
             (b"\xef\xbb\xbfa\xff", NotText::Utf8 { offset: 4 }),
             (b"\xff\xfea\0\0\xd8b\0", NotText::Utf16),
             (b"\xff\xfea\0b", NotText::Utf16),
+            (b"a\0b\0", NotText::Zero),
         ] {
             assert_eq!(decode(bytes), Err(cause), "{bytes:?}");
         }
