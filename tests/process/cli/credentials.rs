@@ -237,6 +237,21 @@ async fn mirror_of_a_cluster_fails_without_the_token_of_an_administrator() {
     assert_eq!(standby.ok("mirror status").trim(), "no mirrors");
 }
 
+/// A target that enforces no rules lets a client do all that a mirror does, except copy the policy.
+#[tokio::test]
+async fn mirror_with_the_token_of_a_client_leaves_an_open_target_writable() {
+    let source = one_member().await;
+    let mut standby = Machines::new();
+    standby.init();
+    standby.write("source.token", &source.ok("token create --role admin --name mirror"));
+    standby.write("client.token", &standby.ok("token create --name orders"));
+    standby.ok("access enforce off");
+    let run =
+        standby.run("mirror --all --from-token-file source.token --join-token-file client.token");
+    assert!(run.exit == 1 && run.stderr.contains("administrator of the target"), "{run:?}");
+    standby.ok("kv set colour green");
+}
+
 #[tokio::test]
 async fn standby_drops_the_key_with_which_a_later_mirror_reads_the_source() {
     let source = one_member().await;

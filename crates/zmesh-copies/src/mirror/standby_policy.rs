@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_base::ErrorCode;
 use zmesh_mesh::Mesh;
 use zmesh_node::__private::stored_policy;
-use zmesh_node::access::{Access, Definition, Error as AccessError, JoinToken, Rejected};
+use zmesh_node::access::{Access, Change, Definition, Error as AccessError, JoinToken, Rejected};
 use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
 use zmesh_transport::keys::{PublicKey, Role};
@@ -160,6 +161,23 @@ fn withhold(policy: &mut Definition, credential: CredentialId) {
 pub(super) async fn is_current(source: &Mesh, memo: &[u8]) -> Result<bool, MirrorError> {
     let policy = Access::of(source).with_timeout(OPERATION_TIMEOUT).read().await?;
     Ok(policy.revision == PolicyMemo::of(memo).revision)
+}
+
+/// Fails unless the mirror may change the target's policy. A cluster that enforces no rules lets a
+/// client do everything else, so the mirror would stop only after it has made the target read-only.
+pub(super) async fn check_administrator(target: &Mesh) -> Result<(), MirrorError> {
+    if target.keys().is_none() {
+        return Ok(());
+    }
+    // No policy has this revision, so the command changes nothing.
+    let access = Access::of(target).with_timeout(OPERATION_TIMEOUT);
+    match access.change([Change::Expect(u64::MAX)]).await {
+        Err(AccessError::Store(error)) if error.code() == ErrorCode::Refused => {
+            Err(MirrorError::NotAdministrator("target"))
+        }
+        Err(AccessError::Store(error)) => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Fails if the source's policy would expose the data that the target sets aside, or would end a

@@ -167,6 +167,7 @@ impl<'a> WholeMirror<'a> {
         source: &CutInfo,
         former: Option<&StandbyNote>,
     ) -> Result<StandbyNote, MirrorError> {
+        standby_policy::check_administrator(self.target).await?;
         let note = StandbyNote {
             clusters: source.clusters(),
             number: source.number,
