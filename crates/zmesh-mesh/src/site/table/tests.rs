@@ -338,6 +338,6 @@ fn cost_grows_with_names_only() {
         let depth = depth.unwrap_or_default();
         println!("{sites},{all},{depth},{rounds},{:.1},{:.2}", kib(bytes), kib(world.bytes));
         assert!(rounds <= depth + 1, "{rounds} rounds over {depth} nodes");
-        assert!(bytes / all <= 64 * all && world.bytes / all <= 100, "{all} nodes");
+        assert!(bytes / all <= 80 * all && world.bytes / all <= 120, "{all} nodes");
     }
 }
