@@ -8,9 +8,10 @@ use divan::{Bencher, black_box};
 use zmesh::Incarnation;
 use zmesh::call::Format;
 use zmesh_base::{RequestId, Time};
+use zmesh_mesh::handler::matching::Handlers;
 use zmesh_mesh::message::in_flight::deadlines::Requests;
 use zmesh_mesh::wire::envelope::{Envelope, Kind, Limits, Outgoing};
-use zmesh_protocol::pattern::{Handlers, Pattern, Verb};
+use zmesh_protocol::pattern::{Pattern, Verb};
 use zmesh_protocol::payload;
 use zmesh_transport::transport::{LinkId, Route};
 

@@ -4,14 +4,15 @@
 
 mod enqueue;
 mod error;
+mod handler;
 mod id;
 mod listing;
 mod moving;
 mod periodic;
 mod results;
-mod serving;
+mod retry;
 mod status;
-mod working;
+mod worker;
 
 pub use enqueue::{CheckedQueues, Enqueue};
 pub use error::Error;
@@ -19,7 +20,7 @@ pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
 pub use results::{JobHandle, ResultKey};
 pub use status::{JobStatus, payload_to_json};
-pub use working::{QueueWorker, workers_of};
+pub use worker::{QueueWorker, workers_of};
 use zmesh_base::erased;
 pub use zmesh_commands::kv::command::schedules::{
     DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing,

@@ -22,12 +22,12 @@ use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
 use zmesh_replica::{InSync, Leadership, Progress, ReplicaSettings, Reply, StateMachine};
 use zmesh_storage::wal::{Disk, RealDisk};
 
-use super::admission::{AccessCheck, Asker};
+use super::access::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
 use super::mesh::{NodeMesh, withdraw};
 use super::rejoin::Rejoining;
 use super::state::ReplicaState;
-use super::successor::successor;
+use super::superseded::successor;
 use super::task_failures::{TaskFailure, TaskFailures};
 use super::{bootstrap, placement, service};
 

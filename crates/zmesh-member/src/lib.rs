@@ -19,20 +19,20 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
-mod admission;
+mod access;
 mod bootstrap;
 mod disk_gauge;
 pub mod gate;
 mod handle;
 pub mod internals;
 pub mod leader_task;
-mod members;
+mod membership;
 mod mesh;
 mod placement;
 mod rejoin;
 mod service;
 mod state;
-mod successor;
+mod superseded;
 pub mod task_failures;
 
 pub use bootstrap::new_raft_id;

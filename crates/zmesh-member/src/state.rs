@@ -13,7 +13,7 @@ use zmesh_protocol::replica::submission;
 use zmesh_replica::__private::{DriverHandle, DriverInput, PinnedCuts};
 use zmesh_replica::Reply;
 
-use super::admission::AccessCheck;
+use super::access::AccessCheck;
 use super::gate::CommandGate;
 
 /// Maximum total size of the client operations that a replica holds while waiting for a leader or

@@ -2,16 +2,17 @@
 //!
 //! The page of `zmesh::call` describes it for users.
 
-mod attempts;
 mod calling;
 mod directory;
-mod inboxes;
 pub(crate) mod offer;
 pub(crate) mod primitives;
-mod replies;
 mod reply;
-mod sender;
+mod retry;
+pub(crate) mod served;
 mod service;
+mod stream_inboxes;
+mod stream_receiver;
+mod stream_sender;
 mod subject;
 mod watchers;
 mod wire;
@@ -19,13 +20,13 @@ mod wire;
 use bytes::Bytes;
 pub use calling::Calling;
 pub use offer::{Offer, OfferOptions};
-pub use replies::Replies;
 pub use reply::{Answer, Reply};
-pub use sender::Sender;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use service::Service;
 pub use service::start_service;
+pub use stream_receiver::Replies;
+pub use stream_sender::Sender;
 pub use subject::{StreamSubject, Subject};
 pub use wire::fuzz;
 pub use zmesh_protocol::payload::Format;

@@ -2,13 +2,11 @@
 
 pub(crate) mod context;
 pub(crate) mod dispatch;
-pub mod journal;
-pub mod pattern_index;
+pub mod matching;
 pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod registry;
 pub(crate) mod replicas;
-pub(crate) mod served;
 pub mod shortcut;
 pub(crate) mod unfinished;
 

@@ -73,6 +73,7 @@
 //! | `message` | Requests and ticks: sending, receiving, deadlines, and the choice of a peer. |
 //! | `handler` | Registering handlers, queueing their messages, and running them. |
 //! | `call` | Requests by subject, and streams of replies. |
+//! | `interest` | The lists of subjects that nodes serve or subscribe to, and their index. |
 //! | `relay`, `site` | Tunnels through other nodes, and the routes between sites that they follow. |
 //! | `rights` | Who a peer is, and what it may do. |
 //!
@@ -90,6 +91,7 @@ mod driver;
 mod error;
 mod event;
 pub mod handler;
+pub mod interest;
 pub mod internals;
 pub mod lifecycle;
 pub mod link;
@@ -106,14 +108,13 @@ mod status;
 pub mod trace;
 pub mod wire;
 
-pub use zmesh_protocol::pattern::HandlerId;
-
 pub use crate::error::{
     HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
 };
 pub use crate::event::stream::{Events, Lagged};
 pub use crate::event::unlinked::Unlinked;
 pub use crate::event::{Event, Source};
+pub use crate::handler::matching::HandlerId;
 pub use crate::handler::queue::Keep;
 pub use crate::handler::register::{On, RegisterError};
 pub use crate::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};

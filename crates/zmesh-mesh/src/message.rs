@@ -16,6 +16,7 @@ mod loopback;
 mod outgoing;
 pub mod peer_choice;
 pub mod recipients;
+mod reply;
 pub(crate) mod request;
 pub(crate) mod send;
 pub mod stalls;

@@ -32,12 +32,12 @@ use proposals::Proposals;
 use readiness::FollowerLag;
 use reads::Reads;
 use role::RoleChanges;
+use snapshot_transfer::{FrameContent, PeerFrame};
 use snapshots::SnapshotKeeper;
 use stamping::Stamping;
 use state_hashes::Marks;
 use stopwatch::TurnStopwatch;
 use timers::AlarmQueue;
-use transfer::{FrameContent, PeerFrame};
 
 use super::ack::Applied;
 use super::applied_log::LogReader;
@@ -70,12 +70,12 @@ mod proposals;
 mod readiness;
 mod reads;
 mod role;
+pub(super) mod snapshot_transfer;
 mod snapshots;
 mod stamping;
 mod state_hashes;
 mod stopwatch;
 mod timers;
-pub(super) mod transfer;
 
 pub(crate) use applying::SlowCommand;
 pub use free_space::DiskShortage;

@@ -3,6 +3,7 @@
 //! [`Store`](store::Store) owns the data directory. The other modules implement snapshots, marker
 //! files, verification, repair and recovery.
 
+mod blocking_thread;
 mod condemned;
 mod error;
 pub(super) mod join_mark;
@@ -16,7 +17,6 @@ pub(super) mod snapshot;
 pub(super) mod store;
 pub(super) mod unsynced_mark;
 pub(super) mod verify;
-mod worker;
 pub(super) mod writer;
 
 pub use self::error::{StoreError, stop_cause};

@@ -74,5 +74,5 @@ use zmesh_base::{account, feature, id, limit, memory, time};
 use zmesh_protocol::replica::{ack, error, merged, operation, owner, roster, stamp, submission};
 use zmesh_storage::{consensus, cow, wal};
 
-pub use self::core::transfer::FileWork;
+pub use self::core::snapshot_transfer::FileWork;
 pub use self::core::{Core, Done, Event, MemberChange, Reply};

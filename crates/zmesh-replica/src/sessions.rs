@@ -45,7 +45,7 @@ use super::submission::{
 use crate::feature::Feature;
 
 mod cuts;
-mod forwarding;
+mod machine;
 mod merging;
 mod names;
 #[allow(missing_docs, reason = "no API")]

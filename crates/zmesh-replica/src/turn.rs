@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::core::transfer::FileWork;
+use super::core::snapshot_transfer::FileWork;
 use super::core::{Core, Done};
 use super::disk::StoreError;
 use super::disk::snapshot::SnapshotError;

@@ -13,7 +13,7 @@
 //! Pure: time and randomness are passed in; the only I/O is reading the [`Log`].
 
 mod catch_up;
-mod commit;
+mod commit_broadcast;
 mod install;
 mod lease;
 pub mod membership;
@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use catch_up::CatchUp;
-use commit::CommitBroadcast;
+use commit_broadcast::CommitBroadcast;
 use lease::{LeaseEpoch, Promise, ReadLease};
 use membership::{Change, Membership};
 pub use options::{InvalidOptions, Options};

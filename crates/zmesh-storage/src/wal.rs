@@ -21,6 +21,7 @@
 mod checkpoint;
 mod chunks;
 mod disk;
+mod entry_table;
 mod error;
 mod index;
 mod lock;
@@ -34,15 +35,15 @@ mod recovery;
 mod replay;
 mod rescan;
 pub(crate) mod reserve;
+mod rotation;
 mod scrub;
 mod sealed;
 pub(crate) mod segment;
 mod space;
 mod sync;
-mod table;
+mod tail_cache;
 mod uptime;
 mod verify;
-mod window;
 mod zeros;
 
 use std::fmt;
@@ -62,6 +63,7 @@ pub use uptime::Uptime;
 use uuid::Uuid;
 pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 
+use self::entry_table::EntryTable;
 use self::lock::DirectoryLock;
 pub use self::metadata::FORMAT_VERSION;
 use self::metadata::{BLOB_BYTES_MAX, MetadataFile, SlotContents, WalTail};
@@ -70,8 +72,7 @@ use self::record::{PAYLOAD_BYTES_MAX, WalRecord, encoded_bytes};
 use self::sealed::Sealed;
 use self::segment::{START, Segment, to_u32};
 use self::space::SpaceGauge;
-use self::table::EntryTable;
-use self::window::TailCache;
+use self::tail_cache::TailCache;
 use crate::id::NodeId;
 
 /// Maximum size of one batch. The segment that holds it must stay below 4 GiB.
@@ -312,9 +313,7 @@ impl Wal {
             self.try_rotate(bytes, self.smallest_segment())?;
             return self.append(rest);
         }
-        if self.free_bytes() < bytes {
-            self.rotate(bytes, self.smallest_segment())?;
-        }
+        self.rotate_if_full(bytes)?;
         self.finish_segment()?;
         let seed = self.active.seed;
         self.buffer.clear();
@@ -325,13 +324,6 @@ impl Wal {
         self.synced_index = self.synced_index.min(first.index - 1);
         entries.iter().for_each(|entry| self.index_entry(entry));
         Ok(())
-    }
-
-    /// Makes the next [append](Self::append) start a segment at the entry `index`, unless the disk is
-    /// full. [Compacting](Self::compact) up to there then leaves no earlier entry in any file. If that
-    /// append fails, the entries before `index` may have been written.
-    pub const fn start_segment_at(&mut self, index: u64) {
-        self.segment_start = Some(index);
     }
 
     /// The term of the entry at `index`, which may be the compaction point (0 before the first
@@ -583,32 +575,6 @@ impl Wal {
         self.outline.put(at, bytes);
         self.window.push(entry.clone());
         self.offset += bytes;
-    }
-
-    /// Seals the active segment and starts a new one with at least `bytes` of free space, and no
-    /// smaller than `smallest`.
-    fn rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
-        self.sync()?;
-        self.finish_segment()?;
-        let segment = self.create_segment(self.table.last(), bytes, smallest)?;
-        if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
-            checkpoint::write(&*self.disk, &segment, &self.table);
-        }
-        let file = Arc::clone(&self.active.file);
-        let unused = self.offset..self.active.allocated;
-        self.activate(segment);
-        self.finish_segment()?;
-        // Otherwise, records could take more space after their relocation than before.
-        file.deallocate(unused.start.into()..unused.end.into());
-        Ok(())
-    }
-
-    fn activate(&mut self, segment: Segment) {
-        let outline = std::mem::replace(&mut self.outline, Outline::after(segment.before));
-        self.sealed.seal(&*self.disk, std::mem::replace(&mut self.active, segment), outline);
-        self.offset = START;
-        self.synced_offset = START;
-        self.unfinished = START;
     }
 
     /// Durably updates the metadata, including the synced tail position.

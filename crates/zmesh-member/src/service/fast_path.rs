@@ -12,12 +12,10 @@ use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_replica::__private::ReplyTicket;
 use zmesh_replica::Reply;
 
+use super::forwarding::{is_gone, should_retry};
 use super::large_replies::encode_if_fits;
-use super::{
-    Forwarder, OPERATIONS_MAX, OperationHandler, is_gone, refusal, should_retry, submit,
-    time_to_work,
-};
-use crate::admission::{Admitted, Asker, Purpose};
+use super::{Forwarder, OPERATIONS_MAX, OperationHandler, refusal, submit, time_to_work};
+use crate::access::{Admitted, Asker, Purpose};
 use crate::state::{HELD_BYTES_MAX, HeldBytes};
 
 /// The minimum size that a fast-path operation counts against `HELD_BYTES_MAX`. This limits the

@@ -8,7 +8,7 @@ use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;
 
 use super::refusal;
-use crate::admission::{Asker, Purpose};
+use crate::access::{Asker, Purpose};
 use crate::state::ReplicaState;
 
 /// Runs a blocking query on the local replica. It starts again if the caller's rights change what

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use zmesh_protocol::headers::Headers;
 
-use super::attempts::{Attempts, Options};
-use super::replies::Replies;
 use super::reply::{DecodeReply, Reply};
+use super::retry::{Attempts, Options};
+use super::stream_receiver::Replies;
 use crate::error::RequestError;
 use crate::handler::context::Context;
 use crate::mesh::Mesh;

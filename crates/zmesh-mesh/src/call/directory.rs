@@ -18,8 +18,8 @@ use zmesh_protocol::access::Verb;
 use zmesh_protocol::pattern::Pattern;
 
 use super::watchers::Exchange;
-use crate::handler::pattern_index::Index;
-use crate::handler::served::{Entry, ServerUpdate};
+use crate::call::served::{Entry, ServerUpdate};
+use crate::interest::index::Index;
 use crate::message::distance::{Distance, Reach};
 use crate::message::peer_choice::sticky_weight;
 use crate::rights::permissions::Principal;

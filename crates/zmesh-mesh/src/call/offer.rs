@@ -14,12 +14,12 @@ use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::payload::Format;
 
 use super::reply::Answer;
-use super::sender::{self, Answering, Sender};
+use super::stream_sender::{self, Answering, Sender};
 use super::wire;
 use crate::HandlerId;
+use crate::call::served::ServerTerms;
 use crate::error::HandlerError;
 use crate::handler::register::{On, RegisterError};
-use crate::handler::served::ServerTerms;
 use crate::handler::{Call, HandlerFn, Next, Outcome, Peer, decode as decode_request};
 use crate::mesh::Mesh;
 
@@ -64,7 +64,7 @@ impl Mesh {
             let handling = handler(call);
             Box::pin(async move {
                 let answer = handling.await?;
-                sender::check_size(&answer, max).map(|()| Some(answer))
+                stream_sender::check_size(&answer, max).map(|()| Some(answer))
             })
         })
     }
@@ -87,7 +87,7 @@ impl Mesh {
     {
         let max = self.payload_bytes_max();
         self.add_offer(pattern, options, move |call| {
-            sender::run(call.peer.clone(), max, |replies| handler(call, replies))
+            stream_sender::run(call.peer.clone(), max, |replies| handler(call, replies))
         })
     }
 
@@ -168,7 +168,7 @@ impl On<'_> {
     {
         let max = self.node().payload_bytes_max();
         self.addressed(addressed(move |call| {
-            sender::run(call.peer.clone(), max, |replies| {
+            stream_sender::run(call.peer.clone(), max, |replies| {
                 let handling =
                     decode_request(&call).map(|request| handler(call.peer, request, replies));
                 async move { handling?.await.map_err(Into::into) }

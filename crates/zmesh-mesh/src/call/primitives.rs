@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use zmesh_base::{NodeId, Time, internals};
 
+use crate::call::served::{Addressee, ServerUpdate};
 use crate::error::RequestError;
 use crate::handler::Middleware;
-use crate::handler::served::{Addressee, ServerUpdate};
 use crate::mesh::Mesh;
 use crate::message::CALL_SUBJECT;
 use crate::message::body::MessageBody;

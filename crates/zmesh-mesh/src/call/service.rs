@@ -18,7 +18,7 @@ use zmesh_protocol::codec::{Malformed, Reader};
 use zmesh_transport::keys::Role;
 
 use super::directory::{Chosen, Directory, Query, Unapplied};
-use super::inboxes::Inboxes;
+use super::stream_inboxes::Inboxes;
 use super::watchers::ServerWatchers;
 use super::wire::{self, REPLIES, UPDATE, WATCH, WatchServers};
 use crate::error::HandlerError;

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::calling::Calling;
-use super::replies::Replies;
-use super::sender::Sender;
+use super::stream_receiver::Replies;
+use super::stream_sender::Sender;
 use crate::HandlerId;
 use crate::error::{HandlerError, RequestError};
 use crate::handler::Peer;

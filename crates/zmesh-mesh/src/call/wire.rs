@@ -11,7 +11,7 @@ use zmesh_protocol::pattern::Pattern;
 use zmesh_protocol::payload::Format;
 
 use super::reply::Answer;
-use crate::handler::served::{Addressee, Entry, ServerTerms, ServerUpdate};
+use crate::call::served::{Addressee, Entry, ServerTerms, ServerUpdate};
 
 /// The request for a node's servers, now and whenever they change.
 pub(super) const WATCH: &str = "_call.watch";

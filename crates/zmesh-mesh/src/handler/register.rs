@@ -10,14 +10,15 @@ use serde::de::DeserializeOwned;
 use zmesh_base::internals;
 use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::access::{self, Denied};
-use zmesh_protocol::pattern::{AlreadyRegistered, InvalidPattern, Pattern, Verb};
+use zmesh_protocol::pattern::{InvalidPattern, Pattern, Verb};
 use zmesh_transport::keys::Role;
 
+use super::matching::AlreadyRegistered;
 use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
-use super::served::{Entry, ServerTerms};
 use super::shortcut::Shortcut;
 use crate::HandlerId;
+use crate::call::served::{Entry, ServerTerms};
 use crate::error::HandlerError;
 use crate::handler::{self, Call, HandlerFn, Middleware, Outcome, Peer};
 use crate::mesh::Mesh;

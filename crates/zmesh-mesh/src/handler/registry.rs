@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use zmesh_base::error::ErrorCode;
-use zmesh_protocol::pattern::{Handlers, Pattern};
+use zmesh_protocol::pattern::Pattern;
 use zmesh_transport::keys::Role;
 
+use super::matching::Handlers;
 use super::queue::Keep;
-use super::served::Served;
 use super::shortcut::Shortcut;
 use super::{Call, HandlerFn, Middleware, Next};
 use crate::HandlerId;
+use crate::call::served::Served;
 use crate::error::HandlerError;
 use crate::rights::permissions::Behalf;
 

@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use zmesh_base::NodeId;
-use zmesh_mesh::handler::pattern_index::MAILBOX_PREFIX;
+use zmesh_mesh::interest::index::MAILBOX_PREFIX;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::sticky_weight;
 use zmesh_mesh::{InvalidMessage, Mesh};

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::{Incarnation, NodeId, Time, earliest};
-use zmesh_mesh::handler::pattern_index::Index;
+use zmesh_mesh::interest::index::Index;
 use zmesh_mesh::message::distance::Distance;
 use zmesh_mesh::rights::permissions::Principal;
 use zmesh_protocol::access::{Denied, Verb};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use zmesh_base::memory::Budget;
 use zmesh_base::{Incarnation, NodeId, Time, earliest};
-use zmesh_mesh::handler::journal::Journal;
+use zmesh_mesh::interest::journal::Journal;
 use zmesh_protocol::pattern::Pattern;
 
 use super::allowance::Allowance;

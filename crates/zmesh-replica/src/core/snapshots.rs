@@ -16,7 +16,7 @@ use std::time::Duration;
 use retention::{Offered, Retention};
 
 use super::Core;
-use super::transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
+use super::snapshot_transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Consensus, Log, Role, Snapshot};
 use crate::disk::snapshot::{Job, JobDone, SnapshotError};

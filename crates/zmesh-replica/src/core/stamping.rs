@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Core;
 use super::clock::{ClusterClock, monotonic};
-use super::transfer::{FrameContent, PeerFrame};
+use super::snapshot_transfer::{FrameContent, PeerFrame};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::feature::LEVEL_FLOOR;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use super::transfer::{FrameContent, PeerFrame};
+use super::snapshot_transfer::{FrameContent, PeerFrame};
 use crate::consensus::{Log, Role};
 use crate::disk::snapshot::Job;
 use crate::hashes::{HashComparison, HashHistory, StateHash};

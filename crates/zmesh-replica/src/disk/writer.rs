@@ -12,9 +12,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use zmesh_base::polling::{Contention, Saturation};
 
+use super::blocking_thread::{DiskThread, PendingCall};
 use super::error::StoreError;
 use super::snapshot::SnapshotFiles;
-use super::worker::{DiskThread, PendingCall};
 use crate::consensus::Persist;
 use crate::consensus::membership::decode_level;
 use crate::machine::FEATURE_LEVEL;

@@ -1,4 +1,4 @@
-//! The checkpoint: a copy of the [table](super::table) as it was when a recent segment was created.
+//! The checkpoint: a copy of the [table](super::entry_table) as it was when a recent segment was created.
 //!
 //! With it, a start opens only that segment and the later ones, however many there are before.
 //!
@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 
 use super::disk::{Disk, OpenMode};
+use super::entry_table::EntryTable;
 use super::index;
 use super::metadata::SlotContents;
 use super::segment::{Segment, SegmentName};
-use super::table::EntryTable;
 
 /// The number of segments between two checkpoints.
 pub(super) const INTERVAL: u32 = 16;

@@ -1,7 +1,7 @@
 //! The sparse index of one segment: where its entries are, and their terms.
 //!
 //! An outline depends only on the records of its own segment. Entries that a later segment replaces
-//! stay in it, and are hidden by the [table](super::table). The outline of a sealed segment
+//! stay in it, and are hidden by the [table](super::entry_table). The outline of a sealed segment
 //! therefore never changes.
 //!
 //! Pure. Invariants: blocks ascend by index and by offset. The entries from the index of one block

@@ -23,7 +23,7 @@ use super::replay::{Replay, ReplayBasis, Replayed, replay};
 use super::rescan;
 use super::sealed::Sealed;
 use super::segment::{self, ListedSegment, START, Segment, SegmentName, offset_of};
-use super::window::TailCache;
+use super::tail_cache::TailCache;
 use super::zeros;
 use super::{Identity, Options, Recovered, Wal};
 

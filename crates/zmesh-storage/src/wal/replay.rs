@@ -10,6 +10,7 @@ use super::Point;
 use super::checkpoint::{self, Checkpoint};
 use super::chunks::Chunks;
 use super::disk::Disk;
+use super::entry_table::EntryTable;
 use super::error::WalError;
 use super::index;
 use super::metadata::SlotContents;
@@ -17,7 +18,6 @@ use super::outline::{Outline, SegmentSummary};
 use super::record::{DamageCause, RecordContent, Step, WalRecord, Walk, classify, encoded_bytes};
 use super::sealed::Sealed;
 use super::segment::{ListedSegment, START, Segment, offset_of, to_u32};
-use super::table::EntryTable;
 
 /// Progress is reported whenever this many more bytes of sealed segments have been read.
 const PROGRESS_BYTES: u64 = 1 << 30;

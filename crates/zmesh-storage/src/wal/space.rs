@@ -15,9 +15,6 @@ use super::error::WalError;
 use super::segment::{START, Segment};
 use super::{Point, Wal, recovery};
 
-/// A segment is nearly full when its free space is below its size divided by this. That remainder
-/// is kept for pending writes when the disk is full.
-const LOW_WATER_SHARE: u64 = 8;
 /// The minimum segment size is the configured size divided by this.
 const SMALLEST_SHARE: u64 = 8;
 /// A segment takes at most one of this many parts of the space beyond a shared reserve. Only whole
@@ -123,14 +120,6 @@ impl Wal {
         Ok(self.has_space)
     }
 
-    /// Starts a new segment unless the disk is full.
-    pub(super) fn try_rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
-        match self.rotate(bytes, smallest) {
-            Err(WalError::NoSpace { .. }) => Ok(()),
-            result => result,
-        }
-    }
-
     /// Leaves this many bytes of the disk free when allocating a segment, if the disk reports its
     /// free space.
     pub const fn leave_free(&mut self, bytes: u64) {
@@ -151,7 +140,7 @@ impl Wal {
     }
 
     fn needs_segment(&self) -> bool {
-        !self.has_space || self.free_bytes() < self.low_water_bytes().max(self.gauge.expected)
+        !self.has_space || self.is_nearly_full() || self.free_bytes() < self.gauge.expected
     }
 
     fn measure_free_space(&mut self) {
@@ -166,11 +155,6 @@ impl Wal {
 
     pub(super) const fn smallest_segment(&self) -> u64 {
         self.options.segment_bytes / SMALLEST_SHARE
-    }
-
-    /// A segment with less free space than this is nearly full.
-    fn low_water_bytes(&self) -> u64 {
-        u64::from(self.active.allocated - START) / LOW_WATER_SHARE
     }
 
     /// Whether no partial write follows the last record.

@@ -13,9 +13,9 @@ use zmesh_mesh::message::stalls::Kind;
 use zmesh_protocol::replica::ack::Applied;
 use zmesh_protocol::replica::operation::OperationKind;
 
-use super::attempts::{BACKOFF, RetryState};
 use super::binding::{ClusterRoute, Undecided};
 use super::local::LocalReplica;
+use super::retry::{BACKOFF, RetryState};
 use super::{Client, answered};
 use crate::replica::caller::caller_presence;
 use crate::replica::error::{ClientError, ClientErrorExt};

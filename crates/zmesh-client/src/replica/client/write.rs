@@ -10,9 +10,9 @@ use zmesh_protocol::replica::ack::{self, Acks, Applied};
 use zmesh_protocol::replica::operation::OperationKind;
 use zmesh_protocol::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
 
-use super::attempts::{Overtime, RetryState};
-use super::identity::{CommandIdentity, CommandName};
+use super::command_id::{CommandIdentity, CommandName};
 use super::request::ReplicaAnswer;
+use super::retry::{Overtime, RetryState};
 use super::sequence::{RefusedCommand, Sequencer};
 use super::{Client, ClusterInfo};
 use crate::replica::caller::{CallerPresence, caller_presence};

@@ -6,7 +6,7 @@ use zmesh_base::limit::HOPS;
 use zmesh_protocol::subject::Subject;
 
 use super::*;
-use crate::relay::forwarding::wire::{
+use crate::relay::without_tunnel::wire::{
     FORWARD_SUBJECT, Header, SPREAD_SUBJECT, Spread, SpreadTarget,
 };
 

@@ -5,10 +5,10 @@ use zmesh_protocol::pattern::Verb;
 
 use super::Dispatcher;
 use super::job::HandlerJob;
+use crate::call::served::Addressee;
 use crate::error::HandlerError;
 use crate::handler::Call;
 use crate::handler::registry::Handler;
-use crate::handler::served::Addressee;
 use crate::message::Inbound;
 
 impl Dispatcher {

@@ -1,7 +1,7 @@
 //! Tests of the updates that are sent to publishers.
 
 use zmesh_base::SmallMap;
-use zmesh_mesh::handler::journal::REMOVED_KEPT;
+use zmesh_mesh::interest::journal::REMOVED_KEPT;
 use zmesh_mesh::message::distance::Distance;
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::payload::Format;

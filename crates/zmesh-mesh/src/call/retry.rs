@@ -16,13 +16,13 @@ use zmesh_protocol::access::Verb;
 use zmesh_protocol::payload::PayloadError;
 
 use super::directory::{Chosen, Query, Tried};
-use super::inboxes::StreamInbox;
 use super::reply::{Answer, Reply};
 use super::service::{FoundServer, Service};
+use super::stream_inboxes::StreamInbox;
 use super::wire;
+use crate::call::served::Addressee;
 use crate::error::RequestError;
 use crate::handler::context::Context;
-use crate::handler::served::Addressee;
 use crate::mesh::Mesh;
 use crate::message::body::{Encoded, MessageBody};
 use crate::message::failover::may_fail_over;

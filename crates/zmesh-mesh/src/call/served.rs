@@ -13,7 +13,7 @@ use zmesh_base::{Incarnation, SmallSet};
 use zmesh_protocol::codec::{Malformed, Reader, Writer};
 use zmesh_protocol::subject::Subject;
 
-use super::journal::Journal;
+use crate::interest::journal::Journal;
 
 /// The servers of a node by id; `H` is the handler of an addressed one.
 pub(crate) struct Served<H> {

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use zmesh_base::pending::Pending;
 
-use super::attempts::{Attempts, Flight, read_reply};
 use super::reply::{DecodeReply, Reply};
+use super::retry::{Attempts, Flight, read_reply};
 use crate::error::RequestError;
 
 /// The replies to a call, in the order in which the server sent them. See

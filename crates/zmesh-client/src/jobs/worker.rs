@@ -6,21 +6,16 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
-use zmesh_base::limit::JOB_ATTEMPTS;
 use zmesh_commands::log::Start;
-use zmesh_commands::log::consumers::{Backoff, GroupOptions, GroupPolicy, Refusal};
+use zmesh_commands::log::consumers::Refusal;
 
-use super::serving::typed;
-use super::{Error, Jobs};
+use super::handler::typed;
+use super::{Error, Jobs, retry};
 use crate::log::groups::{Group, GroupError, Job, JobError, Worker};
 use crate::log::{JobHandler, WorkerLane, start_worker};
 
 /// The consumer group of a queue's workers.
 const GROUP: &str = "workers";
-/// All jobs run within three minutes after an outage.
-const BACKOFF_MAX: Duration = Duration::from_secs(180);
-/// Jobs that have failed together, as in a crash of their process, soon run at different times.
-const JITTER: f64 = 1.0;
 
 /// Options for the [`Worker`] of one or more queues, created by [`Jobs::work`].
 ///
@@ -175,10 +170,7 @@ pub async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group, Error>
             others.join(", ")
         )));
     }
-    let options = GroupOptions { tries_max: JOB_ATTEMPTS, ..GroupOptions::default() };
-    let policy =
-        GroupPolicy::default().backoff(Backoff::default().maximum(BACKOFF_MAX).jitter(JITTER));
-    match group.create_with(Start::First, options, policy).await {
+    match group.create_with(Start::First, retry::options(), retry::policy()).await {
         Ok(()) | Err(GroupError::Refused(Refusal::Differs)) => Ok(group),
         Err(error) => Err(error.into()),
     }
