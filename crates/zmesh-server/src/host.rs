@@ -254,7 +254,7 @@ impl Host {
         spawn_leader_task(&replicas[0], HistoryCutter::default);
         crate::scheduler::start(node, &replicas[0]);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
-        let membership = Membership::start(node, (&replicas[0], &replicas[1..]), policies);
+        let membership = Membership::start(node, &replicas[0], &replicas[1..], policies);
         let services = Vec::from_iter(Service::all(log_groups).zip(replicas.clone()));
         let _copies = CopyService::start(node, &services)?;
         Ok(Self {

@@ -27,8 +27,6 @@ use crate::replica::Client;
 
 /// The timeout of one operation on the log.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a store without the outbox is asked again.
-const LEVEL_POLL: Duration = Duration::from_millis(100);
 
 /// The running relay of one node. Dropping it stops it.
 #[derive(Debug)]
@@ -122,13 +120,10 @@ impl LeaderTask for LaneDispatcher {
                 response = &mut news => break response?,
             }
         };
-        if let Some(BacklogList { revision, backlogs }) = ListBacklogs::response(&response) {
-            self.seen = revision;
-            backlogs.into_iter().flat_map(lanes).for_each(|lane| self.start(store, lane));
-        } else {
-            // A store without the outbox does not know the query, which is no failure.
-            tokio::time::sleep(LEVEL_POLL).await;
-        }
+        let BacklogList { revision, backlogs } =
+            ListBacklogs::response(&response).ok_or("invalid response")?;
+        self.seen = revision;
+        backlogs.into_iter().flat_map(lanes).for_each(|lane| self.start(store, lane));
         Ok(())
     }
 }

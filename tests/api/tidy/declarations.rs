@@ -6,11 +6,8 @@ use syn::{Expr, File, FnArg, Item, ItemMod, Local, Pat, Signature};
 use super::imports::for_tests;
 use super::{source_folders, sources};
 
-/// Functions whose tuple is part of a released signature, or is how `mlua` passes arguments.
+/// Functions whose tuple a trait dictates.
 const WITH_TUPLES: &[&str] = &[
-    "access/member.rs: start",
-    "disk/recover.rs: recover",
-    "disk/rejoin.rs: prepare_rejoin",
     "kv/client/write.rs: from",
     "lua/structs.rs: pack",
     "lua/structs.rs: unpack",

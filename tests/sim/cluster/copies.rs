@@ -48,7 +48,7 @@ pub(crate) fn copy_or_restore(world: &mut World, number: usize) {
             for service in SERVICES {
                 let from = dir.join(service);
                 let to = computer.data_dir.join(service);
-                prepare_rejoin(&disk, (&from, &to)).expect("the in-memory disk has free space");
+                prepare_rejoin(&disk, &from, &to).expect("the in-memory disk has free space");
             }
             computer.disk = copy;
         }

@@ -136,11 +136,10 @@ fn recover_service(world: &World, number: usize, service: &str, raft_id: u64) ->
     let disk: Arc<dyn Disk> = Arc::new(world.computers[number].disk.clone());
     let from = world.computers[number].data_dir.join(service);
     let to = Path::new(RECOVERED_DIR).join(service);
-    let dirs = (from.as_path(), to.as_path());
     let wal = world.site.plan.wal;
     let recovered = match service {
-        kv::SERVICE => recover(&disk, dirs, wal, raft_id, Sessions::new(KvMachine::new())),
-        _ => recover(&disk, dirs, wal, raft_id, Sessions::new(LogMachine::new())),
+        kv::SERVICE => recover(&disk, &from, &to, wal, raft_id, Sessions::new(KvMachine::new())),
+        _ => recover(&disk, &from, &to, wal, raft_id, Sessions::new(LogMachine::new())),
     };
     recovered.ok()
 }

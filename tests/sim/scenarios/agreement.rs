@@ -134,8 +134,9 @@ fn recovered_cluster_skips_numbers_and_records_its_predecessors() {
         let machine = || Sessions::new(KvMachine::new());
         let open = |dir: &str| Store::open(Arc::clone(&shared), Path::new(dir), wal_options());
         former.insert(0, open(&from).unwrap().unwrap().identity().cluster);
-        let dirs = (Path::new(&from), Path::new(to));
-        zmesh_replica::recover(&shared, dirs, wal_options(), 77, machine()).unwrap();
+        let source = Path::new(&from);
+        zmesh_replica::recover(&shared, source, Path::new(to), wal_options(), 77, machine())
+            .unwrap();
         let store = open(to).unwrap().unwrap();
         assert_eq!(store.bootstrap().former(), former);
         let mut node = open_with(machine(), store, disk.clone(), changes::options(), cluster.now);

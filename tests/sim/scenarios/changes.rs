@@ -231,8 +231,9 @@ fn recovered_directory_is_another_cluster_with_the_same_state() {
     drop((core, store));
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
     let recover = |to: &str| {
-        let dirs = (Path::new("/data"), Path::new(to));
-        zmesh_replica::recover(&shared, dirs, wal_options(), 77, KvMachine::new())
+        let from = Path::new("/data");
+        let to = Path::new(to);
+        zmesh_replica::recover(&shared, from, to, wal_options(), 77, KvMachine::new())
     };
     let recovered = recover("/new").unwrap();
     assert_eq!(recovered.index, last);

@@ -192,11 +192,12 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     let before = node.core.machine().clone();
     drop(node);
     let shared: Arc<dyn wal::Disk> = Arc::new(disk.clone());
-    let dirs = (Path::new("/data"), Path::new("/new"));
+    let from = Path::new("/data");
+    let to = Path::new("/new");
     let machine = Journal::new(RETAINED);
-    zmesh_replica::recover(&shared, dirs, wal_options(), 1, machine).unwrap();
+    zmesh_replica::recover(&shared, from, to, wal_options(), 1, machine).unwrap();
 
-    let store = Store::open(shared, dirs.1, wal_options()).unwrap().unwrap();
+    let store = Store::open(shared, to, wal_options()).unwrap().unwrap();
     let members = store.bootstrap().clone();
     let node = open_with(Journal::new(RETAINED), store, disk, options(), cluster.now);
     assert_eq!(node.core.machine(), &before);
@@ -206,7 +207,7 @@ fn recovered_directory_has_what_is_retained_and_passes_it_on() {
     cluster.write(1, 5, 300);
 
     let disk = MemoryDisk::new();
-    let store = Store::create(Arc::new(disk.clone()), dirs.0, wal_options(), name(9), 2, &members);
+    let store = Store::create(Arc::new(disk.clone()), from, wal_options(), name(9), 2, &members);
     let mut node = open_with(Journal::new(RETAINED), store.unwrap(), disk, options(), cluster.now);
     node.core.admit(1);
     cluster.nodes.push(node);

@@ -44,7 +44,8 @@ impl Membership {
     /// Makes `node` follow `tables`, the policy of the state machine of `store`.
     pub fn start(
         node: &Node,
-        (store, log): (&Replica, &[Replica]),
+        store: &Replica,
+        log: &[Replica],
         tables: watch::Receiver<Arc<PolicyTable>>,
     ) -> Self {
         let follower = PolicyFollower::of(node);

@@ -96,7 +96,8 @@ pub enum RecoverError {
 /// [`RecoverError`]; `to` may then be incomplete, but no replica will start on it.
 pub fn recover(
     disk: &Arc<dyn Disk>,
-    (from, to): (&Path, &Path),
+    from: &Path,
+    to: &Path,
     options: wal::Options,
     raft_id: u64,
     mut machine: impl StateMachine,

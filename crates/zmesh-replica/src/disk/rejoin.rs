@@ -64,7 +64,7 @@ pub fn may_rejoin(disk: &Arc<dyn Disk>, dir: &Path) -> bool {
 ///
 /// Any disk error, or [`io::ErrorKind::NotFound`] if nothing in `from` identifies its owner. The
 /// call is safe to retry.
-pub fn prepare_rejoin(disk: &Arc<dyn Disk>, (from, to): (&Path, &Path)) -> io::Result<()> {
+pub fn prepare_rejoin(disk: &Arc<dyn Disk>, from: &Path, to: &Path) -> io::Result<()> {
     let found = Wal::identity(disk.as_ref(), from).map_err(io::Error::other);
     let mut rejoin = match (Rejoin::read(disk.as_ref(), from).ok().flatten(), found) {
         // The old directory was already in the middle of a rejoin.
@@ -372,13 +372,13 @@ mod tests {
         let options = wal::Options { segment_bytes: 4_096, reserve_bytes: 0, ..Default::default() };
         let name = "a".parse().unwrap();
         drop(Store::create(Arc::clone(&disk), from, options, name, 1, &bootstrap).unwrap());
-        prepare_rejoin(&disk, (from, to)).unwrap();
+        prepare_rejoin(&disk, from, to).unwrap();
         let mut rejoin = Rejoin::read(disk.as_ref(), to).unwrap().unwrap();
         assert_eq!((&rejoin.former[..], rejoin.voter), (&[1, ANY_RAFT_ID][..], true));
         // If quarantined again before it starts, the directory contains only the rejoin file.
         let again = Path::new("/again");
         assert!(may_rejoin(&disk, to) && !may_rejoin(&disk, again));
-        prepare_rejoin(&disk, (to, again)).unwrap();
+        prepare_rejoin(&disk, to, again).unwrap();
         assert_eq!(Rejoin::read(disk.as_ref(), again).unwrap().as_ref(), Some(&rejoin));
 
         let has = |raft_id: u64, voter| RosterMember {

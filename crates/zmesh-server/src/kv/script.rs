@@ -33,7 +33,7 @@ use zmesh_protocol::json::{Coding, Shape, excerpt};
 use super::Fence;
 use super::command::edit::{Expiry, KvEdit, Step};
 use super::command::{
-    Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
+    Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation,
     VALUE_BYTES_MAX,
 };
 use crate::text;
@@ -71,21 +71,6 @@ struct ScriptAction {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidScript(String);
-
-/// Parses a transaction from JSON. Use [`Script::parse`] to also accept `ttl`, `expire` and
-/// `persist`.
-///
-/// # Errors
-///
-/// [`InvalidScript`] describes the error and its location.
-pub fn transaction(json: &[u8]) -> Result<Transaction, InvalidScript> {
-    let script = Script::parse(json)?;
-    if script.has_outputs() {
-        return Err(InvalidScript("`append` and `ack` are not supported here".into()));
-    }
-    let plain = script.edit().into_transaction();
-    plain.map_err(|_| InvalidScript("`ttl`, `expire` and `persist` are not supported here".into()))
-}
 
 impl Script {
     /// Parses a script from JSON.
@@ -378,6 +363,11 @@ impl Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Transaction;
+
+    fn transaction(text: &str) -> Transaction {
+        Script::parse(text.as_bytes()).unwrap().edit().into_transaction().unwrap()
+    }
 
     #[test]
     fn every_part_is_read() {
@@ -403,17 +393,15 @@ mod tests {
             ],
             otherwise: vec![Operation::get("a"), Operation::clear("a")],
         };
-        assert_eq!(transaction(text.as_bytes()), Ok(expected));
-        assert_eq!(transaction(b"{}"), Ok(Transaction::default()));
+        assert_eq!(transaction(text), expected);
+        assert_eq!(transaction("{}"), Transaction::default());
     }
 
-    /// The released function has no place for a TTL, and must not drop it.
     #[test]
     fn ttl_is_a_step_without_a_result_of_its_own() {
         let text =
             br#"{"then": [{"set": "a", "value": "1", "ttl": "2s"}, {"expire": "b", "ttl": 3},
             {"persist": "c"}, {"get": "a"}], "else": [{"persist": "a"}]}"#;
-        assert!(transaction(text).is_err());
         let script = Script::parse(text).unwrap();
         let expire = |key: &'static str, expiry| Step::Expire { key: key.into(), expiry };
         let steps = [
@@ -490,7 +478,7 @@ mod tests {
     fn binary_data_is_base64() {
         let text = "\u{feff}{\"then\":[{\"set\":\"/w==\",\"key_encoding\":\"base64\",\r\n\
             \"value\":\"AP8=\",\"encoding\":\"base64\"}]}";
-        let script = transaction(text.as_bytes()).unwrap();
+        let script = transaction(text);
         assert_eq!(script.then, [Operation::set(&b"\xff"[..], &b"\0\xff"[..])]);
         assert!(script.conditions.is_empty() && script.otherwise.is_empty());
     }

@@ -26,10 +26,7 @@ impl LeaderTask for OutboxSweep {
     async fn step(&mut self, store: &Leader) -> Result<(), TaskError> {
         tokio::time::sleep(INTERVAL).await;
         let found = store.query(ListProcessors {}.request()?).await?;
-        // A store without the outbox does not know the query.
-        let Some(groups) = ListProcessors::response(&found) else {
-            return Ok(());
-        };
+        let groups = ListProcessors::response(&found).ok_or("invalid response")?;
         // One Raft group of the log that is unavailable must not hold up the others.
         let mut result = Ok(());
         for group in groups {

@@ -162,8 +162,7 @@ async fn check(
     checked.map_err(|error| unchecked(&error, import))
 }
 
-/// Says what will change. Released scripts rely on standard error being empty, so those for a whole
-/// dump are not told.
+/// Says what will change. A script that restores a whole dump has selected nothing, so it gets no plan.
 fn announce(
     args: &Args,
     import: &Import,

@@ -326,10 +326,10 @@ fn recover_service(
     let raft_id = new_raft_id();
     let recovered = match service {
         Service::Store => {
-            recover(disk, (from, to), options, raft_id, Sessions::new(KvMachine::new()))
+            recover(disk, from, to, options, raft_id, Sessions::new(KvMachine::new()))
         }
         Service::Log(_) => {
-            recover(disk, (from, to), options, raft_id, Sessions::new(LogMachine::new()))
+            recover(disk, from, to, options, raft_id, Sessions::new(LogMachine::new()))
         }
     };
     recovered.map_err(Failure::from)

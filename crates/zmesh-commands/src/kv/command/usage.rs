@@ -82,8 +82,8 @@ impl Usage {
         self.configured_limits.unwrap_or(self.state.limits)
     }
 
-    /// Milliseconds since the Unix epoch on the store's replicated clock, or `None` while a member
-    /// runs a release without that clock.
+    /// Milliseconds since the Unix epoch on the store's replicated clock, or `None` until that
+    /// clock has started.
     pub fn unix_ms(&self) -> Option<u64> {
         (self.time.now > 0).then(|| self.time.to_wall(self.time.now))
     }

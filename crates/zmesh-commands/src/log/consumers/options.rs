@@ -39,8 +39,8 @@ pub struct GroupOptions {
     pub session_timeout: Duration,
     /// Delivery attempts before a record becomes a dead letter [default: 5; at least 1].
     pub tries_max: u32,
-    /// Maximum records in flight [default: 4,096; from 1 to 65,536]. With 1, and below feature level 7,
-    /// the records that await redelivery count too, so 1 delivers all records in order.
+    /// Maximum records in flight [default: 4,096; from 1 to 65,536]. With 1, the
+    /// records that await redelivery count too, so 1 delivers all records in order.
     pub pending_max: u32,
     /// Maximum records in flight per consumer [default: 256; from 1 to 65,536]. Lower values spread
     /// slow work more evenly.

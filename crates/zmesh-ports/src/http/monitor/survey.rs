@@ -111,7 +111,7 @@ impl Surveyor {
 async fn ask(node: Node, sighting: Sighting) -> Sighting {
     let answer = match overview(&node, &sighting.node, PEER_TIMEOUT).await {
         Ok(report) => Answer::Report(Box::new(report)),
-        // A node of an earlier release, or of another implementation, may have no status.
+        // A node of another implementation may have no status.
         Err(AskError::Answer { .. } | AskError::Request(RequestError::Handler { .. })) => {
             Answer::Unavailable
         }

@@ -232,7 +232,7 @@ fn prepare(
     fs::set_permissions(new, fs::metadata(old)?.permissions())?;
     for replica in replicas {
         if by_itself {
-            prepare_rejoin(disk, (&old.join(replica), &new.join(replica)))?
+            prepare_rejoin(disk, &old.join(replica), &new.join(replica))?
         } else {
             require_join(disk.as_ref(), &new.join(replica))?
         }
