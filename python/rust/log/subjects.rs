@@ -99,9 +99,7 @@ impl TopicSubjects {
     }
 
     fn last(&self, pattern: String) -> PyResult<Operation> {
-        self.run(|topic| async move {
-            Ok(topic.last_of(&pattern).await?.map(|(stored, headers)| record(stored, &headers)))
-        })
+        self.run(|topic| async move { Ok(topic.last_of(&pattern).await?.map(record)) })
     }
 
     /// Returns the offset of the record, or of the earlier one with its id.

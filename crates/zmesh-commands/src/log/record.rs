@@ -36,7 +36,7 @@ const HEADERS_LENGTH_BYTES: usize = 2;
 /// The bit in the key length that indicates headers.
 const HAS_HEADERS: u16 = 1 << 15;
 
-/// A record: an opaque value and an optional key.
+/// A record: an opaque value, an optional key and optional headers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
     /// An optional key of up to 4,096 bytes, such as an order id. A consumer group can
@@ -44,24 +44,8 @@ pub struct Record {
     pub key: Option<Bytes>,
     /// The payload.
     pub value: Bytes,
-}
-
-/// A record with headers, accepted by `Topic::append` and the other append methods.
-///
-/// Readers get the headers from `Tail::headers`, `Topic::read_with_headers` and
-/// `Delivery::headers`. Clients on older zmesh releases receive the record without them.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct WithHeaders {
-    /// The record.
-    pub record: Record,
     /// Text metadata, such as `traceparent`.
     pub headers: Headers,
-}
-
-impl From<Record> for WithHeaders {
-    fn from(record: Record) -> Self {
-        Self { record, headers: Headers::new() }
-    }
 }
 
 /// Why a record or a batch is invalid.
@@ -82,18 +66,19 @@ pub enum InvalidRecord {
     TooLarge,
 }
 
+#[internals]
 impl Record {
     /// A record without a key.
     pub fn new(value: impl Into<Bytes>) -> Self {
-        Self { key: None, value: value.into() }
+        Self { key: None, value: value.into(), headers: Headers::new() }
     }
 
     /// A record with a key.
     pub fn with_key(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: Some(key.into()), value: value.into() }
+        Self { key: Some(key.into()), ..Self::new(value) }
     }
 
-    /// Adds headers.
+    /// Returns the record with these headers, in place of any that it had.
     ///
     /// ```
     /// # mod zmesh { pub use {zmesh_commands::log, zmesh_protocol::headers::Headers}; }
@@ -103,18 +88,10 @@ impl Record {
     /// assert_eq!(order.headers.get("tenant"), Some("a"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn with_headers(self, headers: Headers) -> WithHeaders {
-        WithHeaders { record: self, headers }
+    pub fn with_headers(self, headers: Headers) -> Self {
+        Self { headers, ..self }
     }
 
-    /// The size of the key and value, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.key.as_ref().map_or(0, Bytes::len) + self.value.len()
-    }
-}
-
-#[internals]
-impl WithHeaders {
     /// The size of the key, value and headers, in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -122,7 +99,7 @@ impl WithHeaders {
             0 => 0,
             bytes => HEADERS_LENGTH_BYTES + bytes,
         };
-        self.record.bytes() + headers
+        self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers
     }
 
     /// The encoded size of the record in a batch.
@@ -133,9 +110,9 @@ impl WithHeaders {
     }
 
     fn put(&self, out: &mut BytesMut) {
-        let Record { key, value } = &self.record;
+        let Self { key, value, headers } = self;
         let key = key.as_deref().unwrap_or_default();
-        let headers = self.headers.as_bytes();
+        let headers = headers.as_bytes();
         let has_headers = if headers.is_empty() { 0 } else { HAS_HEADERS };
         out.put_u16_le(u16::try_from(key.len()).expect("the key was checked") | has_headers);
         out.put_u32_le(u32::try_from(value.len()).expect("the value was checked"));
@@ -157,7 +134,7 @@ impl WithHeaders {
         }
         let key = input.split_to(key_bytes);
         let key = (!key.is_empty()).then_some(key);
-        let record = Record { key, value: input.split_to(value_bytes) };
+        let value = input.split_to(value_bytes);
         let mut headers = Headers::new();
         if has_headers {
             let bytes = usize::from(input.try_get_u16_le().map_err(short)?);
@@ -165,7 +142,7 @@ impl WithHeaders {
             headers = Headers::decode(encoded).map_err(|_| InvalidRecord::Damaged)?;
             input.advance(bytes);
         }
-        let record = Self { record, headers };
+        let record = Self { key, value, headers };
         check(&record)?;
         Ok(record)
     }
@@ -177,8 +154,8 @@ impl WithHeaders {
 ///
 /// [`InvalidRecord`]: the record exceeds one.
 #[inline]
-pub fn check(record: &WithHeaders) -> Result<(), InvalidRecord> {
-    let key_bytes = record.record.key.as_ref().map(Bytes::len);
+pub fn check(record: &Record) -> Result<(), InvalidRecord> {
+    let key_bytes = record.key.as_ref().map(Bytes::len);
     if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
         return Err(InvalidRecord::Key);
     }
@@ -197,13 +174,11 @@ fn key_bytes(field: u16, level: u32) -> (usize, bool) {
 /// # Errors
 ///
 /// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
-pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
+pub fn encode(records: &[Record]) -> Result<Bytes, InvalidRecord> {
     encode_borrowed(records)
 }
 
-pub(super) fn encode_borrowed(
-    records: &[impl Borrow<WithHeaders>],
-) -> Result<Bytes, InvalidRecord> {
+pub(super) fn encode_borrowed(records: &[impl Borrow<Record>]) -> Result<Bytes, InvalidRecord> {
     if records.is_empty() || records.len() > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
     }
@@ -227,7 +202,7 @@ pub(super) fn encode_borrowed(
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
+pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, LEVEL_MAX, |record| records.push(record))?;
     Ok(records)
@@ -238,8 +213,8 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidReco
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
-    WithHeaders::take(&mut bytes.clone(), LEVEL_MAX)
+pub fn first(bytes: &Bytes) -> Result<Record, InvalidRecord> {
+    Record::take(&mut bytes.clone(), LEVEL_MAX)
 }
 
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the
@@ -281,7 +256,7 @@ pub fn walk(
     bytes: &Bytes,
     count: u32,
     level: u32,
-    mut visit: impl FnMut(WithHeaders),
+    mut visit: impl FnMut(Record),
 ) -> Result<(), InvalidRecord> {
     if count == 0 || count as usize > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
@@ -291,7 +266,7 @@ pub fn walk(
     }
     let mut input = bytes.clone();
     for _ in 0..count {
-        visit(WithHeaders::take(&mut input, level)?);
+        visit(Record::take(&mut input, level)?);
     }
     if input.is_empty() { Ok(()) } else { Err(InvalidRecord::Damaged) }
 }
@@ -302,43 +277,41 @@ mod tests {
 
     use super::*;
 
-    fn some_record() -> impl Strategy<Value = WithHeaders> {
+    fn some_record() -> impl Strategy<Value = Record> {
         let bytes = |least| prop::collection::vec(any::<u8>(), least..9).prop_map(Bytes::from);
         let headers = prop::collection::vec(("[a-c]", "[a-z]{0,3}"), 0..3);
-        (prop::option::of(bytes(1)), bytes(0), headers).prop_map(|(key, value, headers)| {
-            Record { key, value }.with_headers(Headers::from_pairs(headers).unwrap())
+        (prop::option::of(bytes(1)), bytes(0), headers).prop_map(|(key, value, headers)| Record {
+            key,
+            value,
+            headers: Headers::from_pairs(headers).unwrap(),
         })
-    }
-
-    fn plain(record: Record) -> WithHeaders {
-        record.into()
     }
 
     /// Checks both sides of each limit, because accepted records persist in the log.
     #[test]
     fn records_are_checked_on_both_sides() {
-        let key = |bytes| plain(Record::with_key(vec![0; bytes], "v"));
+        let key = |bytes| Record::with_key(vec![0; bytes], "v");
         assert_eq!(check(&key(0)), Err(InvalidRecord::Key));
         assert_eq!(check(&key(KEY_BYTES_MAX)), Ok(()));
         assert_eq!(check(&key(KEY_BYTES_MAX + 1)), Err(InvalidRecord::Key));
-        let value = |bytes| encode(&[plain(Record::new(vec![0; bytes]))]).map(|it| it.len());
+        let value = |bytes| encode(&[Record::new(vec![0; bytes])]).map(|it| it.len());
         assert_eq!(value(RECORD_BYTES_MAX), Ok(BATCH_BYTES_MAX));
         assert_eq!(value(RECORD_BYTES_MAX + 1), Err(InvalidRecord::TooLarge));
-        let two = [Record::new(vec![0; RECORD_BYTES_MAX]), Record::default()].map(plain);
+        let two = [Record::new(vec![0; RECORD_BYTES_MAX]), Record::default()];
         assert_eq!(encode(&two), Err(InvalidRecord::TooLarge));
         assert_eq!(encode(&[]), Err(InvalidRecord::Count));
         assert_eq!(
-            encode(&vec![WithHeaders::default(); BATCH_RECORDS_MAX + 1]),
+            encode(&vec![Record::default(); BATCH_RECORDS_MAX + 1]),
             Err(InvalidRecord::Count)
         );
     }
 
-    /// Older releases read the header bit as part of the key length and reject the record, so all
-    /// members must do the same.
+    /// Below that level the header bit is part of the key length, and a WAL that was written there
+    /// must replay with the same results.
     #[test]
     fn headers_are_unknown_below_their_level() {
         let headers = Headers::from_pairs([("a", "b")]).unwrap();
-        let records = [plain(Record::new("v")), Record::with_key("k", "v").with_headers(headers)];
+        let records = [Record::new("v"), Record::with_key("k", "v").with_headers(headers)];
         let bytes = encode(&records).unwrap();
         assert_eq!(decode(&bytes, 2).unwrap(), records);
         assert_eq!(length(&bytes, 2, LEVEL_MAX), Some((bytes.len(), true)));

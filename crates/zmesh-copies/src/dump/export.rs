@@ -28,7 +28,6 @@ use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::StoredPolicy;
-use zmesh_protocol::headers::Headers;
 use zmesh_store::rows::is_note;
 
 use super::elements::line_of;
@@ -529,8 +528,7 @@ async fn records_in<W: Write>(
     writer: &mut Writer<W>,
     progress: Progress<'_>,
 ) -> Result<u64, ExportError> {
-    let write = |stored: Stored, headers: &Headers| writer.write_stored(&stored, headers);
-    read_range(topic, offsets, progress, write).await
+    read_range(topic, offsets, progress, |stored| writer.write_stored(&stored)).await
 }
 
 /// Visits the records in a range of offsets, and returns how many the topic no longer has.
@@ -538,14 +536,14 @@ async fn read_range(
     topic: &Topic,
     Range { start, end }: Range<u64>,
     progress: Progress<'_>,
-    mut visit: impl FnMut(Stored, &Headers) -> io::Result<()>,
+    mut visit: impl FnMut(Stored) -> io::Result<()>,
 ) -> Result<u64, ExportError> {
     let what = format!("records of {}", topic.name());
     let mut offset = start;
     let mut removed = 0;
     while offset < end {
         progress(&what, offset - start, end - start);
-        let (read, headers) = match topic.read_with_headers(offset, ReadLimits::PAGE).await {
+        let read = match topic.read(offset, ReadLimits::PAGE).await {
             Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                 removed += first.min(end).saturating_sub(offset);
                 offset = first;
@@ -557,9 +555,8 @@ async fn read_range(
         let read = read.records;
         let Some(last) = read.last() else { break };
         offset = last.offset + 1;
-        let read = read.into_iter().take_while(|it| it.offset < end);
-        for (stored, headers) in read.zip(&headers) {
-            visit(stored, headers)?;
+        for stored in read.into_iter().take_while(|it| it.offset < end) {
+            visit(stored)?;
         }
     }
     Ok(removed)

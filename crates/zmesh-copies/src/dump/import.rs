@@ -408,16 +408,13 @@ impl Import {
                 Piece::Expiry { key, .. } if self.ahead.expiries.contains_key(&key) => {}
                 Piece::Expiry { key, expires_at } => self.keys.add_expiry(key, expires_at).await?,
                 Piece::Indexed(stored) => {
-                    let headers = pieces.reader().headers().clone();
-                    self.written.records +=
-                        current(&mut topic).add_indexed(stored, &headers).await?;
+                    self.written.records += current(&mut topic).add_indexed(stored).await?;
                 }
                 Piece::Outbox(part) => {
                     self.end(topic.take()).await?;
                     self.restore_part(part).await?;
                 }
                 Piece::Record(record) => {
-                    let record = record.with_headers(pieces.reader().headers().clone());
                     self.written.records += current(&mut topic).add(record).await?;
                 }
                 Piece::Scheduled(item) => {

@@ -445,12 +445,12 @@ pub(super) struct RecordLine {
 }
 
 impl RecordLine {
-    pub(super) fn of(record: &Record, headers: &Headers) -> Self {
+    pub(super) fn of(record: &Record) -> Self {
         let key = record.key.as_deref().map(Blob::of);
         Self {
             key,
             value: Blob::of(&record.value),
-            headers: headers.clone(),
+            headers: record.headers.clone(),
             offset: None,
             time: None,
         }

@@ -10,9 +10,8 @@ use zmesh_base::{Clock, NodeId, Time, erased, internals};
 use zmesh_commands::log::ancestry::TopicAncestor;
 use zmesh_commands::log::command::with_topic_id;
 use zmesh_commands::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
-use zmesh_commands::log::{Batch, InvalidCommand, Page, Read, Refusal, TopicView, WithHeaders};
+use zmesh_commands::log::{Batch, InvalidCommand, Page, Read, Refusal, TopicView};
 use zmesh_protocol::codec::Row;
-use zmesh_protocol::headers::Headers;
 use zmesh_protocol::replica::ack::Applied;
 
 use super::read::ReadLimits;
@@ -135,11 +134,11 @@ impl Topic {
         of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
+    ) -> Result<(TopicOrigin, Records), Error> {
         let (origin, page) = self.page_of(of, from, limits).await?;
         let Page { first, next: end, gaps, .. } = page;
-        let (records, headers) = stored(&page, from)?.into_iter().unzip();
-        Ok((origin, Records { first, end, gaps, records }, headers))
+        let records = stored(&page, from)?;
+        Ok((origin, Records { first, end, gaps, records }))
     }
 
     /// Reads a page that reflects the command at log index `index`, which `replica` has answered.
@@ -273,16 +272,14 @@ pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
     request::decode(answer, ReadRecords::response)
 }
 
-/// Decodes the records of a page and their headers, starting at offset `from`.
-pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
+/// Decodes the records of a page, starting at offset `from`.
+pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<Stored>, Error> {
     let mut all = Vec::new();
     for batch in &page.batches {
         let Batch { base, timestamp, .. } = *batch;
-        let records = (base..).zip(batch.decode_with_headers()?);
+        let records = (base..).zip(batch.decode()?);
         let wanted = records.filter(|(offset, _)| *offset >= from);
-        all.extend(wanted.map(|(offset, WithHeaders { record, headers })| {
-            (Stored { offset, timestamp, record }, headers)
-        }));
+        all.extend(wanted.map(|(offset, record)| Stored { offset, timestamp, record }));
     }
     Ok(all)
 }

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use zmesh::Headers;
 use zmesh::jobs::QueueSummary;
 use zmesh::log::{Bookmark, Record, Stored};
 
@@ -13,13 +12,13 @@ use crate::cli::output::terminal::one_line;
 /// Prints one line per record: its value, with a prefix on a terminal, or all fields as JSON.
 pub(super) fn records(
     out: Output,
-    records: &[(Stored, Headers)],
+    records: &[Stored],
     bookmark: impl Fn(u64) -> Option<Bookmark>,
 ) -> Result<(), Failure> {
     let mut lines = Vec::new();
-    for (stored, headers) in records {
+    for stored in records {
         if out.is_json() {
-            let mut record = stored.to_json_with(headers);
+            let mut record = stored.to_json();
             if let Some(bookmark) = bookmark(stored.offset + 1) {
                 record["bookmark"] = bookmark.to_string().into();
             }
@@ -49,9 +48,10 @@ pub(crate) fn time(unix_ms: u64) -> String {
 }
 
 /// Returns a line for the key, each header and the value of a record.
-pub(super) fn fields(record: &Record, headers: &Headers) -> Vec<String> {
+pub(super) fn fields(record: &Record) -> Vec<String> {
     let key = record.key.iter().map(|key| format!("key     {}", one_line(key)));
-    let headers = headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
+    let headers =
+        record.headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
     key.chain(headers).chain([format!("value   {}", one_line(&record.value))]).collect()
 }
 
