@@ -50,8 +50,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("balance: {}, receipts: {}", balance.escape_ascii(), receipts.end().await?);
 
     let mut changes = balances.tail(Start::First);
-    let Record { key, value, headers } = changes.next().await?.record;
-    let kind = headers.get("zmesh-change").unwrap_or_default();
+    let Record { key, value } = changes.next().await?.record;
+    let kind = changes.headers().get("zmesh-change").unwrap_or_default();
     let key = key.unwrap_or_default();
     println!("the feed saw: {kind} {} = {}", key.escape_ascii(), value.escape_ascii());
     Ok(())

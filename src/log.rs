@@ -48,5 +48,5 @@ pub use zmesh_client::log::{
     Accepted, Appended, Appending, Bookmark, Compaction, Cursor, Error, HolderKind,
     InvalidBookmark, InvalidCommand, InvalidOptions, InvalidRecord, Lag, Log, OnLag, PagedList,
     QueueHolder, QueueOptions, QueueStatus, ReadLimits, Record, Records, Refusal, Scheduled,
-    ScheduledRecord, Scheduling, Start, Stored, Tail, Topic, TopicOptions, TopicView,
+    ScheduledRecord, Scheduling, Start, Stored, Tail, Topic, TopicOptions, TopicView, WithHeaders,
 };

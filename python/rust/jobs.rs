@@ -189,7 +189,7 @@ fn job_row(it: JobStatus) -> JobRow {
         it.worker,
         it.failure.map(|it| it.error),
         it.traceback,
-        it.record.map(|it| Data(it.value)),
+        it.record.map(|it| Data(it.record.value)),
         it.result.map(Data),
     )
 }

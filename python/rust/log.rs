@@ -158,7 +158,8 @@ impl Log {
             let pending = pending.limit(limit.map(|it| it.0)).await?;
             let rows = pending.into_iter().filter_map(|it| {
                 let due = it.due.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-                Some((it.id, due, content(it.record?)))
+                let found = it.record?;
+                Some((it.id, due, content(found.record, &found.headers)))
             });
             Ok(rows.collect::<Vec<_>>())
         })
@@ -175,8 +176,8 @@ impl Log {
         let limits = ReadLimits { records, ..ReadLimits::default() };
         self.on_topic(topic, timeout, |topic| async move {
             let mut from = offset.map_or(0, |offset| offset.0);
-            let found = loop {
-                match topic.read(from, limits).await {
+            let (found, headers) = loop {
+                match topic.read_with_headers(from, limits).await {
                     Err(log::Error::Refused(Refusal::OffsetTooOld { first }))
                         if offset.is_none() && first > from =>
                     {
@@ -185,7 +186,8 @@ impl Log {
                     read => break read?,
                 }
             };
-            Ok(found.records.into_iter().map(record).collect::<Vec<_>>())
+            let records = found.records.into_iter().zip(&headers);
+            Ok(records.map(|(stored, headers)| record(stored, headers)).collect::<Vec<_>>())
         })
     }
 
@@ -420,7 +422,7 @@ impl Log {
             let dead = dead.await?.into_iter();
             let rows = dead.map(|it| {
                 let failure = it.failure.map(|it| (it.error, it.consumer, seconds(it.time)));
-                (it.offset, it.tries, it.stored.map(record), failure)
+                (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)), failure)
             });
             Ok(rows.collect::<Vec<_>>())
         })

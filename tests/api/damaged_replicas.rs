@@ -156,7 +156,7 @@ async fn state_hashes_match_across_writes_snapshots_and_restarts() {
         cluster.kill(round);
         for number in 0..80 {
             kv.set(format!("key-{}", number % 7), format!("{round}-{number}")).await.unwrap();
-            topic.append(Record::new(vec![7; 300])).await.unwrap();
+            topic.append(Record { key: None, value: vec![7; 300].into() }).await.unwrap();
         }
         cluster.restart(round).await.unwrap();
         cluster.wait_healthy(DEADLINE).await.unwrap();
@@ -168,7 +168,7 @@ async fn state_hashes_match_across_writes_snapshots_and_restarts() {
                 // Hashes are only compared after new entries have been applied.
                 kv.set("more", "of it").await.ok()?;
                 let topic = cluster.log().with_timeout(DEADLINE).topic("orders");
-                topic.append(Record::new("x")).await.ok()?;
+                topic.append(Record { key: None, value: "x".into() }).await.ok()?;
                 let Progress::Running(status) = replica.status().await else {
                     panic!("node {number} has stopped: {:?}", replica.status().await);
                 };

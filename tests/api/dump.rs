@@ -144,7 +144,7 @@ async fn fill(cluster: &TestCluster, plan: &Plan) {
         topic.create(TopicOptions { record_bytes_max, ..TopicOptions::default() }).await.unwrap();
         let record = |(key, value): &(Option<Pattern>, Pattern)| Record {
             key: key.as_ref().map(Pattern::bytes),
-            ..Record::new(value.bytes())
+            value: value.bytes(),
         };
         for records in batches(planned.records.iter().map(record).collect(), Record::bytes) {
             topic.append_batch(records).await.unwrap();

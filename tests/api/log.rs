@@ -87,20 +87,21 @@ async fn headers_stay_with_their_record() {
     let with = |number, tenant| record(number).with_headers(headers(tenant));
     topic.append(record(0)).await.unwrap();
     topic.append(with(1, "a")).await.unwrap();
-    topic.append_batch(vec![record(2), with(3, "b")]).await.unwrap();
+    topic.append_batch(vec![record(2).into(), with(3, "b")]).await.unwrap();
     topic.append_at(4, &[with(4, "c")]).await.unwrap();
     topic.append_with(&[with(5, "d")], Acks::Quorum).await.unwrap();
     let expected = ["", "a", "", "b", "c", "d"];
-    let tenant = |record: &Record| record.headers.get("tenant").unwrap_or_default().to_owned();
-    let page = topic.read(0, ReadLimits::default()).await.unwrap();
-    assert_eq!(page.records.iter().map(|it| tenant(&it.record)).collect::<Vec<_>>(), expected);
+    let tenant = |headers: &Headers| headers.get("tenant").unwrap_or_default().to_owned();
+    let (page, found) = topic.read_with_headers(0, ReadLimits::default()).await.unwrap();
+    assert_eq!(found.iter().map(tenant).collect::<Vec<_>>(), expected);
     assert_eq!(page.records.iter().map(number).collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5]);
     let mut tail = topic.tail(Start::First);
     let mut member = topic.group("workers").consumer("one").join().await.unwrap();
     for expected in expected {
-        assert_eq!(tenant(&tail.next().await.unwrap().record), expected);
+        tail.next().await.unwrap();
+        assert_eq!(tenant(tail.headers()), expected);
         let delivery = member.next().await.unwrap();
-        assert_eq!(tenant(&delivery.record), expected);
+        assert_eq!(tenant(delivery.headers()), expected);
         delivery.ack().await.unwrap();
     }
     let topic = "orders".into();
@@ -115,27 +116,6 @@ async fn headers_stay_with_their_record() {
     assert_eq!(page.batches[1].records, plain.records);
 }
 
-/// A program that forwards records need not know that they have headers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_record_keeps_its_headers() {
-    let cluster = cluster(1).await;
-    let source = log(&cluster).topic("orders");
-    let target = log(&cluster).topic("copies");
-    let order = record(0).with_headers(Headers::from_pairs([("tenant", "a")]).unwrap());
-    source.append(order.clone()).await.unwrap();
-
-    let read = read_all(&source).await.remove(0);
-    target.append(read.record).await.unwrap();
-    let followed = source.tail(Start::First).next().await.unwrap();
-    target.append(followed.record).await.unwrap();
-    let mut consumer = source.group("workers").consumer("one").join().await.unwrap();
-    let delivery = consumer.next().await.unwrap();
-    target.append(delivery.record.clone()).await.unwrap();
-
-    let copies = read_all(&target).await.into_iter().map(|stored| stored.record);
-    assert_eq!(copies.collect::<Vec<_>>(), vec![order; 3]);
-}
-
 /// The reads start while no replica announces a feature level. The tail has never seen one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_that_wait_for_a_restart_return_headers() {
@@ -143,8 +123,7 @@ async fn reads_that_wait_for_a_restart_return_headers() {
     let topic = log(&cluster).topic("orders");
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
     topic.append(record(0)).await.unwrap();
-    let appended = record(1).with_headers(headers);
-    topic.append(appended.clone()).await.unwrap();
+    topic.append(record(1).with_headers(headers.clone())).await.unwrap();
     // At offset 0, a lookup of the topic would wait for the restart instead.
     let start = topic.bookmark(1).unwrap();
     let other = log(&cluster).topic("orders");
@@ -161,10 +140,10 @@ async fn reads_that_wait_for_a_restart_return_headers() {
             cluster.restart(node).await.unwrap();
         }
     };
-    let read = topic.read(1, ReadLimits::default());
+    let read = topic.read_with_headers(1, ReadLimits::default());
     let (read, followed, ()) = tokio::join!(read, tail.next(), restart);
-    assert_eq!(read.unwrap().records[0].record, appended);
-    assert_eq!(followed.unwrap().record, appended);
+    assert_eq!(number(&followed.unwrap()), 1);
+    assert_eq!([&read.unwrap().1[0], tail.headers()], [&headers; 2]);
 }
 
 /// No record is lost, duplicated or reordered while leaders are killed, neither for the writer nor

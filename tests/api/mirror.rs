@@ -71,19 +71,19 @@ async fn proxy(to: Address, cut: watch::Receiver<bool>) -> Address {
     address
 }
 
-async fn all(topic: &Topic) -> Vec<Stored> {
+async fn all(topic: &Topic) -> Vec<(Stored, Headers)> {
     let mut found = Vec::new();
     let mut from = topic.view().await.unwrap().first;
     loop {
-        let page = topic.read(from, ReadLimits::default()).await.unwrap();
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
         let Some(last) = page.records.last() else { return found };
         from = last.offset + 1;
-        found.extend(page.records);
+        found.extend(page.records.into_iter().zip(headers));
     }
 }
 
 /// Waits until the target has all records that the source has.
-async fn wait_for_same_records(source: &Topic, target: &Topic) -> Vec<Stored> {
+async fn wait_for_same_records(source: &Topic, target: &Topic) -> Vec<(Stored, Headers)> {
     let end = source.view().await.unwrap().next;
     until("all records", async || {
         let view = target.view().await.ok()?;
@@ -113,7 +113,7 @@ async fn topic_keeps_its_offsets_across_failures() {
     source.trim(20).await.unwrap();
     let running = world.run(&what);
     assert_eq!(
-        wait_for_same_records(&source, &target).await.first().map(|first| first.offset),
+        wait_for_same_records(&source, &target).await.first().map(|(first, _)| first.offset),
         Some(20)
     );
 
@@ -143,7 +143,7 @@ async fn topic_keeps_its_offsets_across_failures() {
     let running = world.run(&what);
     let found = wait_for_same_records(&source, &target).await;
     assert_eq!(
-        found.first().map(|first| first.offset),
+        found.first().map(|(first, _)| first.offset),
         Some(missing),
         "the gap must be visible in the target"
     );
@@ -176,7 +176,7 @@ async fn large_headers_are_copied() {
     }
     let running = world.run(&What::Topic("traced".to_owned()));
     let found = wait_for_same_records(&source, &target).await;
-    assert!(found.len() == 2_000 && found.iter().all(|it| it.record.headers == headers));
+    assert!(found.len() == 2_000 && found.iter().all(|(_, found)| *found == headers));
     running.abort();
 }
 

@@ -95,18 +95,19 @@ impl Site {
 
     async fn values(&self, topic: &str) -> Vec<String> {
         let records = records(&self.log.topic(topic)).await;
-        records.iter().map(|record| text(&record.value)).collect()
+        records.iter().map(|(record, _)| text(&record.value)).collect()
     }
 }
 
-async fn records(topic: &Topic) -> Vec<Record> {
+async fn records(topic: &Topic) -> Vec<(Record, Headers)> {
     let mut all = Vec::new();
     loop {
-        let page = topic.read(all.len() as u64, ReadLimits::default()).await.unwrap();
+        let read = topic.read_with_headers(all.len() as u64, ReadLimits::default());
+        let (page, headers) = read.await.unwrap();
         if page.records.is_empty() {
             return all;
         }
-        all.extend(page.records.into_iter().map(|stored| stored.record));
+        all.extend(page.records.into_iter().map(|stored| stored.record).zip(headers));
     }
 }
 
@@ -142,15 +143,15 @@ async fn transaction_changes_keys_appends_and_acknowledges() {
     let audit = site.log.topic("audit");
     receipts.append(Record::new("earlier")).await.unwrap();
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
-    let noted = Record::with_key("k", "v").with_headers(headers);
-    let txn = site.process(&job).then_append(&audit, noted.clone());
+    let noted = Record::with_key("k", "v").with_headers(headers.clone());
+    let txn = site.process(&job).then_append(&audit, noted);
     let committed = txn.then_append(&receipts, Record::new("more")).await.unwrap();
 
     let expected = [("receipts".to_owned(), 1..3), ("audit".to_owned(), 0..1)];
     assert_eq!(committed.offsets().await.unwrap(), expected);
     receipts.append(Record::new("later")).await.unwrap();
     assert_eq!(site.values("receipts").await, ["earlier", "0", "more", "later"]);
-    assert_eq!(records(&audit).await, [noted]);
+    assert_eq!(records(&audit).await, [(Record::with_key("k", "v"), headers)]);
     site.drained().await;
     assert_eq!((site.count().await, group.status().await.unwrap().lag), (1, 0));
     job.ack().await.unwrap();

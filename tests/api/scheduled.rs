@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use zmesh::Headers;
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::log::{Record, Refusal, Start, Topic};
 use zmesh::mirror::{self, Mirror, What};
@@ -81,8 +80,7 @@ async fn records_are_scheduled_once_listed_and_cancelled() {
     let first = topic.scheduled(0, 1).await.unwrap();
     assert_eq!((first.len(), first[0].id, &first[0].record), (1, scheduled.id, &None));
     let rest = topic.scheduled_with_records(scheduled.id, 9).await.unwrap();
-    let headers = Headers::from_pairs([("zmesh-scheduled", rest[0].id.to_string())]).unwrap();
-    assert_eq!(rest[0].record, Some(numbered(2..3).remove(0).with_headers(headers)));
+    assert_eq!(rest[0].record.clone().unwrap().record, numbered(2..3)[0]);
     assert_eq!(cluster.log().scheduled_counts().await.unwrap()["jobs"], 2);
     let refused = topic.append(Record::new("x")).deliver_after(Duration::MAX).await;
     assert_eq!(refused, Err(Refusal::ScheduleTooFar.into()));

@@ -69,21 +69,21 @@ async fn filtered(topic: &Topic, name: &str, pattern: &str, is_ordered: bool) ->
     group
 }
 
-async fn records(topic: &Topic) -> Vec<Stored> {
+async fn records(topic: &Topic) -> Vec<(Stored, Headers)> {
     let first = topic.view().await.unwrap().first;
-    let mut all = Vec::<Stored>::new();
+    let mut all = Vec::<(Stored, _)>::new();
     loop {
-        let from = all.last().map_or(first, |last| last.offset + 1);
-        let page = topic.read(from, ReadLimits::default()).await.unwrap();
+        let from = all.last().map_or(first, |last| last.0.offset + 1);
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
         if page.records.is_empty() {
             return all;
         }
-        all.extend(page.records);
+        all.extend(page.records.into_iter().zip(headers));
     }
 }
 
 async fn offsets(topic: &Topic) -> Vec<u64> {
-    records(topic).await.iter().map(|it| it.offset).collect()
+    records(topic).await.iter().map(|it| it.0.offset).collect()
 }
 
 /// Acknowledges the next records, and returns their offsets.
@@ -192,7 +192,7 @@ async fn records_are_found_and_removed_by_subject() {
     append(&topic, "a.1 a.1 a.2 a.1 b").await;
     let counts = topic.subject_counts(SubjectFilter::new(["a.*"])).await.unwrap();
     assert_eq!(counts, [("a.1".into(), 2), ("a.2".into(), 1)]);
-    assert_eq!(topic.last_of("a.>").await.unwrap().unwrap().offset, 3);
+    assert_eq!(topic.last_of("a.>").await.unwrap().unwrap().0.offset, 3);
     assert_eq!((purge(&topic, "b").await, offsets(&topic).await), (1, vec![1, 2, 3]));
 
     let mut tail = topic.tail(Start::Offset(4));
@@ -681,7 +681,7 @@ async fn erased_last_id_leaves_the_state_and_still_serves_as_a_condition() {
     let after = |id: &'static str| {
         let mut terms = AppendTerms::default();
         terms.last_id = Some(id.into());
-        (Record::new("next"), terms)
+        (Record::new("next").with_headers(Headers::default()), terms)
     };
     let outcomes = topic.append_each(vec![after("other"), after("private")]).await.unwrap();
     assert!(matches!(outcomes[..], [AppendOutcome::WrongLastId(_), AppendOutcome::Stored(1)]));

@@ -206,14 +206,14 @@ async fn dead_letters_are_inspected_and_redriven_beyond_one_batch() {
     const JOBS: u64 = 1_100;
     let (_cluster, group) = queue(1, JOBS, GroupOptions::default()).await;
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
-    let last = Record::with_key("k", "v").with_headers(headers);
-    group.topic().append(last.clone()).await.unwrap();
+    let last = Record::with_key("k", "v");
+    group.topic().append(last.clone().with_headers(headers.clone())).await.unwrap();
     let worker = group.worker("w").concurrency(256).jobs_max(JOBS + 1);
     let worker = worker.start(|job| async { Ok(job.bury().await?) }).await.unwrap();
     timeout(DEADLINE, worker.wait()).await.unwrap().unwrap();
 
     let dead = group.dead_record(JOBS).await.unwrap().unwrap();
-    assert_eq!((dead.tries, dead.stored.unwrap().record), (1, last));
+    assert_eq!((dead.tries, dead.stored.unwrap().record, dead.headers), (1, last, headers));
     let page = group.dead_records(7, 2).await.unwrap();
     let values = page.iter().map(|dead| dead.stored.as_ref().unwrap().decode::<u64>().unwrap());
     assert_eq!(values.collect::<Vec<_>>(), [7, 8]);

@@ -10,5 +10,5 @@ pub use crate::log::consumers::policy::GroupPolicyInternals as _;
 pub use crate::log::consumers::policy::PolicyStatusInternals as _;
 pub use crate::log::consumers::response::CountsInternals as _;
 pub use crate::log::options::TopicOptionsInternals as _;
-pub use crate::log::record::RecordInternals as _;
+pub use crate::log::record::WithHeadersInternals as _;
 pub use crate::log::relayed::TopicOptionsInternals as _;

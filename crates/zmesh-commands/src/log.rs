@@ -31,6 +31,7 @@ pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
 pub use queue::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
 pub use record::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
+    WithHeaders,
 };
 pub use schedule::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::kv::command::is_internal;
 use crate::kv::layout::ROW_BYTES_MAX;
 use crate::kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::log::{self, RECORD_BYTES_MAX, Record, TopicOptions};
+use crate::log::{self, RECORD_BYTES_MAX, TopicOptions};
 
 mod details;
 mod elements;
@@ -87,7 +87,12 @@ pub enum Item {
         options: TopicOptions,
     },
     /// A record of the preceding topic.
-    Record(Record),
+    Record {
+        /// The record's key.
+        key: Option<Bytes>,
+        /// The record's value.
+        value: Bytes,
+    },
 }
 
 impl Item {
@@ -101,12 +106,12 @@ impl Item {
             Self::Key { value, .. } if value.len() > VALUE_BYTES_MAX => {
                 Err(format!("a value must be at most {VALUE_BYTES_MAX} bytes"))
             }
-            Self::Record(Record { key: Some(key), .. })
+            Self::Record { key: Some(key), .. }
                 if key.is_empty() || key.len() > log::KEY_BYTES_MAX =>
             {
                 Err(format!("a record key must be 1 to {} bytes", log::KEY_BYTES_MAX))
             }
-            Self::Record(Record { key, value, .. })
+            Self::Record { key, value }
                 if key.as_ref().map_or(0, Bytes::len) + value.len() > RECORD_BYTES_MAX =>
             {
                 Err(format!("a record must be at most {RECORD_BYTES_MAX} bytes"))
@@ -115,7 +120,7 @@ impl Item {
                 Err("the topic name is invalid".to_owned())
             }
             Self::Topic { options, .. } => options.check().map_err(|error| error.to_string()),
-            Self::Key { .. } | Self::Record(_) => Ok(()),
+            Self::Key { .. } | Self::Record { .. } => Ok(()),
         }
     }
 }

@@ -61,7 +61,7 @@ async fn find_gone(view: &PinnedView, topic: &Topic, feed: &Feed) -> Result<Vec<
     while let Some(row) = rows.next().await? {
         if let Some(parcel) = lane_entry(&row)?.parcel() {
             let records = parcel.decode_records().map_err(log::Error::from)?;
-            records.iter().for_each(|record| reported.add(record));
+            records.iter().for_each(|it| reported.add(&it.record, &it.headers));
         }
     }
     let mut gone = Vec::new();
@@ -78,7 +78,7 @@ impl ReportedKeys<'_> {
         let mut offset = 0;
         let mut end = u64::MAX;
         while offset < end {
-            let page = match topic.read(offset, ReadLimits::PAGE).await {
+            let (page, headers) = match topic.read_with_headers(offset, ReadLimits::PAGE).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                     offset = first;
                     continue;
@@ -86,16 +86,19 @@ impl ReportedKeys<'_> {
                 Err(log::Error::Refused(Refusal::TopicUnknown)) => break,
                 read => read?,
             };
-            page.records.iter().for_each(|it| self.add(&it.record));
+            page.records
+                .iter()
+                .zip(&headers)
+                .for_each(|(it, headers)| self.add(&it.record, headers));
             end = end.min(page.end);
             offset = page.records.last().map_or(end, |last| last.offset + 1);
         }
         Ok(())
     }
 
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &Record, headers: &Headers) {
         let key = record.key.as_ref().filter(|key| key.starts_with(self.prefix));
-        let Some(key) = key.filter(|_| record.headers.get(CHANGE).is_some()) else { return };
+        let Some(key) = key.filter(|_| headers.get(CHANGE).is_some()) else { return };
         if record.value.is_empty() {
             self.keys.remove(key);
         } else if !self.keys.contains(key) {

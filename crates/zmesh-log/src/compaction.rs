@@ -168,7 +168,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn batch(base: u64, values: &[&'static str]) -> Batch {
-        let record = |value: &&'static str| Record::with_key("k", *value);
+        let record = |value: &&'static str| Record::with_key("k", *value).into();
         let records: Vec<_> = values.iter().map(record).collect();
         let count = u32::try_from(records.len()).unwrap();
         Batch { base, timestamp: 9, count, records: encode(&records).unwrap() }

@@ -51,8 +51,8 @@ impl Job {
         let timestamp = delivery.timestamp;
         let tries = delivery.tries;
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
-        let record = record(stored);
-        let result = ResultKey::of(delivery.group().topic().name(), &delivery.record.headers);
+        let record = record(stored, delivery.headers());
+        let result = ResultKey::of(delivery.group().topic().name(), delivery.headers());
         let id = delivery.job_id();
         let claim = delivery.claim();
         let delivery = Some(delivery).into();

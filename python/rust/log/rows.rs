@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use zmesh::log::{self, Compaction, Stored, TopicView, groups};
+use zmesh::Headers;
+use zmesh::log::{self, Compaction, Stored, TopicView, WithHeaders, groups};
 
 use crate::convert::{Pairs, Seconds, header_pairs, headers};
 use crate::data::{Data, Key, Unsigned};
@@ -13,21 +14,21 @@ use crate::data::{Data, Key, Unsigned};
 /// The fields of `zmesh.Record`.
 pub(super) type Record = (u64, Option<Key>, Data, f64, BTreeMap<String, String>);
 
-pub(super) fn record(stored: Stored) -> Record {
+pub(super) fn record(stored: Stored, headers: &Headers) -> Record {
     let Stored { offset, timestamp, record } = stored;
     let timestamp = Duration::from_millis(timestamp).as_secs_f64();
-    (offset, record.key.map(Key), Data(record.value), timestamp, header_pairs(&record.headers))
+    (offset, record.key.map(Key), Data(record.value), timestamp, header_pairs(headers))
 }
 
 /// The key, value and headers of a record that has no offset yet.
 pub(crate) type Content = (Option<Key>, Data, BTreeMap<String, String>);
 
-pub(crate) fn content(record: log::Record) -> Content {
-    (record.key.map(Key), Data(record.value), header_pairs(&record.headers))
+pub(crate) fn content(record: log::Record, headers: &Headers) -> Content {
+    (record.key.map(Key), Data(record.value), header_pairs(headers))
 }
 
 /// A record to append, from its key, value and headers. An empty key is no key.
-pub(crate) struct NewRecord(pub(crate) log::Record);
+pub(crate) struct NewRecord(pub(crate) WithHeaders);
 
 impl<'py> FromPyObject<'_, 'py> for NewRecord {
     type Error = PyErr;
@@ -35,7 +36,7 @@ impl<'py> FromPyObject<'_, 'py> for NewRecord {
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         let (key, Data(value), pairs): (Option<Data>, Data, Option<Pairs>) = object.extract()?;
         let key = key.map(|key| key.0).filter(|key| !key.is_empty());
-        Ok(Self(log::Record { key, value, headers: headers(pairs)? }))
+        Ok(Self(log::Record { key, value }.with_headers(headers(pairs)?)))
     }
 }
 

@@ -99,7 +99,9 @@ impl TopicSubjects {
     }
 
     fn last(&self, pattern: String) -> PyResult<Operation> {
-        self.run(|topic| async move { Ok(topic.last_of(&pattern).await?.map(record)) })
+        self.run(|topic| async move {
+            Ok(topic.last_of(&pattern).await?.map(|(stored, headers)| record(stored, &headers)))
+        })
     }
 
     /// Returns the offset of the record, or of the earlier one with its id.

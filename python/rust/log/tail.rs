@@ -42,7 +42,7 @@ impl Feed for Tail {
 
     async fn next(&mut self) -> Result<Option<Record>, Failure> {
         let stored = self.tail.next().await.map_err(|error| self.failure(error))?;
-        Ok(Some(record(stored)))
+        Ok(Some(record(stored, self.tail.headers())))
     }
 
     async fn has_backlog(&mut self, _: Duration) -> Result<bool, Failure> {

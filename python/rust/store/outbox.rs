@@ -106,7 +106,7 @@ impl Outbox {
     fn pending(&self, topic: String, timeout: Option<Seconds>) -> PyResult<Operation> {
         self.run(timeout, |kv| async move {
             let records = kv.pending_records(&topic).await?.into_iter();
-            Ok(records.map(|it| (it.revision, content(it.record))).collect::<Vec<_>>())
+            Ok(records.map(|it| (it.revision, content(it.record, &it.headers))).collect::<Vec<_>>())
         })
     }
 

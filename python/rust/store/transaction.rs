@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
-use zmesh::log::{Log, Record};
+use zmesh::log::{Log, WithHeaders};
 use zmesh::{Effect, ErrorCode};
 use zmesh_client::internals::*;
 
@@ -69,8 +69,8 @@ pub(super) struct Operation {
 
 enum Output {
     Ack(Arc<Job>),
-    Append(String, Record),
-    Schedule(String, Record, DeliveryTime),
+    Append(String, WithHeaders),
+    Schedule(String, WithHeaders, DeliveryTime),
 }
 
 impl From<Output> for Operation {

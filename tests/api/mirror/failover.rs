@@ -73,7 +73,7 @@ async fn stop(running: JoinHandle<MirrorError>) {
 }
 
 async fn offsets(topic: &Topic) -> Vec<u64> {
-    all(topic).await.iter().map(|stored| stored.offset).collect()
+    all(topic).await.iter().map(|(stored, _)| stored.offset).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -361,7 +361,7 @@ async fn key_whose_tombstone_was_dropped_ends_in_the_copy_too() {
         put("filler", "x".repeat(100_000)).await;
     }
     let last = async |topic: Topic, key: &str| {
-        let mut records = all(&topic).await.into_iter().map(|stored| stored.record);
+        let mut records = all(&topic).await.into_iter().map(|(stored, _)| stored.record);
         records.rfind(|it| it.key.as_deref() == Some(key.as_bytes())).map(|it| it.value)
     };
     until("compaction", async || last(east.orders(), "ada").await.is_none().then_some(())).await;

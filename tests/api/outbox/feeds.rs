@@ -14,8 +14,8 @@ impl Site {
     async fn changes(&self) -> Vec<String> {
         self.drained().await;
         let records = records(&self.log.topic("changes")).await.into_iter();
-        let line = records.map(|record| {
-            let kind = record.headers.get("zmesh-change").unwrap();
+        let line = records.map(|(record, headers)| {
+            let kind = headers.get("zmesh-change").unwrap();
             format!("{kind} {}={}", text(&record.key.unwrap()), text(&record.value))
         });
         line.collect()
@@ -60,7 +60,7 @@ async fn every_kind_of_change_yields_one_record() {
     until("the expiry", async || (site.changes().await.len() >= expected.len()).then_some(()))
         .await;
     assert_eq!(site.changes().await, expected);
-    let headers = records(&topic).await.remove(0).headers;
+    let headers = records(&topic).await.remove(0).1;
     assert_eq!(headers.get("zmesh-revision"), Some(&*revision.to_string()));
 
     let other = kv.create_feed("feed", "b/", &topic).await;
@@ -111,7 +111,7 @@ async fn feed_starts_with_the_current_keys_and_follows_a_purge() {
     kv.create_feed("feed", "a/", &topic).with_current_keys().await.unwrap();
     kv.set("a/999", "new").await.unwrap();
     site.drained().await;
-    let last = records(&topic).await.into_iter().map(|it| (it.key.unwrap(), it.value));
+    let last = records(&topic).await.into_iter().map(|(it, _)| (it.key.unwrap(), it.value));
     let last = BTreeMap::from_iter(last);
     assert_eq!((last.len(), &last[&b"a/999"[..]][..]), (KEYS, &b"new"[..]));
 

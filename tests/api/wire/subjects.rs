@@ -42,7 +42,7 @@ fn table_of_subject_commands_has_the_bytes_of_the_code() {
     options.id_window = Duration::from_secs(1);
     let group_terms = GroupTerms { filter: filter(), acks: AckMode::None, ..GroupTerms::default() };
     let definition = GroupDefinition { terms: group_terms, ..GroupDefinition::default() }.into();
-    let append = Append::new("t", 1_000, &[Record::with_key("k", "v")]).unwrap();
+    let append = Append::with_headers("t", 1_000, &[Record::with_key("k", "v").into()]).unwrap();
     let demand = Some(RecordDemand { records: 9, bytes: 256, record_overhead: 0, takes_one: true });
     let verdicts = vec![(7, OffsetVerdict::Ack)];
     let start = GroupStart::End;

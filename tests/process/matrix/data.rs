@@ -458,8 +458,8 @@ async fn write_scheduled(topic: &Topic) -> Result<(), Box<dyn Error>> {
 
 async fn read_scheduled(topic: &Topic) -> Option<String> {
     let pending = topic.scheduled_with_records(0, 10).await.unwrap().into_iter().map(|it| {
-        let Record { key, value, headers } = it.record.unwrap();
-        format!("{:?}", (it.due, key, value, headers.get("tenant")))
+        let found = it.record.unwrap();
+        format!("{:?}", (it.due, found.record, found.headers.get("tenant")))
     });
     pending.reduce(|all, next| all + &next)
 }
@@ -474,12 +474,12 @@ async fn read_topic(topic: &Topic) -> Reading {
     let mut reading = Reading { content: format!("{:?}", view.options), ..Reading::default() };
     loop {
         let from = reading.offsets.last().map_or(view.first, |last| last + 1);
-        let page = topic.read(from, ReadLimits::default()).await.unwrap();
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
         if page.records.is_empty() {
             return reading;
         }
-        for stored in &page.records {
-            let record = (stored.key(), crc32c::crc32c(stored.value()), &stored.record.headers);
+        for (number, stored) in page.records.iter().enumerate() {
+            let record = (stored.key(), crc32c::crc32c(stored.value()), headers.get(number));
             reading.content += &format!(" {record:?}");
             reading.offsets.push(stored.offset);
         }

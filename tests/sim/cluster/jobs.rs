@@ -63,12 +63,13 @@ impl World {
     async fn assert_each_second_counts(&self) -> PeriodicStatus {
         self.jobs.periodic("tick", Timing::cron("@yearly", "UTC"), &()).await.unwrap();
         sleep(SECOND * 10).await;
-        let page = self.jobs.topic().read(0, Default::default()).await.unwrap();
+        let (_, headers) =
+            self.jobs.topic().read_with_headers(0, Default::default()).await.unwrap();
         let numbers = |it: &zmesh::Headers| {
             [DUE_HEADER, MISSED_HEADER]
                 .map(|name| it.get(name).map_or(0, |it| it.parse::<u64>().unwrap()))
         };
-        let runs = Vec::from_iter(page.records.iter().map(|it| numbers(&it.record.headers)));
+        let runs = Vec::from_iter(headers.iter().map(numbers));
         let status = self.status().await;
         assert!(
             runs.windows(2).all(|it| it[1][0] == it[0][0] + 1_000 * (1 + it[1][1])),

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use zmesh_commands::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
 use zmesh_commands::log::schedule::Due;
-use zmesh_commands::log::{Record, Refusal};
+use zmesh_commands::log::{Record, Refusal, WithHeaders};
 use zmesh_mesh::internals::*;
 use zmesh_protocol::replica::submission::IdempotencyKey;
 
@@ -30,7 +30,7 @@ pub struct CheckedQueues(Mutex<BTreeSet<String>>);
 #[must_use = "nothing is enqueued until this is awaited"]
 pub struct Enqueue<Handles = JobHandle> {
     jobs: Jobs,
-    records: Result<Vec<Record>, Error>,
+    records: Result<Vec<WithHeaders>, Error>,
     handles: PhantomData<fn() -> Handles>,
     keep: Duration,
     once: Option<IdempotencyKey>,
@@ -50,8 +50,8 @@ impl Jobs {
     }
 
     /// Like [`enqueue`](Self::enqueue), for a record with its own encoding, key or headers.
-    pub fn enqueue_record(&self, record: Record) -> Enqueue {
-        self.enqueue_encoded(Ok(vec![record]))
+    pub fn enqueue_record(&self, record: impl Into<WithHeaders>) -> Enqueue {
+        self.enqueue_encoded(Ok(vec![record.into()]))
     }
 
     /// Appends several jobs in this order, either all or none. Await it for their handles.
@@ -67,11 +67,11 @@ impl Jobs {
     }
 
     /// Like [`enqueue_many`](Self::enqueue_many), for records.
-    pub fn enqueue_records(&self, records: Vec<Record>) -> Enqueue<Vec<JobHandle>> {
+    pub fn enqueue_records(&self, records: Vec<WithHeaders>) -> Enqueue<Vec<JobHandle>> {
         self.enqueue_encoded(Ok(records))
     }
 
-    fn enqueue_encoded<H>(&self, records: Result<Vec<Record>, Error>) -> Enqueue<H> {
+    fn enqueue_encoded<H>(&self, records: Result<Vec<WithHeaders>, Error>) -> Enqueue<H> {
         Enqueue {
             jobs: self.clone(),
             records,
@@ -137,14 +137,14 @@ impl IntoFuture for Enqueue<Vec<JobHandle>> {
     }
 }
 
-fn record_of<T: Serialize + ?Sized>(payload: &T) -> Result<Record, Error> {
-    Ok(Record::new(encode(payload)?))
+fn record_of<T: Serialize + ?Sized>(payload: &T) -> Result<WithHeaders, Error> {
+    Ok(Record::new(encode(payload)?).into())
 }
 
 #[zmesh_base::erased]
 async fn append(
     jobs: &Jobs,
-    mut records: Vec<Record>,
+    mut records: Vec<WithHeaders>,
     keep: Duration,
     once: Option<IdempotencyKey>,
     due: Option<Due>,
@@ -183,7 +183,7 @@ async fn append(
 /// Like [`put`], but creates the queue if it is missing.
 async fn put_in_queue(
     jobs: &Jobs,
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     once: Option<IdempotencyKey>,
     due: Option<Due>,
 ) -> Result<JobPlace, Error> {
@@ -218,7 +218,7 @@ fn new_token(topic: &Topic) -> u128 {
 #[zmesh_base::erased]
 async fn put(
     topic: &Topic,
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     once: Option<IdempotencyKey>,
     due: Option<Due>,
 ) -> Result<JobPlace, log::Error> {

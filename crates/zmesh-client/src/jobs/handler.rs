@@ -129,5 +129,5 @@ fn unstored(error: &impl std::fmt::Display) -> String {
 }
 
 fn result_key(delivery: &Delivery) -> Option<ResultKey> {
-    ResultKey::of(delivery.group().topic().name(), &delivery.record.headers)
+    ResultKey::of(delivery.group().topic().name(), delivery.headers())
 }

@@ -10,7 +10,7 @@ use zmesh_commands::kv::command::schedules::{
     InvalidRun, ListedSchedule, ScheduleId, ScheduleProgress, StoredSchedule,
 };
 use zmesh_commands::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
-use zmesh_commands::log::{Record, is_name, record};
+use zmesh_commands::log::{Record, WithHeaders, is_name, record};
 use zmesh_mesh::internals::*;
 
 use super::{Error, Jobs, Timing, encode};
@@ -24,7 +24,7 @@ pub struct Periodic {
     jobs: Jobs,
     name: String,
     timing: Timing,
-    record: Result<Record, Error>,
+    record: Result<WithHeaders, Error>,
     skips_overlap: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct PeriodicStatus {
     /// The due times at which the last run was unfinished.
     pub skipped: u64,
     /// What it appends. Only [`Jobs::periodic_job`] reads that.
-    pub record: Option<Record>,
+    pub record: Option<WithHeaders>,
 }
 
 impl Jobs {
@@ -66,13 +66,18 @@ impl Jobs {
         timing: Timing,
         payload: &T,
     ) -> Periodic {
-        let record = encode(payload).map(Record::new).map_err(Error::from);
+        let record = encode(payload).map(|it| Record::new(it).into()).map_err(Error::from);
         Periodic { jobs: self.clone(), name: name.to_owned(), timing, record, skips_overlap: false }
     }
 
     /// Like [`periodic`](Self::periodic), for a record with its own encoding, key or headers.
-    pub fn periodic_record(&self, name: &str, timing: Timing, record: Record) -> Periodic {
-        Periodic { record: Ok(record), ..self.periodic(name, timing, &()) }
+    pub fn periodic_record(
+        &self,
+        name: &str,
+        timing: Timing,
+        record: impl Into<WithHeaders>,
+    ) -> Periodic {
+        Periodic { record: Ok(record.into()), ..self.periodic(name, timing, &()) }
     }
 
     /// Deletes a periodic job, and returns whether it existed. Runs that were due already remain.

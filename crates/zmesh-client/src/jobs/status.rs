@@ -10,7 +10,7 @@ use zmesh_commands::log::consumers::{Outcome, Refusal as GroupRefusal};
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_commands::log::jobs::{JobPlace, JobReport};
 use zmesh_commands::log::table::{CancelJob, GetJob};
-use zmesh_commands::log::{Record, Refusal, typed};
+use zmesh_commands::log::{Refusal, WithHeaders, typed};
 use zmesh_protocol::json;
 use zmesh_protocol::payload::Format;
 
@@ -40,7 +40,7 @@ pub struct JobStatus {
     /// The traceback of that attempt, if its worker has reported one.
     pub traceback: Option<String>,
     /// The record with the [encoded](super::encode) payload, until the queue discards it.
-    pub record: Option<Record>,
+    pub record: Option<WithHeaders>,
     /// The [encoded](super::encode) result, until it expires.
     pub result: Option<Bytes>,
 }
@@ -149,7 +149,7 @@ impl JobStatus {
 
     pub(super) fn of(report: JobReport) -> Self {
         let JobReport { state, place, tries, time, consumer, attempt, record: batch, .. } = report;
-        let record = batch.as_ref().and_then(|it| it.decode().ok()?.pop());
+        let record = batch.as_ref().and_then(|it| it.decode_with_headers().ok()?.pop());
         let headers = record.as_ref().map(|it| it.headers.clone()).unwrap_or_default();
         let (failure, traceback) = attempt.map(|it| (it.failure, it.traceback)).unzip();
         let died = failure.as_ref().filter(|_| state == JobState::Dead).map(|it| it.time);
@@ -169,7 +169,7 @@ impl JobStatus {
 
     /// The line of JSON that `zmesh job --json` and the HTTP API use. It omits what is not known.
     pub fn to_json(&self) -> String {
-        let record = self.record.as_ref();
+        let record = self.record.as_ref().map(|it| &it.record);
         let key = record.and_then(|it| it.key.as_deref()).map(|it| json::to_json(Format::Raw, it));
         let mut fields = json!({
             "id": self.id, "state": self.state, "tries": self.tries, "time": self.time,
@@ -210,6 +210,6 @@ pub(super) fn tries_of(value: Option<Bytes>) -> u32 {
 impl Delivery {
     /// The id of its job, for [`Jobs::job`](super::Jobs::job).
     pub fn job_id(&self) -> String {
-        JobId::of(JobPlace::Offset(self.offset), &self.record.headers).to_string()
+        JobId::of(JobPlace::Offset(self.offset), self.headers()).to_string()
     }
 }

@@ -4,9 +4,8 @@
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::LEVEL_MAX;
-use zmesh_protocol::headers::Headers;
 
-use super::record::{self, InvalidRecord, Record};
+use super::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::codec::{Encoding, Malformed, Plain, Repeated, Value, Wire};
 
 /// Records that were appended together, as encoded by the producer.
@@ -61,6 +60,15 @@ impl Batch {
     ///
     /// [`InvalidRecord`]: the replica sent malformed records.
     pub fn decode(&self) -> Result<Vec<Record>, InvalidRecord> {
+        Ok(self.decode_with_headers()?.into_iter().map(|found| found.record).collect())
+    }
+
+    /// Like [`decode`](Self::decode), but includes the record headers.
+    ///
+    /// # Errors
+    ///
+    /// As [`decode`](Self::decode).
+    pub fn decode_with_headers(&self) -> Result<Vec<WithHeaders>, InvalidRecord> {
         record::decode(&self.records, self.count)
     }
 
@@ -70,12 +78,8 @@ impl Batch {
             Some((_, true)) => {}
             Some((_, false)) | None => return self,
         }
-        let records = self.decode().and_then(|mut records| {
-            for record in &mut records {
-                record.headers = Headers::new();
-            }
-            record::encode(&records)
-        });
+        let records = self.decode().map(|records| records.into_iter().map(WithHeaders::from));
+        let records = records.and_then(|records| record::encode(&records.collect::<Vec<_>>()));
         // Corrupt records are passed through for the reader to detect.
         Self { records: records.unwrap_or_else(|_| self.records.clone()), ..self }
     }

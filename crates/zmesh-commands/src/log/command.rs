@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use valid_name::ValidName;
 
 use super::options::TopicOptions;
-use super::record::{self, InvalidRecord, Record};
+use super::record::{self, InvalidRecord, Record, WithHeaders};
 use crate::codec::{Encoding, Malformed, Name, Reader, Wire};
 
 /// The length of the topic id that may follow a command.
@@ -90,6 +90,20 @@ impl Append {
         timestamp: u64,
         records: &[Record],
     ) -> Result<Self, InvalidRecord> {
+        let records: Vec<WithHeaders> = records.iter().cloned().map(Into::into).collect();
+        Self::with_headers(topic, timestamp, &records)
+    }
+
+    /// Like [`new`](Self::new), but for records with headers.
+    ///
+    /// # Errors
+    ///
+    /// As [`new`](Self::new).
+    pub fn with_headers(
+        topic: impl Into<Bytes>,
+        timestamp: u64,
+        records: &[WithHeaders],
+    ) -> Result<Self, InvalidRecord> {
         append_of(topic.into(), timestamp, records)
     }
 
@@ -165,7 +179,7 @@ impl Wire for TopicOptions {
     }
 }
 
-/// Like [`Append::new`], for records that may be borrowed.
+/// Like [`Append::with_headers`], for records that may be borrowed.
 ///
 /// # Errors
 ///
@@ -173,7 +187,7 @@ impl Wire for TopicOptions {
 pub fn append_of(
     topic: Bytes,
     timestamp: u64,
-    records: &[impl Borrow<Record>],
+    records: &[impl Borrow<WithHeaders>],
 ) -> Result<Append, InvalidRecord> {
     let bytes = record::encode_borrowed(records)?;
     let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;

@@ -36,7 +36,7 @@ const HEADERS_LENGTH_BYTES: usize = 2;
 /// The bit in the key length that indicates headers.
 const HAS_HEADERS: u16 = 1 << 15;
 
-/// A record: an opaque value, an optional key and optional headers.
+/// A record: an opaque value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
     /// An optional key of up to 4,096 bytes, such as an order id. A consumer group can
@@ -44,8 +44,25 @@ pub struct Record {
     pub key: Option<Bytes>,
     /// The payload.
     pub value: Bytes,
+}
+
+/// A record with headers, accepted by `Topic::append` and the other append methods.
+///
+/// Readers get the headers from `Tail::headers`, `Topic::read_with_headers` and
+/// `Delivery::headers`. They are not part of [`Record`], because some identify one append, such as
+/// the id of a job's result: a record that is read and appended again must not inherit those.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct WithHeaders {
+    /// The record.
+    pub record: Record,
     /// Text metadata, such as `traceparent`.
     pub headers: Headers,
+}
+
+impl From<Record> for WithHeaders {
+    fn from(record: Record) -> Self {
+        Self { record, headers: Headers::new() }
+    }
 }
 
 /// Why a record or a batch is invalid.
@@ -66,19 +83,18 @@ pub enum InvalidRecord {
     TooLarge,
 }
 
-#[internals]
 impl Record {
     /// A record without a key.
     pub fn new(value: impl Into<Bytes>) -> Self {
-        Self { key: None, value: value.into(), headers: Headers::new() }
+        Self { key: None, value: value.into() }
     }
 
     /// A record with a key.
     pub fn with_key(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: Some(key.into()), ..Self::new(value) }
+        Self { key: Some(key.into()), value: value.into() }
     }
 
-    /// Returns the record with these headers, in place of any that it had.
+    /// Adds headers.
     ///
     /// ```
     /// # mod zmesh { pub use {zmesh_commands::log, zmesh_protocol::headers::Headers}; }
@@ -88,10 +104,18 @@ impl Record {
     /// assert_eq!(order.headers.get("tenant"), Some("a"));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn with_headers(self, headers: Headers) -> Self {
-        Self { headers, ..self }
+    pub fn with_headers(self, headers: Headers) -> WithHeaders {
+        WithHeaders { record: self, headers }
     }
 
+    /// The size of the key and value, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.key.as_ref().map_or(0, Bytes::len) + self.value.len()
+    }
+}
+
+#[internals]
+impl WithHeaders {
     /// The size of the key, value and headers, in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -99,7 +123,7 @@ impl Record {
             0 => 0,
             bytes => HEADERS_LENGTH_BYTES + bytes,
         };
-        self.key.as_ref().map_or(0, Bytes::len) + self.value.len() + headers
+        self.record.bytes() + headers
     }
 
     /// The encoded size of the record in a batch.
@@ -110,9 +134,9 @@ impl Record {
     }
 
     fn put(&self, out: &mut BytesMut) {
-        let Self { key, value, headers } = self;
+        let Record { key, value } = &self.record;
         let key = key.as_deref().unwrap_or_default();
-        let headers = headers.as_bytes();
+        let headers = self.headers.as_bytes();
         let has_headers = if headers.is_empty() { 0 } else { HAS_HEADERS };
         out.put_u16_le(u16::try_from(key.len()).expect("the key was checked") | has_headers);
         out.put_u32_le(u32::try_from(value.len()).expect("the value was checked"));
@@ -134,7 +158,7 @@ impl Record {
         }
         let key = input.split_to(key_bytes);
         let key = (!key.is_empty()).then_some(key);
-        let value = input.split_to(value_bytes);
+        let record = Record { key, value: input.split_to(value_bytes) };
         let mut headers = Headers::new();
         if has_headers {
             let bytes = usize::from(input.try_get_u16_le().map_err(short)?);
@@ -142,7 +166,7 @@ impl Record {
             headers = Headers::decode(encoded).map_err(|_| InvalidRecord::Damaged)?;
             input.advance(bytes);
         }
-        let record = Self { key, value, headers };
+        let record = Self { record, headers };
         check(&record)?;
         Ok(record)
     }
@@ -154,8 +178,8 @@ impl Record {
 ///
 /// [`InvalidRecord`]: the record exceeds one.
 #[inline]
-pub fn check(record: &Record) -> Result<(), InvalidRecord> {
-    let key_bytes = record.key.as_ref().map(Bytes::len);
+pub fn check(record: &WithHeaders) -> Result<(), InvalidRecord> {
+    let key_bytes = record.record.key.as_ref().map(Bytes::len);
     if key_bytes.is_some_and(|bytes| bytes == 0 || bytes > KEY_BYTES_MAX) {
         return Err(InvalidRecord::Key);
     }
@@ -174,11 +198,13 @@ fn key_bytes(field: u16, level: u32) -> (usize, bool) {
 /// # Errors
 ///
 /// [`InvalidRecord`]: a record or the whole batch exceeds its limits.
-pub fn encode(records: &[Record]) -> Result<Bytes, InvalidRecord> {
+pub fn encode(records: &[WithHeaders]) -> Result<Bytes, InvalidRecord> {
     encode_borrowed(records)
 }
 
-pub(super) fn encode_borrowed(records: &[impl Borrow<Record>]) -> Result<Bytes, InvalidRecord> {
+pub(super) fn encode_borrowed(
+    records: &[impl Borrow<WithHeaders>],
+) -> Result<Bytes, InvalidRecord> {
     if records.is_empty() || records.len() > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
     }
@@ -202,7 +228,7 @@ pub(super) fn encode_borrowed(records: &[impl Borrow<Record>]) -> Result<Bytes, 
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, InvalidRecord> {
+pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, LEVEL_MAX, |record| records.push(record))?;
     Ok(records)
@@ -213,8 +239,8 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, InvalidRecord> {
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub fn first(bytes: &Bytes) -> Result<Record, InvalidRecord> {
-    Record::take(&mut bytes.clone(), LEVEL_MAX)
+pub fn first(bytes: &Bytes) -> Result<WithHeaders, InvalidRecord> {
+    WithHeaders::take(&mut bytes.clone(), LEVEL_MAX)
 }
 
 /// The encoded size of the first `count` records and whether any has headers, or `None` if the
@@ -256,7 +282,7 @@ pub fn walk(
     bytes: &Bytes,
     count: u32,
     level: u32,
-    mut visit: impl FnMut(Record),
+    mut visit: impl FnMut(WithHeaders),
 ) -> Result<(), InvalidRecord> {
     if count == 0 || count as usize > BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count);
@@ -266,7 +292,7 @@ pub fn walk(
     }
     let mut input = bytes.clone();
     for _ in 0..count {
-        visit(Record::take(&mut input, level)?);
+        visit(WithHeaders::take(&mut input, level)?);
     }
     if input.is_empty() { Ok(()) } else { Err(InvalidRecord::Damaged) }
 }
@@ -277,41 +303,43 @@ mod tests {
 
     use super::*;
 
-    fn some_record() -> impl Strategy<Value = Record> {
+    fn some_record() -> impl Strategy<Value = WithHeaders> {
         let bytes = |least| prop::collection::vec(any::<u8>(), least..9).prop_map(Bytes::from);
         let headers = prop::collection::vec(("[a-c]", "[a-z]{0,3}"), 0..3);
-        (prop::option::of(bytes(1)), bytes(0), headers).prop_map(|(key, value, headers)| Record {
-            key,
-            value,
-            headers: Headers::from_pairs(headers).unwrap(),
+        (prop::option::of(bytes(1)), bytes(0), headers).prop_map(|(key, value, headers)| {
+            Record { key, value }.with_headers(Headers::from_pairs(headers).unwrap())
         })
+    }
+
+    fn plain(record: Record) -> WithHeaders {
+        record.into()
     }
 
     /// Checks both sides of each limit, because accepted records persist in the log.
     #[test]
     fn records_are_checked_on_both_sides() {
-        let key = |bytes| Record::with_key(vec![0; bytes], "v");
+        let key = |bytes| plain(Record::with_key(vec![0; bytes], "v"));
         assert_eq!(check(&key(0)), Err(InvalidRecord::Key));
         assert_eq!(check(&key(KEY_BYTES_MAX)), Ok(()));
         assert_eq!(check(&key(KEY_BYTES_MAX + 1)), Err(InvalidRecord::Key));
-        let value = |bytes| encode(&[Record::new(vec![0; bytes])]).map(|it| it.len());
+        let value = |bytes| encode(&[plain(Record::new(vec![0; bytes]))]).map(|it| it.len());
         assert_eq!(value(RECORD_BYTES_MAX), Ok(BATCH_BYTES_MAX));
         assert_eq!(value(RECORD_BYTES_MAX + 1), Err(InvalidRecord::TooLarge));
-        let two = [Record::new(vec![0; RECORD_BYTES_MAX]), Record::default()];
+        let two = [Record::new(vec![0; RECORD_BYTES_MAX]), Record::default()].map(plain);
         assert_eq!(encode(&two), Err(InvalidRecord::TooLarge));
         assert_eq!(encode(&[]), Err(InvalidRecord::Count));
         assert_eq!(
-            encode(&vec![Record::default(); BATCH_RECORDS_MAX + 1]),
+            encode(&vec![WithHeaders::default(); BATCH_RECORDS_MAX + 1]),
             Err(InvalidRecord::Count)
         );
     }
 
-    /// Below that level the header bit is part of the key length, and a WAL that was written there
-    /// must replay with the same results.
+    /// Older releases read the header bit as part of the key length and reject the record, so all
+    /// members must do the same.
     #[test]
     fn headers_are_unknown_below_their_level() {
         let headers = Headers::from_pairs([("a", "b")]).unwrap();
-        let records = [Record::new("v"), Record::with_key("k", "v").with_headers(headers)];
+        let records = [plain(Record::new("v")), Record::with_key("k", "v").with_headers(headers)];
         let bytes = encode(&records).unwrap();
         assert_eq!(decode(&bytes, 2).unwrap(), records);
         assert_eq!(length(&bytes, 2, LEVEL_MAX), Some((bytes.len(), true)));

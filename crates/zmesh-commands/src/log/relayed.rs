@@ -18,7 +18,7 @@ use super::command::valid_name::ValidName;
 use super::command::{Append, InvalidCommand};
 use super::name::{is_name, take_name};
 use super::options::TopicOptions;
-use super::record::{self, InvalidRecord, Record};
+use super::record::{self, InvalidRecord, WithHeaders};
 use crate::codec::{Encoding, List, Malformed, Name, Plain, Tagged, Trailing, Value, Wire};
 
 /// Encoded records for one topic, which are appended together.
@@ -127,12 +127,16 @@ pub fn revision_of(sequence: u128) -> u64 {
 }
 
 impl Parcel {
-    pub fn new(topic: Bytes, must_exist: bool, records: &[Record]) -> Result<Self, InvalidRecord> {
-        let Append { count, records, .. } = Append::new(Bytes::new(), 0, records)?;
+    pub fn new(
+        topic: Bytes,
+        must_exist: bool,
+        records: &[WithHeaders],
+    ) -> Result<Self, InvalidRecord> {
+        let Append { count, records, .. } = Append::with_headers(Bytes::new(), 0, records)?;
         Ok(Self { topic, must_exist, count, records })
     }
 
-    pub fn decode_records(&self) -> Result<Vec<Record>, InvalidRecord> {
+    pub fn decode_records(&self) -> Result<Vec<WithHeaders>, InvalidRecord> {
         record::decode(&self.records, self.count)
     }
 
@@ -169,7 +173,7 @@ impl TopicOptions {
         let mut all_have_keys = true;
         record::walk(records, count, level, |found| {
             largest = largest.max(found.bytes() as u64);
-            all_have_keys &= found.key.is_some();
+            all_have_keys &= found.record.key.is_some();
         })?;
         if largest > limit {
             return Err(Refusal::TooLarge { limit });

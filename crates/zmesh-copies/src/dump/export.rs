@@ -28,6 +28,7 @@ use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_node::internals::*;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::headers::Headers;
 use zmesh_store::rows::is_note;
 
 use super::elements::line_of;
@@ -528,7 +529,8 @@ async fn records_in<W: Write>(
     writer: &mut Writer<W>,
     progress: Progress<'_>,
 ) -> Result<u64, ExportError> {
-    read_range(topic, offsets, progress, |stored| writer.write_stored(&stored)).await
+    let write = |stored: Stored, headers: &Headers| writer.write_stored(&stored, headers);
+    read_range(topic, offsets, progress, write).await
 }
 
 /// Visits the records in a range of offsets, and returns how many the topic no longer has.
@@ -536,14 +538,14 @@ async fn read_range(
     topic: &Topic,
     Range { start, end }: Range<u64>,
     progress: Progress<'_>,
-    mut visit: impl FnMut(Stored) -> io::Result<()>,
+    mut visit: impl FnMut(Stored, &Headers) -> io::Result<()>,
 ) -> Result<u64, ExportError> {
     let what = format!("records of {}", topic.name());
     let mut offset = start;
     let mut removed = 0;
     while offset < end {
         progress(&what, offset - start, end - start);
-        let read = match topic.read(offset, ReadLimits::PAGE).await {
+        let (read, headers) = match topic.read_with_headers(offset, ReadLimits::PAGE).await {
             Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                 removed += first.min(end).saturating_sub(offset);
                 offset = first;
@@ -555,8 +557,9 @@ async fn read_range(
         let read = read.records;
         let Some(last) = read.last() else { break };
         offset = last.offset + 1;
-        for stored in read.into_iter().take_while(|it| it.offset < end) {
-            visit(stored)?;
+        let read = read.into_iter().take_while(|it| it.offset < end);
+        for (stored, headers) in read.zip(&headers) {
+            visit(stored, headers)?;
         }
     }
     Ok(removed)

@@ -408,13 +408,16 @@ impl Import {
                 Piece::Expiry { key, .. } if self.ahead.expiries.contains_key(&key) => {}
                 Piece::Expiry { key, expires_at } => self.keys.add_expiry(key, expires_at).await?,
                 Piece::Indexed(stored) => {
-                    self.written.records += current(&mut topic).add_indexed(stored).await?;
+                    let headers = pieces.reader().headers().clone();
+                    self.written.records +=
+                        current(&mut topic).add_indexed(stored, &headers).await?;
                 }
                 Piece::Outbox(part) => {
                     self.end(topic.take()).await?;
                     self.restore_part(part).await?;
                 }
                 Piece::Record(record) => {
+                    let record = record.with_headers(pieces.reader().headers().clone());
                     self.written.records += current(&mut topic).add(record).await?;
                 }
                 Piece::Scheduled(item) => {

@@ -445,12 +445,12 @@ pub(super) struct RecordLine {
 }
 
 impl RecordLine {
-    pub(super) fn of(record: &Record) -> Self {
+    pub(super) fn of(record: &Record, headers: &Headers) -> Self {
         let key = record.key.as_deref().map(Blob::of);
         Self {
             key,
             value: Blob::of(&record.value),
-            headers: record.headers.clone(),
+            headers: headers.clone(),
             offset: None,
             time: None,
         }

@@ -236,6 +236,9 @@ async fn row_value(kv: &Kv, row: Bytes) -> Result<Option<Bytes>, kv::Error> {
     Ok(kv.rows().list(KeyRange::key(row)).await?.entries.pop().map(|row| row.value))
 }
 
-fn record_of(RecordLine { key, value, headers, .. }: RecordLine) -> Result<Record, String> {
-    Ok(Record { key: key.map(Blob::bytes).transpose()?, value: value.bytes()?, headers })
+fn record_of(
+    RecordLine { key, value, headers, .. }: RecordLine,
+) -> Result<log::WithHeaders, String> {
+    Ok(Record { key: key.map(Blob::bytes).transpose()?, value: value.bytes()? }
+        .with_headers(headers))
 }

@@ -83,9 +83,8 @@ impl Piece {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
             Self::Detail(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
-            Self::Indexed(Stored { record, .. }) | Self::Record(record) => {
-                vec![Item::Record(record)]
-            }
+            Self::Indexed(Stored { record: Record { key, value }, .. })
+            | Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at, .. } => {
                 let expiry =
                     expires_at.map(|expires_at| Self::Expiry { key: key.clone(), expires_at });

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use zmesh_log::payloads;
 use zmesh_node::access::AUDIT_TOPIC;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::headers::Headers;
 
 use super::details::detail_of;
 use super::elements::{CollectionBuilder, kind_named};
@@ -60,6 +61,7 @@ pub struct Reader<R> {
     bytes: u64,
     tally: LineTally,
     checksum: u32,
+    headers: Headers,
     /// The collection whose elements are being read.
     collection: Option<CollectionBuilder>,
     /// What was read but not returned yet.
@@ -101,6 +103,7 @@ impl<R: BufRead> Reader<R> {
             bytes: 0,
             tally: LineTally::default(),
             checksum: 0,
+            headers: Headers::new(),
             collection: None,
             pieces: VecDeque::new(),
             items: VecDeque::new(),
@@ -130,6 +133,11 @@ impl<R: BufRead> Reader<R> {
     /// Returns the dump's header.
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Returns the headers of the most recently returned record.
+    pub fn headers(&self) -> &Headers {
+        &self.headers
     }
 
     /// Returns the counts read so far.
@@ -442,7 +450,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Checks and counts a record.
+    /// Checks and counts a record, and keeps its headers.
     fn record(
         &mut self,
         RecordLine { key, value, headers, .. }: RecordLine,
@@ -452,11 +460,11 @@ impl<R: BufRead> Reader<R> {
         }
         self.tally.counts.records += 1;
         self.audit_records += u64::from(self.is_audit);
+        self.headers = headers;
         let key = key.map(Blob::bytes).transpose()?;
         let value = value.bytes()?;
-        let record = Record { key, value, headers };
-        Item::Record(record.clone()).check()?;
-        Ok(record)
+        Item::Record { key: key.clone(), value: value.clone() }.check()?;
+        Ok(Record { key, value })
     }
 
     fn indexed(&mut self, offset: u64, time: u64, record: RecordLine) -> Result<Piece, String> {
@@ -479,7 +487,7 @@ impl<R: BufRead> Reader<R> {
             return Err("ids must ascend from 1, and ids and due times be below 2^60".to_owned());
         }
         self.scheduled = id;
-        let record = self.record(record)?;
+        let record = self.record(record)?.with_headers(self.headers.clone());
         let records = payloads::delivered(record, id).map_err(|refusal| refusal.to_string())?;
         Ok(Piece::Scheduled(Batch { base: id, timestamp: due, count: 1, records }))
     }

@@ -20,8 +20,8 @@ fn items() -> Vec<Item> {
         Item::Key { key: Bytes::from_static(b"a"), value: Bytes::from_static(b"text \"\n") },
         Item::Key { key: Bytes::from_static(b"\xff\0"), value: Bytes::new() },
         Item::Topic { name: "orders".to_owned(), options },
-        Item::Record(Record::new(Bytes::from_static(b"\x80"))),
-        Item::Record(Record::with_key("k", "v")),
+        Item::Record { key: None, value: Bytes::from_static(b"\x80") },
+        Item::Record { key: Some(Bytes::from_static(b"k")), value: Bytes::from_static(b"v") },
     ]
 }
 
@@ -41,15 +41,23 @@ fn read(bytes: &[u8]) -> Result<Vec<Item>, DumpError> {
     Ok(items)
 }
 
+/// Only records have headers, and a dump without headers matches the format of earlier releases.
 #[test]
 fn headers_of_records_are_kept() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
-    let mut items = items();
-    items.push(Item::Record(Record::with_key("k", "v").with_headers(headers)));
-    let text = written(&items);
+    let mut writer = Writer::new(Vec::new(), &header()).unwrap();
+    items().iter().for_each(|item| writer.write(item).unwrap());
+    writer.write_with(&items()[4], &headers).unwrap();
+    let text = writer.end().unwrap().0;
     let line = r#"{"record":{"key":"k","value":"v","headers":{"tenant":"a"}}}"#;
     assert!(String::from_utf8_lossy(&text).contains(line));
-    assert_eq!(read(&text).unwrap(), items);
+    let mut reader = Reader::new(&text[..]).unwrap();
+    let mut found = Vec::new();
+    while reader.next().unwrap().is_some() {
+        found.push(reader.headers().clone());
+    }
+    assert_eq!(found.pop(), Some(headers));
+    assert!(found.iter().all(Headers::is_empty));
 }
 
 /// The format is a contract with other programs and with old dumps.

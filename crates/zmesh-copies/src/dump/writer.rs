@@ -4,6 +4,8 @@
 
 use std::io::{self, Write};
 
+use zmesh_protocol::headers::Headers;
+
 use super::line::{
     Blob, CollectionLine, CompactionLine, End, Line, LineTally, Pair, RecordLine, TopicLine,
     TopicPlace, checksum,
@@ -12,7 +14,7 @@ use super::subjects::DumpedIndex;
 use super::{Counts, Header, Item, WRITERS_VERSION};
 use crate::kv::Kind;
 use crate::kv::command::ValueWriter;
-use crate::log::{Record, Stored, TopicOptions};
+use crate::log::{Record, Stored, TopicOptions, WithHeaders};
 
 /// Writes a dump.
 #[derive(Debug)]
@@ -52,13 +54,25 @@ impl<W: Write> Writer<W> {
     ///
     /// Returns any error from the underlying writer.
     pub fn write(&mut self, item: &Item) -> io::Result<()> {
+        self.write_with(item, &Headers::new())
+    }
+
+    /// Like [`write`](Self::write), with a record's headers. They are ignored for other items.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from the underlying writer.
+    pub fn write_with(&mut self, item: &Item, headers: &Headers) -> io::Result<()> {
         let line = match item {
             Item::Key { key, value } => {
                 return self.write_string(key, value, ValueWriter::Unknown, None);
             }
-            Item::Record(record) => {
+            Item::Record { key, value } => {
                 self.tally.counts.records += 1;
-                Line::Record(RecordLine::of(record))
+                Line::Record(RecordLine::of(
+                    &Record { key: key.clone(), value: value.clone() },
+                    headers,
+                ))
             }
             Item::Topic { name, options } => return self.start_topic(name, options, None, None),
         };
@@ -149,10 +163,10 @@ impl<W: Write> Writer<W> {
 
     /// Writes a record of the current topic, with its offset and time if the topic has a subject
     /// index or a place.
-    pub(super) fn write_stored(&mut self, stored: &Stored) -> io::Result<()> {
+    pub(super) fn write_stored(&mut self, stored: &Stored, headers: &Headers) -> io::Result<()> {
         self.tally.counts.records += 1;
         let Stored { offset, timestamp: time, .. } = *stored;
-        let mut record = RecordLine::of(&stored.record);
+        let mut record = RecordLine::of(&stored.record, headers);
         if self.is_indexed {
             return self.line(&Line::Indexed { offset, time, record });
         }
@@ -165,15 +179,20 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes a record that a mirror holds for an offset of the current topic.
-    pub(super) fn write_held(&mut self, offset: u64, held: &Record) -> io::Result<()> {
+    pub(super) fn write_held(&mut self, offset: u64, held: &WithHeaders) -> io::Result<()> {
         let timestamp = self.implied.map_or(0, |(_, time)| time);
-        self.write_stored(&Stored { offset, timestamp, record: held.clone() })
+        self.write_stored(&Stored { offset, timestamp, record: held.record.clone() }, &held.headers)
     }
 
     /// Writes a pending scheduled record of the current topic. It needs version 2.
-    pub(super) fn write_scheduled(&mut self, id: u64, due: u64, record: &Record) -> io::Result<()> {
+    pub(super) fn write_scheduled(
+        &mut self,
+        id: u64,
+        due: u64,
+        record: &WithHeaders,
+    ) -> io::Result<()> {
         self.tally.counts.records += 1;
-        let record = RecordLine::of(record);
+        let record = RecordLine::of(&record.record, &record.headers);
         self.line(&Line::Scheduled { id, due, record })
     }
 

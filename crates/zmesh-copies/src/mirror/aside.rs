@@ -164,10 +164,10 @@ pub(super) async fn append_later(copy: &Topic, from: u64, restored: &Topic) -> R
     let view = copy.view().await?;
     let mut offset = from.max(view.first);
     while offset < view.next {
-        let page = copy.read(offset, ReadLimits::PAGE).await?;
+        let (page, headers) = copy.read_with_headers(offset, ReadLimits::PAGE).await?;
         offset = page.records.last().map_or(view.next, |last| last.offset + 1);
-        for stored in page.records {
-            restored.append(stored.record).await?;
+        for (stored, headers) in page.records.into_iter().zip(headers) {
+            restored.append(stored.record.with_headers(headers)).await?;
         }
     }
     Ok(())

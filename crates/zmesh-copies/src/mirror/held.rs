@@ -36,7 +36,7 @@ use crate::kv::command::outbox::LaneEntry;
 use crate::kv::table::{RestoreDelayed, RestoreParcel};
 use crate::kv::{self, Entry, OutboxCommand};
 use crate::log::relayed::{Parcel, Placements, revision_of};
-use crate::log::{self, Record};
+use crate::log::{self, WithHeaders};
 use crate::undecodable;
 
 pub(super) const PREFIX: &str = "_mirror/held/";
@@ -68,7 +68,7 @@ pub(super) struct HeldName {
 #[derive(Debug, Default)]
 pub(crate) struct HeldTail {
     /// The records that the source had appended, by offset.
-    pub(crate) placed: BTreeMap<u64, Record>,
+    pub(crate) placed: BTreeMap<u64, WithHeaders>,
     /// The entries that the source had not appended yet, in order, followed by those that were not
     /// due.
     pub(crate) waiting: Vec<WaitingEntry>,
@@ -93,7 +93,7 @@ pub(super) struct HeldLane {
     entries: BTreeMap<u128, Parcel>,
     placements: Vec<Placements>,
     delayed: BTreeMap<u128, LaneEntry>,
-    scheduled: BTreeMap<u64, Record>,
+    scheduled: BTreeMap<u64, WithHeaders>,
 }
 
 impl HeldKind {
@@ -262,11 +262,12 @@ fn append_of(placements: &[Placements], sequence: u128) -> Option<(u128, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::Record;
     use crate::log::relayed::sequence;
 
     #[test]
     fn tail_has_what_the_keys_emitted_at_the_offsets_of_the_source() {
-        let record = |value: u64| Record::new(value.to_string());
+        let record = |value: u64| WithHeaders::from(Record::new(value.to_string()));
         let entry = |revision| {
             let parcel = Parcel::new("t".into(), false, &[record(revision), record(0)]).unwrap();
             (sequence(revision, 0), parcel)

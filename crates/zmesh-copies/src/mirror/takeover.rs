@@ -16,7 +16,7 @@ use super::{MirrorError, What, target};
 use crate::feed_repair;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
-use crate::log::{self, Log, Record, Stored, Topic, TopicView};
+use crate::log::{self, Log, Stored, Topic, TopicView, WithHeaders};
 use zmesh_commands::internals::*;
 
 /// The size up to which held records are copied in one command.
@@ -89,7 +89,7 @@ pub(super) async fn append_tail(
 async fn copy(
     topic: &Topic,
     view: &TopicView,
-    records: Vec<(u64, Record)>,
+    records: Vec<(u64, WithHeaders)>,
     timestamp: u64,
 ) -> Result<(), log::Error> {
     let mut next = view.next;
@@ -101,7 +101,7 @@ async fn copy(
             next = target::copy(topic, view.id, next, &std::mem::take(&mut step)).await?;
             bytes = record.bytes();
         }
-        step.push(Stored { offset, timestamp, record });
+        step.push((Stored { offset, timestamp, record: record.record }, record.headers));
     }
     if !step.is_empty() {
         target::copy(topic, view.id, next, &step).await?;

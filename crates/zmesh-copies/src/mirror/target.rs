@@ -5,13 +5,14 @@ use std::ops::Range;
 use zmesh_base::erased;
 use zmesh_client::internals::*;
 use zmesh_mesh::Mesh;
+use zmesh_protocol::headers::Headers;
 
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
 use crate::log::control::{self, MARK, MirrorAction, MirrorControl};
 use crate::log::groups::{GroupError, GroupStatus};
-use crate::log::record::{self, InvalidRecord, Record};
+use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::table::CopyRecords;
 use crate::log::{
     Cursor, Error, Log, ReadLimits, Records, Refusal, Stored, Topic, TopicView, request,
@@ -119,7 +120,7 @@ pub(crate) async fn copy(
     topic: &Topic,
     id: u64,
     next: u64,
-    records: &[Stored],
+    records: &[(Stored, Headers)],
 ) -> Result<u64, Error> {
     let batches = batches(records)?;
     let copy = CopyRecords { topic: topic.name_bytes().try_into()?, id, next, batches };
@@ -127,15 +128,18 @@ pub(crate) async fn copy(
 }
 
 /// Groups consecutive records with equal timestamps into batches.
-fn batches(records: &[Stored]) -> Result<Vec<Batch>, InvalidRecord> {
-    let together = |one: &Stored, next: &Stored| {
+fn batches(records: &[(Stored, Headers)]) -> Result<Vec<Batch>, InvalidRecord> {
+    let together = |(one, _): &(Stored, Headers), (next, _): &(Stored, Headers)| {
         (one.offset + 1, one.timestamp) == (next.offset, next.timestamp)
     };
-    let batch = |records: &[Stored]| {
-        let base = records[0].offset;
-        let timestamp = records[0].timestamp;
+    let batch = |records: &[(Stored, Headers)]| {
+        let base = records[0].0.offset;
+        let timestamp = records[0].0.timestamp;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
-        let records: Vec<Record> = records.iter().map(|it| it.record.clone()).collect();
+        let whole = |(stored, headers): &(Stored, Headers)| {
+            stored.record.clone().with_headers(headers.clone())
+        };
+        let records: Vec<WithHeaders> = records.iter().map(whole).collect();
         Ok(Batch { base, timestamp, count, records: record::encode(&records)? })
     };
     records.chunk_by(together).map(batch).collect()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tombstones::Tombstones;
 use zmesh_base::{erased, watch};
+use zmesh_protocol::headers::Headers;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::{Mirror, MirrorError, target};
@@ -28,12 +29,15 @@ use gate::KeysGate;
 use scheduled::{ScheduleFollower, ScheduleVersion};
 pub(super) use start::check_can_begin;
 use zmesh_client::internals::*;
+use zmesh_protocol::internals::*;
 
 /// The maximum number of records and of bytes per step. A single record may be larger.
 const RECORDS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
 /// How often the source's end and the positions of its readers are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+type RecordsToCopy = Vec<(Stored, Headers)>;
 
 /// The state of a running topic mirror.
 struct TopicMirror<'a> {
@@ -177,17 +181,17 @@ impl TopicMirror<'_> {
     /// instead, and returns the offset from which to read again.
     async fn write_with_gaps(
         &self,
-        step: Vec<Stored>,
+        step: RecordsToCopy,
         tombstones: &mut Tombstones,
     ) -> Result<Option<u64>, MirrorError> {
         // A copy that is empty does not end where its tail started.
-        let start = step.first().map_or(0, |first| first.offset);
+        let start = step.first().map_or(0, |(first, _)| first.offset);
         let mut next = if self.next() == 0 { start } else { self.next() };
-        let mut ready = Vec::new();
+        let mut ready = RecordsToCopy::new();
         let mut bytes = 0;
         for record in step {
-            let mut gap = next..record.offset;
-            let timestamp = record.timestamp;
+            let mut gap = next..record.0.offset;
+            let timestamp = record.0.timestamp;
             if !gap.is_empty() && gap.end > tombstones.until {
                 self.write(&ready).await?;
                 let view = self.source_view().await?;
@@ -195,22 +199,22 @@ impl TopicMirror<'_> {
                 return Ok(Some(next.max(view.first.min(gap.end))));
             }
             while let Some(tombstone) = tombstones.fill(&mut gap, timestamp) {
-                bytes += tombstone.record.bytes();
+                bytes += size(&tombstone.0, &tombstone.1);
                 ready.push(tombstone);
                 if ready.len() >= RECORDS_MAX || bytes >= BYTES_MAX {
                     self.write(&std::mem::take(&mut ready)).await?;
                     bytes = 0;
                 }
             }
-            next = record.offset + 1;
+            next = record.0.offset + 1;
             ready.push(record);
         }
         self.write(&ready).await?;
         Ok(None)
     }
 
-    async fn write(&self, records: &[Stored]) -> Result<(), MirrorError> {
-        if let Some(last) = records.last() {
+    async fn write(&self, records: &[(Stored, Headers)]) -> Result<(), MirrorError> {
+        if let Some((last, _)) = records.last() {
             self.gate.pass(last.offset + 1, false).await?;
             let next = target::copy(&self.target, self.id, self.next(), records).await?;
             self.next.store(next, Ordering::Relaxed);
@@ -270,10 +274,14 @@ impl TopicMirror<'_> {
     }
 }
 
+fn size(record: &Stored, headers: &Headers) -> usize {
+    record.record.bytes() + headers.as_bytes().len()
+}
+
 /// Collects the records that are already available, up to the limits of one step.
-async fn gather(tail: &mut Tail, first: Stored) -> Vec<Stored> {
-    let mut bytes = first.record.bytes();
-    let mut records = vec![first];
+async fn gather(tail: &mut Tail, first: Stored) -> RecordsToCopy {
+    let mut bytes = size(&first, tail.headers());
+    let mut records = vec![(first, tail.headers().clone())];
     while records.len() < RECORDS_MAX && bytes < BYTES_MAX {
         let next = tokio::select! {
             biased;
@@ -282,8 +290,8 @@ async fn gather(tail: &mut Tail, first: Stored) -> Vec<Stored> {
         };
         // The next call returns the error again.
         let Ok(next) = next else { break };
-        bytes += next.record.bytes();
-        records.push(next);
+        bytes += size(&next, tail.headers());
+        records.push((next, tail.headers().clone()));
     }
     records
 }

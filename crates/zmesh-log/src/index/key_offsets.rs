@@ -40,7 +40,7 @@ impl<S: BuildHasher> Latest<S> {
         let mut offset = batch.base;
         let mut keys = Vec::new();
         record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
-            keys.extend(found.key.map(|key| (key, offset)));
+            keys.extend(found.record.key.map(|key| (key, offset)));
             offset += 1;
         })?;
         if self.keys.len() + keys.len() > self.keys_max && !self.keys.is_empty() {
@@ -84,7 +84,7 @@ pub(crate) fn put_survivors(
 ) -> Result<(), InvalidRecord> {
     let mut left = Survivors { of: batch, from: None, at: 0, offset: batch.base };
     record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
-        left.step(stays(&found, left.offset), found.encoded_bytes(), out);
+        left.step(stays(&found.record, left.offset), found.encoded_bytes(), out);
     })?;
     left.end(out);
     Ok(())
@@ -150,7 +150,7 @@ mod tests {
     fn some_record() -> impl Strategy<Value = Record> {
         (prop::option::weighted(0.9, 0_u8..6), 0_usize..3).prop_map(|(key, bytes)| Record {
             key: key.map(|key| vec![key + 1].into()),
-            ..Record::new(vec![7; bytes])
+            value: vec![7; bytes].into(),
         })
     }
 

@@ -20,7 +20,7 @@ use crate::log::jobs::{
     JobNotes, JobPlace, JobReport, JobReports, JobState, KEEP_RANGE, QueueStop, QueueSummary,
     StopReason, wanted_result,
 };
-use crate::log::record::{self, Record};
+use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::{IDS_MAX, NUMBER_MAX};
 use crate::log::table::{
     AwaitJob, CancelJob, CancelScheduled, ConfigureQueue, GetJob, ListJobNotes, ListJobs,
@@ -40,7 +40,7 @@ const LISTING_READS: usize = 64;
 const KEEP_CANCELLED: u64 = 3_600_000;
 
 /// A record with its offset and its timestamp.
-type JobRecord = (u64, u64, Record);
+type JobRecord = (u64, u64, WithHeaders);
 
 impl LogMachine {
     pub(super) fn open_queue(
@@ -299,7 +299,7 @@ impl LogMachine {
         found: JobRecord,
     ) -> Result<Option<JobReport>, Refusal> {
         let (base, timestamp, record) = found;
-        let key_hash = record.key.as_deref().map_or(NO_KEY, hash);
+        let key_hash = record.record.key.as_deref().map_or(NO_KEY, hash);
         let keep_ms = wanted_result(&record.headers).map_or(0, |(_, keep)| keep);
         let record = Some(Batch { base, timestamp, count: 1, records: record::encode(&[record])? });
         Ok(self.report(topic, place, key_hash).map(|it| JobReport { keep_ms, record, ..it }))
@@ -353,7 +353,7 @@ fn read(
 
 fn records_of(batches: &[Batch]) -> impl Iterator<Item = JobRecord> {
     batches.iter().flat_map(|batch| {
-        let records = (batch.base..).zip(batch.decode().unwrap_or_default());
+        let records = (batch.base..).zip(batch.decode_with_headers().unwrap_or_default());
         records.map(|(offset, record)| (offset, batch.timestamp, record))
     })
 }

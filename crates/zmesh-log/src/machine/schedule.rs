@@ -17,7 +17,7 @@ use crate::log::command::answer::NamedPage;
 use crate::log::command::query::PAGE_ROWS_MAX;
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
-use crate::log::record::{self, Record};
+use crate::log::record::{self, WithHeaders};
 use crate::log::table::{
     CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
 };
@@ -121,7 +121,7 @@ impl LogMachine {
         if self.topics.get(name).is_none_or(|topic| topic.schedule.count() == 0) {
             return;
         }
-        let records = batches.iter().flat_map(|it| it.decode().unwrap_or_default());
+        let records = batches.iter().flat_map(|it| it.decode_with_headers().unwrap_or_default());
         let forget = |schedule: &mut TopicSchedule| {
             for record in records {
                 if let Some(id) = payloads::id_in(&record.headers)
@@ -239,7 +239,7 @@ impl LogMachine {
         let mut added = Vec::with_capacity(new.len());
         for item in new {
             left -= item.encoded_bytes();
-            let record = item.decode()?.pop().ok_or(Refusal::Records)?;
+            let record = item.decode_with_headers()?.pop().ok_or(Refusal::Records)?;
             let due = item.timestamp + self.time.ahead;
             let from_end = left + item.records.len();
             added.push((item.base, pending(record, item.base, due, index, from_end)?));
@@ -301,7 +301,7 @@ impl LogMachine {
 
 /// Describes a record that starts `from_end` bytes before the end of the command at `index`.
 fn pending(
-    record: Record,
+    record: WithHeaders,
     id: u64,
     due: u64,
     index: u64,

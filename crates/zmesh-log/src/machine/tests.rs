@@ -278,8 +278,8 @@ fn recreated_topic_has_a_new_id() {
 fn headers_require_support_from_all_members() {
     let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
     let plain = Record::with_key("k", "v");
-    let records = [plain.clone(), plain.clone().with_headers(headers)];
-    let append = Append::new("a", 1, &records).unwrap();
+    let records = [plain.clone().into(), plain.clone().with_headers(headers)];
+    let append = Append::with_headers("a", 1, &records).unwrap();
     let mut world = World::new();
     for level in 1..Feature::RecordHeaders.level() {
         let refused = world.try_apply_with(&append, &mut Effects::at_level(level));
@@ -288,9 +288,9 @@ fn headers_require_support_from_all_members() {
     }
     assert!(world.try_apply(&append).is_ok());
     let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 999, records_max: 99 };
-    for (headers, expected) in [(Some(()), records.to_vec()), (None, vec![plain; 2])] {
+    for (headers, expected) in [(Some(()), records.to_vec()), (None, vec![plain.into(); 2])] {
         let page = world.ask(&ReadRecords { read: read.clone(), headers }).unwrap();
-        assert_eq!(page.batches[0].decode(), Ok(expected));
+        assert_eq!(page.batches[0].decode_with_headers(), Ok(expected));
     }
 }
 

@@ -12,7 +12,7 @@ use super::pending::ScheduleEntry;
 use crate::log::SCHEDULED_HEADER;
 use crate::log::batch::Batch;
 use crate::log::command::refusal::Refusal;
-use crate::log::record::{self, Record};
+use crate::log::record::{self, WithHeaders};
 use crate::replica::{AppliedLog, AppliedLogError};
 
 /// A query reads no further entry once it has read this many bytes.
@@ -86,11 +86,11 @@ pub(crate) fn item(id: u64, pending: &ScheduleEntry, ahead: u64) -> Batch {
 
 /// Encodes a record as it is delivered: with its id in a header. From that header, a mirror or a
 /// dump knows exactly which pending record has become which record of the topic.
-pub fn delivered(record: Record, id: u64) -> Result<Bytes, Refusal> {
+pub fn delivered(record: WithHeaders, id: u64) -> Result<Bytes, Refusal> {
     Ok(record::encode(&[with_id(record, id)?])?)
 }
 
-pub(crate) fn with_id(mut record: Record, id: u64) -> Result<Record, Refusal> {
+pub(crate) fn with_id(mut record: WithHeaders, id: u64) -> Result<WithHeaders, Refusal> {
     record.headers.insert(SCHEDULED_HEADER, &id.to_string()).map_err(|_| Refusal::HeadersFull)?;
     Ok(record)
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use zmesh_protocol::internals::*;
 
 use crate::consumers::Groups;
-use crate::log::Record;
+use crate::log::WithHeaders;
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, DUE_HEADER, HEADER_BYTES_HEADER, ID_HEADER, MARKER_HEADER,
     RecordCause, Rollup, SubjectFilter, SubjectRetention, TTL_HEADER,
@@ -58,8 +58,8 @@ impl<'a> IndexEdit<'a> {
     }
 
     /// Describes a record that gets this offset, and this time unless that is out of order.
-    pub(crate) fn row_of<'r>(&self, record: &'r Record, offset: u64, time: u64) -> NewRow<'r> {
-        let headers = &record.headers;
+    pub(crate) fn row_of<'r>(&self, found: &'r WithHeaders, offset: u64, time: u64) -> NewRow<'r> {
+        let WithHeaders { record, headers } = found;
         let head = &self.index.head;
         let number = |name| headers.get(name).and_then(|it| it.parse::<u64>().ok());
         let subject = record.key.as_ref().unwrap_or(&head.options.default_subject).clone();
@@ -71,7 +71,7 @@ impl<'a> IndexEdit<'a> {
         let row = IndexRow {
             offset,
             subject: 0,
-            bytes: self.index.counted_bytes(record),
+            bytes: self.index.counted_bytes(found),
             time: time.min(self.now).max(head.last_time),
             lifetime,
             due: number(DUE_HEADER).map_or(0, |due| due.max(1)),
@@ -339,8 +339,8 @@ impl<'a> IndexEdit<'a> {
 
 impl SubjectIndex {
     /// What a record counts against the limit on bytes.
-    pub(crate) fn counted_bytes(&self, record: &Record) -> u64 {
-        let headers = &record.headers;
+    pub(crate) fn counted_bytes(&self, found: &WithHeaders) -> u64 {
+        let WithHeaders { record, headers } = found;
         let options = &self.head.options;
         let subject = record.key.as_ref().unwrap_or(&options.default_subject);
         let claimed = headers.get(HEADER_BYTES_HEADER).and_then(|it| it.parse::<u64>().ok());

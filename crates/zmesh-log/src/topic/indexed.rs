@@ -13,7 +13,7 @@ use super::index_edit::IndexEdit;
 use crate::consumers::Groups;
 use crate::log::batch::Batch;
 use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
-use crate::log::{AGE_MAX, AGE_MIN, Record, Refusal, TopicOptions, record};
+use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, WithHeaders, record};
 use crate::position::HOLD;
 use crate::replica::Logged;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
@@ -48,7 +48,8 @@ impl TopicState {
     /// Adds the rows of valid records, without conditions.
     pub(super) fn add_rows(&mut self, batch: &Batch, time: u64, wall: u64) {
         let Some(mut edit) = self.edit(wall) else { return };
-        for (offset, record) in (batch.base..).zip(batch.decode().unwrap_or_default()) {
+        for (offset, record) in (batch.base..).zip(batch.decode_with_headers().unwrap_or_default())
+        {
             edit.add(&edit.row_of(&record, offset, time));
         }
     }
@@ -146,7 +147,11 @@ impl TopicState {
     }
 
     /// Refuses a record that alone exceeds the bytes of the index. Its sender gave it `sent_bytes`.
-    pub(crate) fn check_size(&self, record: &Record, sent_bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_size(
+        &self,
+        record: &WithHeaders,
+        sent_bytes: usize,
+    ) -> Result<(), Refusal> {
         let Some(index) = &self.subjects else { return Ok(()) };
         let limit = index.head.options.bytes.unwrap_or(u64::MAX);
         match index.counted_bytes(record).saturating_sub(limit) {

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use zmesh_base::Incarnation;
 use zmesh_base::pending::Pending;
 use zmesh_client::log::{Error, ReadLimits, Stored, Tail, Topic};
-use zmesh_commands::log::{Record, Refusal, Start};
+use zmesh_commands::log::{Record, Refusal, Start, WithHeaders};
 use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::access::{Denied, Verb};
+use zmesh_protocol::headers::Headers;
 use zmesh_protocol::pattern::Pattern;
 use zmesh_protocol::payload::Format;
 
@@ -57,7 +58,7 @@ pub(super) struct Reader {
 
 /// Builds the record that stores a message. The record's key is the subject, so that a compacted
 /// topic retains the latest message of each subject.
-pub(super) fn record(node: &Mesh, content: &Publication) -> Record {
+pub(super) fn record(node: &Mesh, content: &Publication) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };
     let record = Record::with_key(content.subject.as_str().to_owned(), kept.encode());
@@ -117,7 +118,7 @@ impl Reader {
         let mut latest: BTreeMap<Box<str>, Message> = BTreeMap::new();
         let mut bytes = 0;
         while next < end {
-            let page = match self.topic.read(next, ReadLimits::PAGE).await {
+            let (page, headers) = match self.topic.read_with_headers(next, ReadLimits::PAGE).await {
                 Err(Error::Refused(Refusal::OffsetTooOld { first })) => {
                     next = first;
                     continue;
@@ -126,8 +127,9 @@ impl Reader {
             };
             let Some(last) = page.records.last() else { break };
             next = last.offset + 1;
-            for stored in page.records.into_iter().take_while(|stored| stored.offset < end) {
-                let Some(mut message) = self.message(stored) else { continue };
+            let found = page.records.into_iter().zip(headers);
+            for (stored, headers) in found.take_while(|(stored, _)| stored.offset < end) {
+                let Some(mut message) = self.message(stored, headers) else { continue };
                 bytes += message.payload.len();
                 if let Some(before) = latest.get(message.subject()) {
                     bytes -= before.payload.len();
@@ -171,10 +173,11 @@ impl Reader {
                 }
             }));
             let position = tail.position();
+            let headers = tail.headers().clone();
             self.tail = Some(tail);
             match next {
                 Ok(stored) => {
-                    if let Some(message) = self.message(stored) {
+                    if let Some(message) = self.message(stored, headers) {
                         return Poll::Ready(Some(Ok(message)));
                     }
                 }
@@ -203,7 +206,7 @@ impl Reader {
     }
 
     /// The message in a record, if it matches the subscription.
-    fn message(&self, stored: Stored) -> Option<Message> {
+    fn message(&self, stored: Stored, headers: Headers) -> Option<Message> {
         let subject = std::str::from_utf8(stored.key()?).ok()?;
         if !self.pattern.matches(subject) {
             return None;
@@ -211,7 +214,6 @@ impl Reader {
         let Kept { origin, from, content } = Kept::decode(stored.value().clone()).ok()?;
         let Publication { format, subject, payload, .. } = content;
         let offset = Some(stored.offset);
-        let headers = stored.record.headers;
         let pattern = PatternId::FIRST;
         let sender = zmesh_mesh::rights::permissions::Principal::default();
         let message = Message {

@@ -70,9 +70,7 @@ fn parse_body(request: &Request, replies: &ReplyBudget) {
     let fits = |bytes: usize| assert!(bytes <= request.memory.lock().bytes().max(FREE_BYTES));
     let _ = input::script(request);
     if let Ok(records) = input::records(request, request.forwarded_headers().unwrap_or_default()) {
-        let keys = records.iter().flat_map(|it| &it.key);
-        let values = records.iter().map(|it| &it.value);
-        fits(keys.chain(values).map(|bytes| bytes.len()).sum());
+        fits(records.iter().map(|it| it.record.bytes()).sum());
     }
     if let Ok(value) = input::value(request) {
         fits(value.len());

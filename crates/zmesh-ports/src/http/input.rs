@@ -18,13 +18,13 @@ use zmesh_protocol::payload::{ELEMENTS_MAX, PayloadError};
 use super::problem::HttpProblem;
 use super::request::Request;
 use crate::kv::script::{InvalidScript, Script};
-use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record};
+use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record, WithHeaders};
 use zmesh_commands::internals::*;
 
 /// The copies of a value on its way to another node: in a command, and in an envelope.
 pub(super) const COPIES: usize = 2;
 /// The memory of a record besides its content, in two lists that have grown by doubling.
-const RECORD_BYTES: usize = 3 * size_of::<Record>();
+const RECORD_BYTES: usize = 3 * size_of::<WithHeaders>();
 /// The length of the shortest record in JSON.
 const RECORD_TEXT_BYTES_MIN: usize = r#"{"value":""}"#.len();
 
@@ -63,7 +63,7 @@ pub(super) fn value(request: &Request) -> Result<Bytes, HttpProblem> {
     // First the parser's buffer, the string and its decoded bytes; then those and their copies.
     request.reserve((1 + COPIES) * request.body.len())?;
     let fields = RecordVisitor { known: VALUE_FIELDS, headers: &Headers::new() };
-    Ok(parse_with(fields, text(request)).map_err(invalid_json)?.value)
+    Ok(parse_with(fields, text(request)).map_err(invalid_json)?.record.value)
 }
 
 /// Returns the body as a transaction.
@@ -75,10 +75,13 @@ pub(super) fn script(request: &Request) -> Result<Script, HttpProblem> {
 }
 
 /// Returns the body as records. The own headers of a record override `headers`.
-pub(super) fn records(request: &Request, headers: Headers) -> Result<Vec<Record>, HttpProblem> {
+pub(super) fn records(
+    request: &Request,
+    headers: Headers,
+) -> Result<Vec<WithHeaders>, HttpProblem> {
     let key = request.query()?.bytes("key");
     if !request.is_json() {
-        return Ok(vec![Record { key, value: raw(request)?, headers }]);
+        return Ok(vec![Record { key, value: raw(request)? }.with_headers(headers)]);
     }
     if key.is_some() {
         return Err(HttpProblem::invalid("with a JSON body, put the key in the record"));
@@ -86,7 +89,7 @@ pub(super) fn records(request: &Request, headers: Headers) -> Result<Vec<Record>
     let bytes = request.body.len();
     let count = BATCH_RECORDS_MAX.min(bytes / RECORD_TEXT_BYTES_MIN + 1);
     let inherited = BATCH_BYTES_MAX.min(count * headers.as_bytes().len());
-    request.reserve(2 * bytes + inherited + count * size_of::<Record>())?;
+    request.reserve(2 * bytes + inherited + count * size_of::<WithHeaders>())?;
     let fields = RecordVisitor { known: RECORD_FIELDS, headers: &headers };
     let mut batch = BatchVisitor { fields, records: Vec::new(), bytes: 0, refusal: None };
     let parsed = parse_with(&mut batch, text(request));
@@ -150,14 +153,14 @@ macro_rules! reader {
 /// Reads one record, or a list of them, and stops at the limits of a batch.
 struct BatchVisitor<'a> {
     fields: RecordVisitor<'a>,
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     /// The encoded size of `records`.
     bytes: usize,
     refusal: Option<InvalidRecord>,
 }
 
 impl BatchVisitor<'_> {
-    fn push<E: Error>(&mut self, record: Record) -> Result<(), E> {
+    fn push<E: Error>(&mut self, record: WithHeaders) -> Result<(), E> {
         self.bytes += record.encoded_bytes();
         if self.records.len() == BATCH_RECORDS_MAX {
             self.refusal = Some(InvalidRecord::Count);
@@ -193,9 +196,9 @@ struct RecordVisitor<'a> {
 }
 
 reader! {
-    RecordVisitor<'_>, Record, "an object with a value",
+    RecordVisitor<'_>, WithHeaders, "an object with a value",
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Record, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<WithHeaders, A::Error> {
         let mut key = None;
         let mut value = None;
         let mut headers = None;
@@ -216,8 +219,7 @@ reader! {
         }
         let value = decode(coding, value.ok_or_else(|| Error::missing_field("value"))?)?;
         let key = key.map(|key| decode(key_coding, key)).transpose()?;
-        let headers = headers.unwrap_or_else(|| self.headers.clone());
-        Ok(Record { key, value, headers })
+        Ok(Record { key, value }.with_headers(headers.unwrap_or_else(|| self.headers.clone())))
     }
 }
 

@@ -27,7 +27,7 @@ use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
 use crate::kv::redis::reply::{Error, OK, Reply, require};
 use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
 use crate::log::subjects::{PurgeRange, SubjectFilter};
-use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
+use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView, WithHeaders};
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
 
@@ -169,16 +169,15 @@ impl Topics {
                 return Ok((entries, false));
             }
             let mut page = page(topic, next, count - entries.count()).await?;
-            next = page.last().map_or(end, |stored| stored.offset + 1);
-            page.retain(|stored| stored.offset < end);
+            next = page.last().map_or(end, |(stored, _)| stored.offset + 1);
+            page.retain(|(stored, _)| stored.offset < end);
             if is_reverse {
                 page.reverse();
             }
-            let page = page.iter().map(|stored| {
-                let content = stored.key().map_or(0, Bytes::len) + stored.value().len();
-                bytes += content + size_of::<Reply>();
-                let borrowed = if has_fields(&stored.record) { 0 } else { content };
-                (entry(stored), borrowed)
+            let page = page.iter().map(|(stored, headers)| {
+                bytes += stored.record.bytes() + size_of::<Reply>();
+                let borrowed = if has_fields(headers) { 0 } else { stored.record.bytes() };
+                (entry(stored, headers), borrowed)
             });
             entries.add(caller, page)?;
         }
@@ -247,7 +246,7 @@ impl Topics {
             receipts.insert(delivery.clone(), one.receipt);
             order.push_back(delivery);
         }
-        Ok(fetched.iter().map(|it| entry(&it.record)).collect())
+        Ok(fetched.iter().map(|it| entry(&it.record, &it.headers)).collect())
     }
 
     async fn acknowledge(&self, group: &Group, ids: &[Bytes]) -> Answer {
@@ -283,11 +282,11 @@ fn from(id: Id) -> u64 {
     id.plus(-1).map_or(0, after)
 }
 
-fn record(fields: &[Bytes]) -> Answer<Record> {
+fn record(fields: &[Bytes]) -> Answer<WithHeaders> {
     match fields {
-        [name, value] if name == "value" => Ok(Record::new(value.clone())),
+        [name, value] if name == "value" => Ok(Record::new(value.clone()).into()),
         [one, key, other, value] if one == "key" && other == "value" => {
-            Ok(Record::with_key(key.clone(), value.clone()))
+            Ok(Record::with_key(key.clone(), value.clone()).into())
         }
         fields => {
             let texts: Result<serde_json::Value, _> =
@@ -301,13 +300,13 @@ fn record(fields: &[Bytes]) -> Answer<Record> {
 }
 
 /// Returns whether the record's value is a JSON array of fields.
-fn has_fields(record: &Record) -> bool {
-    record.headers.get(FIELDS.0) == Some(FIELDS.1)
+fn has_fields(headers: &Headers) -> bool {
+    headers.get(FIELDS.0) == Some(FIELDS.1)
 }
 
-fn entry(stored: &Stored) -> Reply {
+fn entry(stored: &Stored, headers: &Headers) -> Reply {
     let fields = match (
-        has_fields(&stored.record).then(|| serde_json::from_slice::<Vec<String>>(stored.value())),
+        has_fields(headers).then(|| serde_json::from_slice::<Vec<String>>(stored.value())),
         stored.key(),
     ) {
         (Some(Ok(fields)), _) if fields.len() % 2 == 0 => Reply::array(fields),
@@ -370,17 +369,17 @@ async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
         .into())
 }
 
-async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<Stored>> {
+async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<(Stored, Headers)>> {
     let limits =
         ReadLimits { records: count.min(READ_MAX).try_into().unwrap_or(1), ..ReadLimits::PAGE };
-    let page = topic.read(from, limits).await?;
-    Ok(page.records.into_iter().take(count).collect())
+    let (page, headers) = topic.read_with_headers(from, limits).await?;
+    Ok(page.records.into_iter().zip(headers).take(count).collect())
 }
 
 async fn follow(topic: &Topic, next: u64, wait: Duration) -> Answer<Vec<Reply>> {
     let mut tail = topic.tail(Start::Offset(next));
     let Ok(stored) = timeout(wait, tail.next()).await else { return Ok(Vec::new()) };
-    Ok(vec![entry(&stored?)])
+    Ok(vec![entry(&stored?, tail.headers())])
 }
 
 async fn exists(group: &Group) -> Answer<bool> {

@@ -25,7 +25,7 @@ pub(super) async fn run(shared: &Shared, request: Request<'_>) -> Result<Reply, 
         Request::Add { key, number: delta } => vec![number(kv.add(key, delta).await?)],
         Request::Append { topic, values } => {
             let records = values.iter().cloned().map(Record::new).collect();
-            vec![number(log.topic(topic).append_batch(records).await?.first)]
+            vec![number(log.topic(topic).append_batch::<Record>(records).await?.first)]
         }
         Request::Call { subject, payload, timeout } => {
             let call = node.call_raw(subject, Format::Raw, payload);

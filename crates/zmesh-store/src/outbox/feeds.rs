@@ -21,7 +21,7 @@ use crate::keys::view::KeyView;
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
 use crate::log::relayed::{Parcel, sequence};
-use crate::log::{RECORD_BYTES_MAX, Record};
+use crate::log::{RECORD_BYTES_MAX, Record, WithHeaders};
 use crate::mvcc::NewValue;
 use crate::rows::layout::{Header, Row, header_row, read_chunks};
 use crate::rows::outbox::{FEEDS, entry_of, entry_rows};
@@ -205,7 +205,7 @@ impl FedChange<'_> {
             Some(FedContent::String(value))
                 if !value.is_empty() && record.bytes() + value.len() <= limit =>
             {
-                record.value = Bytes::copy_from_slice(value);
+                record.record.value = Bytes::copy_from_slice(value);
             }
             Some(FedContent::String(value)) => describe(&mut record, Kind::String, value.len())?,
             Some(FedContent::Collection(header)) => {
@@ -216,8 +216,8 @@ impl FedChange<'_> {
     }
 }
 
-fn describe(record: &mut Record, kind: Kind, length: usize) -> Option<()> {
-    record.value = kind.describe(length as u64);
+fn describe(record: &mut WithHeaders, kind: Kind, length: usize) -> Option<()> {
+    record.record.value = kind.describe(length as u64);
     record.headers.insert("zmesh-length", &length.to_string()).ok()?;
     record.headers.insert("zmesh-type", kind.name()).ok()
 }

@@ -137,8 +137,8 @@ async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
     let record = Record {
         key: args.key.clone().map(Into::into),
         value: payload::read(&args.payload)?.into(),
-        headers: args.headers.headers()?,
     };
+    let record = record.with_headers(args.headers.headers()?);
     let session = LogSession::open(&args.connect).await?;
     mistyped::warn_if_mistyped(&session, &args.queue, context).await;
     let job = session.jobs(&args.queue).into_queue().enqueue_record(record);

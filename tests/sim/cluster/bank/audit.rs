@@ -61,7 +61,7 @@ impl Books {
             return Err(format!("{scheduled} scheduled, {group:?}, {outbox:?}").into());
         }
         let mut statements = Statements::new();
-        for Record { key, value, .. } in records(&log.topic(STATEMENTS)).await? {
+        for Record { key, value } in records(&log.topic(STATEMENTS)).await? {
             let account = String::from_utf8(key.unwrap().into())?;
             statements.entry(account).or_default().push(amount(&value));
         }

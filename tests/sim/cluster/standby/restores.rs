@@ -86,12 +86,12 @@ async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
     let mut add =
         |part: &str, it: &dyn std::fmt::Debug| parts.insert(part.to_owned(), format!("{it:?}"));
     loop {
-        let page = topic.read(from, Default::default()).await?;
+        let (page, headers) = topic.read_with_headers(from, Default::default()).await?;
         if page.records.is_empty() {
             break;
         }
-        for stored in &page.records {
-            add(&format!("record {}", stored.offset), &(&stored.record, stored.timestamp));
+        for (stored, headers) in page.records.iter().zip(headers) {
+            add(&format!("record {}", stored.offset), &(&stored.record, stored.timestamp, headers));
             offsets.push(stored.offset);
             from = stored.offset + 1;
         }

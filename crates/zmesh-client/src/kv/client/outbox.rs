@@ -17,8 +17,9 @@ use zmesh_commands::kv::table::{
 };
 use zmesh_commands::kv::{Feed, InvalidCommand};
 use zmesh_commands::log::relayed::{Run, revision_of};
-use zmesh_commands::log::{Record, Refusal, TopicOptions, is_name};
+use zmesh_commands::log::{Record, Refusal, TopicOptions, WithHeaders, is_name};
 use zmesh_mesh::internals::*;
+use zmesh_protocol::headers::Headers;
 
 use super::{Kv, Task};
 use crate::kv::error::Error;
@@ -36,6 +37,8 @@ pub struct PendingRecord {
     pub revision: u64,
     /// The record.
     pub record: Record,
+    /// The headers of the record.
+    pub headers: Headers,
 }
 
 /// The creation of a feed, from [`Kv::create_feed`]. Await it to run it.
@@ -298,7 +301,9 @@ impl LaneReader {
             let Some(parcel) = entry.parcel() else { continue };
             let revision = revision_of(*sequence);
             let decoded = parcel.decode_records().map_err(log::Error::from)?;
-            records.extend(decoded.into_iter().map(|record| PendingRecord { revision, record }));
+            let pending =
+                |WithHeaders { record, headers }| PendingRecord { revision, record, headers };
+            records.extend(decoded.into_iter().map(pending));
         }
         let until = match self.until {
             Some(until) => until,
@@ -313,7 +318,7 @@ impl PendingRecord {
     /// Converts the record to JSON, like a stored one with `revision` instead of `offset`.
     pub fn to_json(&self) -> Value {
         let stored = Stored { offset: 0, timestamp: 0, record: self.record.clone() };
-        let mut json = stored.to_json();
+        let mut json = stored.to_json_with(&self.headers);
         if let Some(fields) = json.as_object_mut() {
             fields.retain(|name, _| name != "offset" && name != "timestamp");
             fields.insert("revision".to_owned(), self.revision.into());

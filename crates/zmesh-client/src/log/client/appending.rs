@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use std::{fmt, mem};
 
-use zmesh_commands::log::Record;
+use zmesh_commands::log::WithHeaders;
 use zmesh_commands::log::schedule::Due;
 
 use super::Appended;
@@ -20,8 +20,8 @@ pin_project_lite::pin_project! {
     #[must_use = "nothing is appended until this is awaited"]
     pub struct Appending<'a, F> {
         topic: &'a Topic,
-        records: Vec<Record>,
-        start: fn(&'a Topic, Vec<Record>) -> F,
+        records: Vec<WithHeaders>,
+        start: fn(&'a Topic, Vec<WithHeaders>) -> F,
         #[pin]
         running: Option<F>,
     }
@@ -47,9 +47,9 @@ impl Topic {
     /// Dropping the future does not cancel the append.
     pub fn append(
         &self,
-        record: Record,
+        record: impl Into<WithHeaders>,
     ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>> {
-        Appending::new(self, vec![record], Self::append_now)
+        Appending::new(self, vec![record.into()], Self::append_now)
     }
 
     /// Appends records atomically, at consecutive offsets. Otherwise like [`append`](Self::append).
@@ -62,16 +62,23 @@ impl Topic {
     /// # Cancel safety
     ///
     /// As [`append`](Self::append).
-    pub fn append_batch(
+    pub fn append_batch<R>(
         &self,
-        records: Vec<Record>,
-    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>> {
-        Appending::new(self, records, Self::append_now)
+        records: Vec<R>,
+    ) -> Appending<'_, impl Future<Output = Result<Appended, Error>>>
+    where
+        R: Into<WithHeaders>,
+    {
+        Appending::new(self, records.into_iter().map(Into::into).collect(), Self::append_now)
     }
 }
 
 impl<'a, F> Appending<'a, F> {
-    fn new(topic: &'a Topic, records: Vec<Record>, start: fn(&'a Topic, Vec<Record>) -> F) -> Self {
+    fn new(
+        topic: &'a Topic,
+        records: Vec<WithHeaders>,
+        start: fn(&'a Topic, Vec<WithHeaders>) -> F,
+    ) -> Self {
         Self { topic, records, start, running: None }
     }
 

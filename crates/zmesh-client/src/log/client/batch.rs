@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use zmesh_base::Effect;
 use zmesh_commands::internals::*;
-use zmesh_commands::log::{Record, Refusal};
+use zmesh_commands::log::{Refusal, WithHeaders};
 use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::PendingWrite;
@@ -37,7 +37,7 @@ pub(super) trait BatchAppender: Clone + Send + Sync + 'static {
     /// Appends the records atomically, at consecutive offsets.
     fn append_together(
         &self,
-        records: &[&Record],
+        records: &[&WithHeaders],
     ) -> impl Future<Output = Result<Appended, Error>> + Send;
 }
 
@@ -58,7 +58,7 @@ struct BatcherState {
 /// A queued append, whose records must stay together.
 #[derive(Debug)]
 struct QueuedAppend {
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     bytes: usize,
     reply: oneshot::Sender<Result<Appended, Error>>,
     /// `None` if the caller cannot leave.
@@ -95,13 +95,13 @@ impl Batcher {
         self: &Arc<Self>,
         node: &Mesh,
         topic: &impl BatchAppender,
-        records: Vec<Record>,
+        records: Vec<WithHeaders>,
         departure: Option<Departure>,
         _permit: OwnedSemaphorePermit,
         _pending: PendingWrite,
     ) -> oneshot::Receiver<Result<Appended, Error>> {
         let (reply, answer) = oneshot::channel();
-        let bytes = records.iter().map(Record::encoded_bytes).sum();
+        let bytes = records.iter().map(WithHeaders::encoded_bytes).sum();
         let mut state = self.state.lock();
         state.waiting.push_back(QueuedAppend {
             records,
@@ -171,7 +171,7 @@ impl QueuedAppend {
         if let Refusal::TooLarge { limit } = refusal {
             return self.records.iter().all(|record| record.bytes() as u64 <= limit);
         }
-        refusal == Refusal::KeyMissing && self.records.iter().all(|it| it.key.is_some())
+        refusal == Refusal::KeyMissing && self.records.iter().all(|it| it.record.key.is_some())
     }
 }
 
@@ -226,7 +226,7 @@ mod tests {
     fn waiting(batcher: &Batcher, records: usize, bytes: usize) {
         let (reply, _) = oneshot::channel();
         let permit = Arc::clone(&batcher.capacity).try_acquire_owned().unwrap();
-        let records = vec![Record::default(); records];
+        let records = vec![WithHeaders::default(); records];
         let _pending = PendingWrite::default();
         let waiting =
             QueuedAppend { records, bytes, reply, departure: None, _permit: permit, _pending };

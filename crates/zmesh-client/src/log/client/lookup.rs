@@ -10,8 +10,9 @@ use zmesh_base::{Clock, NodeId, Time, erased, internals};
 use zmesh_commands::log::ancestry::TopicAncestor;
 use zmesh_commands::log::command::with_topic_id;
 use zmesh_commands::log::table::{FindOffset, GetTopic, ListAncestors, LogCommand, ReadRecords};
-use zmesh_commands::log::{Batch, InvalidCommand, Page, Read, Refusal, TopicView};
+use zmesh_commands::log::{Batch, InvalidCommand, Page, Read, Refusal, TopicView, WithHeaders};
 use zmesh_protocol::codec::Row;
+use zmesh_protocol::headers::Headers;
 use zmesh_protocol::replica::ack::Applied;
 
 use super::read::ReadLimits;
@@ -134,11 +135,11 @@ impl Topic {
         of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<(TopicOrigin, Records), Error> {
+    ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
         let (origin, page) = self.page_of(of, from, limits).await?;
         let Page { first, next: end, gaps, .. } = page;
-        let records = stored(&page, from)?;
-        Ok((origin, Records { first, end, gaps, records }))
+        let (records, headers) = stored(&page, from)?.into_iter().unzip();
+        Ok((origin, Records { first, end, gaps, records }, headers))
     }
 
     /// Reads a page that reflects the command at log index `index`, which `replica` has answered.
@@ -272,14 +273,16 @@ pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
     request::decode(answer, ReadRecords::response)
 }
 
-/// Decodes the records of a page, starting at offset `from`.
-pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<Stored>, Error> {
+/// Decodes the records of a page and their headers, starting at offset `from`.
+pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
     let mut all = Vec::new();
     for batch in &page.batches {
         let Batch { base, timestamp, .. } = *batch;
-        let records = (base..).zip(batch.decode()?);
+        let records = (base..).zip(batch.decode_with_headers()?);
         let wanted = records.filter(|(offset, _)| *offset >= from);
-        all.extend(wanted.map(|(offset, record)| Stored { offset, timestamp, record }));
+        all.extend(wanted.map(|(offset, WithHeaders { record, headers })| {
+            (Stored { offset, timestamp, record }, headers)
+        }));
     }
     Ok(all)
 }

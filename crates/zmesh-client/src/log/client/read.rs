@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use super::topic::{Records, Stored, Topic};
 use crate::log::bookmark::{Bookmark, TopicOrigin};
@@ -46,6 +47,23 @@ impl Topic {
     ///
     /// Dropping the future has no effect.
     pub async fn read(&self, from: u64, limits: ReadLimits) -> Result<Records, Error> {
+        Ok(self.read_with_headers(from, limits).await?.0)
+    }
+
+    /// Like [`read`](Self::read), but also returns the headers of each record, in the same order.
+    ///
+    /// # Errors
+    ///
+    /// As [`read`](Self::read).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn read_with_headers(
+        &self,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(Records, Vec<Headers>), Error> {
         self.read_within(self.known_topic.of(from), from, limits).await
     }
 
@@ -61,6 +79,24 @@ impl Topic {
     ///
     /// Dropping the future has no effect.
     pub async fn read_at(&self, bookmark: &Bookmark, limits: ReadLimits) -> Result<Records, Error> {
+        Ok(self.read_at_with_headers(bookmark, limits).await?.0)
+    }
+
+    /// Like [`read_at`](Self::read_at), but also returns the headers of each record, in the same
+    /// order.
+    ///
+    /// # Errors
+    ///
+    /// As [`read_at`](Self::read_at).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn read_at_with_headers(
+        &self,
+        bookmark: &Bookmark,
+        limits: ReadLimits,
+    ) -> Result<(Records, Vec<Headers>), Error> {
         let read = |origin| self.read_within(Some(origin), bookmark.offset, limits);
         match read(bookmark.origin).await {
             Err(error) => read(self.successor(*bookmark, error).await?).await,
@@ -68,8 +104,9 @@ impl Topic {
         }
     }
 
-    /// Reads the records that exist in a range of offsets. It fails as [`read`](Self::read) does.
-    pub fn read_range(&self, offsets: Range<u64>) -> PagedList<Stored, Error> {
+    /// Reads the records that exist in a range of offsets, with their headers. It fails as
+    /// [`read`](Self::read) does.
+    pub fn read_range(&self, offsets: Range<u64>) -> PagedList<(Stored, Headers), Error> {
         let origin = self.known_topic.of(offsets.start);
         PagedList::new(RangeReader { topic: self.clone(), origin, offsets }, RangeReader::read)
     }
@@ -81,27 +118,29 @@ impl Topic {
         of: Option<TopicOrigin>,
         from: u64,
         limits: ReadLimits,
-    ) -> Result<Records, Error> {
+    ) -> Result<(Records, Vec<Headers>), Error> {
         let is_page = limits.bytes != u32::MAX;
         let wanted = limits.records.max(1) as usize;
         let first = if is_page { limits } else { page_limits(wanted) };
-        let (origin, mut found) = self.read_of(of, from, first).await?;
+        let (origin, mut found, mut headers) = self.read_of(of, from, first).await?;
         // A page has whole batches.
         found.records.truncate(wanted);
+        headers.truncate(wanted);
         if !is_page && let Some(last) = found.records.last() {
             let offsets = last.offset + 1..found.end;
             let reader = RangeReader { topic: self.clone(), origin: Some(origin), offsets };
             let rest =
                 PagedList::new(reader, RangeReader::read).limit(wanted - found.records.len());
             let mut next = last.offset + 1;
-            for stored in rest.await? {
+            for (stored, own) in rest.await? {
                 found.gaps |= stored.offset > next;
                 next = stored.offset + 1;
                 found.records.push(stored);
+                headers.push(own);
             }
         }
         self.known_topic.set(origin);
-        Ok(found)
+        Ok((found, headers))
     }
 }
 
@@ -114,18 +153,18 @@ struct RangeReader {
 }
 
 impl RangeReader {
-    async fn read(self, wanted: usize) -> Result<ListPart<Stored, Self>, Error> {
+    async fn read(self, wanted: usize) -> Result<ListPart<(Stored, Headers), Self>, Error> {
         let Self { topic, origin, offsets } = self;
         if offsets.is_empty() {
             return Ok((Vec::new(), None));
         }
         let limits = page_limits(wanted);
-        let (origin, page) = topic.read_of(origin, offsets.start, limits).await?;
+        let (origin, page, headers) = topic.read_of(origin, offsets.start, limits).await?;
         let end = offsets.end.min(page.end);
         let rest = page.records.last().map(|last| last.offset + 1..end);
         let rest = rest.map(|offsets| Self { topic, origin: Some(origin), offsets });
-        let records = page.records.into_iter().take_while(|stored| stored.offset < end);
-        Ok((records.collect(), rest))
+        let records = page.records.into_iter().zip(headers);
+        Ok((records.take_while(|(stored, _)| stored.offset < end).collect(), rest))
     }
 }
 

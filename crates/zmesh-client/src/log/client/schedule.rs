@@ -10,7 +10,7 @@ use zmesh_commands::log::schedule::{Due, FirstScheduled, Listing};
 use zmesh_commands::log::table::{
     CancelScheduled, CopyScheduled, CountScheduled, ListScheduled, ScheduleRecords,
 };
-use zmesh_commands::log::{Batch, InvalidRecord, NamePrefix, PAGE_ROWS_MAX, Record, record};
+use zmesh_commands::log::{Batch, InvalidRecord, NamePrefix, PAGE_ROWS_MAX, WithHeaders, record};
 use zmesh_protocol::replica::ack::Acks;
 use zmesh_protocol::replica::submission::IdempotencyKey;
 
@@ -57,7 +57,7 @@ use crate::paged::{ListPart, PagedList, page_size};
 #[must_use = "nothing is scheduled until this is awaited"]
 pub struct Scheduling {
     topic: Topic,
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     due: Due,
     key: Option<IdempotencyKey>,
     acks: Option<Acks>,
@@ -85,7 +85,7 @@ pub struct ScheduledRecord {
     /// When it is due, on the cluster's clock.
     pub due: SystemTime,
     /// The record as it will be appended, if it was [requested](Topic::scheduled_with_records).
-    pub record: Option<Record>,
+    pub record: Option<WithHeaders>,
 }
 
 /// What a mirror process or a restore does to the scheduled records of a topic.
@@ -98,7 +98,7 @@ pub enum ScheduleCommand {
 }
 
 impl Scheduling {
-    pub(crate) fn new(topic: &Topic, records: Vec<Record>, due: Due) -> Self {
+    pub(crate) fn new(topic: &Topic, records: Vec<WithHeaders>, due: Due) -> Self {
         Self { topic: topic.clone(), records, due, key: None, acks: None }
     }
 
@@ -163,7 +163,9 @@ impl ScheduledRecord {
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = self.record.clone().map_or_else(
             || serde_json::json!({}),
-            |record| super::Stored { offset: 0, timestamp: 0, record }.to_json(),
+            |WithHeaders { record, headers }| {
+                super::Stored { offset: 0, timestamp: 0, record }.to_json_with(&headers)
+            },
         );
         if let Some(fields) = json.as_object_mut() {
             fields.retain(|name, _| name != "offset" && name != "timestamp");

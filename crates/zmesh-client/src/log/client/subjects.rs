@@ -15,9 +15,10 @@ use zmesh_commands::log::table::{
     AppendEach, ClaimSubjects, CountSubjects, DefineGroup, DefineSubjects, FindOverlap,
     FindRecords, GetSubjects, ListFiltered, PurgeRecords,
 };
-use zmesh_commands::log::{Append, Record, Refusal, Start};
+use zmesh_commands::log::{Append, Refusal, Start, WithHeaders};
 use zmesh_mesh::internals::*;
 use zmesh_protocol::codec::Wire;
+use zmesh_protocol::headers::Headers;
 
 use super::consumers::error::GroupError;
 use super::consumers::group::Group;
@@ -74,11 +75,11 @@ impl Topic {
     /// As for [`append`](Self::append). A condition that fails is an outcome, and no error.
     pub async fn append_each(
         &self,
-        records: Vec<(Record, AppendTerms)>,
+        records: Vec<(WithHeaders, AppendTerms)>,
     ) -> Result<Vec<AppendOutcome>, Error> {
         let (mut records, terms): (Vec<_>, _) = records.into_iter().unzip();
         self.add_trace(&mut records);
-        let append = Append::new(self.name_bytes(), self.unix_ms(), &records)?;
+        let append = Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?;
         self.command(None, AppendEach { id: 0, terms, append }).await
     }
 
@@ -88,7 +89,7 @@ impl Topic {
     ///
     /// [`Refusal::NoSubjects`] if the topic has no subject index.
     #[erased]
-    pub async fn last_of(&self, pattern: &str) -> Result<Option<Stored>, Error> {
+    pub async fn last_of(&self, pattern: &str) -> Result<Option<(Stored, Headers)>, Error> {
         let query = FindRecords {
             topic: self.valid_name()?,
             filter: SubjectFilter::new([pattern]),
@@ -100,7 +101,7 @@ impl Topic {
         let found = request::query(&*self.client().await?, query).await?;
         let Some(batch) = found.batches.first() else { return Ok(None) };
         let stored = |record| Stored { offset: batch.base, timestamp: batch.timestamp, record };
-        Ok(batch.decode()?.pop().map(stored))
+        Ok(batch.decode_with_headers()?.pop().map(|it| (stored(it.record), it.headers)))
     }
 
     /// Returns the subjects that pass a filter in order, each with its number of records.
@@ -305,12 +306,14 @@ async fn define_or_adopt(topic: &Topic, define: DefineSubjects) -> Result<Subjec
 async fn complete(topic: &Topic, outline: &mut TopicOutline) -> Result<(), Error> {
     while outline.size() <= OUTLINES_BYTES_MAX {
         let from = outline.first + outline.records.len() as u64;
-        let page = topic.read(from, ReadLimits::PAGE).await?;
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::PAGE).await?;
         if page.records.is_empty() {
             return Ok(());
         }
-        for stored in page.records {
-            outline.records.push(RecordOutline::new(stored.record, stored.timestamp)?);
+        for (it, headers) in page.records.into_iter().zip(headers) {
+            outline
+                .records
+                .push(RecordOutline::new(it.record.with_headers(headers), it.timestamp)?);
         }
     }
     Err(Refusal::NoSubjects.into())

@@ -18,6 +18,7 @@ use zmesh_base::{Clock, Effect, Time};
 use zmesh_commands::log::{Page, Refusal, Start};
 use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
+use zmesh_protocol::headers::Headers;
 
 use super::lag::{OnLag, ReaderPosition};
 use super::lookup::{origin, page, read_elsewhere, stored};
@@ -63,7 +64,9 @@ pub struct Tail {
     /// The topic's end offset when the last page was read.
     end: u64,
     skipped: u64,
-    page: VecDeque<Stored>,
+    page: VecDeque<(Stored, Headers)>,
+    /// The headers of the last record returned.
+    headers: Headers,
     /// The prefetch of the next page, which returns `None` if the node stops.
     ahead: Option<JoinHandle<Option<FetchedPage>>>,
     source: PageSource,
@@ -94,8 +97,8 @@ enum PageStart {
     },
 }
 
-/// Records, and the topic's end offset.
-type FoundRecords = (Vec<Stored>, u64);
+/// Records with their headers, and the topic's end offset.
+type FoundRecords = (Vec<(Stored, Headers)>, u64);
 
 /// The result of fetching a page.
 #[derive(Debug)]
@@ -133,6 +136,7 @@ impl Tail {
             end: 0,
             skipped: 0,
             page: VecDeque::new(),
+            headers: Headers::new(),
             ahead: None,
             source: PageSource { topic, origin: None, clock },
             start,
@@ -165,6 +169,11 @@ impl Tail {
         let origin = self.source.origin?;
         let offset = self.position?;
         Some(Bookmark { origin, offset })
+    }
+
+    /// The headers of the last record returned.
+    pub fn headers(&self) -> &Headers {
+        &self.headers
     }
 
     /// The number of records skipped under [`OnLag::DropOldest`], including those that retention
@@ -210,7 +219,7 @@ impl Tail {
 
     /// Takes the next buffered record, applying the slow-reader policy.
     fn take(&mut self) -> Result<Option<Stored>, Error> {
-        let Some(first) = self.page.front() else { return Ok(None) };
+        let Some((first, _)) = self.page.front() else { return Ok(None) };
         let now = self.source.topic.unix_ms();
         let at = ReaderPosition { next: first.offset, end: self.end, timestamp: first.timestamp };
         match self.on_lag {
@@ -224,7 +233,8 @@ impl Tail {
             }
             OnLag::Block | OnLag::DropOldest(_) | OnLag::Fail(_) => {}
         }
-        let Some(next) = self.page.pop_front() else { return Ok(None) };
+        let Some((next, headers)) = self.page.pop_front() else { return Ok(None) };
+        self.headers = headers;
         if let Some(position) = &mut self.position {
             self.skipped += next.offset - *position;
             *position = next.offset + 1;
@@ -235,7 +245,7 @@ impl Tail {
     /// Skips the records before an offset or a time.
     fn seek(&mut self, offset: u64, time: u64) {
         let mut next = offset.max(self.position.unwrap_or(0));
-        while let Some(first) = self.page.front() {
+        while let Some((first, _)) = self.page.front() {
             if first.offset >= offset && first.timestamp >= time {
                 return;
             }
@@ -263,7 +273,7 @@ impl Tail {
         let (records, end) = result?;
         self.end = end;
         self.page = records.into();
-        if let Some(last) = self.page.back() {
+        if let Some((last, _)) = self.page.back() {
             self.fetch(PageStart::Offset(last.offset + 1));
         }
         Poll::Ready(Ok(()))
@@ -441,7 +451,7 @@ impl PageSource {
 /// Decodes a page. Unless it is empty or the topic has gaps, it must start at the requested offset.
 fn records(page: &Page, from: u64) -> Result<FoundRecords, Error> {
     let records = stored(page, from)?;
-    let is_valid = records.first().is_some_and(|first| first.offset == from || page.gaps);
+    let is_valid = records.first().is_some_and(|(first, _)| first.offset == from || page.gaps);
     if is_valid || page.batches.is_empty() {
         Ok((records, page.next))
     } else {

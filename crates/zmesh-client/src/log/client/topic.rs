@@ -11,7 +11,8 @@ use zmesh_commands::log::command::answer::AppendedRange;
 use zmesh_commands::log::command::append_of;
 use zmesh_commands::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
 use zmesh_commands::log::{
-    Append, InvalidCommand, InvalidRecord, Record, TopicOptions, TopicView, ValidName, record,
+    Append, InvalidCommand, InvalidRecord, Record, TopicOptions, TopicView, ValidName, WithHeaders,
+    record,
 };
 use zmesh_mesh::call::Context;
 use zmesh_mesh::internals::*;
@@ -83,7 +84,7 @@ pub struct Records {
 }
 
 impl BatchAppender for Topic {
-    async fn append_together(&self, records: &[&Record]) -> Result<Appended, Error> {
+    async fn append_together(&self, records: &[&WithHeaders]) -> Result<Appended, Error> {
         let append = append_of(self.name_bytes(), self.unix_ms(), records)?;
         let count = u64::from(append.count);
         let command = Append { must_exist: self.must_exist, ..append }.request()?;
@@ -122,7 +123,10 @@ impl Topic {
     // ---- appending -------------------------------------------------------------------------
 
     /// Queues records for the next batch, and waits for their offsets.
-    pub(super) async fn append_now(&self, mut records: Vec<Record>) -> Result<Appended, Error> {
+    pub(super) async fn append_now(
+        &self,
+        mut records: Vec<WithHeaders>,
+    ) -> Result<Appended, Error> {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
         self.add_trace(&mut records);
@@ -146,7 +150,10 @@ impl Topic {
     /// # Cancel safety
     ///
     /// As [`append`](Self::append).
-    pub async fn append_at(&self, expected: u64, records: &[Record]) -> Result<Appended, Error> {
+    pub async fn append_at<R>(&self, expected: u64, records: &[R]) -> Result<Appended, Error>
+    where
+        R: Clone + Into<WithHeaders>,
+    {
         let append = self.encode(records)?;
         let append = Append { expected: Some(expected), must_exist: self.must_exist, ..append };
         let count = u64::from(append.count);
@@ -167,12 +174,15 @@ impl Topic {
     /// # Cancel safety
     ///
     /// As [`append`](Self::append).
-    pub async fn append_once(
+    pub async fn append_once<R>(
         &self,
         key: IdempotencyKey,
         expected: Option<u64>,
-        records: &[Record],
-    ) -> Result<Appended, Error> {
+        records: &[R],
+    ) -> Result<Appended, Error>
+    where
+        R: Clone + Into<WithHeaders>,
+    {
         let append = self.encode(records)?;
         let count = u64::from(append.count);
         let command = Append { expected, must_exist: self.must_exist, ..append }.request()?;
@@ -196,7 +206,10 @@ impl Topic {
     /// # Cancel safety
     ///
     /// As [`append`](Self::append).
-    pub async fn append_with(&self, records: &[Record], acks: Acks) -> Result<Accepted, Error> {
+    pub async fn append_with<R>(&self, records: &[R], acks: Acks) -> Result<Accepted, Error>
+    where
+        R: Clone + Into<WithHeaders>,
+    {
         let append = self.encode(records)?;
         let count = u64::from(append.count);
         let command = Append { must_exist: self.must_exist, ..append }.request()?;
@@ -213,15 +226,18 @@ impl Topic {
         }
     }
 
-    fn encode(&self, records: &[Record]) -> Result<Append, Error> {
-        let mut records = records.to_vec();
+    fn encode<R>(&self, records: &[R]) -> Result<Append, Error>
+    where
+        R: Clone + Into<WithHeaders>,
+    {
+        let mut records: Vec<WithHeaders> = records.iter().cloned().map(Into::into).collect();
         self.add_trace(&mut records);
         check(&records)?;
-        Ok(Append::new(self.name_bytes(), self.unix_ms(), &records)?)
+        Ok(Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?)
     }
 
     /// Has the jobs of these records continue the caller's trace, if it has one.
-    pub(crate) fn add_trace(&self, records: &mut [Record]) {
+    pub(crate) fn add_trace(&self, records: &mut [WithHeaders]) {
         let mut trace = Headers::default();
         Span::continue_in(&mut trace);
         Context::current().propagate(&mut trace);
@@ -418,8 +434,14 @@ impl Stored {
             record["key"] = key.into();
             record["key_encoding"] = encoding.into();
         }
-        if !self.record.headers.is_empty() {
-            record["headers"] = self.record.headers.iter().collect();
+        record
+    }
+
+    /// Like [`to_json`](Self::to_json), but includes the record's headers, if any.
+    pub fn to_json_with(&self, headers: &Headers) -> serde_json::Value {
+        let mut record = self.to_json();
+        if !headers.is_empty() {
+            record["headers"] = headers.iter().collect();
         }
         record
     }
@@ -436,7 +458,7 @@ impl Stored {
 }
 
 /// Checks that the records form a valid batch, and returns its size.
-fn check(records: &[Record]) -> Result<usize, Error> {
+fn check(records: &[WithHeaders]) -> Result<usize, Error> {
     if records.is_empty() || records.len() > zmesh_commands::log::BATCH_RECORDS_MAX {
         return Err(InvalidRecord::Count.into());
     }

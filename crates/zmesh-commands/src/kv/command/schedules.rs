@@ -11,7 +11,7 @@ use zmesh_protocol::headers::InvalidHeader;
 
 use crate::codec::{Key, Name, Optional, Value, Wire};
 use crate::log::relayed::Parcel;
-use crate::log::{InvalidRecord, Record, is_name, record};
+use crate::log::{InvalidRecord, WithHeaders, is_name, record};
 
 /// The header with the name of the schedule that has appended a record.
 pub const PERIODIC_HEADER: &str = "zmesh-periodic";
@@ -150,7 +150,7 @@ impl ScheduleId {
 
 impl StoredSchedule {
     /// Its record, unless that was left out or is invalid.
-    pub fn decoded(&self) -> Option<Record> {
+    pub fn decoded(&self) -> Option<WithHeaders> {
         record::decode(&self.record, 1).ok()?.pop()
     }
 

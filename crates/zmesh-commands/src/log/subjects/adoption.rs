@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::codec::{Value, Wire};
-use crate::log::{InvalidRecord, Record, record};
+use crate::log::{InvalidRecord, WithHeaders, record};
 
 /// The most bytes of outlines. One command has them all, and is applied in one turn.
 pub const OUTLINES_BYTES_MAX: usize = 2 << 20;
@@ -32,8 +32,9 @@ impl RecordOutline {
     /// # Errors
     ///
     /// The record cannot be encoded.
-    pub fn new(mut whole: Record, time: u64) -> Result<Self, InvalidRecord> {
-        let value_bytes = std::mem::take(&mut whole.value).len().try_into().unwrap_or(u32::MAX);
+    pub fn new(mut whole: WithHeaders, time: u64) -> Result<Self, InvalidRecord> {
+        let value_bytes =
+            std::mem::take(&mut whole.record.value).len().try_into().unwrap_or(u32::MAX);
         Ok(Self { time, value_bytes, record: record::encode(&[whole])? })
     }
 }

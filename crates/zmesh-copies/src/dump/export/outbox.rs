@@ -21,7 +21,7 @@ use crate::kv::outbox::{DELAYED, FEEDS, QUEUES, SCHEDULES, delayed_of, entry_of,
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Entry, KeyRange, lane_entry};
 use crate::log::relayed::{self, revision_of};
-use crate::log::{self, Record};
+use crate::log::{self, WithHeaders};
 use crate::mirror::WaitingEntry;
 use crate::undecodable;
 
@@ -42,7 +42,7 @@ pub(super) struct OutboxExport<'a> {
     /// The records that are not due yet, and those that a standby holds for its topics.
     waiting: Vec<WaitingEntry>,
     /// By topic, the held records that have an offset.
-    placed: BTreeMap<String, BTreeMap<u64, Record>>,
+    placed: BTreeMap<String, BTreeMap<u64, WithHeaders>>,
 }
 
 impl<'a> OutboxExport<'a> {
@@ -74,7 +74,7 @@ impl<'a> OutboxExport<'a> {
     }
 
     /// The records that follow those of a mirrored topic, by offset.
-    pub(super) fn placed(&self, topic: &str) -> impl Iterator<Item = (&u64, &Record)> {
+    pub(super) fn placed(&self, topic: &str) -> impl Iterator<Item = (&u64, &WithHeaders)> {
         self.placed.get(topic).into_iter().flatten()
     }
 
@@ -143,7 +143,7 @@ impl<'a> OutboxExport<'a> {
             due: entry.due,
             revision,
             ordinal,
-            records: records.iter().map(RecordLine::of).collect(),
+            records: records.iter().map(record_line).collect(),
         };
         writer.tally.counts.records += u64::from(parcel.count);
         Ok(writer.line(&Line::Outbox(line))?)
@@ -205,6 +205,10 @@ fn periodic_line(row: Entry) -> Result<PeriodicLine, kv::Error> {
     let record = schedule.decoded().ok_or_else(|| undecodable(&row.key))?;
     let StoredSchedule { id: ScheduleId { topic, name }, timing, skips_overlap, progress, .. } =
         schedule;
-    let record = RecordLine::of(&record);
+    let record = record_line(&record);
     Ok(PeriodicLine { topic, name, timing, skip_overlap: skips_overlap, record, progress })
+}
+
+fn record_line(record: &WithHeaders) -> RecordLine {
+    RecordLine::of(&record.record, &record.headers)
 }

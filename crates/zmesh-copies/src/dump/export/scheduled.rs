@@ -9,6 +9,7 @@ use std::io::Write;
 
 use zmesh_client::internals::*;
 use zmesh_log::payloads::id_in;
+use zmesh_protocol::headers::Headers;
 
 use super::{ExportError, read_range};
 use crate::dump::Writer;
@@ -46,9 +47,9 @@ pub(super) async fn write<W: Write>(
     let mut written = 0;
     let mut removed = 0;
     loop {
-        let keep = |Stored { timestamp, record, .. }: Stored| {
-            if let Some(id) = id_in(&record.headers).filter(|id| *id > written) {
-                pending.insert(id, (timestamp, record));
+        let keep = |Stored { timestamp, record, .. }: Stored, headers: &Headers| {
+            if let Some(id) = id_in(headers).filter(|id| *id > written) {
+                pending.insert(id, (timestamp, record.with_headers(headers.clone())));
             }
             Ok(())
         };

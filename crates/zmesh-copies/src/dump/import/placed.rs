@@ -6,6 +6,7 @@
 //! Invariant: a topic gets records only if all that it has had are those of the dump's topic.
 
 use zmesh_commands::log::ancestry::{TopicAncestor, common_end};
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::record_copies::RecordCopies;
@@ -63,12 +64,17 @@ impl PlacedTopic {
     }
 
     /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.
-    pub(super) async fn add(&mut self, stored: Stored) -> Result<u64, ImportError> {
+    pub(super) async fn add(
+        &mut self,
+        stored: Stored,
+        headers: Headers,
+    ) -> Result<u64, ImportError> {
         if !self.is_prefix {
             return Err(self.differs());
         }
-        let written = if self.copies.has_room(&stored) { 0 } else { self.flush().await? };
-        self.copies.push(stored);
+        let written =
+            if self.copies.has_room(&stored, &headers) { 0 } else { self.flush().await? };
+        self.copies.push(stored, headers);
         Ok(written)
     }
 

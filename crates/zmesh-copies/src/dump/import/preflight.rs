@@ -9,6 +9,7 @@ use zmesh_base::feature::Feature;
 use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::TopicAncestor;
 use zmesh_mesh::internals::*;
+use zmesh_protocol::headers::Headers;
 use zmesh_store::rows::{MARKS, is_of_system};
 
 use super::error::ImportError;
@@ -138,7 +139,7 @@ impl Preflight<'_> {
                 });
             }
             if piece.key().is_none() && !matches!(piece, Piece::Element(_)) {
-                self.check_topic(&mut topics, piece).await?;
+                self.check_topic(&mut topics, piece, pieces.reader().headers().clone()).await?;
             }
         }
         needs.ahead.checksum = Some(pieces.reader().checksum());
@@ -171,6 +172,7 @@ impl Preflight<'_> {
         &self,
         topics: &mut CheckedTopics,
         piece: Piece,
+        headers: Headers,
     ) -> Result<(), ImportError> {
         topics.indexes.add(&piece).await?;
         let mut is_expired = false;
@@ -198,11 +200,13 @@ impl Preflight<'_> {
             (Piece::Indexed(stored), topic) => {
                 is_expired = stored.timestamp < topics.expiry;
                 match topic {
-                    Some(topic) => topic.has_indexed(&stored).await?,
+                    Some(topic) => topic.has_indexed(&stored, &headers).await?,
                     None => false,
                 }
             }
-            (Piece::Record(record), Some(topic)) => topic.has(&record).await?,
+            (Piece::Record(record), Some(topic)) => {
+                topic.has(&record.with_headers(headers)).await?
+            }
             (Piece::Record(_) | Piece::Scheduled(_), None) => false,
             _ => return Ok(()),
         };

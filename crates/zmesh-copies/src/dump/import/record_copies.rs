@@ -2,6 +2,9 @@
 //!
 //! Pure.
 
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
+
 use crate::log::Stored;
 
 /// The maximum size of a batch with more than one record.
@@ -12,22 +15,22 @@ pub(super) const BATCH_RECORDS_MAX: usize = 1_000;
 /// The records with offsets that are copied in one operation.
 #[derive(Debug, Default)]
 pub(super) struct RecordCopies {
-    records: Vec<Stored>,
+    records: Vec<(Stored, Headers)>,
     bytes: usize,
 }
 
 impl RecordCopies {
-    pub(super) fn has_room(&self, stored: &Stored) -> bool {
-        let bytes = self.bytes + stored.record.bytes();
+    pub(super) fn has_room(&self, stored: &Stored, headers: &Headers) -> bool {
+        let bytes = self.bytes + stored.record.bytes() + headers.as_bytes().len();
         bytes <= BATCH_BYTES_MAX && self.records.len() < BATCH_RECORDS_MAX
     }
 
-    pub(super) fn push(&mut self, stored: Stored) {
-        self.bytes += stored.record.bytes();
-        self.records.push(stored);
+    pub(super) fn push(&mut self, stored: Stored, headers: Headers) {
+        self.bytes += stored.record.bytes() + headers.as_bytes().len();
+        self.records.push((stored, headers));
     }
 
-    pub(super) fn take(&mut self) -> Vec<Stored> {
+    pub(super) fn take(&mut self) -> Vec<(Stored, Headers)> {
         std::mem::take(self).records
     }
 }

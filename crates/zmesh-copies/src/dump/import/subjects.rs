@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::index_conflicts::{GroupFilters, IndexConflicts, check_origin};
@@ -76,9 +77,14 @@ impl RestoredIndex {
     }
 
     /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.
-    pub(super) async fn add(&mut self, stored: Stored) -> Result<u64, ImportError> {
-        let written = if self.copies.has_room(&stored) { 0 } else { self.flush().await? };
-        self.copies.push(stored);
+    pub(super) async fn add(
+        &mut self,
+        stored: Stored,
+        headers: Headers,
+    ) -> Result<u64, ImportError> {
+        let written =
+            if self.copies.has_room(&stored, &headers) { 0 } else { self.flush().await? };
+        self.copies.push(stored, headers);
         Ok(written)
     }
 

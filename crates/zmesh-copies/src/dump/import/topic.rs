@@ -14,6 +14,7 @@ use std::ops::Range;
 use zmesh_client::internals::*;
 use zmesh_commands::log::ancestry::common_end;
 use zmesh_log::payloads::id_in;
+use zmesh_protocol::headers::Headers;
 
 use super::error::ImportError;
 use super::index_conflicts::GroupFilters;
@@ -27,8 +28,8 @@ use crate::log::position::HOLD;
 use crate::log::subjects::details::IndexDetail;
 use crate::log::table::{CopyScheduled, GetSkippedIds};
 use crate::log::{
-    self, Log, ReadLimits, Record, Refusal, ScheduleCommand, Stored, Topic, TopicOptions,
-    TopicView, request,
+    self, Log, ReadLimits, Refusal, ScheduleCommand, Stored, Topic, TopicOptions, TopicView,
+    WithHeaders, request,
 };
 
 /// The maximum size of a command with more than one scheduled record. The whole command is read
@@ -44,7 +45,7 @@ fn any_record() -> TopicOptions {
 /// The records written in one operation.
 #[derive(Debug, Default)]
 struct ImportBatch {
-    items: Vec<Record>,
+    items: Vec<WithHeaders>,
     bytes: usize,
 }
 
@@ -55,12 +56,12 @@ impl ImportBatch {
         fits || self.items.is_empty()
     }
 
-    fn push(&mut self, item: Record, bytes: usize) {
+    fn push(&mut self, item: WithHeaders, bytes: usize) {
         self.items.push(item);
         self.bytes += bytes;
     }
 
-    fn take(&mut self) -> Vec<Record> {
+    fn take(&mut self) -> Vec<WithHeaders> {
         self.bytes = 0;
         std::mem::take(&mut self.items)
     }
@@ -79,7 +80,7 @@ pub(super) struct Restored {
     place: u64,
     end: u64,
     /// Existing records that were read ahead, from offset `place` up to `found_to`.
-    found: VecDeque<Stored>,
+    found: VecDeque<(Stored, Headers)>,
     found_to: u64,
     /// The records waiting to be appended.
     batch: ImportBatch,
@@ -216,7 +217,7 @@ impl Restored {
 
     /// Compares the next record with the topic's, and returns whether the topic reaches that far.
     /// Writes nothing.
-    pub(super) async fn has(&mut self, record: &Record) -> Result<bool, ImportError> {
+    pub(super) async fn has(&mut self, record: &WithHeaders) -> Result<bool, ImportError> {
         if self.place >= self.end {
             return Ok(false);
         }
@@ -228,7 +229,7 @@ impl Restored {
     /// Compares a record with the topic's existing record at the same offset, or adds it to the
     /// batch if it lies beyond the existing records. Returns how many more records are now known to
     /// be in the topic.
-    pub(super) async fn add(&mut self, record: Record) -> Result<u64, ImportError> {
+    pub(super) async fn add(&mut self, record: WithHeaders) -> Result<u64, ImportError> {
         if self.has(&record).await? {
             return Ok(1);
         }
@@ -239,29 +240,37 @@ impl Restored {
     }
 
     /// Like [`has`](Self::has), for a record with an offset.
-    pub(super) async fn has_indexed(&mut self, stored: &Stored) -> Result<bool, ImportError> {
+    pub(super) async fn has_indexed(
+        &mut self,
+        stored: &Stored,
+        headers: &Headers,
+    ) -> Result<bool, ImportError> {
         if self.placed.is_some() {
             // Beyond the last record that is gone, only a read would tell of those that are compacted.
             self.removed += u64::from(stored.offset < self.view.first);
             return Ok(stored.offset < self.end);
         }
         self.place = stored.offset;
-        self.found.drain(..self.found.partition_point(|it| it.offset < stored.offset));
-        self.has(&stored.record).await
+        self.found.drain(..self.found.partition_point(|(it, _)| it.offset < stored.offset));
+        self.has(&stored.record.clone().with_headers(headers.clone())).await
     }
 
     /// Like [`add`](Self::add), for a record with an offset.
-    pub(super) async fn add_indexed(&mut self, stored: Stored) -> Result<u64, ImportError> {
-        if self.has_indexed(&stored).await? {
+    pub(super) async fn add_indexed(
+        &mut self,
+        stored: Stored,
+        headers: &Headers,
+    ) -> Result<u64, ImportError> {
+        if self.has_indexed(&stored, headers).await? {
             return Ok(1);
         }
         if let Some(index) = &mut self.index {
-            return index.add(stored).await;
+            return index.add(stored, headers.clone()).await;
         }
         self.accept_any().await?;
         let placed =
             self.placed.as_mut().expect("the reader rejects offsets without an index or a place");
-        placed.add(stored).await
+        placed.add(stored, headers.clone()).await
     }
 
     /// Adds a scheduled record. Returns how many more records are now known to be in the topic.
@@ -299,10 +308,10 @@ impl Restored {
 
     /// Fails if the topic has a different record at this offset. A missing record is not a
     /// mismatch: retention or compaction removed it.
-    async fn compare(&mut self, record: &Record) -> Result<(), ImportError> {
+    async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
         while self.found_to <= self.place {
             let limits = ReadLimits::PAGE;
-            let read = match self.topic.read(self.place, limits).await {
+            let (read, headers) = match self.topic.read_with_headers(self.place, limits).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => {
                     self.found_to = first;
                     continue;
@@ -310,14 +319,16 @@ impl Restored {
                 read => read?,
             };
             self.found_to = read.records.last().map_or(self.end, |last| last.offset + 1);
-            self.found = read.records.into();
+            self.found = read.records.into_iter().zip(headers).collect();
         }
-        let is_next = |stored: &Stored| stored.offset == self.place;
+        let is_next = |(stored, _): &(Stored, _)| stored.offset == self.place;
         let found =
             if self.found.front().is_some_and(is_next) { self.found.pop_front() } else { None };
         self.removed += u64::from(found.is_none());
         match found {
-            Some(stored) if stored.record != *record => {
+            Some((stored, headers))
+                if (&stored.record, &headers) != (&record.record, &record.headers) =>
+            {
                 let topic = self.topic.name().to_owned();
                 Err(ImportError::TopicDiffers { topic, offset: self.place })
             }
@@ -390,12 +401,11 @@ impl Restored {
         self.appended_to = self.appended_to.max(self.place);
         while self.appended_to < end {
             let limits = ReadLimits::PAGE;
-            self.appended_to = match self.topic.read(self.appended_to, limits).await {
+            self.appended_to = match self.topic.read_with_headers(self.appended_to, limits).await {
                 Err(log::Error::Refused(Refusal::OffsetTooOld { first })) => first,
                 Err(error) => return Err(error.into()),
-                Ok(read) => {
-                    let ids = read.records.iter().filter_map(|it| id_in(&it.record.headers));
-                    self.appended.extend(ids);
+                Ok((read, headers)) => {
+                    self.appended.extend(headers.iter().filter_map(id_in));
                     read.records.last().map_or(end, |last| last.offset + 1)
                 }
             };

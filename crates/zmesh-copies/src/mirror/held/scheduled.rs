@@ -45,15 +45,16 @@ impl JobTopic<'_> {
             return Ok(next.max(end));
         }
         for _ in 0..PAGES_MAX {
-            let page = self.source.read(next, ReadLimits::PAGE).await?;
+            let (page, headers) = self.source.read_with_headers(next, ReadLimits::PAGE).await?;
             next = page.records.last().map_or(end, |last| last.offset + 1);
             let mut writes = Vec::new();
-            for stored in page.records {
-                if id_in(&stored.record.headers).is_some() {
+            for (stored, headers) in page.records.into_iter().zip(headers) {
+                if id_in(&headers).is_some() {
                     let offset = stored.offset.into();
+                    let record = stored.record.with_headers(headers);
                     let key =
                         HeldKind::Scheduled.key(self.source.name(), self.cluster, offset, offset);
-                    let parcel = Parcel::new(self.source.name_bytes(), false, &[stored.record]);
+                    let parcel = Parcel::new(self.source.name_bytes(), false, &[record]);
                     writes.push(Operation::set(key, parcel.map_err(log::Error::from)?.to_bytes()));
                 }
             }

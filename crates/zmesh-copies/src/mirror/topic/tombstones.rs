@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use bytes::Bytes;
+use zmesh_protocol::headers::Headers;
 
 use crate::log::{Error, Record, Stored, Topic, TopicView};
 use crate::mirror::{What, target};
@@ -92,7 +93,11 @@ impl Tombstones {
 
     /// Returns the next tombstone for a range of offsets that the source has no records at, and
     /// moves the start of the range past it.
-    pub(super) fn fill(&mut self, gap: &mut Range<u64>, timestamp: u64) -> Option<Stored> {
+    pub(super) fn fill(
+        &mut self,
+        gap: &mut Range<u64>,
+        timestamp: u64,
+    ) -> Option<(Stored, Headers)> {
         if gap.is_empty() {
             return None;
         }
@@ -102,7 +107,7 @@ impl Tombstones {
         };
         gap.start = offset + 1;
         let record = Record::with_key(key, Bytes::new());
-        Some(Stored { offset, timestamp, record })
+        Some((Stored { offset, timestamp, record }, Headers::new()))
     }
 }
 
@@ -122,7 +127,7 @@ mod tests {
             Tombstones { until: 20, dropped: vec!["b".into(), "a".into()], pending };
         let mut fill = |mut gap: Range<u64>| {
             let filled = std::iter::from_fn(|| tombstones.fill(&mut gap, 0));
-            filled.map(|it| (it.offset, it.record.key.unwrap())).collect::<Vec<_>>()
+            filled.map(|(it, _)| (it.offset, it.record.key.unwrap())).collect::<Vec<_>>()
         };
         assert_eq!(fill(4..6), [(4, "a".into()), (5, "p".into())]);
         assert_eq!(fill(7..12), [(7, "b".into()), (9, "q".into())]);

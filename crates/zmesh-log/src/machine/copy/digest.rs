@@ -141,10 +141,11 @@ impl RecordDigest<'_> {
         // Below this offset, one cluster may have removed a record that the other still has.
         let thinned = if is_thinned { self.topic.thinned_below() } else { 0 };
         for batch in batches {
-            for (offset, found) in (batch.base..).zip(batch.decode().ok()?) {
+            for (offset, found) in (batch.base..).zip(batch.decode_with_headers().ok()?) {
                 // A key supersedes earlier records only in a compacted topic.
-                let key = found.key.as_ref().filter(|_| is_compacted).map(|it| digest_of(&[it]));
-                let is_tombstone = found.value.is_empty();
+                let key =
+                    found.record.key.as_ref().filter(|_| is_compacted).map(|it| digest_of(&[it]));
+                let is_tombstone = found.record.value.is_empty();
                 let place = [offset, batch.timestamp];
                 let content = record::encode(&[found]).ok()?;
                 // A read returns whole batches, so the first may begin before the wanted offset.

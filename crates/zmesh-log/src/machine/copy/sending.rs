@@ -245,7 +245,7 @@ impl TopicPlan {
         for mut batch in found {
             // A read returns whole batches, so the standby may have the first records already.
             if let Ok(known @ 1..) = u32::try_from(from.saturating_sub(batch.base)) {
-                let records = batch.decode().ok()?;
+                let records = batch.decode_with_headers().ok()?;
                 let records = record::encode(records.get(known as usize..)?).ok()?;
                 batch = Batch { base: from, count: batch.count - known, records, ..batch };
             }

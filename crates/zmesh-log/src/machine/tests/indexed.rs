@@ -13,10 +13,10 @@ use zmesh_replica::digest::PartDigests;
 use super::*;
 use crate::changes::{NamedChange, STAGED};
 use crate::consumers::{GroupOptions, GroupPolicy, Groups};
-use crate::log::InvalidCommand;
 use crate::log::groups::Backoff;
 use crate::log::subjects::*;
 use crate::log::table::*;
+use crate::log::{InvalidCommand, WithHeaders};
 use crate::upkeep::cleaner::{Cleaner, CleanerStep, RoundSurvivors};
 
 const SUBJECTS: [&str; 5] = ["a.x", "a.y", "b.x", "b.y.z", "c"];
@@ -62,9 +62,9 @@ impl World {
         (0..1_000).find(is_idle).expect("ticks come to an end")
     }
 
-    fn offer(&mut self, records: Vec<(Record, AppendTerms)>) -> Vec<AppendOutcome> {
+    fn offer(&mut self, records: Vec<(WithHeaders, AppendTerms)>) -> Vec<AppendOutcome> {
         let (records, terms): (Vec<_>, _) = records.into_iter().unzip();
-        let append = Append::new("t", u64::MAX / 2, &records).unwrap();
+        let append = Append::with_headers("t", u64::MAX / 2, &records).unwrap();
         let command = AppendEach { id: 0, terms, append };
         let outcomes = self.run(command.clone());
         if records.len() == 2 {
@@ -223,7 +223,7 @@ impl RecordList {
             .any(|(at, it)| filter_of(*at).matches(subject) && !it.acked.contains(&offset))
     }
 
-    fn offer(&mut self, it: &Offered) -> ((Record, AppendTerms), AppendOutcome) {
+    fn offer(&mut self, it: &Offered) -> ((WithHeaders, AppendTerms), AppendOutcome) {
         let subject = SUBJECTS[it.subject];
         let offset = self.next;
         let value = Bytes::from(offset.to_le_bytes().repeat(if it.is_large { 20_000 } else { 1 }));
@@ -338,7 +338,7 @@ impl RecordList {
                     is_large: false,
                 };
                 let records = Vec::from_iter((0..200).map(|_| self.offer(&plain).0.0));
-                world.run(Append::new("t", 0, &records).unwrap());
+                world.run(Append::with_headers("t", 0, &records).unwrap());
             }
             IndexStep::Purge(filter, range) => {
                 let filter = filter_of(filter);
@@ -511,8 +511,8 @@ proptest! {
     }
 }
 
-fn plain(subject: String, bytes: usize) -> (Record, AppendTerms) {
-    (Record::with_key(subject, vec![0; bytes]), AppendTerms::default())
+fn plain(subject: String, bytes: usize) -> (WithHeaders, AppendTerms) {
+    (Record::with_key(subject, vec![0; bytes]).into(), AppendTerms::default())
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn records_are_appended_once_in_due_order_and_never_early() {
     world.release_all();
     assert_eq!(world.values("t"), ["now", "a", "b", "next", "late"]);
     let batch = world.batches("t").remove(2);
-    let headers = batch.decode().unwrap().remove(0).headers;
+    let headers = batch.decode_with_headers().unwrap().remove(0).headers;
     assert_eq!(headers.get(SCHEDULED_HEADER), Some(&*(id + 1).to_string()));
     assert_eq!((batch.timestamp, world.machine.next_timer(0)), (START + 100, None));
 }
@@ -221,7 +221,7 @@ fn promoted_mirror_appends_exactly_what_its_source_has_not() {
     let list = ListScheduled { topic: valid("t"), after: 0, limit: 9, with_records: true };
     let listing = source.machine.query(&list.request().unwrap(), &source.log);
     let items = ListScheduled::response(&listing).unwrap().items;
-    assert_eq!(record::first(&items[1].records).unwrap().value, "b");
+    assert_eq!(record::first(&items[1].records).unwrap().record.value, "b");
     let control = |id, action| MirrorControl { topic: name("t"), id, action }.encode();
     let options = TopicOptions::default();
     target.submit_bytes(&control(0, control::MirrorAction::Begin { aside: None, options }));

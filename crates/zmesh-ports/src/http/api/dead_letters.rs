@@ -109,7 +109,7 @@ async fn settle(
 
 fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
     let removed = || json!({ "offset": dead.offset, "removed": true });
-    let mut json = dead.stored.as_ref().map_or_else(removed, fields);
+    let mut json = dead.stored.as_ref().map_or_else(removed, |it| fields(it, &dead.headers));
     json["tries"] = dead.tries.into();
     if let Some(failure) = &dead.failure {
         json["failure"] = json!(failure);

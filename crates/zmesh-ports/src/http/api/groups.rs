@@ -133,7 +133,7 @@ pub(super) async fn fetch(
     let fetched =
         group.fetch_as(member, limit, parameters.wait("wait")?.unwrap_or_default()).await?;
     let record = |writer: &mut Writer<'_>, fetched: &Fetched| {
-        let mut json = fields(&fetched.record);
+        let mut json = fields(&fetched.record, &fetched.headers);
         json["tries"] = fetched.tries.into();
         json["delivery"] = request.link(&fetched.receipt.path(&group)).into();
         writer.valued(json, fetched.record.value());

@@ -14,7 +14,7 @@ use crate::http::mesh::Mesh;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::{Record, Stored};
+use crate::log::{Stored, WithHeaders};
 
 /// Appends a job whose worker stores a result.
 #[erased]
@@ -85,7 +85,7 @@ pub(super) async fn periodic(
     if request.is_read() {
         let job = jobs.periodic_job(&name).await.map_err(problem)?.ok_or_else(missing)?;
         return Ok(response::written(&mesh.replies, |writer| match &job.record {
-            Some(it) => writer.valued(fields(&job), &it.value),
+            Some(it) => writer.valued(fields(&job), &it.record.value),
             None => writer.json(&fields(&job)),
         })?);
     }
@@ -114,7 +114,7 @@ pub(super) fn named(mesh: &Mesh, topic: &str) -> Result<Jobs, HttpProblem> {
     Ok(Jobs::of(&mesh.kv, &mesh.log.topic(decode_text(topic)?)))
 }
 
-fn one_record(request: &Request, headers: Headers) -> Result<Record, HttpProblem> {
+fn one_record(request: &Request, headers: Headers) -> Result<WithHeaders, HttpProblem> {
     let records = <[_; 1]>::try_from(input::records(request, headers)?);
     records.map(|[record]| record).map_err(|_| HttpProblem::invalid("a job is exactly one record"))
 }
@@ -131,9 +131,9 @@ fn fields(job: &PeriodicStatus) -> Value {
         "topic": topic, "name": name, "timing": timing, "skip_overlap": skips_overlap,
         "next": next, "runs": runs, "missed": missed, "skipped": skipped,
     });
-    if let Some(record) = &job.record {
+    if let Some(WithHeaders { record, headers, .. }) = &job.record {
         let stored = Stored { offset: 0, timestamp: 0, record: record.clone() };
-        let content = topics::fields(&stored);
+        let content = topics::fields(&stored, headers);
         // Only a run has an offset and a timestamp.
         let content = content.as_object().into_iter().flatten();
         for (name, value) in content.filter(|it| it.0 != "offset" && it.0 != "timestamp") {

@@ -69,8 +69,8 @@ async fn enqueue(request: &Request, jobs: &Jobs) -> Result<Response<Body>, HttpP
         Shape::check(&value).map_err(input::invalid)?;
     }
     let parameters = request.query()?;
-    let headers = request.forwarded_headers()?;
-    let mut job = jobs.enqueue_record(Record { key: parameters.bytes("key"), value, headers });
+    let record = Record { key: parameters.bytes("key"), value };
+    let mut job = jobs.enqueue_record(record.with_headers(request.forwarded_headers()?));
     job = match When::of(request)? {
         Some(When::After(delay)) => job.after(delay),
         Some(When::At(time)) => job.at(time),

@@ -15,7 +15,7 @@ use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::{Record, ScheduledRecord, Topic};
+use crate::log::{ScheduledRecord, Topic, WithHeaders};
 
 /// When the records of an append are due.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl When {
 pub(super) async fn add(
     request: &Request,
     topic: &Topic,
-    records: Vec<Record>,
+    records: Vec<WithHeaders>,
     when: When,
 ) -> Result<Response<Body>, HttpProblem> {
     let mut scheduling = match when {
@@ -103,7 +103,7 @@ pub(super) async fn list(
 }
 
 fn write(writer: &mut Writer<'_>, mut found: ScheduledRecord) {
-    match found.record.as_mut().map(|it| std::mem::take(&mut it.value)) {
+    match found.record.as_mut().map(|it| std::mem::take(&mut it.record.value)) {
         Some(value) => writer.valued(found.to_json(), &value),
         None => writer.json(&found.to_json()),
     }

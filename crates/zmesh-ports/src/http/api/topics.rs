@@ -6,6 +6,7 @@ use std::pin::pin;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_protocol::headers::Headers;
 
 use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
@@ -136,15 +137,16 @@ pub(super) async fn record(
     })?;
     let topic = mesh.log.topic(decode_text(name)?);
     let limits = ReadLimits { records: 1, ..ReadLimits::default() };
-    let page = topic.read(offset, limits).await?;
-    let Some(found) = page.records.first().filter(|found| found.offset == offset) else {
+    let (page, headers) = topic.read_with_headers(offset, limits).await?;
+    let found = page.records.first().zip(headers.first());
+    let Some((found, headers)) = found.filter(|(found, _)| found.offset == offset) else {
         let message = format!("no record at offset {offset}; the end offset is {}", page.end);
         return Err(HttpProblem::new(ErrorCode::NotFound, Effect::None, message));
     };
     Ok(match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
         Form::Events | Form::Json => {
-            response::written(&mesh.replies, |it| it.valued(fields(found), found.value()))?
+            response::written(&mesh.replies, |it| it.valued(fields(found, headers), found.value()))?
         }
     })
 }
@@ -169,10 +171,10 @@ async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Http
 }
 
 /// Converts a record to JSON, except for its value, which the [`Writer`] adds.
-pub(super) fn fields(found: &Stored) -> Value {
+pub(super) fn fields(found: &Stored, headers: &Headers) -> Value {
     let mut found = found.clone();
     found.record.value.clear();
-    found.to_json()
+    found.to_json_with(headers)
 }
 
 async fn read(
@@ -185,29 +187,29 @@ async fn read(
     // The first page resolves the position, and finds the end of the topic.
     let records = limits.items.and_then(|limit| limit.try_into().ok()).unwrap_or(u32::MAX);
     let first = ReadLimits { records, ..ReadLimits::PAGE };
-    let page = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
-        ReadFrom::Bookmark(bookmark) => topic.read_at(&bookmark, first).await?,
+    let (page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
+        ReadFrom::Bookmark(bookmark) => topic.read_at_with_headers(&bookmark, first).await?,
         ReadFrom::Start(start) => {
             let from = match start {
                 Start::Offset(offset) => offset,
                 Start::End => topic.view().await?.next,
                 Start::First => topic.view().await?.first,
             };
-            topic.read(from, first).await?
+            topic.read_with_headers(from, first).await?
         }
     };
-    let record = |writer: &mut Writer<'_>, found: Stored| {
-        writer.valued(fields(&found), found.value());
+    let record = |writer: &mut Writer<'_>, (found, headers): (Stored, Headers)| {
+        writer.valued(fields(&found, &headers), found.value());
     };
     let mut next = page.records.last().map(|last| last.offset + 1);
     let mut body = ListBody::new(&mesh.replies)?;
-    body.extend(page.records, record)?;
+    body.extend(page.records.into_iter().zip(headers), record)?;
     let left = limits.items.map(|limit| limit - body.count());
     let mut rest = topic.read_range(next.unwrap_or(page.end)..page.end).limit(left);
     while limits.allows(body.bytes())
         && let Some(records) = rest.next_page().await.map_err(|it| body.problem(it))?
     {
-        next = records.last().map(|last| last.offset + 1);
+        next = records.last().map(|(last, _)| last.offset + 1);
         body.extend(records, record)?;
     }
     let next = next.and_then(|next| topic.bookmark(next)).map(|next| {
@@ -272,7 +274,7 @@ async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
                     if let Some(next) = tail.bookmark() {
                         id = next.to_string();
                     }
-                    let fields = fields(&record);
+                    let fields = fields(&record, tail.headers());
                     let data = |writer: &mut Writer<'_>| writer.valued(fields, record.value());
                     if !out.send(|writer| event(writer, Some(&id), data)).await {
                         return;

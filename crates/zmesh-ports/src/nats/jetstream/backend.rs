@@ -121,8 +121,10 @@ impl StreamTopic {
             terms.clear();
         }
         let now = self.client.node().wall().unix_ms();
-        let append =
-            Append { must_exist: true, ..Append::new((*self.name).clone(), now, &records)? };
+        let append = Append {
+            must_exist: true,
+            ..Append::with_headers((*self.name).clone(), now, &records)?
+        };
         drop(records);
         let command = AppendEach { id, terms, append }.request()?;
         // A client retries on a full disk until its timeout, and a connection cannot wait that long.
@@ -199,7 +201,7 @@ impl RecordReader<'_> {
         };
         let mut found = Vec::new();
         for batch in batches {
-            let records = batch.decode().map_err(log::Error::from)?;
+            let records = batch.decode_with_headers().map_err(log::Error::from)?;
             for (record, offset) in records.into_iter().zip(batch.base..) {
                 let (format, mut message) = StreamMessage::of_record(record, self.default_subject);
                 message.payload = convert(format, message.payload)?;

@@ -15,7 +15,7 @@ use super::schedule::{self, MessageSchedule};
 use super::stored::StreamMessage;
 use super::stream_config::StreamConfig;
 use super::{names, times};
-use crate::log::Record;
+use crate::log::WithHeaders;
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, DUE_HEADER, ID_HEADER, MARKER_HEADER, RecordCause, Rollup,
     TTL_HEADER,
@@ -30,7 +30,7 @@ const NO_TTL: ApiError = ApiError::fixed(400, 10166, "per-message TTL is disable
 const INVALID_SCHEDULER: ApiError =
     ApiError::fixed(400, 10212, "message schedules invalid scheduler");
 
-pub(super) type PreparedRecord = (Record, AppendTerms);
+pub(super) type PreparedRecord = (WithHeaders, AppendTerms);
 
 #[derive(serde::Serialize)]
 struct PublishAck<'a> {
@@ -188,7 +188,11 @@ fn rollup(message: &StreamMessage) -> ApiResult<Option<Rollup>> {
     }
 }
 
-fn record(stream: &StreamConfig, message: &StreamMessage, due: Option<u64>) -> ApiResult<Record> {
+fn record(
+    stream: &StreamConfig,
+    message: &StreamMessage,
+    due: Option<u64>,
+) -> ApiResult<WithHeaders> {
     let ttl = match message.header(TTL).map(parse_ttl) {
         None => None,
         Some(None) => return Err(ApiError::fixed(400, 10165, "invalid per-message TTL")),

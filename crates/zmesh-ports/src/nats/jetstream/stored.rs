@@ -14,8 +14,8 @@ use zmesh_protocol::headers::{Headers, InvalidHeader};
 use zmesh_protocol::payload::Format;
 
 use super::error::{ApiError, ApiResult, reject};
-use crate::log::Record;
 use crate::log::subjects::{HEADER_BYTES_HEADER, ID_HEADER};
+use crate::log::{Record, WithHeaders};
 use crate::nats::decoder::Message;
 use crate::nats::headers;
 use crate::nats::trie::is_subject;
@@ -43,8 +43,8 @@ impl StreamMessage {
     }
 
     /// Returns the message of a record, and the format of its payload. A kept publication is unwrapped.
-    pub(super) fn of_record(stored: Record, default_subject: &Bytes) -> (Format, Self) {
-        let Record { key, mut value, headers } = stored;
+    pub(super) fn of_record(stored: WithHeaders, default_subject: &Bytes) -> (Format, Self) {
+        let WithHeaders { record: Record { key, mut value }, headers } = stored;
         let prefix = headers.get(PREFIX_HEADER).and_then(|it| it.parse::<usize>().ok());
         let prefix = prefix.filter(|it| *it <= value.len()).map(|it| value.split_to(it).to_vec());
         let mut subject = key.unwrap_or_else(|| default_subject.clone());
@@ -100,11 +100,11 @@ impl StreamMessage {
         &self,
         header_bytes: usize,
         reserved: &[(&str, String)],
-    ) -> ApiResult<Record> {
+    ) -> ApiResult<WithHeaders> {
         let mut record = Record::with_key(self.subject.clone(), self.payload.clone());
         // A payload that resembles a kept publication is told from one by its headers.
         if self.headers.is_empty() && kept_payload(&self.subject, &self.payload).is_none() {
-            return Ok(record);
+            return Ok(record.into());
         }
         reject(
             self.headers.len() > NATS_STORED_HEADER_BYTES,

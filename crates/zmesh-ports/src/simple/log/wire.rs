@@ -128,8 +128,7 @@ fn record(input: &mut Bytes) -> Option<Record> {
         bytes => take(input, bytes)?,
     };
     let bytes = input.try_get_i32_le().ok()?;
-    let value = take(input, bytes)?;
-    Some(if key.is_empty() { Record::new(value) } else { Record::with_key(key, value) })
+    Some(Record { key: Some(key).filter(|key| !key.is_empty()), value: take(input, bytes)? })
 }
 
 fn take(input: &mut Bytes, bytes: i32) -> Option<Bytes> {
@@ -163,8 +162,7 @@ impl Answer {
                 out.copy(&length(message.len()));
                 out.copy(message.as_bytes());
             }
-            // The protocol has no headers.
-            Self::Found(Record { key, value, .. }) => {
+            Self::Found(Record { key, value }) => {
                 begin(FOUND, 8 + key.as_ref().map_or(0, Bytes::len) + value.len());
                 out.copy(&key.as_ref().map_or(NO_KEY, |key| length(key.len())));
                 out.copy(key.as_deref().unwrap_or_default());
@@ -237,7 +235,7 @@ mod tests {
         let bytes = |least| prop::collection::vec(any::<u8>(), least..9).prop_map(Bytes::from);
         let record = (prop::option::of(bytes(1)), bytes(0));
         prop_oneof![
-            record.prop_map(|(key, value)| Request::Append(Record { key, ..Record::new(value) })),
+            record.prop_map(|(key, value)| Request::Append(Record { key, value })),
             any::<u64>().prop_map(|offset| Request::Read { offset }),
             Just(Request::Invalid("the packet type is not a request type")),
         ]
@@ -288,7 +286,7 @@ mod tests {
             (b"\x0a\0\0\0\x01\0\0\0\0\x01\0\0\0v", None),
             (b"\x0b\0\0\0\x01\x01\0\0\0k\x01\0\0\0v", Some(Bytes::from_static(b"k"))),
         ] {
-            let record = Record { key, ..Record::new("v") };
+            let record = Record { key, value: Bytes::from_static(b"v") };
             let decoded = Decoder.decode(&mut BytesMut::from(packet));
             assert_eq!(decoded, Ok(Decoded::Request(Request::Append(record))));
         }

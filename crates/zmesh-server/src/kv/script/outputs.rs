@@ -11,12 +11,12 @@ use zmesh_protocol::headers::Headers;
 use super::{Fields, Script};
 use crate::kv::{DeliveryTime, Error, Kv, OutboxTxn, Settled, Txn};
 use crate::log::groups::Receipt;
-use crate::log::{Log, Record, is_name};
+use crate::log::{Log, Record, WithHeaders, is_name};
 
 /// An `append` or an `ack`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Output {
-    Append { topic: String, must_exist: bool, record: Record, when: Option<DeliveryTime> },
+    Append { topic: String, must_exist: bool, record: WithHeaders, when: Option<DeliveryTime> },
     Ack { topic: String, group: String, receipt: Receipt },
 }
 
@@ -110,7 +110,7 @@ impl Output {
                 .map_err(|error| fields.error("headers", &error.to_string()))?,
             None => Headers::new(),
         };
-        let record = Record { key, value: fields.value("value")?, headers };
+        let record = Record { key, value: fields.value("value")? }.with_headers(headers);
         Ok(Self::Append {
             topic: topic.to_owned(),
             must_exist,

@@ -412,7 +412,7 @@ fn batch(text: &'static str) -> RedisBatch {
 }
 
 fn parcel() -> Parcel {
-    Parcel::new(TOPIC, true, &[Record::with_key(K, V)]).unwrap()
+    Parcel::new(TOPIC, true, &[Record::with_key(K, V).into()]).unwrap()
 }
 
 fn group() -> GroupId {

@@ -25,7 +25,7 @@ pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
         return out.raw((job.to_json() + "\n").as_bytes());
     }
     let is_due = matches!(job.state, JobState::Retrying | JobState::Waiting);
-    let record = job.record.as_ref();
+    let record = job.record.as_ref().map(|it| &it.record);
     let failure = job.failure.as_ref();
     let fields = [
         ("id", Some(job.id.clone())),
@@ -60,7 +60,7 @@ impl JobTable {
         if self.out.is_json() {
             return job(status, self.out);
         }
-        let payload = status.record.as_ref().map(|it| payload_to_json(&it.value));
+        let payload = status.record.as_ref().map(|it| payload_to_json(&it.record.value));
         let outcome = status.result.as_deref().map(payload_to_json);
         let outcome = outcome.or_else(|| status.failure.as_ref().map(|it| it.error.clone()));
         let cells = [status.time.map(time), payload.map(excerpt), outcome.map(excerpt)];

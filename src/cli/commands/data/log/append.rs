@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use zmesh::Headers;
-use zmesh::log::{Accepted, Error, InvalidRecord, Record, Refusal, Scheduling, Topic};
+use zmesh::log::{Accepted, Error, InvalidRecord, Record, Refusal, Scheduling, Topic, WithHeaders};
 use zmesh::replica::Acks;
 use zmesh_commands::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 
@@ -164,7 +164,7 @@ impl SequentialAppender<'_> {
     /// Appends records from standard input. If one is rejected, the records before it are still
     /// appended.
     async fn append_batch(&mut self, batch: &[InputRecord]) -> Result<(), Failure> {
-        let records: Vec<Record> = batch.iter().map(|found| found.record.clone()).collect();
+        let records: Vec<WithHeaders> = batch.iter().map(|found| found.record.clone()).collect();
         let Err(error) = self.append(&records).await? else { return Ok(()) };
         let Some((at, reason)) = culprit(&error, &records) else { return Err(self.failed(error)) };
         if at > 0
@@ -188,7 +188,7 @@ impl SequentialAppender<'_> {
 
     /// Appends one batch atomically. The outer error reports an interrupt, the inner one a failed
     /// append.
-    async fn append(&mut self, records: &[Record]) -> Result<Result<(), Error>, Failure> {
+    async fn append(&mut self, records: &[WithHeaders]) -> Result<Result<(), Error>, Failure> {
         if let Some(scheduling) = self.args.when.apply(|| self.topic.append_batch(records.to_vec()))
         {
             return self.schedule(scheduling.acks(self.args.acks.unwrap_or_default())).await;
@@ -233,15 +233,15 @@ impl SequentialAppender<'_> {
 }
 
 /// If a single record caused the batch to be rejected, returns its index and the reason.
-fn culprit(error: &Error, records: &[Record]) -> Option<(usize, String)> {
-    let find = |is_invalid: &dyn Fn(&Record) -> bool| records.iter().position(is_invalid);
-    let key_bytes = |it: &Record| it.key.as_ref().map_or(1, |key| key.len());
+fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
+    let find = |is_invalid: &dyn Fn(&WithHeaders) -> bool| records.iter().position(is_invalid);
+    let key_bytes = |it: &WithHeaders| it.record.key.as_ref().map_or(1, |key| key.len());
     if let Error::InvalidRecord(InvalidRecord::Key) = error {
         let at = find(&|record| !(1..=KEY_BYTES_MAX).contains(&key_bytes(record)))?;
         return Some((at, format!("its key has {} bytes; {error}", key_bytes(&records[at]))));
     }
     if let Error::Refused(Refusal::KeyMissing) = error {
-        return Some((find(&|it| it.key.is_none())?, error.to_string()));
+        return Some((find(&|it| it.record.key.is_none())?, error.to_string()));
     }
     let (limit, reason) = if let Error::Refused(Refusal::TooLarge { limit }) = error {
         (*limit, error.to_string())

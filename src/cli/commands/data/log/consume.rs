@@ -278,7 +278,7 @@ impl RecordHandler {
     fn print(&self, delivery: &Delivery) -> Result<(), Failure> {
         let Delivery { offset, timestamp, ref record, .. } = *delivery;
         let stored = Stored { offset, timestamp, record: record.clone() };
-        print::records(self.out, &[stored], |_| None)
+        print::records(self.out, &[(stored, delivery.headers().clone())], |_| None)
     }
 
     /// Runs the command for one record.
@@ -301,11 +301,11 @@ impl RecordHandler {
             Some(key) if !key.contains(&0) => command.env("ZMESH_KEY", OsStr::from_bytes(key)),
             Some(_) | None => command.env_remove("ZMESH_KEY"),
         };
-        match &delivery.record.headers {
+        match delivery.headers() {
             headers if headers.is_empty() => command.env_remove("ZMESH_HEADERS"),
             headers => command.env("ZMESH_HEADERS", json!(headers).to_string()),
         };
-        if ResultKey::of(&self.topic, &delivery.record.headers).is_some() {
+        if ResultKey::of(&self.topic, delivery.headers()).is_some() {
             command.stdout(Stdio::piped());
         }
         if self.time_limit.is_some() {

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use serde_json::json;
-use zmesh::log::Stored;
 use zmesh::log::groups::{DeadLetter, DeadRecord, Group, GroupError, JobFailure, Outcome};
 
 use super::unprocessed::{Consent, counted};
@@ -78,10 +77,10 @@ pub(super) async fn inspect(args: &OffsetArgs, context: &Context) -> Result<(), 
 }
 
 fn print_record(dead: &DeadRecord, out: Output) -> Result<(), Failure> {
-    let DeadRecord { offset, tries, stored, failure, .. } = dead;
+    let DeadRecord { offset, tries, stored, headers, failure, .. } = dead;
     if out.is_json() {
         let removed = || json!({ "offset": offset, "removed": true });
-        let mut fields = stored.as_ref().map_or_else(removed, Stored::to_json);
+        let mut fields = stored.as_ref().map_or_else(removed, |it| it.to_json_with(headers));
         fields["tries"] = json!(tries);
         if let Some(failure) = failure {
             fields["failure"] = json!(failure);
@@ -96,7 +95,7 @@ fn print_record(dead: &DeadRecord, out: Output) -> Result<(), Failure> {
         lines.push(format!("error   {}", one_line(error)));
     }
     match stored {
-        Some(stored) => lines.extend(print::fields(&stored.record)),
+        Some(stored) => lines.extend(print::fields(&stored.record, headers)),
         None => lines.push("the record was removed by compaction or retention".to_owned()),
     }
     out.text(&(lines.join("\n") + "\n\n"))

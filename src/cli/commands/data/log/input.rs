@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use zmesh::Headers;
-use zmesh::log::Record;
+use zmesh::log::{Record, WithHeaders};
 use zmesh_base::text;
 use zmesh_commands::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
 use zmesh_protocol::json::Coding;
@@ -90,7 +90,7 @@ impl FromStr for Delimiter {
 pub(super) struct InputRecord {
     /// The line number, starting at 1.
     pub(super) line: u64,
-    pub(super) record: Record,
+    pub(super) record: WithHeaders,
 }
 
 /// Reads records sequentially.
@@ -133,7 +133,7 @@ impl InputReader {
         }
     }
 
-    fn record(&self, bytes: Vec<u8>) -> Result<Record, Failure> {
+    fn record(&self, bytes: Vec<u8>) -> Result<WithHeaders, Failure> {
         if self.format.json_lines {
             return from_json(&bytes).map_err(|reason| self.line_error(&reason));
         }
@@ -144,11 +144,11 @@ impl InputReader {
             };
             let key = bytes[..at].to_vec();
             let value = bytes[at + delimiter.len()..].to_vec();
-            return Ok(Record::with_key(key, value));
+            return Ok(Record::with_key(key, value).into());
         }
         Ok(match &self.key {
-            Some(key) => Record::with_key(key.clone(), bytes),
-            None => Record::new(bytes),
+            Some(key) => Record::with_key(key.clone(), bytes).into(),
+            None => Record::new(bytes).into(),
         })
     }
 
@@ -235,7 +235,7 @@ struct Line {
     _bookmark: IgnoredAny,
 }
 
-fn from_json(line: &[u8]) -> Result<Record, String> {
+fn from_json(line: &[u8]) -> Result<WithHeaders, String> {
     let line: Line = serde_json::from_slice(line).map_err(|error| {
         let text = error.to_string();
         // The parser sees one line at a time, so its line number is always 1.
@@ -261,7 +261,7 @@ mod tests {
         let input = Cursor::new(input.to_vec());
         let mut reader = InputReader::new(input, format.clone(), None, Headers::new());
         let found = std::iter::from_fn(|| reader.read().transpose());
-        found.map(|found| Ok(found?.record)).collect()
+        found.map(|found| Ok(found?.record.record)).collect()
     }
 
     fn values(input: &[u8]) -> Vec<Vec<u8>> {

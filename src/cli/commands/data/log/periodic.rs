@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use zmesh::ErrorCode;
 use zmesh::config::Period;
 use zmesh::jobs::{Jobs, PeriodicStatus, Timing};
-use zmesh::log::{Record, Stored};
+use zmesh::log::{Record, Stored, WithHeaders};
 
 use super::{LogSession, mistyped, print};
 use crate::cli::arguments::headers::HeaderArgs;
@@ -103,11 +103,8 @@ async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure> {
         Some(Period(interval)) => Timing::every(interval),
         None => Timing::cron(args.cron.as_deref().unwrap_or_default(), &args.zone),
     };
-    let record = Record {
-        key: args.key.clone().map(Into::into),
-        value: args.value.clone().into(),
-        headers: args.headers.headers()?,
-    };
+    let record = Record { key: args.key.clone().map(Into::into), value: args.value.clone().into() };
+    let record = record.with_headers(args.headers.headers()?);
     let NameArgs { topic, name, .. } = &args.job;
     let (session, jobs) = args.job.open().await?;
     let log = session.log.clone();
@@ -140,7 +137,7 @@ async fn show(args: &NameArgs, context: &Context) -> Result<(), Failure> {
         return context.out.json(&row);
     }
     let cells = Row::COLUMNS.iter().zip(row.cells()).map(|(name, it)| format!("{name:8}{it}"));
-    let record = row.0.record.iter().flat_map(print::fields);
+    let record = row.0.record.iter().flat_map(|it| print::fields(&it.record, &it.headers));
     context.out.text(&Vec::from_iter(cells.chain(record)).join("\n"))
 }
 
@@ -163,9 +160,9 @@ fn to_json(job: &PeriodicStatus) -> Value {
         "topic": topic, "name": name, "timing": timing, "skip_overlap": skips_overlap,
         "next": next, "runs": runs, "missed": missed, "skipped": skipped,
     });
-    if let Some(record) = &job.record {
+    if let Some(WithHeaders { record, headers, .. }) = &job.record {
         let stored = Stored { offset: 0, timestamp: 0, record: record.clone() };
-        let content = stored.to_json();
+        let content = stored.to_json_with(headers);
         // Only a run has an offset and a timestamp.
         let content = content.as_object().into_iter().flatten();
         for (name, value) in content.filter(|it| it.0 != "offset" && it.0 != "timestamp") {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use zmesh::Headers;
 use zmesh::jobs::QueueSummary;
 use zmesh::log::{Bookmark, Record, Stored};
 
@@ -12,13 +13,13 @@ use crate::cli::output::terminal::one_line;
 /// Prints one line per record: its value, with a prefix on a terminal, or all fields as JSON.
 pub(super) fn records(
     out: Output,
-    records: &[Stored],
+    records: &[(Stored, Headers)],
     bookmark: impl Fn(u64) -> Option<Bookmark>,
 ) -> Result<(), Failure> {
     let mut lines = Vec::new();
-    for stored in records {
+    for (stored, headers) in records {
         if out.is_json() {
-            let mut record = stored.to_json();
+            let mut record = stored.to_json_with(headers);
             if let Some(bookmark) = bookmark(stored.offset + 1) {
                 record["bookmark"] = bookmark.to_string().into();
             }
@@ -48,10 +49,9 @@ pub(crate) fn time(unix_ms: u64) -> String {
 }
 
 /// Returns a line for the key, each header and the value of a record.
-pub(super) fn fields(record: &Record) -> Vec<String> {
+pub(super) fn fields(record: &Record, headers: &Headers) -> Vec<String> {
     let key = record.key.iter().map(|key| format!("key     {}", one_line(key)));
-    let headers =
-        record.headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
+    let headers = headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
     key.chain(headers).chain([format!("value   {}", one_line(&record.value))]).collect()
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use zmesh::Headers;
 use zmesh::config::Period;
 use zmesh::log::{Cursor, Error, Lag, OnLag, ReadLimits, Refusal, Start, Stored, Tail, Topic};
 
@@ -266,7 +267,7 @@ impl TopicPrinter {
             let read = tokio::select! {
                 biased;
                 () = interrupted() => return Err(interrupted_early()),
-                read = self.topic.read(next, limits) => read,
+                read = self.topic.read_with_headers(next, limits) => read,
             };
             if let (Err(Error::Refused(Refusal::OffsetTooOld { first })), 1..) = (&read, restarts) {
                 next = *first;
@@ -274,12 +275,13 @@ impl TopicPrinter {
                 restarts -= 1;
                 continue;
             }
-            let page = read.map_err(|error| self.failed(error))?;
+            let (page, headers) = read.map_err(|error| self.failed(error))?;
             end = end.min(page.end);
             restarts = 0;
-            let records = page.records.into_iter().take_while(|stored| stored.offset < end);
+            let records = page.records.into_iter().zip(headers);
+            let records = records.take_while(|(stored, _)| stored.offset < end);
             let records = Vec::from_iter(records);
-            let Some(last) = records.last() else { break };
+            let Some((last, _)) = records.last() else { break };
             next = last.offset + 1;
             left = left.saturating_sub(records.len() as u64);
             self.print(&records)?;
@@ -337,7 +339,7 @@ impl TopicPrinter {
             match next {
                 Ok(record) => {
                     progress.unprinted = Some(record.offset);
-                    self.print(&[record])?;
+                    self.print(&[(record, tail.headers().clone())])?;
                     progress.unprinted = None;
                 }
                 // Keep tailing after a transient error.
@@ -377,7 +379,7 @@ impl TopicPrinter {
         }
     }
 
-    fn print(&self, records: &[Stored]) -> Result<(), Failure> {
+    fn print(&self, records: &[(Stored, Headers)]) -> Result<(), Failure> {
         let bookmark = |offset| self.topic.bookmark(offset).filter(|_| self.has_bookmarks);
         print::records(self.out, records, bookmark)
     }

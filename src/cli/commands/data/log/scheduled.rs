@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::log::{Appending, Error, Scheduled, ScheduledRecord, Scheduling};
+use zmesh::log::{Appending, Error, Scheduled, ScheduledRecord, Scheduling, WithHeaders};
 use zmesh_base::timestamp::parse_due;
 
 use super::LogSession;
@@ -154,7 +154,7 @@ impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["id", "due", "key", "value"];
 
     fn cells(&self) -> Vec<String> {
-        let record = self.0.record.clone().unwrap_or_default();
+        let WithHeaders { record, .. } = self.0.record.clone().unwrap_or_default();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let key = text(&record.key.unwrap_or_default());
         vec![self.0.id.to_string(), time(self.0.due), key, text(&record.value)]

@@ -12,7 +12,7 @@ use zmesh_commands::kv::{Condition, InvalidCommand, Operation, StepResult, Unmet
 use zmesh_commands::log::consumers::table::JobCheck;
 use zmesh_commands::log::relayed::{Parcel, RelayedOffset};
 use zmesh_commands::log::schedule::Due;
-use zmesh_commands::log::{Record, is_name};
+use zmesh_commands::log::{WithHeaders, is_name};
 use zmesh_mesh::internals::*;
 
 use crate::kv::client::write::issued_number;
@@ -92,8 +92,8 @@ pub struct Committed {
 
 #[derive(Clone, Debug, Default)]
 struct Branch {
-    appends: Vec<(Topic, Vec<Record>)>,
-    scheduled: Vec<(Topic, Record, Due)>,
+    appends: Vec<(Topic, Vec<WithHeaders>)>,
+    scheduled: Vec<(Topic, WithHeaders, Due)>,
     claims: Vec<Claim>,
 }
 
@@ -117,7 +117,7 @@ impl From<SystemTime> for DeliveryTime {
 impl Txn {
     /// Appends a record to `topic` if all conditions hold. A missing topic is created, unless the
     /// handle is for an [existing](Topic::existing) one: then the record waits for it.
-    pub fn then_append(self, topic: &Topic, record: Record) -> OutboxTxn {
+    pub fn then_append(self, topic: &Topic, record: impl Into<WithHeaders>) -> OutboxTxn {
         OutboxTxn::from(self).then_append(topic, record)
     }
 
@@ -126,7 +126,7 @@ impl Txn {
     pub fn then_schedule(
         self,
         topic: &Topic,
-        record: Record,
+        record: impl Into<WithHeaders>,
         when: impl Into<DeliveryTime>,
     ) -> OutboxTxn {
         OutboxTxn::from(self).then_schedule(topic, record, when)
@@ -142,7 +142,7 @@ impl Txn {
     }
 
     /// Like [`then_append`](Self::then_append), if any condition fails.
-    pub fn otherwise_append(self, topic: &Topic, record: Record) -> OutboxTxn {
+    pub fn otherwise_append(self, topic: &Topic, record: impl Into<WithHeaders>) -> OutboxTxn {
         OutboxTxn::from(self).otherwise_append(topic, record)
     }
 
@@ -181,8 +181,8 @@ impl OutboxTxn {
     }
 
     /// See [`Txn::then_append`].
-    pub fn then_append(mut self, topic: &Topic, record: Record) -> Self {
-        self.branches[0].append(topic, record);
+    pub fn then_append(mut self, topic: &Topic, record: impl Into<WithHeaders>) -> Self {
+        self.branches[0].append(topic, record.into());
         self
     }
 
@@ -190,10 +190,10 @@ impl OutboxTxn {
     pub fn then_schedule(
         mut self,
         topic: &Topic,
-        record: Record,
+        record: impl Into<WithHeaders>,
         when: impl Into<DeliveryTime>,
     ) -> Self {
-        self.branches[0].scheduled.push((topic.clone(), record, when.into().0));
+        self.branches[0].scheduled.push((topic.clone(), record.into(), when.into().0));
         self
     }
 
@@ -201,10 +201,10 @@ impl OutboxTxn {
     pub fn otherwise_schedule(
         mut self,
         topic: &Topic,
-        record: Record,
+        record: impl Into<WithHeaders>,
         when: impl Into<DeliveryTime>,
     ) -> Self {
-        self.branches[1].scheduled.push((topic.clone(), record, when.into().0));
+        self.branches[1].scheduled.push((topic.clone(), record.into(), when.into().0));
         self
     }
 
@@ -231,8 +231,8 @@ impl OutboxTxn {
     }
 
     /// See [`Txn::otherwise_append`].
-    pub fn otherwise_append(mut self, topic: &Topic, record: Record) -> Self {
-        self.branches[1].append(topic, record);
+    pub fn otherwise_append(mut self, topic: &Topic, record: impl Into<WithHeaders>) -> Self {
+        self.branches[1].append(topic, record.into());
         self
     }
 
@@ -355,7 +355,7 @@ impl IntoFuture for OutboxTxn {
 }
 
 impl Branch {
-    fn append(&mut self, topic: &Topic, record: Record) {
+    fn append(&mut self, topic: &Topic, record: WithHeaders) {
         match self.appends.iter_mut().find(|(known, _)| known.name() == topic.name()) {
             Some((_, records)) => records.push(record),
             None => self.appends.push((topic.clone(), vec![record])),
@@ -404,7 +404,7 @@ impl Branch {
     }
 }
 
-async fn checked_parcel(topic: &Topic, records: &[Record]) -> Result<Parcel, Error> {
+async fn checked_parcel(topic: &Topic, records: &[WithHeaders]) -> Result<Parcel, Error> {
     if !is_name(topic.name().as_bytes()) {
         return Err(InvalidCommand::Name.into());
     }

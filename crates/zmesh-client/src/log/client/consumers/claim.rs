@@ -43,7 +43,7 @@ impl Claim {
                 let limits = ReadLimits { records: 1, ..ReadLimits::default() };
                 // A receipt is text, and must not claim a record that is still to come.
                 match topic.read_of(Some(origin), offset, limits).await {
-                    Ok((_, page)) if page.records.is_empty() => {
+                    Ok((_, page, _)) if page.records.is_empty() => {
                         // A subject index may have removed the last records.
                         if !page.gaps || topic.lookup(topic.clock().now()).await?.1.next <= offset {
                             return Err(GroupError::Stale { offset });

@@ -11,6 +11,8 @@ use zmesh_commands::log::consumers::table::{
 use zmesh_commands::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_protocol::codec::{Malformed, Row};
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 use super::error::GroupError;
 use super::group::Group;
@@ -34,6 +36,8 @@ pub struct DeadRecord {
     pub tries: u32,
     /// The record, or `None` if compaction or retention has removed it.
     pub stored: Option<Stored>,
+    /// The headers of the record.
+    pub headers: Headers,
     /// Its last attempt, if the log has recorded that.
     pub failure: Option<JobFailure>,
 }
@@ -165,16 +169,18 @@ impl Group {
         let limits = ReadLimits { records, ..ReadLimits::PAGE };
         let mut found = BTreeMap::new();
         match self.topic().read_of(Some(of), first.offset, limits).await {
-            Ok((_, page)) => found.extend(page.records.into_iter().map(|it| (it.offset, it))),
+            Ok((_, page, headers)) => {
+                found.extend(page.records.into_iter().zip(headers).map(|it| (it.0.offset, it)));
+            }
             Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => {}
             Err(error) => return Err(error.into()),
         }
         let read_to = found.last_key_value().map_or(first.offset, |(offset, _)| *offset);
         let letters = &letters[..letters.partition_point(|letter| letter.offset <= read_to)];
         let dead = letters.iter().map(|&DeadLetter { offset, tries }| {
-            let stored = found.remove(&offset);
+            let (stored, headers) = found.remove(&offset).unzip();
             let failure = failures.remove(&offset);
-            DeadRecord { offset, tries, stored, failure }
+            DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default(), failure }
         });
         Ok(dead.collect())
     }
@@ -267,6 +273,7 @@ impl DeadReader {
         while page.len() < letters.len() && bytes < PAGE_BYTES_MAX {
             for dead in self.group.read_dead(origin, &letters[page.len()..], &mut failures).await? {
                 bytes += dead.stored.as_ref().map_or(0, |stored| stored.record.bytes());
+                bytes += dead.headers.as_bytes().len();
                 page.push(dead);
             }
         }

@@ -18,6 +18,7 @@ use zmesh_base::{Effect, Time, internals};
 use zmesh_commands::log::Record;
 use zmesh_commands::log::consumers::{BATCH_MAX, Outcome, Settlement, TIMEOUT_MAX, Verdict};
 use zmesh_mesh::lifecycle::pending_count::Counted;
+use zmesh_protocol::headers::Headers;
 
 use super::FailureText;
 use super::claim::{Claim, Claimed};
@@ -42,6 +43,7 @@ pub struct Delivery {
     pub timestamp: u64,
     /// The delivery attempt, starting at 1.
     pub tries: u32,
+    headers: Headers,
     ticket: DeliveryTicket,
     pub(super) group: Arc<Group>,
     pub(super) origin: TopicOrigin,
@@ -110,13 +112,19 @@ impl Future for Confirmation {
 impl Delivery {
     pub(super) fn new(
         stored: Stored,
+        headers: Headers,
         tries: u32,
         ticket: DeliveryTicket,
         group: Arc<Group>,
         origin: TopicOrigin,
     ) -> Self {
         let Stored { offset, timestamp, record } = stored;
-        Self { record, offset, timestamp, tries, ticket, group, origin }
+        Self { record, offset, timestamp, tries, headers, ticket, group, origin }
+    }
+
+    /// The headers of the record.
+    pub fn headers(&self) -> &Headers {
+        &self.headers
     }
 
     /// Acknowledges the record. Returns once this is durable on a quorum; the record is then never

@@ -21,6 +21,7 @@ use zmesh_commands::log::consumers::{Delivered, Refusal, Settlement};
 use zmesh_commands::log::jobs::StopReason;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::lifecycle::Phase;
+use zmesh_protocol::headers::Headers;
 
 use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
 use super::error::GroupError;
@@ -305,8 +306,8 @@ impl FetchTask {
         let clock = self.consumer.node.clock();
         recent.refresh(member, clock.now());
         while let Some(from) = fetched.front().map(|(delivered, _)| delivered.offset) {
-            if let Some((origin, stored)) = recent.take(from) {
-                self.deliver(&mut fetched, origin, stored).await;
+            if let Some((origin, (stored, headers))) = recent.take(from) {
+                self.deliver(&mut fetched, origin, stored, headers).await;
                 continue;
             }
             let records = read_span(fetched.iter().map(|(delivered, _)| delivered.offset), gap);
@@ -339,7 +340,9 @@ impl FetchTask {
                 && let Some(batch) = page.batch_from(offset)
             {
                 match page.take(offset) {
-                    Some(stored) => self.deliver(&mut fetched, origin, stored).await,
+                    Some((stored, headers)) => {
+                        self.deliver(&mut fetched, origin, stored, headers).await
+                    }
                     // Missing records were compacted away.
                     None if offset < batch.start => {
                         compacted = offset..batch.start;
@@ -372,11 +375,12 @@ impl FetchTask {
         fetched: &mut VecDeque<(Delivered, DeliveryTicket)>,
         origin: TopicOrigin,
         stored: Stored,
+        headers: Headers,
     ) {
         let Some((Delivered { tries, .. }, ticket)) = fetched.pop_front() else { return };
         let group = Arc::clone(&self.group);
         // If the consumer was dropped, this releases the record.
-        self.buffer(Ok(Delivery::new(stored, tries, ticket, group, origin))).await;
+        self.buffer(Ok(Delivery::new(stored, headers, tries, ticket, group, origin))).await;
     }
 
     async fn buffer(&self, item: Result<Delivery, GroupError>) {

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use zmesh_base::{Clock, erased, internals};
 use zmesh_commands::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use zmesh_commands::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
+use zmesh_protocol::headers::Headers;
 
 use super::FailureText;
 use super::claim::{Claim, Claimed};
@@ -37,6 +38,8 @@ pub struct Receipt {
 pub struct Fetched {
     /// The record.
     pub record: Stored,
+    /// The headers of the record.
+    pub headers: Headers,
     /// How often the record has been delivered.
     pub tries: u32,
     /// What settles this delivery.
@@ -166,7 +169,8 @@ impl Group {
                 let last = distances.filter(|it| *it < 4 * given.len() as u64).max().unwrap_or(0);
                 let records = u32::try_from(last + 1).unwrap_or(1);
                 let limits = ReadLimits { records, ..ReadLimits::PAGE };
-                let (origin, page) = match self.topic().read_of(None, offset, limits).await {
+                let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await
+                {
                     // Retention removed the record; the consumer group will drop it too.
                     Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
                     read => read?,
@@ -177,13 +181,14 @@ impl Group {
                     return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
                 }
                 is_compacted = page.gaps && (!page.records.is_empty() || page.end <= offset);
-                ahead = page.records.into_iter().map(|it| (it.offset, (origin, it))).collect();
+                let records = page.records.into_iter().zip(headers);
+                ahead = records.map(|(it, headers)| (it.offset, (origin, it, headers))).collect();
             }
             match ahead.remove(&offset) {
-                Some((origin, record)) => {
+                Some((origin, record, headers)) => {
                     bytes += record.value().len();
                     let receipt = Receipt { member, delivery, record: Bookmark { origin, offset } };
-                    fetched.push(Fetched { record, tries, receipt });
+                    fetched.push(Fetched { record, headers, tries, receipt });
                 }
                 None if is_compacted => gone.push(Settlement { offset, delivery }),
                 None => unread.push(Settlement { offset, delivery }),

@@ -12,7 +12,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use zmesh_base::Time;
-use zmesh_commands::log::{Batch, InvalidRecord, Record};
+use zmesh_commands::log::{Batch, InvalidRecord, WithHeaders};
+use zmesh_protocol::headers::Headers;
 
 use crate::log::Stored;
 use crate::log::bookmark::TopicOrigin;
@@ -37,7 +38,7 @@ pub(super) struct DecodedPage {
 struct DecodedBatch {
     base: u64,
     timestamp: u64,
-    records: Vec<Option<Record>>,
+    records: Vec<Option<WithHeaders>>,
 }
 
 /// A cache of pages, oldest first, each with its expiry.
@@ -52,7 +53,7 @@ impl DecodedPage {
     pub(super) fn new(origin: TopicOrigin, batches: &[Batch]) -> Result<Self, InvalidRecord> {
         let mut page = Self { origin, batches: Vec::new(), bytes: 0, untaken: 0 };
         for batch in batches {
-            let records = Vec::from_iter(batch.decode()?.into_iter().map(Some));
+            let records = Vec::from_iter(batch.decode_with_headers()?.into_iter().map(Some));
             page.bytes += batch.encoded_bytes() + size_of_val(&records[..]);
             page.untaken += records.len();
             let Batch { base, timestamp, .. } = *batch;
@@ -66,13 +67,13 @@ impl DecodedPage {
         self.batches.get(self.position(offset)).map(DecodedBatch::offsets)
     }
 
-    pub(super) fn take(&mut self, offset: u64) -> Option<Stored> {
+    pub(super) fn take(&mut self, offset: u64) -> Option<(Stored, Headers)> {
         let position = self.position(offset);
         let DecodedBatch { base, timestamp, records } = self.batches.get_mut(position)?;
         let index = usize::try_from(offset.checked_sub(*base)?).ok()?;
-        let record = records[index].take()?;
+        let WithHeaders { record, headers } = records[index].take()?;
         self.untaken -= 1;
-        Some(Stored { offset, timestamp: *timestamp, record })
+        Some((Stored { offset, timestamp: *timestamp, record }, headers))
     }
 
     fn position(&self, offset: u64) -> usize {
@@ -107,7 +108,7 @@ impl RecentPages {
         }
     }
 
-    pub(super) fn take(&mut self, offset: u64) -> Option<(TopicOrigin, Stored)> {
+    pub(super) fn take(&mut self, offset: u64) -> Option<(TopicOrigin, (Stored, Headers))> {
         self.pages.iter_mut().rev().find_map(|(_, page)| Some((page.origin, page.take(offset)?)))
     }
 
@@ -126,7 +127,7 @@ mod tests {
 
     /// A page with batches of two records each, which start at `bases`.
     fn page(bases: &[u64], value_bytes: usize) -> DecodedPage {
-        let record = Record::new(vec![0; value_bytes]);
+        let record = WithHeaders::from(Record::new(vec![0; value_bytes]));
         let records = record::encode(&[record.clone(), record]).unwrap();
         let batch =
             |&base| Batch { base, timestamp: base * 10, count: 2, records: records.clone() };
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(batches, [Some(3..5), Some(3..5), Some(7..9), None]);
         let mut take_all = || {
             let taken = (0..12).filter_map(|offset| page.take(offset));
-            Vec::from_iter(taken.map(|stored| (stored.offset, stored.timestamp)))
+            Vec::from_iter(taken.map(|(stored, _)| (stored.offset, stored.timestamp)))
         };
         assert_eq!(take_all(), [(3, 30), (4, 30), (7, 70), (8, 70)]);
         assert_eq!(take_all(), []);

@@ -64,8 +64,8 @@ pub(super) fn taking(group: &str, records: u32) -> ExchangeRecords {
     ExchangeRecords { topic: valid("t"), group: valid(group), id: 0, verdicts: vec![], demand }
 }
 
-fn native(records: &[(Record, AppendTerms)]) -> Append {
-    Append::new("t", 0, &Vec::from_iter(records.iter().map(|it| it.0.clone()))).unwrap()
+fn native(records: &[(WithHeaders, AppendTerms)]) -> Append {
+    Append::with_headers("t", 0, &Vec::from_iter(records.iter().map(|it| it.0.clone()))).unwrap()
 }
 
 proptest! {

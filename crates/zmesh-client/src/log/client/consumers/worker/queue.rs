@@ -225,13 +225,13 @@ pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, lanes: Arc<[WorkerLane]>, 
 
 /// Runs a handler in the trace of its job.
 async fn handle(lane: &WorkerLane, job: Job) -> Result<(), String> {
-    let span = Span::job(job.group.topic().name(), &job.record.headers);
+    let span = Span::job(job.group.topic().name(), job.headers());
     handle_in(&span, lane, job).await.inspect_err(|error| span.failed(error))
 }
 
 async fn handle_in(span: &Span, lane: &WorkerLane, job: Job) -> Result<(), String> {
     let clock = job.group.topic().clock();
-    let context = Context::of(clock, None, job.record.headers.clone());
+    let context = Context::of(clock, None, job.headers().clone());
     let handling = catch_panic(span.run(context.scope(async { (lane.handler)(job).await })));
     let ended = match lane.time_limit.filter(|_| lane.is_cancelled) {
         Some(limit) => tokio::time::timeout(limit, handling)
