@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use zmesh::dump::{Export, Import, Reader};
-use zmesh::jobs::{Error, Jobs, PeriodicStatus, Timing};
+use zmesh::jobs::{Error, JobState, Jobs, PeriodicStatus, Timing};
 use zmesh::kv::{Kv, Operation};
 use zmesh::log::groups::{Group, GroupOptions, Job, JobError, Start};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
@@ -332,4 +332,16 @@ async fn trace_follows_a_call_through_its_job_to_the_next_call() {
         node.call::<_, String>("order", &()).header("traceparent", TRACE).await.unwrap(),
         TRACE
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_with_the_headers_of_a_delayed_one_has_its_own_id() {
+    let World { node, site: _site, .. } = World::start(0).await;
+    let queue = Jobs::queue(&node, "mails");
+    let delayed = queue.enqueue(&1).after(MINUTE).await.unwrap();
+    let record = delayed.status().await.unwrap().record.unwrap();
+    let copy = queue.enqueue_record(record).await.unwrap();
+
+    let waiting = queue.list(JobState::Waiting, None, None).await.unwrap().jobs;
+    assert_eq!(Vec::from_iter(waiting.into_iter().map(|job| job.id)), [copy.id()]);
 }

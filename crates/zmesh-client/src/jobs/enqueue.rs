@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use zmesh_commands::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
 use zmesh_commands::log::schedule::Due;
-use zmesh_commands::log::{Record, Refusal, WithHeaders};
+use zmesh_commands::log::{Record, Refusal, SCHEDULED_HEADER, WithHeaders};
 use zmesh_mesh::internals::*;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::replica::submission::IdempotencyKey;
 
 use super::id::JobId;
@@ -158,6 +159,10 @@ async fn append(
     let tokens = (0..records.len() as u128).map(|number| first_token.wrapping_add(number));
     for (record, token) in records.iter_mut().zip(tokens.clone()) {
         let header = format!("{token:032x} {keep}");
+        // The headers may be those of a job that was delayed, and this one would be listed by its id.
+        if record.headers.get(SCHEDULED_HEADER).is_some() {
+            record.headers = record.headers.without(SCHEDULED_HEADER);
+        }
         record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
     }
     // An older handle may still be bound to a topic that has been recreated.
