@@ -21,6 +21,7 @@ mod jobs;
 mod leased;
 mod line;
 mod outbox;
+mod pending;
 mod piece;
 mod reader;
 mod rows;

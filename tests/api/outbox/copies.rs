@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use zmesh::dump::{Import, Reader};
+use tokio::time::sleep;
+use zmesh::dump::{Counts, Import, Reader};
 use zmesh::kv::Error;
 use zmesh::log::groups::{Group, GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Record, Start};
@@ -94,6 +95,50 @@ async fn restored_topic_delivers_to_no_consumer_group_until_its_hold_is_ended() 
     }
 }
 
+/// Restores the dump's topic `mails` under a name, and returns the number of records that it lacked.
+async fn restore_mails(site: &Site, (text, counts): &(Vec<u8>, Counts), name: &str) -> u64 {
+    let mut import = Import::new(&site.node).select(DumpSelection::default().topic("mails", name));
+    import.check(|| Reader::new(&text[..])).await.unwrap();
+    import.run(Reader::new(&text[..]).unwrap(), *counts, &mut |_, _, _| {}).await.unwrap();
+    let planned = &import.plan().topics[0];
+    planned.records - planned.existing_records
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_brings_back_each_record_that_a_transaction_has_scheduled_once() {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let site = Site::start().await;
+    let mails = site.log.topic("mails");
+    mails.append(Record::new("first")).await.unwrap();
+    for (value, minutes) in [("lost", 1), ("blocked", 3), ("later", 60), ("later", 60)] {
+        let txn = site.kv.txn();
+        let existing = mails.clone().existing();
+        txn.then_schedule(&existing, Record::new(value), MINUTE * minutes).await.unwrap();
+    }
+    let dump = dump(&site).await;
+    assert_eq!(restore_mails(&site, &dump, "mails").await, 0);
+    // One record is deleted with the topic, one then waits for the topic, and two are not due yet.
+    sleep(MINUTE * 2).await;
+    mails.delete().await.unwrap();
+    sleep(MINUTE * 2).await;
+    assert_eq!(restore_mails(&site, &dump, "mails").await, 2);
+
+    // The second restore of a copy finds what the first has left in the outbox.
+    assert_eq!(restore_mails(&site, &dump, "copy").await, 5);
+    site.drained().await;
+    sleep(MINUTE).await;
+    site.log.topic("copy").delete().await.unwrap();
+    assert_eq!(restore_mails(&site, &dump, "copy").await, 3);
+    assert_eq!(restore_mails(&site, &dump, "copy").await, 0);
+
+    sleep(MINUTE * 60).await;
+    for name in ["mails", "copy"] {
+        let mut values = site.values(name).await;
+        values.sort();
+        assert_eq!(values, ["blocked", "first", "later", "later", "lost"], "{name}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn hold_of_a_restored_topic_survives_a_dump() {
     let source = Site::start().await;
@@ -147,7 +192,7 @@ async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records(
     })
     .await;
     // The keys get ahead of both topics, whose mirrors have noticed them.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     running[..2].iter().for_each(|task| task.abort());
     let late = source.log.topic("late").existing();
     source.kv.txn().then_append(&late, Record::new("waits")).await.unwrap();
@@ -158,7 +203,7 @@ async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records(
         (count.value == wanted.as_ref()?.value).then_some(())
     })
     .await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     running[2].abort();
 
     let mut promotions = Vec::new();
@@ -186,7 +231,7 @@ async fn deleted_consumer_group_is_forgotten_and_its_consumers_are_refused() {
     let bytes = async || site.kv.state().await.unwrap().bytes;
     let before = bytes().await;
     group.delete().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(70)).await;
+    sleep(Duration::from_secs(70)).await;
     assert!(bytes().await < before);
     for job in [&zombie, &current] {
         let refused = site.process(job).await.unwrap_err();

@@ -14,6 +14,7 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::line::TopicPlace;
 use super::outbox::OutboxPart;
+use super::pending::PresentEntries;
 use super::piece::Piece;
 use super::rows::WholeKeys;
 use super::selection::is_bucket;
@@ -96,6 +97,7 @@ pub struct Import {
     kept_groups: Vec<(String, String)>,
     /// Empty unless the dump was checked.
     ahead: DumpPreview,
+    entries: PresentEntries,
     /// The subject indexes whose options wait for the consumer groups.
     indexes: Vec<RestoredIndex>,
 }
@@ -128,6 +130,7 @@ impl Import {
             revived: Vec::new(),
             kept_groups: Vec::new(),
             ahead: DumpPreview::default(),
+            entries: PresentEntries::default(),
             indexes: Vec::new(),
         }
     }
@@ -342,6 +345,10 @@ impl Import {
             self.restore_policy(reader.take_policy()?).await?;
             self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         }
+        if !self.ahead.has_no_pending_records {
+            let is_resumed = mark.unfinished(None).is_some();
+            self.entries = PresentEntries::read(&self.kv, is_resumed).await?;
+        }
         self.keys = RestoredKeys::new(&self.kv, replacing, usage.time);
         self.keys.begin(&mark, earlier).await?;
         self.is_unfinished = true;
@@ -476,7 +483,8 @@ impl Import {
         ) {
             self.complete_indexes().await?;
         }
-        self.written.records += part.restore(&self.kv, &self.log, &mut self.kept_groups).await?;
+        let restored = part.restore(&self.kv, &self.log, &mut self.kept_groups, &mut self.entries);
+        self.written.records += restored.await?;
         Ok(())
     }
 
@@ -500,6 +508,9 @@ impl Import {
         index: Option<Box<DumpedIndex>>,
         place: Option<TopicPlace>,
     ) -> Result<Restored, ImportError> {
+        if !self.ahead.has_no_pending_records {
+            self.entries.note_topic(&self.log.topic(&name)).await?;
+        }
         let continues = self.mode().continues_topics();
         let mut topic = Restored::begin(&self.log, name.clone(), options, continues).await?;
         topic.keeps_options = self.ahead.intact.contains_key(&name);

@@ -10,17 +10,16 @@ use super::group::DumpedGroup;
 use super::line::{
     Blob, CursorLine, FeedLine, JobsLine, PendingLine, PeriodicLine, QueueLine, RecordLine,
 };
+use super::pending::{EntryOrigin, PresentEntries};
 use crate::codec::{Row, Wire};
 use crate::feed_repair;
-use crate::kv::command::outbox::{Feed, Lane};
+use crate::kv::command::outbox::Feed;
 use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
-use crate::kv::outbox::{SOURCE, entry_row, number};
 use crate::kv::table::{AddFeed, DeclareSchedule};
-use crate::kv::{self, KeyRange, Kv, OutboxCommand};
+use crate::kv::{self, Kv, OutboxCommand};
 use crate::log::positions::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{self, Log, QueueOptions, Record, Refusal, TopicOptions, is_name};
-use crate::mirror::WaitingEntry;
 use crate::replica::ClientError;
 
 /// A part of the outbox, as it is restored.
@@ -33,15 +32,6 @@ pub(super) enum OutboxPart {
     Pending(Parcel, EntryOrigin),
     Periodic(Box<StoredSchedule>),
     Queue(QueueLine),
-}
-
-/// The entry that pending records were dumped from.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct EntryOrigin {
-    store: u64,
-    sequence: u128,
-    topic_id: Option<u64>,
-    due: Option<u64>,
 }
 
 impl OutboxPart {
@@ -132,6 +122,7 @@ impl OutboxPart {
         kv: &Kv,
         log: &Log,
         kept: &mut Vec<(String, String)>,
+        present: &mut PresentEntries,
     ) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
         match self {
@@ -163,12 +154,9 @@ impl OutboxPart {
             }
             Self::Pending(parcel, entry) => {
                 let count = parcel.count;
-                let EntryOrigin { store: origin, sequence, due, .. } = entry;
-                if !entry.is_present(kv, log, &parcel.topic).await? {
-                    kv.change_outbox(
-                        &WaitingEntry { origin, sequence, due, parcel }.into_command(source),
-                    )
-                    .await?;
+                if !present.has(kv, log, &parcel, entry).await? {
+                    let waiting = entry.restored(log, parcel).await?;
+                    kv.change_outbox(&waiting.into_command(source)).await?;
                 }
                 return Ok(count.into());
             }
@@ -203,37 +191,6 @@ async fn restore_queue(log: &Log, line: QueueLine) -> Result<(), kv::Error> {
         note_deleted(&topic, group).await?;
     }
     Ok(())
-}
-
-impl EntryOrigin {
-    /// Whether the cluster is the one that was dumped, and has the entry in its outbox or its topic.
-    async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, kv::Error> {
-        if source_of(kv).await? != Some(self.store) {
-            return Ok(false);
-        }
-        // A delayed entry is either still in the outbox, or has been released since.
-        if self.due.is_some() {
-            return Ok(true);
-        }
-        // The outbox comes first, because an entry leaves it only after the log has received it.
-        if row_value(kv, entry_row(&Lane::records(topic.clone()), self.sequence)).await?.is_some() {
-            return Ok(true);
-        }
-        let topic = log.topic(String::from_utf8_lossy(topic).into_owned());
-        let intake = topic.intake(self.store).await?;
-        // The log's mark outlives the deletion of the topic, but the records do not.
-        let is_same = intake.view.is_some_and(|view| self.topic_id.is_none_or(|id| id == view.id));
-        Ok(is_same && intake.through >= self.sequence)
-    }
-}
-
-/// The store's id in the log, if it has ever used its outbox.
-pub(super) async fn source_of(kv: &Kv) -> Result<Option<u64>, kv::Error> {
-    Ok(row_value(kv, SOURCE.into()).await?.map(|value| number(Some(&value[..]))))
-}
-
-async fn row_value(kv: &Kv, row: Bytes) -> Result<Option<Bytes>, kv::Error> {
-    Ok(kv.rows().list(KeyRange::key(row)).await?.entries.pop().map(|row| row.value))
 }
 
 fn record_of(

@@ -22,7 +22,7 @@ use super::ExportError;
 use super::groups::DumpedGroups;
 use super::queues::DumpedQueues;
 use super::subjects::DumpedIndexes;
-use crate::dump::outbox::source_of;
+use crate::dump::pending::source_of;
 use crate::kv::whole::{Pin, PinnedView, concurrently};
 use crate::kv::{self, Kv, Revision};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};

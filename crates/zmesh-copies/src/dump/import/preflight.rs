@@ -20,6 +20,7 @@ use super::topic::Restored;
 use crate::dump::jobs::ancestry;
 use crate::dump::line::TopicPlace;
 use crate::dump::outbox::OutboxPart;
+use crate::dump::pending::{EntryOrigin, PresentEntries};
 use crate::dump::piece::Piece;
 use crate::dump::rows::WholeKeys;
 use crate::dump::selection::is_bucket;
@@ -31,6 +32,7 @@ use crate::kv::whole::{
 };
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::position::HOLD;
+use crate::log::relayed::Parcel;
 use crate::log::{self, Log, Topic, TopicOptions};
 use crate::mirror::target;
 use crate::subjects::index_of;
@@ -59,6 +61,8 @@ pub(super) struct DumpPreview {
     /// dump's consumer groups that it has.
     pub(super) intact: BTreeMap<String, BTreeSet<String>>,
     pub(super) checksum: Option<u32>,
+    /// Whether the outbox need not be read. That is not known of a dump that was not checked.
+    pub(super) has_no_pending_records: bool,
 }
 
 /// The topics of the cluster that have a subject index in the dump.
@@ -105,6 +109,8 @@ struct CheckedTopics {
     lacking_groups: BTreeSet<String>,
     /// Those that were dumped from this very cluster.
     own: BTreeSet<String>,
+    /// Read at the first pending record.
+    entries: Option<PresentEntries>,
 }
 
 impl Preflight<'_> {
@@ -143,6 +149,7 @@ impl Preflight<'_> {
             }
         }
         needs.ahead.checksum = Some(pieces.reader().checksum());
+        needs.ahead.has_no_pending_records = topics.entries.is_none();
         drop(pieces);
         self.end_topic(&mut topics)?;
         needs.ahead.intact = self.plan_holds(&mut topics, keys > 0).await?;
@@ -181,11 +188,8 @@ impl Preflight<'_> {
                 self.end_topic(topics)?;
                 return self.begin_topic(topics, name, options, index, place).await;
             }
-            (Piece::Outbox(OutboxPart::Pending(parcel, _)), _) => {
-                let mut planned =
-                    topics.planned.iter_mut().filter(|it| it.name.as_bytes() == parcel.topic);
-                planned.next().into_iter().for_each(|it| it.records += u64::from(parcel.count));
-                return Ok(());
+            (Piece::Outbox(OutboxPart::Pending(parcel, entry)), _) => {
+                return self.check_pending(topics, &parcel, entry).await;
             }
             (Piece::Outbox(OutboxPart::Group(group)), _) => {
                 let Some(groups) = topics.used.get_mut(&group.topic) else { return Ok(()) };
@@ -214,6 +218,26 @@ impl Preflight<'_> {
             planned.records += 1;
             planned.existing_records += u64::from(has_record);
             planned.expired_records += u64::from(is_expired && !has_record);
+        }
+        Ok(())
+    }
+
+    async fn check_pending(
+        &self,
+        topics: &mut CheckedTopics,
+        parcel: &Parcel,
+        entry: EntryOrigin,
+    ) -> Result<(), ImportError> {
+        let entries = match &mut topics.entries {
+            Some(entries) => entries,
+            unread => unread.insert(PresentEntries::read(self.kv, self.is_repeated).await?),
+        };
+        let mut planned = topics.planned.iter_mut();
+        if let Some(planned) = planned.find(|topic| topic.name.as_bytes() == parcel.topic) {
+            planned.records += u64::from(parcel.count);
+            if entries.has(self.kv, self.log, parcel, entry).await? {
+                planned.existing_records += u64::from(parcel.count);
+            }
         }
         Ok(())
     }
