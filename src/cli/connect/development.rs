@@ -16,6 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use zmesh::__private::ADMIN_TOKEN_FILE;
 use zmesh::{Address, Labels};
 
 use super::cluster_file::{ClusterFile, STATE_FILE, running_addresses};
@@ -50,11 +51,11 @@ impl Development {
     /// Finds the cluster for a command that would otherwise dial `defaults`.
     pub(super) fn find(defaults: &[Address]) -> Self {
         // With the right directory, its token would have led to another cluster.
-        let missing_data = super::named_data_directory().filter(|dir| is_missing(dir));
+        let missing_data = super::named_data_directory().filter(|dir| is_no_data_directory(dir));
         if let (Some(dir), None) = (missing_data, named_directory()) {
             let dir = dir.display();
             return Self::Missed(format!(
-                "ZMESH_DATA_DIR names {dir}, which does not exist, so the default address is used"
+                "ZMESH_DATA_DIR names {dir}, which is no data directory, so the default address is used"
             ));
         }
         match directory() {
@@ -215,6 +216,10 @@ pub(crate) fn directory() -> Option<PathBuf> {
 
 fn named_directory() -> Option<PathBuf> {
     std::env::var_os("ZMESH_CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
+fn is_no_data_directory(dir: &Path) -> bool {
+    is_missing(&dir.join(zmesh::kv::SERVICE)) && is_missing(&dir.join(ADMIN_TOKEN_FILE))
 }
 
 /// A file that cannot be examined, for example for lack of permission, may well exist.

@@ -200,6 +200,8 @@ fn mistyped_directory_reaches_no_other_development_cluster() {
     for project in ["a", "b"] {
         let run = machine.exits(3, project, "kv clear owner ZMESH_DATA_DIR=prdo");
         assert_says(&run, "ZMESH_DATA_DIR names prdo");
+        let run = machine.exits(3, project, "kv clear owner ZMESH_DATA_DIR=..");
+        assert_says(&run, "which is no data directory");
     }
     assert_eq!(machine.run("a", "kv get owner").stdout, "a");
 
