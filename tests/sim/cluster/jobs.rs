@@ -343,5 +343,5 @@ async fn job_with_the_headers_of_a_delayed_one_has_its_own_id() {
     let copy = queue.enqueue_record(record).await.unwrap();
 
     let waiting = queue.list(JobState::Waiting, None, None).await.unwrap().jobs;
-    assert_eq!(Vec::from_iter(waiting.into_iter().map(|job| job.id)), [copy.id()]);
+    assert_eq!(Vec::from_iter(waiting.into_iter().map(|job| job.id)), [copy.id(), delayed.id()]);
 }
