@@ -33,8 +33,6 @@ use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
-/// A longer list takes the timeout of an update again for each of this many patterns.
-pub(super) const PATTERNS_PER_TIMEOUT: usize = 10_000;
 /// The size of a pattern in an update, besides its texts, and what an update needs besides them all.
 const PATTERN_BYTES: usize = 43;
 const UPDATE_BYTES: usize = 256 << 10;
@@ -136,8 +134,6 @@ pub(super) struct InterestUpdate {
     pub(super) node: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) interest: Interest,
-    /// How long the publisher may take to answer before the update is repeated.
-    pub(super) timeout: Duration,
 }
 
 impl Subscriber {

@@ -24,7 +24,7 @@ use crate::publish::error::{SubscribeError, names};
 use crate::publish::inbox::MESSAGE_BYTES;
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
-use crate::publish::subscriber::{InterestUpdate, Options, PATTERNS_PER_TIMEOUT, Subscriber};
+use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
 use crate::publish::wire::{
     Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
 };
@@ -33,6 +33,10 @@ use crate::publish::wire::{
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of publishers that can fill a blocking subscription within the memory budget.
 const BLOCKED_FEEDS: usize = 4;
+/// How long a publisher may take to answer before the update is repeated.
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A long list takes that time again for each of this many patterns.
+const PATTERNS_PER_TIMEOUT: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Subscribing {
@@ -326,7 +330,9 @@ impl Service {
             let announced = links.announced.get(&update.node).cloned();
             let request =
                 node.itself().system_request(&update.node, INTEREST, update.interest.encode());
-            let response = request.provided(announced).timeout(update.timeout).into_future();
+            let periods = u32::try_from(update.interest.added.len() / PATTERNS_PER_TIMEOUT + 1);
+            let timeout = INTEREST_TIMEOUT * periods.unwrap_or(1);
+            let response = request.provided(announced).timeout(timeout).into_future();
             let service = Arc::clone(self);
             node.spawn_task(async move {
                 let answer = response.await.map_err(|error: RequestError| error.to_string());

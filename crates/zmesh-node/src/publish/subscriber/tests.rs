@@ -119,26 +119,6 @@ fn unresponsive_publisher_is_retried_later() {
     assert!(subscriber.unaware(id).next().is_none());
 }
 
-/// Each repeat is queued behind the earlier copies, so on a slow path a fixed timeout is never met.
-#[test]
-fn unanswered_update_gets_more_time_when_it_is_repeated() {
-    let mut subscriber = subscriber();
-    subscriber.subscribe(options("a")).unwrap();
-    let mut now = secs(0);
-    let mut timeouts = Vec::new();
-    for _ in 0..4 {
-        let update = subscriber.poll_update(now).unwrap();
-        timeouts.push(update.timeout.as_secs());
-        subscriber.answered(now + update.timeout, &node("me"), &update, Err("late".to_owned()));
-        now = subscriber.poll_timeout().unwrap();
-    }
-    assert_eq!(timeouts, [2, 8, 30, 30]);
-
-    confirm_next(&mut subscriber, now).unwrap();
-    subscriber.subscribe(options("b")).unwrap();
-    assert_eq!(subscriber.poll_update(now).unwrap().timeout.as_secs(), 2);
-}
-
 /// Progress is reported immediately when half of a blocking queue is free again, and otherwise
 /// after a delay.
 #[test]
