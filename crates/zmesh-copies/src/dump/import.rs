@@ -104,7 +104,7 @@ pub struct Import {
 
 #[internals]
 impl Import {
-    /// The cursor that holds a [selected](Self::select) topic. Clearing it ends the hold.
+    /// The cursor that holds a topic which was restored alone. Clearing it ends the hold.
     pub const HOLD_CURSOR: &str = RESTORED;
 
     /// Creates an import into the cluster reached through `node`. The cluster must be empty, unless

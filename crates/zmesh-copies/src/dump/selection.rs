@@ -19,7 +19,7 @@ pub(super) fn is_bucket(topic: &str) -> bool {
     BUCKETS.iter().any(|(prefix, _)| topic.starts_with(prefix))
 }
 
-/// Some topics and keys of a dump, for [`Import::select`](super::Import::select).
+/// Some topics and keys of a dump, for `Import::select`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct DumpSelection {
     /// Each name in the dump, with the name in the cluster.

@@ -30,7 +30,7 @@ pub struct PlannedTopic {
     pub existing_records: u64,
     /// How many of the others are older than its age limit, which removes them again.
     pub expired_records: u64,
-    /// Whether it is [held](super::Import::select) afterwards, so that its consumer groups get no records.
+    /// Whether it is held afterwards, so that its consumer groups get no records.
     pub is_held: bool,
 }
 
