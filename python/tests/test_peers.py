@@ -72,5 +72,8 @@ def test_event_has_the_direction_and_the_true_reason(hub: zmesh.Node, listen: bo
         joined = next(it for it in at_hub if it.node == "service")
         assert (joined.kind, joined.direction) == ("joined", "downstream")
         seen = [it for it in at_watcher if it.node == "service" and it.kind != "labels"]
-        assert [(it.kind, it.detail) for it in seen] == [("joined", ""), ("left", "goodbye")]
+        changes = [(it.kind, it.detail) for it in seen]
+        once = [("joined", ""), ("left", "goodbye")]
+        # Two listeners dial each other, and the second handshake may follow the first goodbye.
+        assert changes == once or (listen and changes == once * 2)
         assert seen[1].direction is not None
