@@ -132,7 +132,7 @@ impl Replica {
     /// # Panics
     ///
     /// Panics outside a tokio runtime, or if a replica with this name was already started on this
-    /// node. [`try_start_on`](Self::try_start_on) returns an error for the latter.
+    /// node.
     pub fn start<M>(
         node: &impl AsMesh,
         name: &'static str,

@@ -83,7 +83,7 @@ impl Network {
     }
 
     /// Like [`new`](Self::new), but with a manual clock that moves only when
-    /// [advanced](Self::advance), so that transports on several runtimes agree on the time.
+    /// advanced, so that transports on several runtimes agree on the time.
     pub fn by_hand(seed: u64) -> Self {
         Self::with_time_source(seed, TimeSource::Manual(Time::ZERO))
     }
