@@ -138,7 +138,7 @@ pub use zmesh_mesh::{
     Any, AsMesh, BoxedOutcome, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, InvalidLabels, InvalidMessage, Keep, Lagged, Mesh, Middleware, Next, NodeStatus, On,
     Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll, RequestError,
-    Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError,
+    Response, Sending, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError,
 };
 pub use zmesh_node::{Builder, IntoAddress, Node};
 pub use zmesh_protocol::headers::{Headers, InvalidHeader};

@@ -20,7 +20,7 @@ use crate::operation::Operation;
 use crate::payload::Value;
 use crate::peer::explained;
 
-type Sending = Pin<Box<dyn Future<Output = Result<usize, PublishError>> + Send>>;
+type Sending = zmesh::Sending<Publish>;
 
 /// Most publications need not wait, and so need no operation.
 #[derive(IntoPyObject)]
@@ -52,7 +52,7 @@ pub(crate) fn publish(
     if starting.is_none() && node.starting.is_free() {
         let mut sending = start(from, publish, needs_link)?;
         let mut context = Context::from_waker(Waker::noop());
-        if let Poll::Ready(sent) = node.inner.send(|_| sending.as_mut().poll(&mut context))? {
+        if let Poll::Ready(sent) = node.inner.send(|_| Pin::new(&mut sending).poll(&mut context))? {
             return Ok(Published::Sent(sent.map_err(|error| failure(from, error))?));
         }
         let from = from.clone();

@@ -445,3 +445,19 @@ async fn publications_pass_the_middleware() {
     node.stop().await;
     assert_eq!(orders.next().await, Ok(None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn publication_right_after_the_start_waits_for_the_first_link() {
+    let world = World::new();
+    let (subscriber, _) = world.peer("subscriber").await;
+    let mut news = subscriber.subscribe("news").await.unwrap();
+    let job = builder(&world.network, "job").0.connect(HUB).start().unwrap();
+    assert_eq!(job.publish("news", &1).await, Ok(1));
+    assert_eq!(read(&mut news).await, "1");
+    let lonely = builder(&world.network, "lonely").0.connect("inproc://nobody").start().unwrap();
+    let began = Instant::now();
+    for _ in 0..2 {
+        assert_eq!(lonely.publish("news", &1).await, Ok(0));
+    }
+    assert_eq!(began.elapsed().as_secs(), 3);
+}

@@ -11,8 +11,9 @@ use zmesh::replica::CommandId;
 use zmesh::replica::session::Inquiry;
 use zmesh::{Effect, ErrorCode, Headers, Incarnation, Labels, NodeId};
 use zmesh_base::{NODE_ID_BYTES_MAX, RequestId};
-use zmesh_mesh::wire::envelope::{Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits};
-use zmesh_mesh::wire::frame::SHARED_BYTES_MAX;
+use zmesh_mesh::wire::envelope::{
+    Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits, SHARED_BYTES_MAX,
+};
 use zmesh_mesh::wire::handshake::{
     CLUSTER_NAME_BYTES_MAX, FEATURES, Handshake, Refusal, RefuseReason,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use zmesh::{Builder, Heartbeat, Node};
-use zmesh_testkit::publications::{Published, Seen, payload};
+use zmesh_testkit::publications::{self, Published, Seen};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// Set in a subscriber's process: its name, and the address of the relay.
@@ -71,7 +71,7 @@ async fn paused_subscribers_miss_nothing() {
     };
     let publish = async |numbers: std::ops::Range<u64>| {
         for number in numbers {
-            publisher.publish_raw("event", payload(number, MESSAGE_BYTES)).await.unwrap();
+            publications::publish(&publisher, "event", number, MESSAGE_BYTES).await;
         }
     };
     have_linked(2).await;

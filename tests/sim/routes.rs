@@ -402,6 +402,111 @@ fn silent_link_is_left_within_two_seconds() {
     }
 }
 
+/// The link counts as silent meanwhile, but TCP delivers everything when the network is back.
+#[test]
+fn outage_of_two_seconds_fails_no_call() {
+    let directions = [(true, true), (true, false), (false, true)];
+    for (seed, (is_forward, is_back)) in (0..18).zip(directions.into_iter().cycle()) {
+        simulate(async {
+            let world = World::empty(seed, RouteKind::Direct);
+            (1..=3).for_each(|port| world.start_relay(port));
+            let setups = [Setup::Dials, Setup::Listens, Setup::Binds];
+            let setup = setups[usize::try_from(seed / 3 % 3).unwrap()];
+            let listener = if seed < 9 { Setup::Listens } else { Setup::Binds };
+            let server =
+                world.start("server", &[], |it| listener.apply(it.connect(address(1)), 10));
+            let caller = world.start("caller", &[], |it| setup.apply(it.connect(address(1)), 11));
+            let runs = Arc::new(AtomicUsize::new(0));
+            let count = Arc::clone(&runs);
+            let work = move |_: Peer, step: u32| {
+                count.fetch_add(1, Ordering::Relaxed);
+                async move {
+                    sleep(SECOND / 5).await;
+                    Ok::<_, HandlerError>(step)
+                }
+            };
+            server.serve("work", work).unwrap();
+            sleep(SECOND * 5).await;
+            let outage = async {
+                sleep(SECOND).await;
+                let ends = [(is_forward, &caller, "server"), (is_back, &server, "caller")];
+                for (_, from, to) in ends.into_iter().filter(|it| it.0) {
+                    world.machine(to).stall(from.incarnation(), SECOND * 2);
+                }
+            };
+            let call = async |step| {
+                sleep(SECOND / 20 * step).await;
+                caller.call::<_, u32>("work", &step).await.err()
+            };
+            let ((), errors) = tokio::join!(outage, join_all((0..200).map(call)));
+            assert_eq!(Vec::from_iter(errors.into_iter().flatten()), [], "seed {seed}");
+            assert_eq!(runs.load(Ordering::Relaxed), 200, "seed {seed}");
+            assert!(caller.peer("server").is_some(), "seed {seed}: the link is used again");
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_at_the_first_publication_loses_nothing() {
+    let world = World::empty(0, RouteKind::Direct);
+    world.start_relay(1);
+    let [subscriber, publisher] =
+        ["subscriber", "publisher"].map(|name| world.start(name, &[], |it| it.connect(address(1))));
+    let mut news = subscriber.subscribe("news").await.unwrap();
+    sleep(SECOND * 3).await;
+    world.machine("n1").stall(publisher.incarnation(), SECOND * 5 / 2);
+    assert_eq!(publisher.publish("news", &1).await, Ok(1));
+    assert_eq!(news.next().await.unwrap().unwrap().decode(), Ok(1));
+}
+
+/// Each would otherwise open a tunnel to every other, and register there.
+#[tokio::test(start_paused = true)]
+async fn subscribers_send_nothing_to_relayed_nodes_that_never_publish() {
+    let world = World::empty(0, RouteKind::Direct);
+    world.start_relay(1);
+    let start = |number| world.start(&format!("s{number}"), &[], |it| it.connect(address(1)));
+    let nodes = Vec::from_iter((0..20).map(start));
+    sleep(SECOND * 5).await;
+    let sent = || nodes[0].status().counters.sent;
+    let before = sent();
+    let subscribe = async |node: &zmesh::Node| node.subscribe("news").await.unwrap();
+    let mut subscriptions = join_all(nodes.iter().map(subscribe)).await;
+    sleep(SECOND).await;
+    assert!(sent() - before < 19, "{} messages", sent() - before);
+    assert_eq!(nodes[0].publish("news", &1).await, Ok(19));
+    for subscription in &mut subscriptions[1..] {
+        assert_eq!(subscription.next().await.unwrap().unwrap().decode(), Ok(1));
+    }
+}
+
+/// Neither has had a reason to contact the other before, and their relays differ.
+#[test]
+fn first_publication_reaches_a_subscription_that_has_just_returned() {
+    for seed in 0..40 {
+        simulate(async {
+            let world = World::empty(seed, RouteKind::Direct);
+            (1..=3).for_each(|port| world.start_relay(port));
+            let subscriber = world.start("subscriber", &[], |it| it.connect(address(1)));
+            let publisher = world.start("publisher", &[], |it| it.connect(address(2)));
+            sleep(SECOND * 3).await;
+            // The announcement of the publisher crosses that of the subscriber.
+            let early = async {
+                sleep(Duration::from_millis(seed)).await;
+                if seed % 4 > 0 {
+                    publisher.publish("other", &0).await.unwrap();
+                }
+            };
+            let late = async {
+                sleep(Duration::from_millis(20)).await;
+                let mut news = subscriber.subscribe("news").await.unwrap();
+                assert_eq!(publisher.publish("news", &1).await, Ok(1), "seed {seed}");
+                assert_eq!(news.next().await.unwrap().unwrap().decode(), Ok(1), "seed {seed}");
+            };
+            tokio::join!(early, late);
+        });
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn link_to_a_node_that_pauses_is_kept() {
     let world = World::new(0, RouteKind::Direct).await;

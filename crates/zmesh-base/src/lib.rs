@@ -4,6 +4,7 @@
 
 pub mod account;
 pub mod backoff;
+pub mod buffers;
 pub mod error;
 pub mod feature;
 pub mod future;

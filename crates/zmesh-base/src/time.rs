@@ -33,6 +33,7 @@ impl Time {
     }
 
     /// Time from `earlier` to this point; zero when `earlier` is later.
+    #[inline]
     pub fn saturating_since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -41,6 +42,7 @@ impl Time {
 impl Add<Duration> for Time {
     type Output = Self;
 
+    #[inline]
     fn add(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration))
     }
@@ -49,6 +51,7 @@ impl Add<Duration> for Time {
 impl Sub for Time {
     type Output = Duration;
 
+    #[inline]
     fn sub(self, earlier: Self) -> Duration {
         self.saturating_since(earlier)
     }
@@ -73,6 +76,7 @@ impl Clock {
     }
 
     /// Time since the start.
+    #[inline]
     pub fn now(&self) -> Time {
         Time(self.start.elapsed())
     }

@@ -18,7 +18,7 @@ mod watchers;
 mod wire;
 
 use bytes::Bytes;
-pub use calling::Calling;
+pub use calling::{Called, Calling};
 pub use offer::{Offer, OfferOptions};
 pub use reply::{Answer, Reply};
 use serde::Serialize;
@@ -75,7 +75,7 @@ impl Mesh {
     /// A node learns what others serve only from its first call on. Await
     /// [`learn_subjects`](Self::learn_subjects) once before relying on this method.
     pub fn is_served(&self, subject: &str, except: Option<&str>) -> bool {
-        Service::of(self).is_served(self, subject, except)
+        Service::on(self).is_served(self, subject, except)
     }
 
     /// Starts to follow the subjects that other nodes serve, as the first call does, and waits up
@@ -85,7 +85,7 @@ impl Mesh {
     ///
     /// Safe to drop and to call again.
     pub async fn learn_subjects(&self) {
-        Service::of(self).learned(self).await;
+        Service::on(self).learned(self).await;
     }
 
     /// Waits until the reachable nodes know which handlers and offers this node has now, so that
@@ -95,6 +95,6 @@ impl Mesh {
     ///
     /// Safe to drop and to call again.
     pub async fn announced(&self) {
-        Service::of(self).announced(self).await;
+        Service::on(self).announced(self).await;
     }
 }

@@ -43,6 +43,7 @@ use crate::link::table::Links;
 use crate::link::trust::{NotDialed, Trust};
 use crate::link::unlinked::causes::MissingLinks;
 use crate::link::unlinked::isolation::Isolation;
+use crate::message::flow_control::window::TickWindows;
 use crate::message::in_flight::RequestTable;
 use crate::message::peer_choice::Chooser;
 use crate::message::recipients::BarredNodes;
@@ -100,8 +101,10 @@ pub(crate) enum Output<T> {
     Resolve(T, Result<Reply, RequestError>),
     /// Check again whatever outlasts a message, under this policy and the current allow-list.
     RightsChanged(Arc<Policy>),
-    /// Cancel the requests that have arrived in a tunnel that is closed now.
-    TunnelClosed,
+    /// Cancel the requests that have arrived in a tunnel or on a suspended link that is closed now.
+    RouteClosed,
+    /// Wake the senders of flow-controlled ticks to this node itself.
+    WindowOpened,
 }
 
 /// The maximum size of a system payload. System messages wrap application payloads, and need a
@@ -130,6 +133,7 @@ pub(crate) struct Core<T> {
     pub(crate) tunnels: Tunnels,
     pub(crate) peers: Peers,
     pub(crate) requests: RequestTable<T>,
+    pub(crate) tick_windows: TickWindows,
     pub(crate) outputs: OutputQueue<T>,
     // Who may do what.
     pub(crate) authority: Authority,
@@ -169,6 +173,7 @@ impl<T> Core<T> {
             tunnels: Tunnels::default(),
             peers: Peers::default(),
             requests: RequestTable::new(identity.node.clone(), settings.in_flight_max, rng.u32(..)),
+            tick_windows: TickWindows::default(),
             outputs: OutputQueue::new(),
             authority: Authority::new(trust),
             principals: Principals::default(),
@@ -309,7 +314,7 @@ impl<T> Core<T> {
         let route = outbound.route;
         let Some(lost) = self.links.sent(outbound, &result, &mut self.counters) else { return };
         for queued in &lost {
-            self.unsent(queued);
+            self.unsent(route, queued);
         }
         if result == Err(SendError::NotConnected) {
             self.unreachable(now, route);
@@ -322,7 +327,7 @@ impl<T> Core<T> {
         self.links.all_writable();
         let mut frames = Vec::new();
         while let Some(outbound) = self.poll_send(now) {
-            frames.push((outbound.route, outbound.frame.clone()));
+            frames.push((outbound.route, outbound.whole()));
             self.sent(now, outbound, Ok(()));
         }
         frames

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
-use zmesh_base::{Time, watch};
+use zmesh_base::{Time, buffers, watch};
 use zmesh_transport::transport::{self, Route, Transport};
 
 use self::busy_poll::BusyPoll;
@@ -26,15 +26,15 @@ use crate::core::Output;
 use crate::event::Event;
 use crate::handler::dispatch::Dispatcher;
 use crate::lifecycle::pending_count::Counted;
-use crate::link::send_queue::QueueLimits;
+use crate::link::send_queue::Outbound;
 use crate::mesh::Mesh;
 use crate::shared::{Shared, Ticket};
 
 /// Transport events per turn. Kept small, so that the replies to the first events of a batch are
 /// sent while the next are handled.
 const EVENTS_PER_TURN: usize = 32;
-/// Messages passed to the transport per lock acquisition.
-const SENDS_PER_TURN: usize = 256;
+/// Frames passed to the transport per lock acquisition.
+const FRAMES_PER_TURN: usize = 256;
 /// How many turns the driver runs before it yields to other tasks.
 const TURNS_BEFORE_YIELD: usize = 8;
 /// How long goodbyes may take to leave the process after the transport accepted them.
@@ -43,6 +43,8 @@ const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 /// How long the end of a runtime may take while the peers keep reading.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
+/// How long the buffers of large messages are kept for reuse.
+const BUFFERS_KEPT: Duration = Duration::from_secs(2);
 
 /// Performs a node's I/O.
 pub(crate) struct Driver {
@@ -78,20 +80,20 @@ pub(crate) struct Driver {
     /// probably has work.
     delivered: bool,
     busy_poll: BusyPoll,
+    buffers_freed: Time,
 }
 
 impl Driver {
     pub(crate) fn new(
         node: Mesh,
         transport: Box<dyn Transport>,
-        queue: QueueLimits,
         busy_poll: Duration,
         finished: watch::Sender<bool>,
     ) -> Self {
         let shares_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         Self {
             shared: Arc::clone(&node.handle.shared),
-            dispatcher: Dispatcher::new(node, queue, !shares_one_thread),
+            dispatcher: Dispatcher::new(node, !shares_one_thread),
             transport,
             incoming: Vec::with_capacity(EVENTS_PER_TURN),
             reports: Vec::new(),
@@ -108,6 +110,7 @@ impl Driver {
             resolved: 0,
             callers_ran: false,
             delivered: false,
+            buffers_freed: Time::ZERO,
             // Never busy-poll on a multi-thread runtime, where another thread owns tokio's I/O
             // driver and sleeps in it.
             busy_poll: BusyPoll::new(if shares_one_thread { busy_poll } else { Duration::ZERO }),
@@ -151,6 +154,7 @@ impl Driver {
         // Waking a running task would reschedule it, and wake another worker.
         state.waker = None;
         let now = self.shared.clock.now();
+        state.read_at = now;
         for event in self.incoming.drain(..) {
             state.core.handle_transport(now, event);
         }
@@ -160,7 +164,12 @@ impl Driver {
         // Timers come after the messages, or a pause of this process would make the peers ghosts.
         if state.core.poll_timeout().is_some_and(|due| due <= now) {
             state.core.handle_timeout(now);
+            if now >= self.buffers_freed + BUFFERS_KEPT {
+                self.buffers_freed = now;
+                buffers::free_spare();
+            }
         }
+        self.shared.copy_from(&state.core);
         debug_assert!(self.outputs.is_empty(), "a swap would reorder the outputs that are left");
         state.core.swap_outputs(&mut self.outputs);
         if let Some(pause) = state.pause.take() {
@@ -176,7 +185,7 @@ impl Driver {
         {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
-                Output::Answer(to, outcome) => self.dispatcher.answer_forwarded(to, outcome),
+                Output::Answer(to, outcome) => self.dispatcher.answer_with(to, outcome),
                 Output::AnswerLookups(name, keys) => self.transport.answer_lookups(&name, keys),
                 Output::Deliver(delivery) => {
                     self.delivered = true;
@@ -215,7 +224,9 @@ impl Driver {
                     self.dispatcher.policy = policy;
                     self.shared.rights_changed.send_replace(());
                 }
-                Output::TunnelClosed => self.cancel_unanswerable(),
+                Output::RouteClosed => self.cancel_unanswerable(),
+                // Every turn with an output notifies those who wait.
+                Output::WindowOpened => {}
             }
         }
         if is_any {
@@ -226,13 +237,14 @@ impl Driver {
     }
 
     /// Cancels the requests whose link has ended.
-    fn cancel_unanswerable(&self) {
+    fn cancel_unanswerable(&mut self) {
+        self.dispatcher.hand_off();
         let reaches = |route| self.shared.with(|core, _| core.reaches(route));
         self.shared.unfinished.left(reaches);
         self.shared.moved();
     }
 
-    fn publish(&self, event: Event) {
+    fn publish(&mut self, event: Event) {
         if let Event::PeerLeft { .. } | Event::Stopped = event {
             self.cancel_unanswerable();
         }
@@ -242,6 +254,7 @@ impl Driver {
 
     /// Passes replies to the core and messages to the transport; returns whether any were sent.
     fn flush(&mut self) -> bool {
+        self.shared.send_batch();
         let mut state = self.shared.lock();
         if !self.dispatcher.has_answers() && !state.core.has_work() {
             return false;
@@ -250,14 +263,19 @@ impl Driver {
         self.dispatcher.answer(&mut state.core, now);
         let mut sent = 0;
         let mut bytes = 0;
-        while sent < SENDS_PER_TURN {
+        for _ in 0..FRAMES_PER_TURN {
             let Some(outbound) = state.core.poll_send(now) else { break };
-            let result = self.transport.send(outbound.route, &outbound.frame);
+            let Outbound { route, frame, tail, .. } = &outbound;
+            let result = if tail.is_empty() {
+                self.transport.send(*route, frame)
+            } else {
+                self.transport.send_pieces(*route, frame, tail)
+            };
             sent += outbound.messages().max(1);
-            bytes += outbound.frame.len();
+            bytes += frame.len() + tail.len();
             state.core.sent(now, outbound, result);
         }
-        self.shared.note_held_replies(&state.core);
+        self.shared.copy_from(&state.core);
         drop(state);
         if sent > 0 {
             self.transit.add(now, sent, bytes);
@@ -271,7 +289,7 @@ impl Driver {
     fn sleep(&mut self, cx: &mut Context<'_>) -> bool {
         *self.shared.transport.lock() = self.transport.counters();
         let mut state = self.shared.lock();
-        if state.core.has_work() {
+        if state.core.has_work() || self.shared.has_batch() {
             return false;
         }
         state.waker = Some(cx.waker().clone());
@@ -423,7 +441,7 @@ impl Drop for Driver {
         // without a goodbye, because the program may have been interrupted. Waiting callers and
         // event subscribers must still be notified. The core's other outputs need a runtime, so they
         // are discarded.
-        let unsent = self.shared.with(|core, now| {
+        let unsent = self.shared.send(|core, now| {
             self.dispatcher.answer(core, now);
             let unsent = core.take_unsent(now);
             core.stop(now);
@@ -447,7 +465,8 @@ impl Drop for Driver {
                 | Output::Dial { .. }
                 | Output::HangUp(_)
                 | Output::ReplaceKeys(_)
-                | Output::TunnelClosed => {}
+                | Output::RouteClosed
+                | Output::WindowOpened => {}
             }
         }
         self.close_blocking(unsent);

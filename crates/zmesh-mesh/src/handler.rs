@@ -55,9 +55,8 @@ pub struct Peer {
     pub(crate) subject: Subject,
     pub(crate) deadline: Option<Time>,
     headers: Headers,
-    pub(crate) clock: Clock,
     pub(crate) route: Route,
-    request: RequestId,
+    pub(crate) request: RequestId,
     /// For an addressed call, the caller's id for the stream of replies, or 0.
     pub(crate) stream: Option<u64>,
     /// The weak handle of the receiving node.
@@ -81,7 +80,6 @@ impl Peer {
             subject,
             deadline: None,
             headers,
-            clock: receiver.clock(),
             route: LOOPBACK,
             request: RequestId::NONE,
             stream: None,
@@ -128,6 +126,10 @@ impl Peer {
         Mesh { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
     }
 
+    fn clock(&self) -> Clock {
+        self.receiver.shared.clock
+    }
+
     /// The actual subject of the message, not the pattern that matched it.
     pub fn subject(&self) -> &str {
         self.subject.as_str()
@@ -152,12 +154,12 @@ impl Peer {
 
     /// The time until the caller stops waiting for the reply; `None` for a tick without a deadline.
     pub fn time_left(&self) -> Option<Duration> {
-        self.deadline.map(|deadline| deadline.saturating_since(self.clock.now()))
+        self.deadline.map(|deadline| deadline.saturating_since(self.clock().now()))
     }
 
     /// What the handler's calls inherit. Pass it to those that run in other tasks.
     pub fn context(&self) -> Context {
-        Context::of(self.clock, self.deadline, self.headers.clone())
+        Context::of(self.clock(), self.deadline, self.headers.clone())
     }
 
     /// Completes when the request is cancelled: the deadline has passed, the caller has dropped its
@@ -185,7 +187,7 @@ impl Peer {
     pub async fn cancelled(&self) {
         let late = async {
             match self.deadline {
-                Some(deadline) => tokio::time::sleep_until(self.clock.instant(deadline)).await,
+                Some(deadline) => tokio::time::sleep_until(self.clock().instant(deadline)).await,
                 None => std::future::pending().await,
             }
         };
@@ -217,6 +219,7 @@ pub struct Call {
 }
 
 impl Call {
+    #[inline]
     pub(crate) fn new(receiver: &Mesh, verb: Verb, delivery: Inbound) -> Self {
         let peer = Peer {
             node: delivery.peer,
@@ -224,7 +227,6 @@ impl Call {
             subject: delivery.subject,
             deadline: delivery.deadline,
             headers: delivery.headers,
-            clock: receiver.clock(),
             route: delivery.route,
             request: delivery.request,
             stream: None,
@@ -360,14 +362,15 @@ pub async fn catch_panic<F: Future>(future: F) -> std::thread::Result<F::Output>
     .await
 }
 
+#[inline]
 pub(crate) fn decode<P: DeserializeOwned>(call: &Call) -> Result<P, HandlerError> {
     value::decode(call.format, &call.payload)
         .map_err(|error| HandlerError::new(ErrorCode::InvalidPayload, error.to_string()))
 }
 
 pub(crate) fn encode<R: Serialize>(reply: &R) -> Outcome {
-    match payload::encode(reply) {
-        Ok(bytes) => Ok((Format::MessagePack, bytes.into())),
+    match payload::encode_message(reply) {
+        Ok(bytes) => Ok((Format::MessagePack, bytes)),
         Err(error) => Err(HandlerError::failed(format!("the reply cannot be encoded: {error}"))),
     }
 }

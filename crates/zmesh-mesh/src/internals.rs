@@ -21,3 +21,4 @@ pub use crate::message::stalls::MeshInternals as _;
 pub use crate::relay::remote_nodes::MeshInternals as _;
 pub use crate::rights::joining::MeshInternals as _;
 pub use crate::rights::policy::MeshInternals as _;
+pub use crate::site::MeshInternals as _;

@@ -49,9 +49,10 @@
 //!
 //! 1. `message/send.rs` encodes the payload, and `message/request.rs` hands it to the core.
 //! 2. `message/outgoing.rs` finds the route, records the request with its deadline
-//!    (`message/in_flight.rs`), and queues the envelope (`link/send_queue.rs`). An absent peer, a
-//!    full queue or an oversized payload fails here, and the error says that nothing was sent.
-//! 3. The driver passes a frame of one or more envelopes to the transport.
+//!    (`message/in_flight.rs`), and adds it to the link's open batch (`link/send_queue.rs`). An
+//!    absent peer, a full queue or an oversized payload fails here, and the error says that nothing
+//!    was sent.
+//! 3. The driver seals the batch, however small it is, and passes it to the transport.
 //! 4. On `adder`, `message/incoming.rs` checks that the sender has joined, that the incarnation
 //!    matches and that the deadline has not passed.
 //! 5. `handler/dispatch.rs` checks the sender's `rights`, finds the handler by its subject, and
@@ -123,5 +124,6 @@ pub use crate::mesh::{AsMesh, Extends, Mesh};
 pub use crate::message::any_peer::Any;
 pub use crate::message::flow_control::TickWait;
 pub use crate::message::request::{Request, RequestAll, Response, Undecoded};
+pub use crate::message::sending::Sending;
 pub use crate::peers::{FarView, PeerView, RelayReason};
 pub use crate::status::{Counters, NodeStatus};

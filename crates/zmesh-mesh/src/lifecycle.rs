@@ -47,6 +47,10 @@ pub trait Participant: Send + Sync + 'static {
         0
     }
 
+    /// Queues the messages of which it has notified the node with `begin_batch`. Any thread that
+    /// sends a message may call this.
+    fn send_batch(&self) {}
+
     /// Called when messages from `nodes` may have been lost, although no link has ended here.
     fn interrupted(&self, _nodes: &[NodeId]) {}
 

@@ -28,7 +28,7 @@ use crate::link::trust::NotDialed;
 use crate::memory::Memory;
 use crate::message::Message;
 use crate::message::peer_choice::Filter;
-use crate::peers::{PUBLISH_LABEL, PeerView};
+use crate::peers::{PUBLISH_LABEL, PUBLISHES_LABEL, PeerView};
 use crate::rights::permissions::Behalf;
 use crate::shared::Shared;
 use crate::status::NodeStatus;
@@ -80,6 +80,7 @@ pub(crate) struct Handle {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) request_timeout: Duration,
+    pub(crate) payload_bytes_max: usize,
     pub(crate) wall: Wall,
     pub(crate) memory: Arc<Memory>,
     pub(crate) own_keys: Arc<crate::rights::credentials::OwnKeys>,
@@ -183,7 +184,7 @@ impl Mesh {
     /// Closes the link to an address and stops dialing it. The peer at that address leaves with the
     /// reason `stopped`.
     pub fn disconnect(&self, address: &Address) {
-        self.handle.shared.with(|core, now| core.disconnect(now, address));
+        self.handle.shared.send(|core, now| core.disconnect(now, address));
     }
 
     /// Replaces the labels that are announced to all current and future peers.
@@ -203,7 +204,7 @@ impl Mesh {
             all.insert(PUBLISH_LABEL.to_owned(), crate::peers::publish_label(self.incarnation()));
             // Drop the optional system labels to fit the limit. Without them the node has no
             // pub/sub, and receives large messages unsplit.
-            drop_memory_plan_to_fit(&mut all);
+            drop_labels_to_fit(&mut all);
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }
@@ -239,7 +240,7 @@ impl Mesh {
                 Some(value) => labels.insert(name.to_owned(), value),
                 None => labels.remove(name),
             };
-            drop_memory_plan_to_fit(&mut labels);
+            drop_labels_to_fit(&mut labels);
             core.set_labels(now, labels);
         });
     }
@@ -259,7 +260,7 @@ impl Mesh {
     /// Whether any peer has joined.
     #[internal]
     pub(crate) fn has_peers(&self) -> bool {
-        self.handle.shared.peek(|core| core.peers().linked().next().is_some())
+        self.handle.shared.read(|core| core.peers().linked().next().is_some())
     }
 
     /// Returns the entry of [`peers`](Self::peers) for one node.
@@ -271,8 +272,9 @@ impl Mesh {
 
     /// A number that changes whenever a peer joins or leaves, or any node changes its labels.
     #[internal]
+    #[inline]
     pub(crate) fn peers_revision(&self) -> u64 {
-        self.handle.shared.peek(|core| core.peers().revision())
+        self.handle.shared.peers_revision.load(std::sync::atomic::Ordering::Acquire)
     }
 
     /// Calls `see` for each peer and its labels, in the order of their ids, and returns the
@@ -365,6 +367,13 @@ impl Mesh {
         kept.filter(|kept| kept.is::<T>()).find_map(|kept| Arc::clone(kept).downcast().ok())
     }
 
+    /// Like [`attached`](Self::attached), but borrows the value.
+    #[internal]
+    #[inline]
+    pub(crate) fn attached_ref<T: Send + Sync + 'static>(&self) -> Option<&T> {
+        self.handle.attached.iter().rev().find_map(|place| place.get()?.downcast_ref())
+    }
+
     /// The node's value of type `T`, which the first caller creates.
     #[internal]
     pub(crate) fn attached_or_default<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
@@ -453,7 +462,7 @@ impl Mesh {
 
     /// Whether the node has been stopped.
     pub fn is_stopped(&self) -> bool {
-        self.handle.shared.peek(|core| core.is_stopped())
+        self.handle.shared.read(|core| core.is_stopped())
     }
 }
 
@@ -463,10 +472,12 @@ impl fmt::Debug for Mesh {
     }
 }
 
-/// Peers reject a node with too many labels. Without this one, the member's memory limits the
-/// replicated state only while it leads.
-fn drop_memory_plan_to_fit(labels: &mut Labels) {
-    if labels.len() > LABELS_MAX {
-        labels.remove(StatePlan::LABEL);
+/// Peers reject a node with too many labels. They assume that one with the most labels publishes.
+/// Without its memory plan, a member's memory limits the replicated state only while it leads.
+fn drop_labels_to_fit(labels: &mut Labels) {
+    for optional in [PUBLISHES_LABEL, StatePlan::LABEL] {
+        if labels.len() > LABELS_MAX {
+            labels.remove(optional);
+        }
     }
 }

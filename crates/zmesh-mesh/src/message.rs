@@ -6,7 +6,6 @@
 
 pub(crate) mod any_peer;
 pub mod body;
-pub mod burst;
 pub mod distance;
 pub(crate) mod failover;
 pub(crate) mod flow_control;
@@ -19,6 +18,7 @@ pub mod recipients;
 mod reply;
 pub(crate) mod request;
 pub(crate) mod send;
+pub mod sending;
 pub mod stalls;
 
 use bytes::Bytes;
@@ -103,7 +103,9 @@ pub(crate) struct Reply {
 pub(crate) struct Message<'a> {
     pub(crate) subject: &'a str,
     pub(crate) format: Format,
-    pub(crate) payload: &'a [u8],
+    /// The payload is `head` followed by `tail`. A large tail is sent without being copied.
+    pub(crate) head: &'a [u8],
+    pub(crate) tail: &'a Bytes,
     /// Sent only to peers that support headers.
     pub(crate) headers: &'a Headers,
     /// Whether the caller is system code, which may use subjects that start with `_`.
@@ -115,15 +117,30 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// A system message of raw bytes, without headers.
+    #[inline]
     pub(crate) fn of_system(subject: &'a str, payload: &'a [u8]) -> Self {
-        let format = Format::Raw;
-        let headers = &NO_HEADERS;
-        Self { subject, format, payload, headers, system: true, wraps: None, behalf: None }
+        static NO_TAIL: Bytes = Bytes::new();
+        Self { head: payload, ..Self::of_system_tail(subject, &NO_TAIL) }
     }
 
-    /// A system message that carries this one.
-    pub(crate) fn wrapped(self, subject: &'a str, payload: &'a [u8]) -> Self {
-        Self { subject, payload, system: true, wraps: self.application_subject(), ..self }
+    /// Like [`of_system`](Self::of_system), for a payload that may be large.
+    #[inline]
+    pub(crate) fn of_system_tail(subject: &'a str, tail: &'a Bytes) -> Self {
+        let format = Format::Raw;
+        let headers = &NO_HEADERS;
+        Self { subject, format, head: &[], tail, headers, system: true, wraps: None, behalf: None }
+    }
+
+    /// A system message that carries this one, after `head`.
+    #[inline]
+    pub(crate) fn wrapped(self, subject: &'a str, head: &'a [u8]) -> Self {
+        debug_assert!(self.head.is_empty(), "the wrapped payload is a tail");
+        Self { subject, head, system: true, wraps: self.application_subject(), ..self }
+    }
+
+    #[inline]
+    pub(crate) fn payload_bytes(self) -> usize {
+        self.head.len() + self.tail.len()
     }
 
     /// Whether it carries data of the application, whose order is guaranteed.
@@ -147,12 +164,12 @@ pub(crate) struct OutgoingResponse<'a> {
     /// See [`ReplyTo`].
     pub(crate) is_paced: bool,
     pub(crate) format: Format,
-    pub(crate) payload: &'a [u8],
+    pub(crate) payload: &'a Bytes,
 }
 
 /// Returns `headers` without the reserved one, if an application has set it.
 #[inline]
-pub(crate) fn without_behalf(headers: &Headers) -> Option<Headers> {
+pub fn without_behalf(headers: &Headers) -> Option<Headers> {
     let is_set = !headers.is_empty() && headers.get(BEHALF_HEADER).is_some();
     is_set.then(|| headers.without(BEHALF_HEADER))
 }

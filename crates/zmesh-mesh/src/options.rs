@@ -192,6 +192,7 @@ impl Options {
             node: node.clone(),
             incarnation,
             request_timeout: self.request_timeout,
+            payload_bytes_max: self.payload_bytes_max,
             wall: self.wall.clone(),
             memory: Arc::clone(&memory),
             own_keys: Arc::clone(&own_keys),
@@ -205,7 +206,7 @@ impl Options {
         if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
             node.set_system_label(crate::peers::RELAYED_LABEL, Some("1".to_owned()));
         }
-        let driver = Driver::new(node.weak(), transport, self.queue, busy_poll, finish);
+        let driver = Driver::new(node.weak(), transport, busy_poll, finish);
         Ok((node, driver))
     }
 

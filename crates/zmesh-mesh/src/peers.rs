@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use zmesh_base::{Incarnation, NodeId};
-use zmesh_protocol::labels::Labels;
+use zmesh_protocol::labels::{LABELS_MAX, Labels};
 use zmesh_transport::transport::{Address, LinkId, Route, RoutingId};
 
 use crate::event::Direction;
@@ -26,6 +26,10 @@ const RELAYS_WORD: &str = "relays";
 const TUNNELS_WORD: &str = "tunnels";
 /// The word that says that the node acknowledges publications.
 const ACKS_WORD: &str = "acks";
+/// The word that says that the node reads batches.
+const BATCHES_WORD: &str = "batches";
+/// The word that says that the node sets [`PUBLISHES_LABEL`] before it publishes.
+const ANNOUNCES_WORD: &str = "announces";
 /// The label of a node that misses links in its site. It names the neighbours that should relay.
 pub(crate) const UNLINKED_LABEL: &str = "_publish.unlinked";
 /// The label that a relay adds to the route to a node that listens: `1` if its address is gossiped.
@@ -55,10 +59,35 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// The label of a node that has subscriptions. Publishers briefly wait for its list of
 /// subscriptions when it joins.
 pub const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
+/// The label of a node that publishes. Subscribers open tunnels only to such nodes.
+pub const PUBLISHES_LABEL: &str = "_publish.publishes";
 
 /// The value of [`PUBLISH_LABEL`].
 pub(crate) fn publish_label(incarnation: Incarnation) -> String {
-    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD} {ACKS_WORD}")
+    let words = [
+        CALLS_WORD,
+        POLICY_WORD,
+        RELAYS_WORD,
+        TUNNELS_WORD,
+        ACKS_WORD,
+        BATCHES_WORD,
+        ANNOUNCES_WORD,
+    ];
+    format!("{incarnation} {}", words.join(" "))
+}
+
+/// Whether the node with these labels reads batches. Other programs that speak the wire protocol
+/// need not.
+pub fn has_batches(labels: &Labels) -> bool {
+    has_word(labels, BATCHES_WORD)
+}
+
+/// Whether these labels show that their node has never published. One without space for a further
+/// label cannot say so.
+pub fn has_never_published(labels: &Labels) -> bool {
+    !labels.contains_key(PUBLISHES_LABEL)
+        && labels.len() < LABELS_MAX
+        && has_word(labels, ANNOUNCES_WORD)
 }
 
 /// Whether the node with these labels takes part in routing: it has tunnels, follows relays and
@@ -346,19 +375,22 @@ impl Peers {
     }
 
     /// Like [`route`](Self::route), unless new messages avoid the link.
+    #[inline]
     pub(crate) fn direct(&self, node: &str) -> Option<(&NodeId, Route)> {
         let (node, peer) = self.peers.get_key_value(node)?;
         Some((node, self.used_link(peer)?))
     }
 
     /// A link to another site that has not replaced the route there is surplus, and will be closed.
+    #[inline]
     fn used_link(&self, peer: &PeerEntry) -> Option<Route> {
+        let route = peer.route()?;
         let is_surplus = peer.remote.as_ref().is_some_and(|remote| {
             peer.linked_incarnation() == Some(remote.incarnation)
                 && !remote.labels.contains_key(IDENTITY_LABEL)
                 && self.peers.get(&remote.via).is_some_and(PeerEntry::is_linked)
         });
-        peer.route().filter(|_| !is_surplus)
+        (!is_surplus).then_some(route)
     }
 
     /// Whether a node announces a label.

@@ -2,7 +2,7 @@
 
 pub(crate) mod refusal;
 mod relaying;
-pub(crate) mod remote_nodes;
+pub mod remote_nodes;
 pub(crate) mod routes;
 pub(crate) mod tunnels;
 pub(crate) mod unreached;

@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot};
+use tokio::sync::{Notify, broadcast, oneshot};
 use zmesh_base::time::histogram::Histogram;
 use zmesh_base::{Clock, NodeId, RequestId, Time, watch};
 use zmesh_protocol::pattern::Verb;
@@ -19,11 +18,11 @@ use zmesh_transport::transport;
 use crate::core::Core;
 use crate::error::RequestError;
 use crate::event::Event;
+use crate::handler::queue::Payloads;
 use crate::handler::registry::Registry;
 use crate::handler::unfinished::Unfinished;
 use crate::lifecycle::{Lifecycle, Phase};
-use crate::message::burst::{BURST_BYTES_MAX, Burst};
-use crate::message::flow_control::window::Windows;
+use crate::message::flow_control::lines::WaitingLines;
 use crate::message::peer_choice::{Choice, Filter};
 use crate::message::stalls::RequestMark;
 use crate::message::{Message, Reply};
@@ -34,19 +33,15 @@ use crate::rights::guard::PolicyGuard;
 pub(crate) enum Ticket {
     /// The caller that waits for the reply.
     Caller(oneshot::Sender<Result<Reply, RequestError>>),
-    /// A flow-controlled tick has no waiting caller. Its permit is released when the
-    /// acknowledgement arrives.
-    Permit(Option<OwnedSemaphorePermit>),
     /// The caller of a request that has a [`RequestMark`].
     Watched(oneshot::Sender<Result<Reply, RequestError>>, RequestMark),
 }
 
 impl Ticket {
     pub(crate) fn resolve(self, result: Result<Reply, RequestError>) {
-        if let Self::Caller(caller) | Self::Watched(caller, _) = self {
-            // If the caller has stopped waiting, the reply is dropped with its channel.
-            drop(caller.send(result));
-        }
+        let (Self::Caller(caller) | Self::Watched(caller, _)) = self;
+        // If the caller has stopped waiting, the reply is dropped with its channel.
+        drop(caller.send(result));
     }
 }
 
@@ -65,15 +60,21 @@ pub(crate) struct Shared {
     /// The transport's counters, as of the last turn.
     pub(crate) transport: Mutex<transport::Counters>,
     pub(crate) unfinished: Arc<Unfinished>,
-    pub(crate) windows: Windows,
+    pub(crate) payloads: Payloads,
+    pub(crate) waiting_ticks: WaitingLines,
     /// The durations of request handlers.
     pub(crate) handled: Histogram,
     /// The number of those handlers that have failed.
     pub(crate) handler_errors: AtomicU64,
     /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
-    /// A copy of [`Core::holds_replies`], which spares each request a lock.
+    /// Copies from the core, which spare each message a lock: [`Core::holds_replies`], the revision
+    /// of its peers, and whether the policy limits this node itself.
     pub(crate) holds_replies: AtomicBool,
+    pub(crate) peers_revision: AtomicU64,
+    pub(crate) is_restricted: AtomicBool,
+    /// See [`Mesh::begin_batch`](crate::mesh::Mesh::begin_batch).
+    has_batch: AtomicBool,
     moved: Notify,
     /// The number of tasks waiting for `moved`.
     waits: AtomicUsize,
@@ -81,7 +82,8 @@ pub(crate) struct Shared {
 
 pub(crate) struct State {
     pub(crate) core: Core<Ticket>,
-    burst: Option<Burst>,
+    /// The last reading of the clock.
+    pub(crate) read_at: Time,
     /// The driver's waker, while it sleeps.
     pub(crate) waker: Option<Waker>,
     /// When the driver's timer fires.
@@ -115,9 +117,10 @@ impl Shared {
             clock,
             guard: Arc::new(PolicyGuard::new(clock)),
             lifecycle: Lifecycle::new(runtime),
+            payloads: Payloads::new(core.settings.queue),
             state: Mutex::new(State {
                 core,
-                burst: None,
+                read_at: clock.now(),
                 waker: None,
                 wakes_at: None,
                 pause: None,
@@ -128,11 +131,14 @@ impl Shared {
             events: broadcast::Sender::new(events_max),
             transport: Mutex::default(),
             unfinished: Arc::default(),
-            windows: Windows::default(),
+            waiting_ticks: WaitingLines::default(),
             handled: Histogram::default(),
             handler_errors: AtomicU64::new(0),
             refuses: AtomicBool::new(false),
             holds_replies: AtomicBool::new(false),
+            peers_revision: AtomicU64::new(0),
+            is_restricted: AtomicBool::new(false),
+            has_batch: AtomicBool::new(false),
             moved: Notify::new(),
             waits: AtomicUsize::new(0),
         }
@@ -207,70 +213,108 @@ impl Shared {
         }
     }
 
-    /// Locks the state, after queueing any pending burst in the core.
     #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock();
-        if state.burst.is_some() {
-            self.send_burst(&mut state);
-        }
-        state
+        self.state.lock()
     }
 
-    #[inline(never)]
-    fn send_burst(&self, state: &mut State) {
-        if let Some(burst) = state.burst.take() {
-            burst.send(&mut state.core, self.clock.now());
-        }
-    }
-
-    /// See [`Mesh::begin_burst`](crate::mesh::Mesh::begin_burst).
-    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
-        let mut state = self.lock();
-        if !burst.fits(&state.core) {
-            return false;
-        }
-        state.burst = Some(burst);
-        let waker = state.waker.take();
-        drop(state);
+    /// See [`Mesh::begin_batch`](crate::mesh::Mesh::begin_batch).
+    pub(crate) fn begin_batch(&self) {
+        self.has_batch.store(true, Ordering::Release);
+        let waker = self.lock().waker.take();
         if let Some(waker) = waker {
             blocked_worker::wake_driver(waker, &self.lifecycle.runtime);
         }
-        true
     }
 
-    /// See [`Mesh::extend_burst`](crate::mesh::Mesh::extend_burst).
-    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
-        let mut state = self.state.lock();
-        let burst =
-            state.burst.as_mut().filter(|burst| burst.tail.len() + bytes <= BURST_BYTES_MAX);
-        burst.map(|burst| write(&mut burst.tail)).is_some()
+    pub(crate) fn end_batch(&self) {
+        self.has_batch.store(false, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn has_batch(&self) -> bool {
+        self.has_batch.load(Ordering::Acquire)
+    }
+
+    /// Lets the participants queue their pending batch. The core must not be locked.
+    #[inline]
+    pub(crate) fn send_batch(&self) {
+        if self.has_batch() {
+            self.lifecycle.participants().iter().for_each(|participant| participant.send_batch());
+        }
     }
 
     /// Reads the core, without reading the clock or waking the driver.
+    #[inline]
     pub(crate) fn read<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
         call(&self.lock().core)
     }
 
-    /// Like [`read`](Self::read), for what a pending burst cannot change. The burst stays open.
-    pub(crate) fn peek<R>(&self, call: impl FnOnce(&Core<Ticket>) -> R) -> R {
-        call(&self.state.lock().core)
-    }
-
     /// Calls into the core, and wakes the driver if that created work.
+    #[inline]
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();
-        let result = call(&mut state.core, self.clock.now());
-        self.note_held_replies(&state.core);
+        let now = self.clock.now();
+        state.read_at = now;
+        let result = call(&mut state.core, now);
+        self.copy_from(&state.core);
         self.wake_if_due(state);
         result
     }
 
+    /// Like [`with`](Self::with), for a call that sends a message, which must not overtake a batch.
     #[inline]
-    pub(crate) fn note_held_replies(&self, core: &Core<Ticket>) {
-        self.holds_replies.store(core.holds_replies(), Ordering::Relaxed);
+    pub(crate) fn send<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
+        self.send_batch();
+        self.with(call)
     }
 
+    /// Like [`send`](Self::send), for a caller that has just read the clock.
+    #[inline]
+    pub(crate) fn send_at<R>(
+        &self,
+        now: Time,
+        call: impl FnOnce(&mut Core<Ticket>, Time) -> R,
+    ) -> R {
+        self.send_batch();
+        let mut state = self.lock();
+        // Another thread may have read it since.
+        let now = now.max(state.read_at);
+        state.read_at = now;
+        let result = call(&mut state.core, now);
+        self.copy_from(&state.core);
+        self.wake_if_due(state);
+        result
+    }
+
+    /// Like [`send`](Self::send), for a tick. It has no deadline, so the ticks that wait for the
+    /// same turn of the driver share one reading of the clock.
+    #[inline]
+    pub(crate) fn send_tick<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
+        self.send_batch();
+        let mut state = self.lock();
+        if state.waker.is_some() {
+            state.read_at = self.clock.now();
+        }
+        let now = state.read_at;
+        let result = call(&mut state.core, now);
+        self.wake_if_due(state);
+        result
+    }
+
+    /// Updates the copies after a change of the core.
+    #[inline]
+    pub(crate) fn copy_from(&self, core: &Core<Ticket>) {
+        self.holds_replies.store(core.holds_replies(), Ordering::Relaxed);
+        // The revision also changes with the policy.
+        let revision = core.peers().revision();
+        if revision != self.peers_revision.load(Ordering::Relaxed) {
+            self.is_restricted.store(core.own_rights().is_restricted(), Ordering::Relaxed);
+            self.peers_revision.store(revision, Ordering::Release);
+        }
+    }
+
+    #[inline]
     fn wake_if_due(&self, mut state: MutexGuard<'_, State>) {
         let waker = if state.waker.is_some() && state.is_due() { state.waker.take() } else { None };
         drop(state);

@@ -16,17 +16,28 @@ use std::sync::atomic::Ordering;
 
 use service::Service;
 pub use uplink::Uplink;
+use zmesh_base::internals;
 use zmesh_transport::transport::Address;
 
 use crate::error::StartError;
 use crate::handler::register::RegisterError;
+use crate::lifecycle::Draining;
 use crate::mesh::Mesh;
 use crate::options::{Options, SiteSettings};
 
+#[internals]
 impl Mesh {
     /// The state of this node's uplink; `None` if it has no uplink configured.
     pub fn uplink(&self) -> Option<Uplink> {
         self.attached::<Service>()?.uplink()
+    }
+
+    /// Waits briefly until the node has the routes and labels that its relays have now. They then
+    /// have its labels too, so of two nodes that change a label and call this, at least one sees
+    /// the change of the other. `None` if the node follows no relay.
+    #[internal]
+    pub(crate) fn catch_up_with_relays(&self) -> Option<Draining> {
+        self.attached::<Service>()?.catch_up(self)
     }
 
     /// This node's links to other sites.

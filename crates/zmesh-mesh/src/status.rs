@@ -11,13 +11,13 @@ use crate::peers::PeerView;
 /// A node's counters since startup. Every dropped message is counted in exactly one field.
 #[derive(Clone, Debug, Default, Eq, PartialEq, serde::Serialize)]
 pub struct Counters {
-    /// Envelopes received and decoded.
+    /// Messages received and decoded.
     pub received: u64,
-    /// Envelopes passed to the transport.
+    /// Messages passed to the transport.
     pub sent: u64,
     /// Received messages that were dropped, by reason.
     pub rejected: BTreeMap<&'static str, u64>,
-    /// Envelopes lost in transit, detected as gaps in a link's sequence numbers.
+    /// Messages lost in transit, detected as gaps in a link's sequence numbers.
     pub lost_on_links: u64,
     /// Incoming ticks that were lost in transit or with a broken connection, according to the
     /// counts in the senders' pings.

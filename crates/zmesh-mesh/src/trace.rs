@@ -74,6 +74,7 @@ macro_rules! messaging_span {
 }
 
 impl Span {
+    #[inline]
     fn of(span: tracing::Span) -> Self {
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
@@ -88,10 +89,12 @@ impl Span {
     }
 
     /// The span of a running handler.
+    #[inline]
     pub(crate) fn handler(call: &Call) -> Self {
-        if !is_tracing_enabled() {
-            return Self::default();
-        }
+        if is_tracing_enabled() { Self::traced_handler(call) } else { Self::default() }
+    }
+
+    fn traced_handler(call: &Call) -> Self {
         let subject = call.peer.subject();
         let headers = call.peer.headers();
         if subject.starts_with('_') && !Self::is_wanted(headers) {
@@ -166,6 +169,7 @@ impl Span {
     }
 
     /// Calls a function within the span.
+    #[inline(always)]
     pub(crate) fn within<T>(&self, call: impl FnOnce() -> T) -> T {
         match &self.0 {
             Some(span) => span.in_scope(call),
@@ -182,6 +186,7 @@ impl Span {
     }
 
     /// Like [`run`](Self::run), for a handler, whose error fails the span.
+    #[inline]
     pub(crate) fn around(self, future: HandlerFuture) -> HandlerFuture {
         if self.0.is_none() {
             return future;

@@ -3,6 +3,7 @@
 //!
 //! Pure. `docs/internals/wire.md` describes the bytes for other languages.
 
+pub mod entry;
 pub mod envelope;
 pub mod frame;
 pub mod handshake;

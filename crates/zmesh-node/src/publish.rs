@@ -13,6 +13,7 @@ mod middleware;
 mod path;
 mod publisher;
 mod screening;
+mod selection;
 mod sending;
 mod service;
 mod start;
@@ -65,6 +66,7 @@ impl Node {
     }
 
     /// Like [`publish`](Self::publish), with a payload of raw bytes.
+    #[inline]
     pub fn publish_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Publish {
         Publish::new(Mesh::clone(self), subject, self.raw(payload))
     }
@@ -100,6 +102,9 @@ impl Node {
 
     /// The subscriptions that this node serves, with their counts of sent and lost messages.
     /// Includes its own subscriptions with [`Subscribe::echo`].
+    ///
+    /// Subscribers behind a relay register only after this node's first publication, or after the
+    /// first call of this method.
     pub fn subscribers(&self) -> Vec<SubscriberView> {
         Service::of(self).subscribers(self)
     }

@@ -96,9 +96,9 @@ pub struct Status {
     pub peers: Vec<Peer>,
     /// The number of outgoing requests in flight.
     pub in_flight: usize,
-    /// Envelopes received and decoded.
+    /// Messages received and decoded.
     pub received: u64,
-    /// Envelopes passed to the transport.
+    /// Messages passed to the transport.
     pub sent: u64,
     /// Everything that was dropped, refused or lost since the start, by reason. The reasons are the
     /// fields of [`Counters`](zmesh_mesh::Counters) and of

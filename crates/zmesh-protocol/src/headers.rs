@@ -9,9 +9,11 @@
 //!
 //! Pure. Invariant: a [`Headers`] value satisfies every rule and limit of this module.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::BufMut;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zmesh_base::internals;
 
@@ -70,48 +72,84 @@ impl Headers {
     ///
     /// [`InvalidHeader`]: the name or value is malformed, or a limit is exceeded. The headers are unchanged.
     pub fn insert(&mut self, name: &str, value: &str) -> Result<(), InvalidHeader> {
-        let name = name.to_ascii_lowercase();
-        check_name(&name)?;
-        check_value(&name, value)?;
-        let others = || self.iter().filter(|(other, _)| *other != name);
-        let mut bytes = Vec::with_capacity(self.as_bytes().len() + ENTRY_BYTES + name.len());
-        for (name, value) in others().filter(|(other, _)| *other < &*name) {
-            put(&mut bytes, name, value)?;
+        check_name(name.as_bytes())?;
+        check_value(name.as_bytes(), value.as_bytes())?;
+        let too_large = |_| InvalidHeader::TooLarge { bytes: value.len() };
+        let name_bytes = u8::try_from(name.len()).map_err(too_large)?;
+        let value_bytes = u16::try_from(value.len()).map_err(too_large)?;
+        let (before, after) = self.around(name);
+        let bytes = before.len() + ENTRY_BYTES + name.len() + value.len() + after.len();
+        check_size(HeaderEntries(before).count() + 1 + HeaderEntries(after).count(), bytes)?;
+        // Messages get their headers one by one, so this is written in place.
+        let mut encoded = Arc::<[u8]>::from_iter(std::iter::repeat_n(0, bytes));
+        let mut out = &mut *Arc::make_mut(&mut encoded);
+        if !before.is_empty() {
+            out.put_slice(before);
         }
-        put(&mut bytes, &name, value)?;
-        for (name, value) in others().filter(|(other, _)| *other > &*name) {
-            put(&mut bytes, name, value)?;
+        out.put_u8(name_bytes);
+        for (to, from) in out.iter_mut().zip(name.bytes()) {
+            *to = NAME_BYTES[usize::from(from)];
         }
-        check_size(others().count() + 1, bytes.len())?;
-        self.0 = Some(bytes.into());
+        out = &mut out[name.len()..];
+        out.put_u16_le(value_bytes);
+        out.put_slice(value.as_bytes());
+        if !after.is_empty() {
+            out.put_slice(after);
+        }
+        self.0 = Some(encoded);
         Ok(())
+    }
+
+    /// The encoded headers that sort before a name, and those that sort after it.
+    fn around(&self, name: &str) -> (&[u8], &[u8]) {
+        let all = self.as_bytes();
+        let mut entries = HeaderEntries(all);
+        let mut rest = all;
+        while let Some((other, _)) = entries.next() {
+            let before = &all[..all.len() - rest.len()];
+            match other.iter().copied().cmp(name.bytes().map(|byte| byte.to_ascii_lowercase())) {
+                Ordering::Less => rest = entries.0,
+                Ordering::Equal => return (before, entries.0),
+                Ordering::Greater => return (before, rest),
+            }
+        }
+        (all, &[])
     }
 
     /// Returns the headers without the one with this lower-case name.
     #[internal]
     #[must_use]
     pub(crate) fn without(&self, name: &str) -> Self {
-        let mut bytes = Vec::new();
-        for (name, value) in self.iter().filter(|(other, _)| *other != name) {
-            let is_put = put(&mut bytes, name, value).is_ok();
-            debug_assert!(is_put, "it was encoded before");
-        }
+        let (before, after) = self.around(name);
+        let bytes = [before, after].concat();
         Self((!bytes.is_empty()).then(|| bytes.into()))
     }
 
     /// The value of a header.
+    #[inline]
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        let mut entries = HeaderEntries(self.as_bytes());
+        let (_, value) = entries.find(|(known, _)| known.eq_ignore_ascii_case(name.as_bytes()))?;
+        str::from_utf8(value).ok()
     }
 
     /// All headers, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        HeaderEntries(self.as_bytes())
+        // The invariant makes both texts valid.
+        let text = |bytes| str::from_utf8(bytes).unwrap_or_default();
+        HeaderEntries(self.as_bytes()).map(move |(name, value)| (text(name), text(value)))
+    }
+
+    /// The names, which is cheaper than [`iter`](Self::iter).
+    #[internal]
+    #[inline]
+    pub(crate) fn iter_names(&self) -> impl Iterator<Item = &[u8]> {
+        HeaderEntries(self.as_bytes()).map(|(name, _)| name)
     }
 
     /// The number of headers.
     pub fn len(&self) -> usize {
-        self.iter().count()
+        HeaderEntries(self.as_bytes()).count()
     }
 
     /// Whether there are no headers.
@@ -121,6 +159,7 @@ impl Headers {
 
     /// The wire encoding; empty if there are no headers.
     #[internal]
+    #[inline]
     pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_deref().unwrap_or_default()
     }
@@ -134,11 +173,18 @@ impl Headers {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
         let mut entries = HeaderEntries(bytes);
         let mut count = 0;
-        let mut last = "";
+        let mut last: &[u8] = &[];
         for (name, value) in entries.by_ref() {
-            check_name(name)?;
-            check_value(name, value)?;
-            if name <= last || name.contains(|c: char| c.is_ascii_uppercase()) {
+            let is_canonical = |byte: &u8| *byte != 0 && NAME_BYTES[usize::from(*byte)] == *byte;
+            if name.is_empty() || !name.iter().all(is_canonical) {
+                return check_name(name).and(Err(InvalidHeader::Damaged));
+            }
+            // Most values are printable ASCII, which needs no second look.
+            if !value.iter().all(|byte| (b' '..=b'~').contains(byte)) {
+                str::from_utf8(value).map_err(|_| InvalidHeader::Damaged)?;
+                check_value(name, value)?;
+            }
+            if count > 0 && name <= last {
                 return Err(InvalidHeader::Damaged);
             }
             count += 1;
@@ -210,49 +256,60 @@ impl<'de> Deserialize<'de> for Headers {
 struct HeaderEntries<'a>(&'a [u8]);
 
 impl<'a> Iterator for HeaderEntries<'a> {
-    type Item = (&'a str, &'a str);
+    type Item = (&'a [u8], &'a [u8]);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let (&name_bytes, rest) = self.0.split_first()?;
         let (name, rest) = rest.split_at_checked(name_bytes.into())?;
         let (value_bytes, rest) = rest.split_first_chunk()?;
         let (value, rest) = rest.split_at_checked(u16::from_le_bytes(*value_bytes).into())?;
-        let entry = (str::from_utf8(name).ok()?, str::from_utf8(value).ok()?);
         self.0 = rest;
-        Some(entry)
+        Some((name, value))
     }
 }
 
 /// Encoding overhead per header.
 const ENTRY_BYTES: usize = 3;
 
-fn put(out: &mut Vec<u8>, name: &str, value: &str) -> Result<(), InvalidHeader> {
-    let too_large = |_| InvalidHeader::TooLarge { bytes: value.len() };
-    out.push(u8::try_from(name.len()).map_err(too_large)?);
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(&u16::try_from(value.len()).map_err(too_large)?.to_le_bytes());
-    out.extend_from_slice(value.as_bytes());
-    Ok(())
-}
+/// The lower case of each byte that a name may have, and 0 for all others.
+static NAME_BYTES: [u8; 256] = {
+    let allowed = b"abcdefghijklmnopqrstuvwxyz0123456789!#$%&'*+-.^_`|~";
+    let mut table = [0; 256];
+    let mut at = 0;
+    while at < allowed.len() {
+        table[allowed[at] as usize] = allowed[at];
+        table[allowed[at].to_ascii_uppercase() as usize] = allowed[at];
+        at += 1;
+    }
+    table
+};
 
-fn check_name(name: &str) -> Result<(), InvalidHeader> {
-    let is_name_byte =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name_byte) {
+#[inline]
+fn check_name(name: &[u8]) -> Result<(), InvalidHeader> {
+    let is_name_byte = |byte: &u8| NAME_BYTES[usize::from(*byte)] != 0;
+    if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(is_name_byte) {
         Ok(())
     } else {
-        Err(InvalidHeader::Name { name: name.chars().take(64).collect() })
+        Err(InvalidHeader::Name { name: shown(name).chars().take(64).collect() })
     }
 }
 
-fn check_value(name: &str, value: &str) -> Result<(), InvalidHeader> {
-    if value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
-        Err(InvalidHeader::Value { name: name.to_owned() })
+#[inline]
+fn check_value(name: &[u8], value: &[u8]) -> Result<(), InvalidHeader> {
+    if value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+        Err(InvalidHeader::Value { name: shown(name) })
     } else {
         Ok(())
     }
 }
 
+#[cold]
+fn shown(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).to_ascii_lowercase()
+}
+
+#[inline]
 fn check_size(count: usize, bytes: usize) -> Result<(), InvalidHeader> {
     match (count > HEADERS_MAX, bytes > HEADERS_BYTES_MAX) {
         (true, _) => Err(InvalidHeader::TooMany { count }),

@@ -18,8 +18,10 @@ pub mod typed_text;
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use bytes::Bytes;
 use encoder::Encoder;
 use serde::{Deserialize, Serialize};
+use zmesh_base::buffers;
 
 /// How the payload is encoded.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
@@ -71,6 +73,15 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, PayloadError>
         Err(PayloadError::Elements) => Encoder::new(true).write(value),
         written => written,
     }
+}
+
+/// Like [`encode`], for the payload of a message. The buffer of a large one is reused.
+///
+/// # Errors
+///
+/// The same as for [`encode`].
+pub fn encode_message<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, PayloadError> {
+    encode(value).map(|encoded| buffers::lend(encoded.into()))
 }
 
 /// Decodes one MessagePack value, which may borrow strings and byte strings from `bytes`.

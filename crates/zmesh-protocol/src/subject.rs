@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use smol_str::SmolStr;
 
 /// Maximum subject length, which must fit one byte of the header.
 pub const SUBJECT_BYTES_MAX: usize = zmesh_base::limit::SUBJECT_BYTES;
@@ -28,7 +28,7 @@ pub const SUBJECT_BYTES_MAX: usize = zmesh_base::limit::SUBJECT_BYTES;
 /// # Ok::<(), zmesh_protocol::subject::InvalidSubject>(())
 /// ```
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
-pub struct Subject(Bytes);
+pub struct Subject(SmolStr);
 
 impl Subject {
     /// Validates `text` and creates a subject from it.
@@ -36,9 +36,10 @@ impl Subject {
     /// # Errors
     ///
     /// [`InvalidSubject`] describes the problem.
+    #[inline]
     pub fn new(text: &str) -> Result<Self, InvalidSubject> {
         Self::check(text.as_bytes())?;
-        Ok(Self(Bytes::copy_from_slice(text.as_bytes())))
+        Ok(Self(SmolStr::new(text)))
     }
 
     /// Validates `text` without allocating.
@@ -66,14 +67,13 @@ impl Subject {
     /// The subject as text.
     #[inline]
     pub fn as_str(&self) -> &str {
-        // Validated as ASCII at construction, so the default is never used.
-        std::str::from_utf8(&self.0).unwrap_or_default()
+        &self.0
     }
 
     /// The subject's text, as bytes.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        self.0.as_bytes()
     }
 
     /// Whether this is the empty subject of an envelope that has none.
@@ -84,18 +84,27 @@ impl Subject {
     /// Whether this is a system subject, which starts with `_`.
     #[inline]
     pub fn is_system(&self) -> bool {
-        self.0.first() == Some(&b'_')
+        self.0.starts_with('_')
     }
 
-    /// Validates the subject bytes of a received frame and keeps them without copying.
+    /// The words that follow `words`, which must end with a dot; `None` if it starts with others.
+    #[inline]
+    pub fn after(&self, words: &str) -> Option<Self> {
+        debug_assert!(words.ends_with('.'), "a part of a word would leave an invalid subject");
+        self.0.strip_prefix(words).map(|rest| Self(SmolStr::new(rest)))
+    }
+
+    /// Validates the subject bytes of a received frame.
     ///
     /// # Errors
     ///
     /// [`InvalidSubject`]: the bytes are no subject.
     #[inline]
-    pub fn from_wire(bytes: Bytes) -> Result<Self, InvalidSubject> {
-        Self::check(&bytes)?;
-        Ok(Self(bytes))
+    pub fn from_wire(bytes: &[u8]) -> Result<Self, InvalidSubject> {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::new(text),
+            Err(error) => Err(InvalidSubject::Character { byte: bytes[error.valid_up_to()] }),
+        }
     }
 }
 

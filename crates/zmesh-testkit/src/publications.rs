@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use zmesh::Node;
 use zmesh::publish::{Loss, Message};
 
 /// What one publisher has published: the numbers from 0, in order.
@@ -32,11 +33,12 @@ pub enum Seen {
 }
 
 impl Seen {
-    /// Converts an item whose payload is raw, and starts with its number in 8 bytes.
+    /// Converts an item of [`publish`].
     pub fn of(item: Result<Message, Loss>) -> Self {
         match item {
             Ok(message) => {
                 let number = u64::from_le_bytes(*message.payload.first_chunk().unwrap());
+                assert_eq!(message.headers.get(HEADER), header_of(number).as_deref());
                 Self::Message(message.from.to_string(), number)
             }
             Err(Loss::Missed { count: 0, .. }) => Self::Gap,
@@ -46,11 +48,22 @@ impl Seen {
     }
 }
 
-/// A payload of at least `bytes` bytes for [`Seen::of`].
-pub fn payload(number: u64, bytes: usize) -> Vec<u8> {
+/// Publishes the message with this number, of at least `bytes` bytes. Some numbers have a header.
+pub async fn publish(node: &Node, subject: &str, number: u64, bytes: usize) {
     let mut payload = vec![0; bytes.max(8)];
     payload[..8].copy_from_slice(&number.to_le_bytes());
-    payload
+    let message = node.publish_raw(subject, payload);
+    match header_of(number) {
+        Some(value) => message.header(HEADER, value).await.unwrap(),
+        None => message.await.unwrap(),
+    };
+}
+
+const HEADER: &str = "group";
+
+/// Consecutive messages have the same value, different ones, or none.
+fn header_of(number: u64) -> Option<String> {
+    (number % 5 < 3).then(|| (number / 2).to_string())
 }
 
 impl Published {

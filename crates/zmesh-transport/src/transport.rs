@@ -118,6 +118,16 @@ pub trait Transport: Send {
     /// [`SendError`]: the message was not accepted, and nothing was sent.
     fn send(&mut self, route: Route, message: &Bytes) -> Result<(), SendError>;
 
+    /// Like [`send`](Self::send), for one message that is `head` followed by a large `tail`. A
+    /// transport that writes both from where they are saves a copy.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`send`](Self::send).
+    fn send_pieces(&mut self, route: Route, head: &Bytes, tail: &Bytes) -> Result<(), SendError> {
+        self.send(route, &zmesh_base::buffers::joined(head, tail))
+    }
+
     /// The next event, or `Pending` with the waker registered.
     ///
     /// The caller decides how many events to handle per loop iteration, and must yield to the
@@ -204,6 +214,8 @@ pub struct LinkId(pub u64);
 /// It has 16 bytes: a marker, the dialer's incarnation and a number that is never reused. It routes
 /// replies and does not authenticate the sender.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+// Every message copies its route, and an unaligned copy stalls the processor.
+#[repr(align(8))]
 pub struct RoutingId(pub [u8; Self::BYTES]);
 
 impl RoutingId {

@@ -1,4 +1,5 @@
-//! The transport of a simulated machine, which can hang, lag, die, or be unable to dial some ports.
+//! The transport of a simulated machine, which can hang, lag, stall, die, or be unable to dial some
+//! ports.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,6 +14,7 @@ use zmesh::Address;
 use zmesh::keys::AllowList;
 use zmesh::transport::memory::{MemoryTransport, Network};
 use zmesh::transport::{BindError, Counters, Transport};
+use zmesh_base::Incarnation;
 use zmesh_transport::transport::{
     DialError, Event, LinkId, Options, Report, Route, RoutingId, SendError,
 };
@@ -25,6 +27,9 @@ struct State {
     blocked: Vec<Address>,
     hung_until: Instant,
     lag: Duration,
+    /// The node whose frames are held.
+    stalled: Option<Incarnation>,
+    held: VecDeque<Event>,
     /// Events that have arrived, and when the node gets them.
     delayed: VecDeque<(Instant, Event)>,
     timer: Pin<Box<Sleep>>,
@@ -42,6 +47,8 @@ impl Machine {
             blocked: blocked.iter().copied().map(address).collect(),
             hung_until: Instant::now(),
             lag: Duration::ZERO,
+            stalled: None,
+            held: VecDeque::new(),
             delayed: VecDeque::new(),
             timer: Box::pin(sleep(Duration::ZERO)),
             waker: None,
@@ -51,6 +58,20 @@ impl Machine {
     /// Reads nothing for this long.
     pub(super) fn hang(&self, time: Duration) {
         self.0.lock().hung_until = Instant::now() + time;
+    }
+
+    /// Gets the frames of one node only after this time, as with TCP during an outage.
+    pub(super) fn stall(&self, from: Incarnation, time: Duration) {
+        let until = Instant::now() + time;
+        self.0.lock().stalled = Some(from);
+        let machine = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep_until(until).await;
+            let state = &mut *machine.0.lock();
+            state.stalled = None;
+            state.delayed.extend(state.held.drain(..).map(|event| (until, event)));
+            state.waker.take().into_iter().for_each(Waker::wake);
+        });
     }
 
     pub(super) fn lag(&self, lag: Duration) {
@@ -85,6 +106,12 @@ impl State {
     }
 }
 
+/// The field `from` of a frame's first envelope.
+fn sender_of(event: &Event) -> Option<Incarnation> {
+    let Event::Message { message, .. } = event else { return None };
+    Some(Incarnation(u64::from_le_bytes(*message.get(24..)?.first_chunk()?)))
+}
+
 impl Transport for Machine {
     fn bind(&mut self, address: &Address) -> Result<Address, BindError> {
         self.0.lock().inner.bind(address)
@@ -113,7 +140,11 @@ impl Transport for Machine {
         state.waker = Some(cx.waker().clone());
         ready!(state.poll_until(state.hung_until, cx));
         while let Poll::Ready(event) = state.inner.poll_event(cx) {
-            state.delayed.push_back((Instant::now() + state.lag, event));
+            if state.stalled.is_some() && state.stalled == sender_of(&event) {
+                state.held.push_back(event);
+            } else {
+                state.delayed.push_back((Instant::now() + state.lag, event));
+            }
         }
         let Some(&(due, _)) = state.delayed.front() else { return Poll::Pending };
         ready!(state.poll_until(due, cx));

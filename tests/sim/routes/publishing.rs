@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use zmesh::Node;
 use zmesh::route::Filter;
-use zmesh_testkit::publications::{Published, Seen, payload};
+use zmesh_testkit::publications::{Published, Seen, publish};
 
 use super::machine::address;
 use super::pauses::Setup;
@@ -63,14 +63,14 @@ impl Publisher {
     async fn publish(&mut self, bytes: usize) {
         let number = self.published.count;
         let subject = SUBJECTS[usize::from(number % 7 == 3)];
-        self.node.publish_raw(subject, payload(number, bytes)).await.unwrap();
+        publish(&self.node, subject, number, bytes).await;
         self.published.count += 1;
     }
 
     /// Publishes a few small messages four times a second.
     async fn trickle(&mut self, time: Duration) {
         for step in 0..time.as_millis() / 250 {
-            for _ in 0..=step % 3 {
+            for _ in 0..=step % 3 * 3 {
                 self.publish(8).await;
             }
             sleep(SECOND / 4).await;
@@ -102,6 +102,9 @@ impl Run {
                 seen.lock().push(Seen::of(item));
             }
         });
+        // It gets only some messages of the same ticks.
+        let mut member = subscriber.subscribe(SUBJECTS[1]).group("workers").await.unwrap();
+        tokio::spawn(async move { while member.next().await != Ok(None) {} });
         sleep(SECOND * 3).await;
         run
     }

@@ -17,9 +17,10 @@ limits! {
              `HANDLER_ERROR`.";
         "concurrent requests per `serve` handler": "{}",
             HANDLER_REQUESTS: usize = Count(1_024);
-        "unacknowledged `tick_wait` messages": "{}",
+        "unacknowledged `tick_wait` messages of one subject": "{} for a slow handler, and {} for a fast one",
+            UNACKNOWLEDGED_TICKS_MIN: u32 = Count(64),
             /// Enough to keep the receiver busy while acknowledgements are in transit.
-            UNACKNOWLEDGED_TICKS: u32 = Count(64);
+            UNACKNOWLEDGED_TICKS_MAX: u32 = Count(4_096);
         "headers of a message or record": "{} and {}; {} per name",
             HEADERS: usize = Count(64),
             HEADER_BYTES: usize = Bytes(8 * KIB),

@@ -3,17 +3,19 @@
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
 use zmesh_protocol::headers::Headers;
 
 use super::reply::{DecodeReply, Reply};
-use super::retry::{Attempts, Options};
+use super::retry::{Attempts, Flight, Options, SendAttempt};
 use super::stream_receiver::Replies;
 use crate::error::RequestError;
 use crate::handler::context::Context;
 use crate::mesh::Mesh;
-use crate::message::body::{Encoded, MessageBody};
+use crate::message::body::{Encoded, MessageBody, set_header};
+use crate::trace::Span;
 
 /// A call that is sent when it is awaited. See [`Mesh::call`].
 #[must_use = "a call is sent when it is awaited"]
@@ -25,6 +27,7 @@ pub struct Calling<R> {
 }
 
 impl<R> Calling<R> {
+    #[inline]
     pub(super) fn new(node: &Mesh, subject: &str, body: Encoded, decode: DecodeReply<R>) -> Self {
         let options = Options { subject: subject.into(), ..Options::default() };
         Self { node: node.weak(), body, options, decode }
@@ -39,7 +42,7 @@ impl<R> Calling<R> {
 
     /// Adds a header, as [`Request::header`](crate::message::request::Request::header) does.
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+        set_header(&mut self.body, name.as_ref(), value.as_ref());
         self
     }
 
@@ -68,7 +71,7 @@ impl<R> Calling<R> {
     /// Inherits from `context` instead of from the handler that awaits the call. With
     /// `Context::default()`, the call inherits nothing.
     pub fn context(mut self, context: Context) -> Self {
-        self.options.context = Some(context);
+        self.options.context = Some(Box::new(context));
         self
     }
 
@@ -98,21 +101,100 @@ impl<R> Calling<R> {
     }
 }
 
-impl<R: 'static> IntoFuture for Calling<R> {
+impl<R> IntoFuture for Calling<R> {
     type Output = Result<R, RequestError>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+    type IntoFuture = Called<R>;
 
     /// Sends the call immediately if a server is known.
-    fn into_future(self) -> Self::IntoFuture {
-        let decode = self.decode;
-        let mut attempts = Attempts::new(self.node, self.body, self.options);
-        let first = attempts.as_mut().map_err(|error| error.clone()).and_then(Attempts::try_send);
-        Box::pin(async move {
-            // Borrowed, because a move would store the state twice.
-            let attempts = attempts.as_mut().map_err(|error| error.clone())?;
-            let reply = attempts.reply(first).await;
-            reply.and_then(decode).inspect_err(|error| attempts.span.failed(error))
-        })
+    #[inline]
+    fn into_future(self) -> Called<R> {
+        Called { stage: Stage::begin(self.node, self.body, self.options), decode: self.decode }
+    }
+}
+
+/// The future of a [`Calling`].
+#[must_use = "dropping the future cancels the call"]
+pub struct Called<R> {
+    stage: Stage,
+    decode: DecodeReply<R>,
+}
+
+#[expect(clippy::large_enum_variant, reason = "the large one is the usual one")]
+enum Stage {
+    /// The first attempt is in flight. Most calls get no further, and so need no allocation here.
+    Sent(Attempts, Flight),
+    /// The call waits for a server, hedges, or fails over.
+    Continued(Pin<Box<dyn Future<Output = Completed> + Send>>),
+    Ended,
+}
+
+/// The result of a call, and the span on which a failure is noted.
+type Completed = (Result<Reply, RequestError>, Span);
+
+impl Stage {
+    #[inline]
+    fn begin(node: Mesh, body: Encoded, options: Options) -> Self {
+        let mut attempts = match Attempts::new(node, body, options) {
+            Ok(attempts) => attempts,
+            Err(error) => {
+                return Self::Continued(Box::pin(async { (Err(error), Span::default()) }));
+            }
+        };
+        match attempts.try_send_first() {
+            Ok(SendAttempt::Now(flight)) if !attempts.may_hedge(&flight) => {
+                Self::Sent(attempts, flight)
+            }
+            Ok(SendAttempt::Now(flight)) => Self::continued(attempts, Ok(Some(flight))),
+            Ok(SendAttempt::Later(_)) => Self::continued(attempts, Ok(None)),
+            Err(error) => Self::continued(attempts, Err(error)),
+        }
+    }
+
+    #[cold]
+    fn continued(mut attempts: Attempts, next: Result<Option<Flight>, RequestError>) -> Self {
+        Self::Continued(Box::pin(async move { (attempts.reply(next).await, attempts.span) }))
+    }
+
+    /// Continues after the first attempt has failed.
+    #[cold]
+    fn fail_over(&mut self, error: RequestError) {
+        if let Self::Sent(mut attempts, flight) = std::mem::replace(self, Self::Ended) {
+            let next = attempts.failed(&flight.server, error).map(|()| None);
+            *self = Self::continued(attempts, next);
+        }
+    }
+}
+
+impl<R> Future for Called<R> {
+    type Output = Result<R, RequestError>;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Self::Output> {
+        let Self { stage, decode } = self.get_mut();
+        let result = loop {
+            match stage {
+                Stage::Sent(attempts, flight) => match ready!(flight.poll(cx)) {
+                    Ok(reply) => {
+                        let result = flight.only_reply(reply).and_then(*decode);
+                        break result.inspect_err(|error| attempts.span.failed(error));
+                    }
+                    Err(error) => stage.fail_over(error),
+                },
+                Stage::Continued(rest) => {
+                    let (reply, span) = ready!(rest.as_mut().poll(cx));
+                    break reply.and_then(*decode).inspect_err(|error| span.failed(error));
+                }
+                Stage::Ended => panic!("a future is not polled after its end"),
+            }
+        };
+        *stage = Stage::Ended;
+        Poll::Ready(result)
+    }
+}
+
+impl<R> fmt::Debug for Called<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Called").finish_non_exhaustive()
     }
 }
 

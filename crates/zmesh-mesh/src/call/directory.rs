@@ -8,6 +8,7 @@
 //!
 //! Invariant: `index` has exactly the servers of all nodes.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,7 @@ struct KnownServer {
     /// Each call in flight holds a clone.
     load: Arc<()>,
     /// When the server was last chosen.
-    turn: u64,
+    turn: Cell<u64>,
     shuffle: u64,
 }
 
@@ -113,6 +114,14 @@ struct Rank {
     in_flight: usize,
     turn: u64,
     shuffle: u64,
+}
+
+/// A server that may get a call.
+struct Candidate<'a> {
+    rank: Rank,
+    key: &'a (NodeId, u64),
+    known: &'a KnownServers,
+    server: &'a KnownServer,
 }
 
 /// Why an update was not applied.
@@ -258,21 +267,19 @@ impl Directory {
     }
 
     pub(super) fn is_served(&self, query: Query<'_>) -> bool {
-        self.candidates(query).any(|(rank, _)| !rank.is_denied)
+        self.best(query).is_some_and(|best| !best.rank.is_denied)
     }
 
     /// Chooses the server for the next attempt of a call.
     pub(super) fn choose(&mut self, query: Query<'_>) -> Option<Chosen> {
-        let best = self.candidates(query).min().filter(|(rank, _)| !rank.is_tried);
-        let (rank, (node, id)) = best.map(|(rank, key)| (rank, key.clone()))?;
-        let known = self.nodes.get_mut(&node)?;
-        let server = known.servers.get_mut(&id)?;
         self.turns += 1;
-        server.turn = self.turns;
+        let best = self.best(query).filter(|best| !best.rank.is_tried)?;
+        let Candidate { rank, key: (node, id), known, server } = best;
+        server.turn.set(self.turns);
         Some(Chosen {
-            node,
+            node: node.clone(),
             incarnation: known.reach.incarnation,
-            offer: server.entry.is_addressed.then_some(id),
+            offer: server.entry.is_addressed.then_some(*id),
             is_fallback: rank.is_fallback,
             may_only_listen: rank.may_only_listen,
             is_denied: rank.is_denied,
@@ -280,21 +287,31 @@ impl Directory {
         })
     }
 
-    fn candidates<'a>(
-        &'a self,
-        query: Query<'a>,
-    ) -> impl Iterator<Item = (Rank, &'a (NodeId, u64))> {
-        let patterns = self.index.by_pattern(query.subject).enumerate();
-        patterns.flat_map(move |(generality, keys)| {
-            keys.iter()
-                .filter_map(move |key| Some((self.rank(query, generality, &key.0, key.1)?, key)))
-        })
+    #[inline]
+    fn best(&self, query: Query<'_>) -> Option<Candidate<'_>> {
+        let mut best: Option<Candidate<'_>> = None;
+        for (generality, keys) in self.index.by_pattern(query.subject).enumerate() {
+            for next in keys.iter().filter_map(|key| self.rank(query, generality, key)) {
+                if best.as_ref().is_none_or(|best| next.rank < best.rank) {
+                    best = Some(next);
+                }
+            }
+        }
+        best
     }
 
-    /// The priority of a server whose pattern matches; `None` if the call must not get there.
-    fn rank(&self, query: Query<'_>, generality: usize, node: &NodeId, id: u64) -> Option<Rank> {
+    /// Ranks a server whose pattern matches; `None` if the call must not get there.
+    #[inline]
+    fn rank<'a>(
+        &'a self,
+        query: Query<'_>,
+        generality: usize,
+        key: &'a (NodeId, u64),
+    ) -> Option<Candidate<'a>> {
+        let &(ref node, id) = key;
         let known = self.nodes.get(node)?;
-        let KnownServer { entry, load, turn, shuffle } = known.servers.get(&id)?;
+        let server = known.servers.get(&id)?;
+        let KnownServer { entry, load, turn, shuffle } = server;
         let offer = entry.is_addressed.then_some(id);
         let tried = query.tried.iter().find(|tried| tried.offer == offer && tried.node == *node);
         let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag)
@@ -311,7 +328,7 @@ impl Directory {
         if is_denied && !query.tried.is_empty() {
             return None;
         }
-        Some(Rank {
+        let rank = Rank {
             is_denied,
             is_fallback: entry.terms.is_fallback,
             generality,
@@ -320,9 +337,10 @@ impl Directory {
             is_doubtful: known.is_suspect || known.reach.is_draining,
             distance: known.reach.distance,
             in_flight: Arc::strong_count(load),
-            turn: *turn,
+            turn: turn.get(),
             shuffle: *shuffle,
-        })
+        };
+        Some(Candidate { rank, key, known, server })
     }
 
     fn insert(&mut self, node: &NodeId, id: u64, entry: Entry) {
@@ -332,7 +350,9 @@ impl Directory {
             return;
         };
         let shuffle = sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
-        known.servers.insert(id, KnownServer { entry, load: Arc::default(), turn: 0, shuffle });
+        known
+            .servers
+            .insert(id, KnownServer { entry, load: Arc::default(), turn: Cell::new(0), shuffle });
         self.index.insert(pattern, (node.clone(), id));
         self.servers += 1;
     }

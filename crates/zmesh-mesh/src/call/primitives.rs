@@ -14,15 +14,18 @@ use crate::message::CALL_SUBJECT;
 use crate::message::body::MessageBody;
 use crate::shared::{InFlight, Ticket};
 
-/// How long after its start a node's ports wait for its links at most, and how often they check.
+/// How long after its start a node's ports and publications wait for its links at most, and how
+/// often they check.
 const LINKING_MAX: Duration = Duration::from_secs(3);
 const LINKING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[internals]
 impl Mesh {
     /// Sends one attempt of a call: as an ordinary request, or wrapped for an addressed server.
+    #[inline]
     pub(crate) fn attempt(
         &self,
+        now: Time,
         to: &NodeId,
         addressee: Option<Addressee>,
         subject: &str,
@@ -31,23 +34,32 @@ impl Mesh {
     ) -> Result<InFlight, RequestError> {
         let mut message = body.message(subject, false);
         let wrapped = addressee.map(|addressee| {
-            self.check(subject, &body.payload).map(|()| addressee.encode(subject, &body.payload))
+            self.check(subject, &body.payload).map(|()| addressee.encode(subject))
         });
         let wrapped = wrapped.transpose().map_err(RequestError::Invalid)?;
-        if let Some(payload) = &wrapped {
-            message = message.wrapped(CALL_SUBJECT, payload);
+        if let Some(head) = &wrapped {
+            message = message.wrapped(CALL_SUBJECT, head);
         }
         let shared = Arc::clone(&self.handle.shared);
         let (caller, receiver) = oneshot::channel();
         let ticket = Ticket::Caller(caller);
-        let sent =
-            shared.with(|core, now| core.request(now, to.as_str(), message, timeout, ticket));
+        let sent = shared
+            .send_at(now, |core, now| core.request(now, to.as_str(), message, timeout, ticket));
         Ok(InFlight { request: sent.map_err(|(_, error)| error)?, shared, receiver })
     }
 
     /// Until when links that the node is about to get after its start are worth waiting for.
     pub(crate) fn linking_until(&self) -> Option<Time> {
         self.handle.shared.with(|core, now| core.linking_until(now))
+    }
+
+    /// Whether the node has just started, and has not linked to any of its seeds yet.
+    #[internal]
+    pub(crate) fn awaits_first_link(&self, now: Time) -> bool {
+        self.handle.shared.read(|core| {
+            let is_unlinked = core.discovery.has_seeds() && core.peers().len() == 0;
+            is_unlinked && now < core.started() + LINKING_MAX && !core.is_stopped()
+        })
     }
 
     /// Waits for those links, but not beyond the first seconds of the node.
@@ -72,7 +84,7 @@ impl Mesh {
 
     /// The maximum size of an application payload, in bytes.
     pub(crate) fn payload_bytes_max(&self) -> usize {
-        self.handle.shared.read(|core| core.payload_bytes_max(false))
+        self.handle.payload_bytes_max
     }
 
     /// The middleware around application handlers, if there is any.

@@ -5,10 +5,10 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Duration;
 
+use smol_str::SmolStr;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::HEDGE_DELAY;
 use zmesh_base::{Effect, NodeId, Time};
@@ -33,10 +33,10 @@ use crate::trace::Span;
 /// What the caller has chosen.
 #[derive(Default)]
 pub(super) struct Options {
-    pub(super) subject: Box<str>,
+    pub(super) subject: SmolStr,
     pub(super) timeout: Option<Duration>,
     pub(super) except: Option<Box<str>>,
-    pub(super) context: Option<Context>,
+    pub(super) context: Option<Box<Context>>,
     pub(super) is_idempotent: bool,
     pub(super) is_stream: bool,
 }
@@ -44,7 +44,6 @@ pub(super) struct Options {
 /// The state of one call.
 pub(super) struct Attempts {
     node: Mesh,
-    service: Arc<Service>,
     options: Options,
     body: MessageBody,
     pub(super) span: Span,
@@ -54,10 +53,11 @@ pub(super) struct Attempts {
     /// The deadline that servers are given.
     deadline: Time,
     tried: Vec<Tried>,
-    /// Whether the call has found a server absent, and has given it a second chance.
+    /// Whether the call has found a server absent since it last waited, and has given it a second
+    /// chance.
     has_rerouted: bool,
     /// The error to return if no other server is left.
-    error: Option<RequestError>,
+    error: Option<Box<RequestError>>,
 }
 
 /// One attempt in flight; dropping it cancels the attempt.
@@ -65,7 +65,7 @@ pub(super) struct Flight {
     pub(super) server: Chosen,
     request: InFlight,
     /// Set if the server may send a stream.
-    pub(super) inbox: Option<StreamInbox>,
+    pub(super) inbox: Option<Box<StreamInbox>>,
 }
 
 /// The result of trying to send a call without waiting.
@@ -76,13 +76,14 @@ pub(super) enum SendAttempt {
 }
 
 impl Attempts {
+    #[inline]
     pub(super) fn new(
         node: Mesh,
         body: Encoded,
         mut options: Options,
     ) -> Result<Self, RequestError> {
         let mut body = body.map_err(RequestError::Invalid)?;
-        let context = options.context.take().unwrap_or_else(Context::current);
+        let context = options.context.take().map_or_else(Context::current, |context| *context);
         let inherited = context.time_left();
         if inherited == Some(Duration::ZERO) {
             return Err(RequestError::Expired);
@@ -95,7 +96,6 @@ impl Attempts {
         let began = node.clock().now();
         let deadline = began + if options.is_stream { limit } else { timeout };
         Ok(Self {
-            service: Service::of(&node),
             node,
             options,
             body,
@@ -109,17 +109,20 @@ impl Attempts {
         })
     }
 
-    /// Sends the call to the best server that has not been tried.
-    pub(super) fn try_send(&mut self) -> Result<SendAttempt, RequestError> {
-        self.try_send_to(false)
+    /// Sends the call to the best server, as soon as it is created.
+    #[inline]
+    pub(super) fn try_send_first(&mut self) -> Result<SendAttempt, RequestError> {
+        self.try_send(self.began, false)
     }
 
-    fn try_send_to(&mut self, needs_handler: bool) -> Result<SendAttempt, RequestError> {
-        // Half of the time is left for the server.
-        let halfway = self.began + self.timeout / 2;
+    /// Sends the call to the best server that has not been tried.
+    fn try_send(
+        &mut self,
+        mut now: Time,
+        needs_handler: bool,
+    ) -> Result<SendAttempt, RequestError> {
         let end = self.began + self.timeout;
         loop {
-            let now = self.node.clock().now();
             if now >= end && !self.tried.is_empty() {
                 return Err(self.exhausted());
             }
@@ -127,43 +130,45 @@ impl Attempts {
             let except = except.as_deref();
             let tried = &self.tried;
             let query = Query { subject, except, tried, needs_handler };
-            let server = match self.service.find(&self.node, now, query, now < halfway) {
+            // Half of the time is left for the server.
+            let may_wait = (now - self.began).saturating_mul(2) < self.timeout;
+            let service = Service::on(&self.node);
+            let server = match service.find(&self.node, now, query, may_wait) {
                 FoundServer::Server(server) => server,
                 FoundServer::Later(until) if now < end => {
                     self.check()?;
-                    return Ok(SendAttempt::Later(until.min(if now < halfway {
-                        halfway
-                    } else {
-                        end
-                    })));
+                    self.has_rerouted = false;
+                    let limit = if may_wait { self.began + self.timeout / 2 } else { end };
+                    return Ok(SendAttempt::Later(until.min(limit)));
                 }
                 FoundServer::Later(_) | FoundServer::Nobody => return Err(self.exhausted()),
             };
             let streams = self.options.is_stream && server.offer.is_some();
             let inbox =
-                streams.then(|| self.service.inboxes.open(&self.node, &server.node, subject));
+                streams.then(|| Box::new(service.inboxes.open(&self.node, &server.node, subject)));
             let addressee = server.offer.map(|offer| Addressee {
                 incarnation: server.incarnation,
                 offer,
-                stream: inbox.as_ref().map_or(0, StreamInbox::id),
+                stream: inbox.as_ref().map_or(0, |inbox| inbox.id()),
             });
             let to = &server.node;
             let left = self.deadline - now;
-            match self.node.attempt(to, addressee, &self.options.subject, &self.body, left) {
+            match self.node.attempt(now, to, addressee, &self.options.subject, &self.body, left) {
                 Ok(request) => return Ok(SendAttempt::Now(Flight { server, request, inbox })),
                 Err(error) => self.failed(&server, error)?,
             }
+            now = self.node.clock().now();
         }
     }
 
     /// Like [`try_send`](Self::try_send), but waits while servers may still become known.
     pub(super) async fn send(&mut self) -> Result<Flight, RequestError> {
-        let service = Arc::clone(&self.service);
+        let service = Service::of(&self.node);
         loop {
             let mut changed = pin!(service.changed.notified());
             // Register before the attempt, so that no notification is missed.
             changed.as_mut().enable();
-            match self.try_send()? {
+            match self.try_send(self.node.clock().now(), false)? {
                 SendAttempt::Later(until) => {
                     drop(tokio::time::timeout_at(self.node.clock().instant(until), changed).await);
                 }
@@ -172,28 +177,30 @@ impl Attempts {
         }
     }
 
-    /// Completes a call that expects one reply. `first` is the result of the first attempt to send.
+    /// Whether a second server may get the call while this attempt is in flight.
+    #[inline]
+    pub(super) fn may_hedge(&self, flight: &Flight) -> bool {
+        self.options.is_idempotent || flight.server.may_only_listen
+    }
+
+    /// Completes a call that expects one reply. `next` is the attempt in flight, if there is one.
     pub(super) async fn reply(
         &mut self,
-        first: Result<SendAttempt, RequestError>,
+        next: Result<Option<Flight>, RequestError>,
     ) -> Result<Reply, RequestError> {
-        let mut next = match first? {
-            SendAttempt::Later(_) => None,
-            SendAttempt::Now(flight) => Some(flight),
-        };
+        let mut next = next?;
         loop {
-            // The rare paths are boxed to keep the future small.
             let mut flight = match next.take() {
                 Some(flight) => flight,
-                None => Box::pin(self.send()).await?,
+                None => self.send().await?,
             };
-            let result = if self.options.is_idempotent || flight.server.may_only_listen {
-                Box::pin(self.hedged(&mut flight, &mut next, Flight::poll)).await
+            let result = if self.may_hedge(&flight) {
+                self.hedged(&mut flight, &mut next, Flight::poll).await
             } else {
                 poll_fn(|cx| flight.poll(cx)).await
             };
             match result {
-                Ok(reply) => return reply.ok_or_else(|| malformed(flight.server.node)),
+                Ok(reply) => return flight.only_reply(reply),
                 Err(error) => self.failed(&flight.server, error)?,
             }
         }
@@ -212,11 +219,13 @@ impl Attempts {
             return result;
         }
         if self.options.is_idempotent {
-            self.service.suspect(&flight.server.node);
+            Service::on(&self.node).suspect(&self.node, &flight.server.node);
         }
         self.tried.push(flight.server.tried(true));
         // All queue groups have got the call already.
-        let Ok(SendAttempt::Now(second)) = self.try_send_to(!self.options.is_idempotent) else {
+        let needs_handler = !self.options.is_idempotent;
+        let Ok(SendAttempt::Now(second)) = self.try_send(self.node.clock().now(), needs_handler)
+        else {
             return poll_fn(|cx| poll(flight, cx)).await;
         };
         self.tried.push(second.server.tried(true));
@@ -242,7 +251,7 @@ impl Attempts {
         let is_absent = matches!(code, ErrorCode::NodeNotFound | ErrorCode::ProtocolNotReady);
         let is_lost = matches!(code, ErrorCode::PeerLost | ErrorCode::RequestTimeout);
         if is_absent || is_lost {
-            self.service.suspect(&server.node);
+            Service::on(&self.node).suspect(&self.node, &server.node);
         }
         if let RequestError::Timeout { peer, .. } = error {
             // The attempt had only the remaining time.
@@ -262,7 +271,7 @@ impl Attempts {
             (error.effect() == Effect::Unknown, error.code() != ErrorCode::NoHandler)
         };
         if !is_absent && self.error.as_ref().is_none_or(|kept| weight(kept) < weight(&error)) {
-            self.error = Some(error);
+            self.error = Some(Box::new(error));
         }
         Ok(())
     }
@@ -282,12 +291,19 @@ impl Attempts {
     /// The error of a call that has no server left.
     fn exhausted(&self) -> RequestError {
         let not_served = || RequestError::NotServed { subject: self.options.subject.to_string() };
-        self.error.clone().or_else(|| self.check().err()).unwrap_or_else(not_served)
+        self.error.as_deref().cloned().or_else(|| self.check().err()).unwrap_or_else(not_served)
     }
 }
 
 impl Flight {
+    /// The reply to a call that is no stream.
+    #[inline]
+    pub(super) fn only_reply(&self, reply: Option<Reply>) -> Result<Reply, RequestError> {
+        reply.ok_or_else(|| malformed(self.server.node.clone()))
+    }
+
     /// The outcome of the attempt: its only reply, or `None` at the end of a stream.
+    #[inline]
     pub(super) fn poll(
         &mut self,
         cx: &mut TaskContext<'_>,

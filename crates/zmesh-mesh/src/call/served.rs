@@ -125,14 +125,13 @@ pub(crate) struct Addressee {
 }
 
 impl Addressee {
-    /// Wraps a call whose subject has been checked.
-    pub(crate) fn encode(self, subject: &str, payload: &[u8]) -> Bytes {
-        let mut out = BytesMut::with_capacity(3 * 8 + 1 + subject.len() + payload.len());
+    /// What precedes the payload of a call, whose subject has been checked.
+    pub(crate) fn encode(self, subject: &str) -> Bytes {
+        let mut out = BytesMut::with_capacity(3 * 8 + 1 + subject.len());
         out.put_u64_le(self.incarnation.0);
         out.put_u64_le(self.offer);
         out.put_u64_le(self.stream);
         out.put_name(subject.as_bytes());
-        out.put_slice(payload);
         out.freeze()
     }
 

@@ -55,6 +55,8 @@ struct State {
     seen: Option<u64>,
     /// Since when this node follows the servers of others.
     follows_since: Option<Time>,
+    /// The revision of this node's own servers in the directory.
+    own_revision: u64,
     has_task: bool,
 }
 
@@ -112,6 +114,7 @@ impl Service {
             reachable: SmallMap::new(),
             seen: None,
             follows_since: None,
+            own_revision: 0,
             has_task: false,
         };
         let changed = Notify::new();
@@ -123,12 +126,18 @@ impl Service {
         node.attached().expect("every node gets a service when it starts")
     }
 
+    /// Like [`of`](Self::of), but borrows the service.
+    #[inline]
+    pub(super) fn on(node: &Mesh) -> &Self {
+        node.attached_ref().expect("every node gets a service when it starts")
+    }
+
     // ---- calling ---------------------------------------------------------------------------
 
     /// Looks for the server of a call. If `may_wait`, a server is not used while a better one may
     /// be about to become known.
     pub(super) fn find(
-        self: &Arc<Self>,
+        &self,
         node: &Mesh,
         now: Time,
         query: Query<'_>,
@@ -170,18 +179,13 @@ impl Service {
         }
     }
 
-    pub(super) fn is_served(
-        self: &Arc<Self>,
-        node: &Mesh,
-        subject: &str,
-        except: Option<&str>,
-    ) -> bool {
+    pub(super) fn is_served(&self, node: &Mesh, subject: &str, except: Option<&str>) -> bool {
         let query = Query { subject, except, tried: &[], needs_handler: false };
         !subject.starts_with('_') && self.following(node).directory.is_served(query)
     }
 
     /// Waits for the lists of the nodes that are reachable now.
-    pub(super) async fn learned(self: &Arc<Self>, node: &Mesh) {
+    pub(super) async fn learned(&self, node: &Mesh) {
         let began = node.clock().now();
         let limit = {
             let mut state = self.following(node);
@@ -192,13 +196,17 @@ impl Service {
     }
 
     /// Records that a node did not answer a call.
-    pub(super) fn suspect(&self, server: &NodeId) {
-        self.state.lock().directory.suspect(server);
+    pub(super) fn suspect(&self, node: &Mesh, server: &NodeId) {
+        let mut state = self.state.lock();
+        // If it has left, the call must not choose it again before the task has noticed.
+        state.refresh(node, node.clock().now());
+        state.directory.suspect(server);
+        drop(state);
         self.work.notify_one();
     }
 
     /// Locks the state of a node that calls, with its own servers up to date.
-    fn following(self: &Arc<Self>, node: &Mesh) -> MutexGuard<'_, State> {
+    fn following(&self, node: &Mesh) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if state.follows_since.is_none() {
             let now = node.clock().now();
@@ -207,9 +215,10 @@ impl Service {
             self.wake(node, &mut state);
             state.refresh(node, now);
         }
-        let known = state.directory.revision(node.id());
-        if node.served_revision() > known {
-            let applied = state.directory.apply(node.id(), node.served_since(known));
+        if node.served_revision() > state.own_revision {
+            let update = node.served_since(state.own_revision);
+            let applied = state.directory.apply(node.id(), update);
+            state.own_revision = state.directory.revision(node.id());
             debug_assert_eq!(applied, Ok(()), "a node always reaches itself");
         }
         state
@@ -258,7 +267,7 @@ impl Service {
         self.wait(node, |state| state.watchers.awaited_until(revision, began)).await;
     }
 
-    fn accept_watch(self: &Arc<Self>, node: &Mesh, call: Call) -> Result<Bytes, HandlerError> {
+    fn accept_watch(&self, node: &Mesh, call: Call) -> Result<Bytes, HandlerError> {
         let WatchServers { watcher, origin, known } =
             WatchServers::decode(call.payload).map_err(malformed)?;
         let mut state = self.state.lock();
@@ -303,11 +312,11 @@ impl Service {
     }
 
     /// Wakes the task, or starts it.
-    fn wake(self: &Arc<Self>, node: &Mesh, state: &mut State) {
+    fn wake(&self, node: &Mesh, state: &mut State) {
         if std::mem::replace(&mut state.has_task, true) {
             self.work.notify_one();
         } else {
-            let task = WakeOnDrop(Arc::clone(self));
+            let task = WakeOnDrop(Self::of(node));
             let own = node.weak().itself();
             let events = node.events();
             node.spawn_task(async move {

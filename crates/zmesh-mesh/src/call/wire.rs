@@ -150,7 +150,8 @@ pub fn fuzz(input: &[u8]) {
         assert_eq!(decode_update(encode_update(&update)), Ok(update));
     }
     if let Ok((to, subject, payload)) = Addressee::decode(input.clone()) {
-        let again = Addressee::decode(to.encode(subject.as_str(), &payload));
+        let again =
+            Addressee::decode([to.encode(subject.as_str()), payload.clone()].concat().into());
         assert_eq!(again, Ok((to, subject, payload)));
     }
     let mut answers = decode_batch(input).map(|(_, answers)| answers).unwrap_or_default();
@@ -177,7 +178,8 @@ mod tests {
         let origin = Incarnation(0x1122);
         let hi = Bytes::from_static(b"\xa2hi");
         let watch = WatchServers { watcher: Incarnation(0x3344), origin, known: 1 };
-        let call = Addressee { incarnation: origin, offer: 2, stream: 7 }.encode("a.b", &hi);
+        let call = Addressee { incarnation: origin, offer: 2, stream: 7 }.encode("a.b");
+        let call = Bytes::from([&call[..], &hi].concat());
         let headers = Headers::from_pairs([("k", "v")]).unwrap();
         let answer = Answer::new(Format::MessagePack, hi).with_headers(headers);
         for (name, bytes) in [

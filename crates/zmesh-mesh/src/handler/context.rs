@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use zmesh_base::{Clock, Time, internals};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 
 /// The headers of W3C Trace Context. The first one identifies the trace.
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
@@ -64,9 +65,17 @@ impl Context {
     }
 
     /// The time until the deadline; `None` if there is none within a day.
+    #[inline]
     pub fn time_left(&self) -> Option<Duration> {
         let left = self.deadline.map(|(clock, deadline)| deadline - clock.now());
         left.filter(|left| *left < UNLIMITED)
+    }
+
+    /// Whether a message with this deadline and these headers has anything to pass on.
+    #[inline]
+    pub(crate) fn is_any(deadline: Option<Time>, headers: &Headers) -> bool {
+        let is_traced = |name: &[u8]| TRACE_HEADERS.iter().any(|it| it.as_bytes() == name);
+        deadline.is_some() || headers.iter_names().any(is_traced)
     }
 
     /// Calls a function with the context, if there is one.

@@ -78,17 +78,31 @@ impl<H> Handlers<H> {
 
     /// All tick handlers for `subject`, in registration order.
     pub fn tick_handlers(&self, subject: &str) -> impl Iterator<Item = (HandlerId, &H)> {
-        let mut exact = self.ticks.exact(subject).iter().peekable();
-        let mut matching = self.ticks.matching(subject).peekable();
+        let mut exact = self.ticks.exact(subject);
+        let mut patterns = &self.ticks.patterns[..];
         std::iter::from_fn(move || {
-            let entry = match (exact.peek(), matching.peek()) {
-                (Some(a), Some(b)) if a.id < b.id => exact.next(),
-                (Some(_), None) => exact.next(),
-                (Some(_) | None, Some(_)) => matching.next(),
-                (None, None) => None,
-            };
-            entry.map(|entry| (entry.id, &entry.handler))
+            loop {
+                let is_earlier =
+                    |pattern: &Entry<H>| exact.first().is_none_or(|it| pattern.id < it.id);
+                if !patterns.first().is_some_and(is_earlier) {
+                    return exact.split_off_first().map(|entry| (entry.id, &entry.handler));
+                }
+                let entry = patterns.split_off_first()?;
+                if entry.pattern.matches(subject) {
+                    return Some((entry.id, &entry.handler));
+                }
+            }
         })
+    }
+
+    /// Calls `each` with the handlers that get a message, in their order.
+    #[inline]
+    pub fn for_each_match(&self, verb: Verb, subject: &str, mut each: impl FnMut(HandlerId, &H)) {
+        let each = |(id, handler)| each(id, handler);
+        match verb {
+            Verb::Request => self.request_handler(subject).into_iter().for_each(each),
+            Verb::Tick => self.tick_handlers(subject).for_each(each),
+        }
     }
 }
 

@@ -18,9 +18,9 @@ use crate::memory::QUEUED_MESSAGE_BYTES;
 
 /// How long a message may be blocked by a handler of another subject before a warning is logged.
 const HELD_UP_MIN: Duration = Duration::from_secs(1);
-/// How many flow-controlled ticks a sender may queue beyond the normal limit. Flow control keeps
-/// their number small.
-const EXTRA_MESSAGES: usize = 1_024;
+/// How many flow-controlled ticks a sender may queue beyond the normal limit. That is the window of
+/// one link, and of the link that replaces it.
+const EXTRA_MESSAGES: usize = 2 * zmesh_base::limit::UNACKNOWLEDGED_TICKS_MAX as usize;
 /// How many messages a node holds for its handlers, however small its budget is.
 const HELD_MESSAGES_MIN: usize = 16_384;
 

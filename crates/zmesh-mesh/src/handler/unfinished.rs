@@ -1,11 +1,13 @@
 //! Shell: Tracks messages whose handlers have not finished: a drain waits for them, and their
 //! callers may cancel them.
 //!
-//! A handler that completes immediately is never tracked, so most messages cost nothing.
+//! A handler that completes immediately is never tracked, so most messages cost nothing. Messages
+//! on their way to a runner are tracked by the batch, until one of them is cancelled.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -16,14 +18,29 @@ use crate::lifecycle::pending_count::{Counted, Tally};
 
 /// Identifies a request. The route is part of the key because each sender assigns its own ids, and
 /// may have two links.
-type Key = (Route, RequestId);
+pub(crate) type Key = (Route, RequestId);
 
 /// The unfinished incoming messages of a node, and their cancellation state.
 #[derive(Debug, Default)]
 pub(crate) struct Unfinished {
     /// The number of unfinished application messages.
     messages: Arc<Tally>,
-    calls: Mutex<BTreeMap<Key, State>>,
+    batches: AtomicU64,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Debug, Default)]
+struct Calls {
+    known: BTreeMap<Key, State>,
+    /// The requests of each batch, by the number of its [`BatchHold`].
+    batches: BTreeMap<u64, Batch>,
+}
+
+#[derive(Debug)]
+struct Batch {
+    requests: Vec<Key>,
+    /// Those that were cancelled, whose state this batch holds.
+    cancelled: Vec<Key>,
 }
 
 /// The cancellation state of a request.
@@ -48,7 +65,9 @@ impl Unfinished {
 
     /// Marks a request as cancelled by its caller.
     pub(crate) fn cancel(&self, route: Route, request: RequestId) {
-        if let Some(state) = self.calls.lock().get_mut(&(route, request)) {
+        let calls = &mut *self.calls.lock();
+        calls.cancel_in_batches(|key| key.1 == request && key.0 == route);
+        if let Some(state) = calls.known.get_mut(&(route, request)) {
             state.cancel();
         }
     }
@@ -56,13 +75,14 @@ impl Unfinished {
     /// After a link has ended, cancels the requests on every route for which `reaches` is false.
     pub(crate) fn left(&self, reaches: impl Fn(Route) -> bool) {
         let mut calls = self.calls.lock();
-        let lost = calls.iter_mut().filter(|((route, _), _)| !reaches(*route));
+        calls.cancel_in_batches(|(route, _)| !reaches(*route));
+        let lost = calls.known.iter_mut().filter(|((route, _), _)| !reaches(*route));
         lost.for_each(|(_, state)| state.cancel());
     }
 
     /// Whether the request was cancelled.
     pub(crate) fn is_cancelled(&self, route: Route, request: RequestId) -> bool {
-        self.calls.lock().get(&(route, request)).is_some_and(|state| state.cancelled)
+        self.calls.lock().known.get(&(route, request)).is_some_and(|state| state.cancelled)
     }
 
     /// Tracks a pending message until the result is dropped. System messages do not delay a drain.
@@ -76,6 +96,13 @@ impl Unfinished {
             self.messages.enter();
         }
         Hold { registration: self.register((route, request)), counts: !is_system }
+    }
+
+    /// Counts a batch of application messages, as one, until the result is dropped.
+    pub(crate) fn hold_batch(self: &Arc<Self>) -> BatchHold {
+        self.messages.enter();
+        let number = self.batches.fetch_add(1, Ordering::Relaxed);
+        BatchHold { unfinished: Arc::clone(self), number }
     }
 
     /// Counts messages that have arrived but are not dispatched yet, as one, until the result is
@@ -92,17 +119,29 @@ impl Unfinished {
 
     fn register(self: &Arc<Self>, key: Key) -> Registration {
         if key.1 != RequestId::NONE {
-            self.calls.lock().entry(key).or_default().holds += 1;
+            self.calls.lock().known.entry(key).or_default().holds += 1;
         }
         Registration { unfinished: Arc::clone(self), key }
     }
+}
 
-    fn leave(&self, key: Key) {
-        let mut calls = self.calls.lock();
-        if let Some(state) = calls.get_mut(&key) {
+impl Calls {
+    fn cancel_in_batches(&mut self, is_cancelled: impl Fn(&Key) -> bool) {
+        for Batch { requests, cancelled } in self.batches.values_mut() {
+            for key in requests.extract_if(.., |key| is_cancelled(key)) {
+                let state = self.known.entry(key).or_default();
+                state.holds += 1;
+                state.cancel();
+                cancelled.push(key);
+            }
+        }
+    }
+
+    fn leave(&mut self, key: Key) {
+        if let Some(state) = self.known.get_mut(&key) {
             state.holds -= 1;
             if state.holds == 0 {
-                calls.remove(&key);
+                self.known.remove(&key);
             }
         }
     }
@@ -125,7 +164,7 @@ struct Registration {
 impl Registration {
     fn poll_cancelled(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut calls = self.unfinished.calls.lock();
-        let Some(state) = calls.get_mut(&self.key) else { return Poll::Pending };
+        let Some(state) = calls.known.get_mut(&self.key) else { return Poll::Pending };
         if state.cancelled {
             return Poll::Ready(());
         }
@@ -139,7 +178,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         if self.key.1 != RequestId::NONE {
-            self.unfinished.leave(self.key);
+            self.unfinished.calls.lock().leave(self.key);
         }
     }
 }
@@ -156,6 +195,33 @@ impl Drop for Hold {
         if self.counts {
             self.registration.unfinished.messages.leave();
         }
+    }
+}
+
+/// A guard for a batch of messages. One that has to wait gets a [`Hold`] of its own.
+#[derive(Debug)]
+pub(crate) struct BatchHold {
+    unfinished: Arc<Unfinished>,
+    number: u64,
+}
+
+impl BatchHold {
+    /// Names the requests of the batch, so that their cancellation is remembered.
+    pub(crate) fn covers(&self, requests: Vec<Key>) {
+        if !requests.is_empty() {
+            let batch = Batch { requests, cancelled: Vec::new() };
+            self.unfinished.calls.lock().batches.insert(self.number, batch);
+        }
+    }
+}
+
+impl Drop for BatchHold {
+    fn drop(&mut self) {
+        let mut calls = self.unfinished.calls.lock();
+        let batch = calls.batches.remove(&self.number);
+        batch.into_iter().flat_map(|batch| batch.cancelled).for_each(|key| calls.leave(key));
+        drop(calls);
+        self.unfinished.messages.leave();
     }
 }
 
@@ -192,7 +258,28 @@ mod tests {
         assert_eq!(unfinished.messages(), 2);
         drop((holds, waits));
         assert_eq!(unfinished.messages(), 0);
-        assert!(unfinished.calls.lock().is_empty());
+        assert!(unfinished.calls.lock().known.is_empty());
+    }
+
+    #[test]
+    fn cancellation_in_a_batch_passes_to_the_message_that_leaves_it() {
+        let unfinished = Arc::new(Unfinished::default());
+        let [near, far] = [1, 2].map(|link| Route::Upstream(LinkId(link)));
+        let keys = [(near, RequestId(1)), (near, RequestId(2)), (far, RequestId(1))];
+        let cancelled = || keys.map(|(route, request)| unfinished.is_cancelled(route, request));
+        let batch = unfinished.hold_batch();
+        batch.covers(keys.to_vec());
+        unfinished.cancel(near, RequestId(1));
+        assert_eq!(cancelled(), [true, false, false]);
+        unfinished.left(|route| route == near);
+        assert_eq!(cancelled(), [true, false, true]);
+        let own = unfinished.hold(near, RequestId(1), false);
+        drop(batch);
+        assert_eq!(cancelled(), [true, false, false]);
+        drop(own);
+        assert_eq!(unfinished.messages(), 0);
+        let calls = unfinished.calls.lock();
+        assert!(calls.known.is_empty() && calls.batches.is_empty());
     }
 
     #[test]
@@ -203,7 +290,7 @@ mod tests {
         drop(unfinished.hold(route, request, true));
         let mut cx = Context::from_waker(Waker::noop());
         assert!(pin!(unfinished.cancelled(route, request)).poll(&mut cx).is_pending());
-        assert!(unfinished.calls.lock().is_empty());
+        assert!(unfinished.calls.lock().known.is_empty());
         unfinished.cancel(route, request);
         assert!(!unfinished.is_cancelled(route, request), "it was answered before");
     }

@@ -14,17 +14,21 @@ use zmesh_protocol::pattern::Pattern;
 
 /// The start of the subjects that only an exact pattern matches: the mailboxes of bridges.
 pub const MAILBOX_PREFIX: &str = "%port.";
+/// Trying each of this many wildcard patterns is faster than a search.
+const TRIED_MAX: usize = 16;
 
 /// Subscriptions by pattern; `K` identifies a subscription.
 #[derive(Debug)]
 pub struct Index<K> {
     exact: BTreeMap<Box<str>, BTreeSet<K>>,
     wildcards: BTreeMap<Box<str>, BTreeSet<K>>,
+    /// The same patterns, parsed.
+    parsed: BTreeMap<Box<str>, Pattern>,
 }
 
 impl<K> Default for Index<K> {
     fn default() -> Self {
-        Self { exact: BTreeMap::new(), wildcards: BTreeMap::new() }
+        Self { exact: BTreeMap::new(), wildcards: BTreeMap::new(), parsed: BTreeMap::new() }
     }
 }
 
@@ -33,6 +37,9 @@ impl<K: Ord> Index<K> {
     pub fn insert(&mut self, pattern: Pattern, key: K) {
         let patterns = if pattern.is_exact() { &mut self.exact } else { &mut self.wildcards };
         patterns.entry(pattern.as_str().into()).or_default().insert(key);
+        if !pattern.is_exact() {
+            self.parsed.insert(pattern.as_str().into(), pattern);
+        }
     }
 
     /// Removes `key` from the pattern with this text.
@@ -40,6 +47,7 @@ impl<K: Ord> Index<K> {
         for patterns in [&mut self.exact, &mut self.wildcards] {
             if patterns.get_mut(pattern).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
                 patterns.remove(pattern);
+                self.parsed.remove(pattern);
             }
         }
     }
@@ -54,15 +62,24 @@ impl<K: Ord> Index<K> {
         self.exact.get(pattern).or_else(|| self.wildcards.get(pattern)).into_iter().flatten()
     }
 
-    /// Whether two subjects match the same patterns.
-    pub fn match_alike(&self, one: &str, other: &str) -> bool {
-        self.by_pattern(one).map(ptr::from_ref).eq(self.by_pattern(other).map(ptr::from_ref))
+    /// Sets `signature` to a value that is equal for the subjects that match the same patterns,
+    /// until the index changes.
+    pub fn signature(&self, subject: &str, signature: &mut Vec<usize>) {
+        let address = |keys: &BTreeSet<K>| ptr::from_ref(keys).addr();
+        signature.clear();
+        if self.wildcards.len() > TRIED_MAX || subject.starts_with(MAILBOX_PREFIX) {
+            return signature.extend(self.by_pattern(subject).map(address));
+        }
+        signature.extend(self.exact.get(subject).map(address));
+        let matching = self.parsed.values().filter(|pattern| pattern.matches(subject));
+        signature.extend(matching.map(|pattern| ptr::from_ref(pattern).addr()));
     }
 
     /// The keys of each matching pattern, the most specific pattern first.
+    #[inline]
     pub(crate) fn by_pattern(&self, subject: &str) -> impl Iterator<Item = &BTreeSet<K>> {
         let mut found = Vec::new();
-        if !subject.starts_with(MAILBOX_PREFIX) {
+        if !self.wildcards.is_empty() && !subject.starts_with(MAILBOX_PREFIX) {
             self.search(&mut String::new(), subject, &mut found);
         }
         self.exact.get(subject).into_iter().chain(found.into_iter().rev())

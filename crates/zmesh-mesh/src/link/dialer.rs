@@ -140,7 +140,7 @@ impl Dialer {
     }
 
     /// Ends the link because the listener is silent, and starts a new handshake.
-    pub fn give_up(&mut self, now: Time) {
+    fn give_up(&mut self, now: Time) {
         if self.listener().is_some() {
             self.leave(LeaveReason::Ghost);
             self.schedule_handshake(now, Duration::ZERO);

@@ -9,6 +9,7 @@ use zmesh_base::Time;
 use zmesh_transport::transport::{Address, LinkId};
 
 use super::dialer::{self, Dialer};
+use super::identity::PeerInfo;
 
 /// How long a link stays open so that its goodbye can be sent.
 const GOODBYE_GRACE: Duration = Duration::from_millis(50);
@@ -116,6 +117,11 @@ impl Dialers {
 
     pub(crate) fn address(&self, link: LinkId) -> Option<&Address> {
         self.by_link.get(&link).map(|entry| &entry.address)
+    }
+
+    /// The node at the other end of a link whose handshake has completed.
+    pub(crate) fn listener(&self, link: LinkId) -> Option<&PeerInfo> {
+        self.by_link.get(&link)?.dialer.listener()
     }
 
     /// Every link with its address, oldest first.

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use zmesh_base::RequestId;
 use zmesh_base::error::ErrorCode;
 use zmesh_protocol::payload::Format;
@@ -35,7 +36,7 @@ pub(crate) struct HeldReply {
     error: Option<ErrorCode>,
     format: Format,
     is_paced: bool,
-    payload: Box<[u8]>,
+    payload: Bytes,
 }
 
 impl HeldReply {
@@ -82,7 +83,8 @@ impl HeldReplies {
             return false;
         }
         let link = self.links.entry(route).or_default();
-        let payload = payload.into();
+        // The payload may be a slice of a much larger buffer.
+        let payload = Bytes::copy_from_slice(payload);
         link.replies.push_back(HeldReply { request, error, format, is_paced, payload });
         link.unpaced_bytes += if is_paced { 0 } else { bytes };
         link.bytes += bytes;

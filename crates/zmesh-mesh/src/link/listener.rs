@@ -175,11 +175,6 @@ impl Listener {
         })
     }
 
-    /// Removes the peer on this route as at the ghost timeout, because its link is known to be broken.
-    pub fn give_up(&mut self, route: RoutingId) {
-        self.leave(route, LeaveReason::Ghost);
-    }
-
     /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that
     /// node. The previous holder cannot take the name from it.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {

@@ -1,9 +1,9 @@
-//! Send queues, and an estimate of the delay of incoming messages.
+//! Send queues.
 //!
 //! Every route has its own queue, limited in messages and in bytes, so a peer that does not read
 //! delays no other peer and costs a bounded amount of memory. A peer that opts in gets large
 //! messages in [parts](crate::wire::part); such a message stays queued until its last part is
-//! sent.
+//! sent. The last envelope of a queue stays open, so that further messages can join its batch.
 //!
 //! Pure.
 
@@ -12,19 +12,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::limit::PUBLICATIONS_PER_MESSAGE;
-use zmesh_base::{Incarnation, NodeId, RequestId, Time};
+use zmesh_base::{Incarnation, NodeId, RequestId, Time, buffers};
+use zmesh_protocol::headers::Headers;
 use zmesh_protocol::rate::Rate;
 use zmesh_transport::transport::Route;
 
 use super::assembly::{Added, Assembly};
+use super::lateness::Lateness;
 use super::route_map::RouteMap;
 use super::tick_count::TickCount;
-use crate::wire::envelope::{HEADER_BYTES, Kind};
+use crate::message::Message;
+use crate::wire::envelope::{Draft, Envelope, Kind, Outgoing};
 use crate::wire::frame;
 use crate::wire::part::{PART_BYTES_MAX, Part};
 
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
+/// A payload of this size is not copied into its envelope. A smaller one may be a slice that keeps
+/// a much larger buffer allocated.
+const UNCOPIED_BYTES_MIN: usize = 32 << 10;
 
 /// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]
@@ -42,71 +48,109 @@ pub struct QueueLimits {
 pub struct Outbound {
     /// The link to send it on.
     pub route: Route,
-    /// The encoded frame.
+    /// The encoded frame, up to its `tail`.
     pub frame: Bytes,
+    /// A large payload that ends the frame, or nothing.
+    pub tail: Bytes,
+    messages: usize,
     content: OutboundContent,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum OutboundContent {
-    /// One message, which is the whole frame and has been dequeued.
-    One { request: RequestId, kind: Kind },
-    /// This many messages, which are still at the front of the queue.
+    /// One envelope, which is the whole frame and has been dequeued.
+    One(Tally),
+    /// This many envelopes, which are still at the front of the queue.
     Many(usize),
-    /// A part of the first message, up to offset `end`.
+    /// A part of the first envelope, up to offset `end`.
     Part { end: usize, is_last: bool },
 }
 
 impl Outbound {
     /// A frame that has one envelope.
     pub fn one(route: Route, queued: Queued) -> Self {
-        let Queued { message, request, kind } = queued;
-        Self { route, frame: message, content: OutboundContent::One { request, kind } }
+        let Queued { message, tail, tally } = queued;
+        let content = OutboundContent::One(tally);
+        Self { route, frame: message, tail, messages: tally.messages, content }
     }
 
-    /// The number of envelopes that this frame completes.
+    /// The number of messages that this frame completes.
     pub fn messages(&self) -> usize {
-        match self.content {
-            OutboundContent::One { .. } => 1,
-            OutboundContent::Many(count) => count,
-            OutboundContent::Part { is_last, .. } => usize::from(is_last),
-        }
+        self.messages
+    }
+
+    /// The frame in one piece.
+    pub fn whole(&self) -> Bytes {
+        buffers::joined(&self.frame, &self.tail)
     }
 }
 
-/// A message waiting to be sent.
+/// An envelope waiting to be sent.
 #[derive(Clone, Debug)]
 pub struct Queued {
-    /// The encoded envelope.
+    /// The encoded envelope, up to its `tail`.
     pub message: Bytes,
-    /// The id of the request that the message carries, so that its caller can be notified
-    /// immediately if the message cannot be sent.
-    pub request: RequestId,
-    /// The kind of the envelope.
-    pub kind: Kind,
+    tail: Bytes,
+    tally: Tally,
+}
+
+/// A number of messages, and how many of them are of the kinds that are counted separately.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    messages: usize,
+    system: usize,
+    /// The ticks whose loss is counted.
+    ticks: usize,
+    publications: usize,
 }
 
 impl Queued {
-    /// A message that no caller is waiting for.
+    /// An envelope with one message.
     pub fn new(message: Bytes, kind: Kind) -> Self {
-        Self { message, request: RequestId::NONE, kind }
+        let system = kind.is_system().into();
+        let ticks = (kind == Kind::Tick).into();
+        Self {
+            message,
+            tail: Bytes::new(),
+            tally: Tally { messages: 1, system, ticks, publications: 0 },
+        }
     }
 
     /// Whether this is a system message, which is still sent after the peer has left.
     pub fn is_system(&self) -> bool {
-        self.kind.is_system()
+        self.tally.system > 0
     }
 
-    fn is_publication(&self) -> bool {
-        self.is_tick()
-            && self
-                .message
-                .get(HEADER_BYTES..)
-                .is_some_and(|subject| subject.starts_with(b"_publish."))
+    /// The number of its messages.
+    pub fn messages(&self) -> usize {
+        self.tally.messages
     }
 
-    fn is_tick(&self) -> bool {
-        self.kind == Kind::Tick
+    /// The ids of its requests, whose callers are notified immediately if it cannot be sent.
+    pub fn requests(&self) -> Vec<RequestId> {
+        Envelope::request_ids(&self.message)
+    }
+
+    fn bytes(&self) -> usize {
+        self.message.len() + self.tail.len()
+    }
+}
+
+impl Tally {
+    #[inline]
+    fn add(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.system += other.system;
+        self.ticks += other.ticks;
+        self.publications += other.publications;
+    }
+
+    #[inline]
+    fn subtract(&mut self, other: Self) {
+        self.messages -= other.messages;
+        self.system -= other.system;
+        self.ticks -= other.ticks;
+        self.publications -= other.publications;
     }
 }
 
@@ -121,11 +165,14 @@ pub struct SendQueue {
     pub supports_headers: bool,
     /// Whether the link has carried a message that later ones must not overtake.
     pub is_ordered: bool,
+    /// Whether it understands envelopes with several messages.
+    pub supports_batches: bool,
     queue: VecDeque<Queued>,
+    /// The envelope after those.
+    open: Option<(Draft, Tally)>,
+    /// The size and the messages of all.
     queued_bytes: usize,
-    /// The number of queued system messages.
-    queued_system: usize,
-    publications: usize,
+    tally: Tally,
     /// The transport is full for this route; wait until it reports that the route is writable.
     blocked: bool,
     /// Whether the link is in `SendQueues::ready`.
@@ -137,6 +184,9 @@ pub struct SendQueue {
     /// The large message that is arriving in parts.
     assembly: Assembly,
     sequence_out: u32,
+    /// The peer has sent later messages another way, which those before this number must not
+    /// follow.
+    pub(super) overtaken_before: Option<u32>,
     sequence_in: Option<u32>,
     /// The ticks that have been exchanged with the peer.
     pub tick_count: TickCount,
@@ -156,16 +206,18 @@ impl SendQueue {
             incarnation: None,
             supports_headers: false,
             is_ordered: false,
+            supports_batches: false,
             queue: VecDeque::new(),
+            open: None,
             queued_bytes: 0,
-            queued_system: 0,
-            publications: 0,
+            tally: Tally::default(),
             blocked: false,
             listed: false,
             supports_parts: false,
             part_offset: 0,
             assembly: Assembly::default(),
             sequence_out: 0,
+            overtaken_before: None,
             sequence_in: None,
             tick_count: TickCount::default(),
             heard: Time::ZERO,
@@ -175,18 +227,31 @@ impl SendQueue {
         }
     }
 
-    /// The sequence number of the next envelope on this link.
+    /// The sequence number of the next message on this link.
     pub fn next_sequence(&mut self) -> u32 {
         let sequence = self.sequence_out;
         self.sequence_out = sequence.wrapping_add(1);
         sequence
     }
 
+    /// The sequence number that the next message will get.
+    pub(super) fn upcoming_sequence(&self) -> u32 {
+        self.sequence_out
+    }
+
+    /// Whether a received message was overtaken by later ones.
+    #[inline]
+    pub(super) fn is_overtaken(&mut self, sequence: u32) -> bool {
+        self.overtaken_before.take_if(|end| sequence.wrapping_sub(*end) <= u32::MAX / 2);
+        self.overtaken_before.is_some()
+    }
+
     /// Whether another message of `bytes` fits into the queue.
+    #[inline]
     pub(crate) fn has_capacity(&self, bytes: usize, limits: QueueLimits) -> bool {
         // An empty queue accepts any message; otherwise a message larger than the byte limit could
         // never be sent.
-        self.queue.is_empty()
+        self.tally.messages == 0
             || (self.counted() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
@@ -195,7 +260,7 @@ impl SendQueue {
     /// queue does not block them. The budget is bounded; otherwise a peer that pings and never
     /// reads would exhaust our memory with pongs.
     pub fn has_system_capacity(&self) -> bool {
-        self.queued_system < SYSTEM_MESSAGES_MAX
+        self.tally.system < SYSTEM_MESSAGES_MAX
     }
 
     /// Records the sequence number of a received envelope; returns how many are missing before it.
@@ -223,64 +288,128 @@ impl SendQueue {
 
     /// The number of queued messages.
     pub fn queued(&self) -> usize {
-        self.queue.len()
+        self.tally.messages
     }
 
     /// The number of queued messages as their limit counts them.
     pub fn counted(&self) -> usize {
-        self.queue.len() - self.publications + self.publications / PUBLICATIONS_PER_MESSAGE
+        let Tally { messages, publications, .. } = self.tally;
+        messages - publications + publications / PUBLICATIONS_PER_MESSAGE
     }
 
     /// Takes the tick count when the peer leaves. Ticks that are still queued do not count as sent.
     pub fn end_tick_count(&mut self) -> TickCount {
         let mut tick_count = std::mem::take(&mut self.tick_count);
-        let waiting = self.queue.iter().filter(|queued| queued.is_tick()).count() as u64;
-        tick_count.sent = tick_count.sent.saturating_sub(waiting);
+        tick_count.sent = tick_count.sent.saturating_sub(self.tally.ticks as u64);
         tick_count
     }
 
-    fn count(&mut self, queued: &Queued) {
-        self.queued_bytes += queued.message.len();
-        self.publications += usize::from(queued.is_publication());
-        self.queued_system += usize::from(queued.is_system());
+    /// Addresses and numbers the next message, and returns the headers that it can have.
+    #[inline]
+    pub(super) fn number<'a>(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        of: Message<'a>,
+    ) -> &'a Headers {
+        static NO_HEADERS: Headers = Headers::new();
+        outgoing.to = self.incarnation.unwrap_or(Incarnation::UNKNOWN);
+        outgoing.sequence = self.next_sequence();
+        if outgoing.kind.is_addressed() {
+            self.is_unanswered = true;
+            self.is_ordered = self.is_ordered || of.is_ordered();
+        }
+        if self.supports_headers { of.headers } else { &NO_HEADERS }
     }
 
-    fn push_front(&mut self, queued: Queued) {
-        self.count(&queued);
-        self.queue.push_front(queued);
+    /// Adds a message to the open envelope, or to a new one. Returns the bytes that this has added.
+    #[inline]
+    fn write(
+        &mut self,
+        outgoing: &Outgoing<'_>,
+        headers: &Headers,
+        tail: &Bytes,
+        tally: Tally,
+    ) -> usize {
+        if self.supports_batches
+            && let Some((draft, of_draft)) = &mut self.open
+        {
+            let before = draft.len();
+            if draft.append(outgoing, headers, tail) {
+                of_draft.add(tally);
+                return draft.len() - before;
+            }
+        }
+        self.seal();
+        // Parts are cut from an envelope in one piece.
+        if tail.len() < UNCOPIED_BYTES_MIN || self.supports_parts {
+            let (draft, _) = self.open.insert((Draft::new(outgoing, headers, tail), tally));
+            return draft.len();
+        }
+        let message = Draft::new(outgoing, headers, &[]).finish(tail);
+        let queued = Queued { message, tail: tail.clone(), tally };
+        let bytes = queued.bytes();
+        self.queue.push_back(queued);
+        bytes
+    }
+
+    /// Completes the open envelope.
+    #[inline]
+    fn seal(&mut self) {
+        if let Some((draft, tally)) = self.open.take() {
+            self.queue.push_back(Queued { message: draft.finish(&[]), tail: Bytes::new(), tally });
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, bytes: usize, tally: Tally) {
+        self.queued_bytes += bytes;
+        self.tally.add(tally);
     }
 
     fn pop(&mut self) -> Option<Queued> {
         let queued = self.queue.pop_front()?;
-        self.queued_bytes -= queued.message.len();
-        self.publications -= usize::from(queued.is_publication());
-        self.queued_system -= usize::from(queued.is_system());
-        debug_assert!(!self.queue.is_empty() || self.queued_bytes == 0, "only queued bytes count");
+        self.queued_bytes -= queued.bytes();
+        self.tally.subtract(queued.tally);
+        debug_assert!(self.tally.messages > 0 || self.queued_bytes == 0, "only queued bytes count");
         Some(queued)
+    }
+
+    /// Adds the link to `ready`, if it has something to send and is not listed yet.
+    #[inline]
+    fn list(&mut self, route: Route, ready: &mut VecDeque<Route>) {
+        if !self.listed && !self.blocked && self.tally.messages > 0 {
+            self.listed = true;
+            ready.push_back(route);
+        }
     }
 
     #[inline(always)]
     fn next_frame(&mut self, route: Route, total_bytes: &mut usize) -> Option<Outbound> {
+        self.seal();
+        let tail = Bytes::new();
         let count = self.shareable();
         if count > 1 {
             let frame = self.join(count);
-            return Some(Outbound { route, frame, content: OutboundContent::Many(count) });
+            let messages = self.queue.iter().take(count).map(Queued::messages).sum();
+            let content = OutboundContent::Many(count);
+            return Some(Outbound { route, frame, tail, messages, content });
         }
         if let Some(part) = self.part() {
+            let messages = part.is_last().into();
             let content = OutboundContent::Part { end: part.end(), is_last: part.is_last() };
-            return Some(Outbound { route, frame: part.encode(), content });
+            return Some(Outbound { route, frame: part.encode(), tail, messages, content });
         }
         let queued = self.pop()?;
-        *total_bytes -= queued.message.len();
+        *total_bytes -= queued.bytes();
         Some(Outbound::one(route, queued))
     }
 
-    /// How many messages at the front of the queue fit into one frame.
+    /// How many envelopes at the front of the queue fit into one frame.
     fn shareable(&self) -> usize {
         let mut bytes = 0;
         let fits = |queued: &&Queued| {
-            let fits = frame::may_share(bytes, queued.message.len());
-            bytes += queued.message.len();
+            let fits = frame::may_share(bytes, queued.bytes());
+            bytes += queued.bytes();
             fits
         };
         self.queue.iter().take_while(fits).count()
@@ -288,9 +417,9 @@ impl SendQueue {
 
     /// The next part of the first message, if it is large and the peer accepts parts.
     fn part(&self) -> Option<Part> {
-        let first = &self.queue.front()?.message;
-        let is_parted = self.supports_parts && first.len() > PART_BYTES_MAX;
-        is_parted.then(|| Part::of(first, self.part_offset))
+        let first = self.queue.front().filter(|first| first.tail.is_empty())?;
+        let is_parted = self.supports_parts && first.message.len() > PART_BYTES_MAX;
+        is_parted.then(|| Part::of(&first.message, self.part_offset))
     }
 
     fn join(&self, count: usize) -> Bytes {
@@ -321,7 +450,8 @@ impl SendQueues {
     /// Removes a link and returns its queued messages.
     pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
         // Any entry for the route stays in `ready`; `next_frame` skips it.
-        let Some(link) = self.queues.remove(route) else { return VecDeque::new() };
+        let Some(mut link) = self.queues.remove(route) else { return VecDeque::new() };
+        link.seal();
         self.queued_bytes -= link.queued_bytes;
         self.arriving_bytes -= link.assembly.bytes();
         link.queue
@@ -354,6 +484,7 @@ impl SendQueues {
     }
 
     /// Whether another message of `bytes` fits within both this route's limits and the total limit.
+    #[inline]
     pub fn has_capacity(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
         let Some(link) = self.queues.get(route) else { return false };
         let all = self.queued_bytes;
@@ -380,17 +511,41 @@ impl SendQueues {
         self.queues.get(route)
     }
 
-    /// Appends a message to a queue. The caller has checked `has_capacity`.
+    /// Appends an envelope to a queue. The caller has checked `has_capacity`.
     pub fn push(&mut self, route: Route, queued: Queued) {
         let Some(link) = self.queues.get_mut(route) else { return };
-        self.queued_bytes += queued.message.len();
-        link.count(&queued);
-        link.tick_count.sent += u64::from(queued.is_tick());
+        link.seal();
+        self.queued_bytes += queued.bytes();
+        link.count(queued.bytes(), queued.tally);
+        link.tick_count.sent += queued.tally.ticks as u64;
         link.queue.push_back(queued);
-        if !link.blocked && !link.listed {
-            link.listed = true;
-            self.ready.push_back(route);
-        }
+        link.list(route, &mut self.ready);
+    }
+
+    /// Appends a message, of which `outgoing` has all but the headers and the tail. The caller has
+    /// checked `has_capacity`. The loss of a tick is reported only if it `is_counted`.
+    #[inline]
+    pub(crate) fn push_message(
+        &mut self,
+        route: Route,
+        mut outgoing: Outgoing<'_>,
+        of: Message<'_>,
+        is_counted: bool,
+    ) {
+        let Some(link) = self.queues.get_mut(route) else { return };
+        let headers = link.number(&mut outgoing, of);
+        let is_publication = is_counted && of.system && of.subject.starts_with("_publish.");
+        let tally = Tally {
+            messages: 1,
+            system: 0,
+            ticks: is_counted.into(),
+            publications: is_publication.into(),
+        };
+        let bytes = link.write(&outgoing, headers, of.tail, tally);
+        self.queued_bytes += bytes;
+        link.count(bytes, tally);
+        link.tick_count.sent += u64::from(is_counted);
+        link.list(route, &mut self.ready);
     }
 
     /// The next frame to send; routes take turns. The result has to be reported with
@@ -399,7 +554,7 @@ impl SendQueues {
         while let Some(route) = self.ready.pop_front() {
             let Some(link) = self.queues.get_mut(route) else { continue };
             link.listed = false;
-            if !link.blocked && !link.queue.is_empty() {
+            if !link.blocked && link.queued() > 0 {
                 return link.next_frame(route, &mut self.queued_bytes);
             }
         }
@@ -415,7 +570,7 @@ impl SendQueues {
     pub fn sent(&mut self, outbound: &Outbound) {
         let Some(link) = self.queues.get_mut(outbound.route) else { return };
         let done = match outbound.content {
-            OutboundContent::One { .. } => 0,
+            OutboundContent::One(_) => 0,
             OutboundContent::Many(count) => count,
             OutboundContent::Part { end, is_last } => {
                 link.part_offset = if is_last { 0 } else { end };
@@ -423,35 +578,35 @@ impl SendQueues {
             }
         };
         let sent = (0..done).filter_map(|_| link.pop());
-        self.queued_bytes -= sent.map(|queued| queued.message.len()).sum::<usize>();
-        self.list(outbound.route);
+        self.queued_bytes -= sent.map(|queued| queued.bytes()).sum::<usize>();
+        link.list(outbound.route, &mut self.ready);
     }
 
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(outbound.route) else { return };
-        if let OutboundContent::One { request, kind } = outbound.content {
-            self.queued_bytes += outbound.frame.len();
-            link.push_front(Queued { message: outbound.frame, request, kind });
+        if let OutboundContent::One(tally) = outbound.content {
+            let queued = Queued { message: outbound.frame, tail: outbound.tail, tally };
+            self.queued_bytes += queued.bytes();
+            link.count(queued.bytes(), tally);
+            link.queue.push_front(queued);
         }
         link.blocked = true;
     }
 
     /// Records that the transport cannot send a frame at all, and returns the lost messages.
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
-        let Outbound { route, frame, content } = outbound;
+        let Outbound { route, frame, tail, content, .. } = outbound;
         let lost = match content {
-            OutboundContent::One { request, kind } => {
-                vec![Queued { message: frame, request, kind }]
-            }
+            OutboundContent::One(tally) => vec![Queued { message: frame, tail, tally }],
             OutboundContent::Many(count) => self.lose(route, count),
             OutboundContent::Part { .. } => self.lose(route, 1),
         };
         if let Some(link) = self.queues.get_mut(route) {
-            let ticks = lost.iter().filter(|queued| queued.is_tick()).count() as u64;
+            let ticks = lost.iter().map(|queued| queued.tally.ticks as u64).sum();
             link.tick_count.sent = link.tick_count.sent.saturating_sub(ticks);
+            link.list(route, &mut self.ready);
         }
-        self.list(route);
         lost
     }
 
@@ -459,24 +614,15 @@ impl SendQueues {
         let Some(link) = self.queues.get_mut(route) else { return Vec::new() };
         link.part_offset = 0;
         let lost: Vec<Queued> = (0..count).filter_map(|_| link.pop()).collect();
-        self.queued_bytes -= lost.iter().map(|queued| queued.message.len()).sum::<usize>();
+        self.queued_bytes -= lost.iter().map(Queued::bytes).sum::<usize>();
         lost
-    }
-
-    /// Adds a route to `ready` if it has something to send.
-    fn list(&mut self, route: Route) {
-        let Some(link) = self.queues.get_mut(route) else { return };
-        if !link.queue.is_empty() && !link.blocked && !link.listed {
-            link.listed = true;
-            self.ready.push_back(route);
-        }
     }
 
     /// Unblocks a route whose transport may have capacity again.
     pub fn writable(&mut self, route: Route) {
         let Some(link) = self.queues.get_mut(route) else { return };
         link.blocked = false;
-        self.list(route);
+        link.list(route, &mut self.ready);
     }
 
     /// Unblocks every route.
@@ -489,7 +635,7 @@ impl SendQueues {
 
     /// The number of queued messages, without those of the link protocol.
     pub fn application_messages(&self) -> usize {
-        self.queues.values().map(|link| link.queue.len() - link.queued_system).sum()
+        self.queues.values().map(|link| link.queued() - link.tally.system).sum()
     }
 
     /// Whether a frame is ready for the transport.
@@ -504,51 +650,7 @@ impl SendQueues {
 
     /// Whether every queue is empty.
     pub fn is_drained(&self) -> bool {
-        self.queues.values().all(|link| link.queue.is_empty())
-    }
-}
-
-/// Estimates how long envelopes of one link were in transit, without a common clock.
-///
-/// Each envelope gives a sample: our receive time minus the peer's send time. The smallest sample
-/// is treated as zero delay. Any excess is time spent in queues, in the network, or while one side
-/// was paused. To follow clock drift between the machines, the minimum is taken over only the last
-/// two one-minute windows. So up to two minutes of drift count as lateness, which is 24 ms at 200
-/// ppm.
-#[derive(Debug, Default)]
-struct Lateness {
-    window_end: Option<Time>,
-    current: Option<i64>,
-    previous: Option<i64>,
-}
-
-/// The length of the window over which the minimum difference is taken.
-const LATENESS_WINDOW: Duration = Duration::from_secs(60);
-
-impl Lateness {
-    fn note(&mut self, now: Time, sent_ms: u32) -> Duration {
-        let now_ms = i64::try_from(now.since_start().as_millis()).unwrap_or(i64::MAX);
-        let mut difference = now_ms - i64::from(sent_ms);
-        // The peer's 32-bit millisecond clock wraps every 49 days, so compare modulo 2^32.
-        if let Some(base) = self.base() {
-            #[expect(clippy::cast_possible_truncation, reason = "that is the modulo")]
-            let excess = (difference - base) as i32;
-            difference = base + i64::from(excess);
-        }
-        if self.window_end.is_none_or(|end| now >= end) {
-            self.window_end = Some(now + LATENESS_WINDOW);
-            self.previous = self.current.take();
-        }
-        let base = self.base().map_or(difference, |base| base.min(difference));
-        self.current = Some(self.current.map_or(difference, |current| current.min(difference)));
-        Duration::from_millis(u64::try_from(difference - base).unwrap_or(0))
-    }
-
-    fn base(&self) -> Option<i64> {
-        match (self.current, self.previous) {
-            (Some(current), Some(previous)) => Some(current.min(previous)),
-            (current, previous) => current.or(previous),
-        }
+        self.queues.values().all(|link| link.queued() == 0)
     }
 }
 

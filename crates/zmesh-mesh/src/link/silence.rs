@@ -1,5 +1,5 @@
-//! Finds out whether a link that has gone silent is broken, long before the ghost timeout, and leaves
-//! a broken link for a relay.
+//! Finds out whether a link that has gone silent is broken, long before the ghost timeout, and
+//! [suspends](super::suspension) a broken link in favour of a relay.
 //!
 //! Silence alone proves nothing: the peer may pause, or the link may be slow. So the node first asks
 //! for an echo on the link. If none comes, it asks the peer through relays, or on a second link. A peer
@@ -30,6 +30,8 @@ const ECHO: u8 = 1;
 /// Asks for an echo and an answer, through a relay or on the peer's other link.
 const ASK: u8 = 2;
 const ANSWER: u8 = 3;
+/// The round of the probes of a suspended link. Only their echo shows that both directions work.
+const SUSPENDED_ROUND: u8 = u8::MAX;
 
 /// A check of the links between the node that asks and its peer.
 #[derive(Debug)]
@@ -76,7 +78,8 @@ impl<T> Core<T> {
             return;
         }
         let unanswered = self.unanswered_links();
-        let due = self.silence.scan(now, unanswered, |route| self.links.heard(route));
+        let mut due = self.silence.scan(now, unanswered, |route| self.links.heard(route));
+        due.extend(self.silence.scan_suspended(now, self.links.suspended()));
         for (route, check) in due {
             let Some(peer) = self.links.peer(route).cloned() else { continue };
             // An uplink is the only path to its site, so nothing could replace it.
@@ -85,6 +88,7 @@ impl<T> Core<T> {
             }
             let (kind, round, routes) = match check {
                 SilenceCheck::Direct => (PROBE, 0, vec![route]),
+                SilenceCheck::Suspended => (PROBE, SUSPENDED_ROUND, vec![route]),
                 SilenceCheck::Relayed { round } => (ASK, round, self.detours(&peer, route)),
             };
             let asker = self.settings.identity.node.clone();
@@ -142,7 +146,8 @@ impl<T> Core<T> {
             PROBE => return self.send_check(now, route, &Check { kind: ECHO, ..check }),
             ASK => (&check.asker, &check.peer),
             ANSWER => (&check.peer, &check.asker),
-            // The arrival of an echo is all that counts.
+            ECHO if check.round == SUSPENDED_ROUND => return self.resume(now, route),
+            // The arrival of another echo is all that counts.
             _ => return,
         };
         let is_relayed = origin != from;
@@ -199,17 +204,9 @@ impl<T> Core<T> {
         tracing::warn!(%peer, "leaving a link that is silent although its peer runs");
         // A second link that worked would have brought the answer sooner than a relay.
         for link in if is_relayed { self.peers.links(peer) } else { vec![route] } {
-            match link {
-                Route::Downstream(route) => {
-                    self.listener.give_up(route);
-                    self.drain_listener(now, None);
-                }
-                Route::Upstream(link) => {
-                    self.dialers.update(link, |dialer| dialer.give_up(now));
-                    self.drain_dialer(now, link, None);
-                }
-            }
+            self.suspend(now, link);
         }
+        self.silence.sent(now);
         if is_relayed && self.peers.via(peer).is_none() {
             self.unreached.broken(now, peer);
         }
@@ -230,6 +227,8 @@ const STRIKES_MAX: u8 = 2;
 pub(crate) struct Silence {
     suspects: SmallMap<Route, Suspect>,
     scan_at: Option<Time>,
+    /// When the suspended links are probed next.
+    probe_at: Time,
 }
 
 #[derive(Debug)]
@@ -254,6 +253,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum SilenceCheck {
     Direct,
+    Suspended,
     /// The answer repeats the round.
     Relayed {
         round: u8,
@@ -297,6 +297,25 @@ impl Silence {
         self.scan_at = (!self.suspects.is_empty()).then_some(now + SCAN_INTERVAL);
         let due = self.suspects.iter_mut().filter(|(_, suspect)| suspect.step_at <= now);
         due.map(|(route, suspect)| (*route, suspect.step(now))).collect()
+    }
+
+    /// Returns the probes of the suspended links, if they are due. The ghost timeout bounds their
+    /// number.
+    fn scan_suspended(
+        &mut self,
+        now: Time,
+        suspended: impl Iterator<Item = Route>,
+    ) -> Vec<(Route, SilenceCheck)> {
+        let mut probes = Vec::from_iter(suspended.map(|route| (route, SilenceCheck::Suspended)));
+        if !probes.is_empty() {
+            self.sent(now);
+        }
+        if now < self.probe_at {
+            probes.clear();
+        } else if !probes.is_empty() {
+            self.probe_at = now + RELAYED_RETRY;
+        }
+        probes
     }
 
     /// Handles the answer through a relay of a peer that has not heard this node for `silent_for`.

@@ -3,7 +3,7 @@
 //! Every outgoing envelope is numbered and encoded here.
 //!
 //! Pure. Invariant: a link names a peer exactly while the peer table lists that link for the peer,
-//! or it is an open tunnel.
+//! or it is [suspended](super::suspension), or an open tunnel.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::memory::{Budget, Priority, SMALL_BYTES_MAX};
-use zmesh_base::{Incarnation, NodeId, RequestId, Time};
+use zmesh_base::{Incarnation, NodeId, RequestId, SmallSet, Time};
 use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_transport::transport::{Route, SendError};
@@ -24,12 +24,15 @@ use super::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
 use super::tick_count::{TickCount, TickCounts};
 use crate::event::Direction;
 use crate::memory::HEADROOM_BYTES;
-use crate::message::{CHECK_SUBJECT, Message, OutgoingResponse, TUNNEL_SUBJECT};
-use crate::peers::Peers;
+use crate::message::{
+    CHECK_SUBJECT, FLOW_CONTROL_PREFIX, Message, OutgoingResponse, TUNNEL_SUBJECT,
+};
+use crate::peers::{Peers, has_batches};
 use crate::status::Counters;
-use crate::wire::envelope::{Envelope, Kind, Outgoing};
+use crate::wire::envelope::{Draft, Envelope, Kind, Outgoing};
 use crate::wire::handshake::HEADERS_FEATURE;
 use crate::wire::part::{PARTS_LABEL, Part};
+use crate::wire::system::Ping;
 
 /// Maximum number of queued responses to routes that have not joined.
 pub(crate) const STRAY_SENDS_MAX: usize = 1_024;
@@ -44,6 +47,7 @@ pub(crate) struct Links {
     from: Incarnation,
     limits: QueueLimits,
     queues: SendQueues,
+    suspended: SmallSet<Route>,
     held: HeldReplies,
     /// Responses to routes that have not joined: refusals and `HelloAgain`.
     strays: VecDeque<(Route, Queued)>,
@@ -58,6 +62,7 @@ pub(crate) struct Links {
 pub(crate) struct LeftPeer {
     pub(crate) peer: NodeId,
     pub(crate) incarnation: Incarnation,
+    pub(crate) was_suspended: bool,
     /// The messages that were still queued for it.
     pub(crate) unsent: VecDeque<Queued>,
 }
@@ -68,6 +73,7 @@ impl Links {
             from,
             limits,
             queues: SendQueues::default(),
+            suspended: SmallSet::new(),
             held: HeldReplies::default(),
             strays: VecDeque::new(),
             tick_counts: TickCounts::default(),
@@ -87,6 +93,7 @@ impl Links {
 
     /// Removes a link, and returns its queued messages.
     pub(crate) fn close(&mut self, route: Route) -> VecDeque<Queued> {
+        self.suspended.remove(&route);
         let mut unsent = self.queues.close(route);
         // The caller only counts the held replies, so they are not encoded.
         for _ in self.held.remove(route) {
@@ -103,8 +110,16 @@ impl Links {
     }
 
     /// Opens the link of a tunnel. Parts keep its segments small.
-    pub(crate) fn open_tunnel(&mut self, route: Route, peer: NodeId, incarnation: Incarnation) {
+    pub(crate) fn open_tunnel(
+        &mut self,
+        route: Route,
+        peer: NodeId,
+        incarnation: Incarnation,
+        peers: &Peers,
+    ) {
         let link = self.queues.open(route);
+        link.supports_batches = peers.labels_of(&peer) == Some(incarnation)
+            && peers.labels_ref(&peer).is_some_and(has_batches);
         link.peer = Some(peer);
         link.incarnation = Some(incarnation);
         link.supports_headers = true;
@@ -120,6 +135,20 @@ impl Links {
         link.incarnation = Some(info.incarnation);
         link.supports_parts = info.labels.contains_key(PARTS_LABEL);
         link.supports_headers = features & HEADERS_FEATURE != 0;
+        link.supports_batches = has_batches(&info.labels);
+        self.resume(route, info, peers);
+    }
+
+    /// Marks a link as suspended, and returns its peer.
+    pub(crate) fn suspend(&mut self, route: Route) -> Option<NodeId> {
+        let peer = self.peer(route)?.clone();
+        self.suspended.insert(route);
+        Some(peer)
+    }
+
+    /// Enters a link into the peer table.
+    pub(crate) fn resume(&mut self, route: Route, info: PeerInfo, peers: &mut Peers) {
+        self.suspended.remove(&route);
         // Messages on the new link could overtake those that the peer's first link has carried.
         let first = peers.route(info.node.as_str()).and_then(|(_, first)| self.queues.peek(first));
         let is_in_use = first
@@ -148,8 +177,11 @@ impl Links {
         let link = self.queues.link(route)?;
         let peer = link.peer.take()?;
         debug_assert!(link.incarnation.is_some(), "a link names its peer with the incarnation");
-        link.incarnation = None;
-        let incarnation = peers.left(&peer, route);
+        let incarnation = link.incarnation.take().unwrap_or(Incarnation::UNKNOWN);
+        let was_suspended = self.suspended.remove(&route);
+        if !was_suspended {
+            peers.left(&peer, route);
+        }
         self.tick_counts.keep((peer.clone(), direction(route)), incarnation, link.end_tick_count());
         let unsent = match (reason, route) {
             // On a local stop, keep the queue: messages that were already accepted are still sent,
@@ -158,30 +190,49 @@ impl Links {
             (_, Route::Downstream(_)) => self.close(route),
             (_, Route::Upstream(_)) => self.reset(route),
         };
-        Some(LeftPeer { peer, incarnation, unsent })
+        Some(LeftPeer { peer, incarnation, was_suspended, unsent })
     }
 
     // ---- receiving -------------------------------------------------------------------------
 
     /// Records the arrival of an envelope, and returns how long it was in transit.
     #[inline]
-    pub(crate) fn received(
-        &mut self,
-        now: Time,
-        route: Route,
-        envelope: &Envelope,
-        counters: &mut Counters,
-    ) -> Duration {
+    pub(crate) fn envelope_received(&mut self, now: Time, route: Route, sent_ms: u32) -> Duration {
         let Some(link) = self.queues.link(route) else { return Duration::ZERO };
         link.note_heard(now);
-        counters.lost_on_links += u64::from(link.note_sequence(envelope.sequence));
-        let is_uncounted = |subject: &str| envelope.subject.as_bytes() == subject.as_bytes();
-        link.tick_count.received += u64::from(
-            envelope.kind == Kind::Tick
-                && !is_uncounted(TUNNEL_SUBJECT)
-                && !is_uncounted(CHECK_SUBJECT),
-        );
-        link.lateness(now, envelope.sent_ms)
+        link.lateness(now, sent_ms)
+    }
+
+    /// Records that the peer sends batches. A tunnel can open before the labels of its dialer
+    /// arrive.
+    pub(crate) fn batch_received(&mut self, route: Route) {
+        if let Some(link) = self.queues.link(route) {
+            link.supports_batches = true;
+        }
+    }
+
+    /// Counts a message that has arrived, and those that are missing before it. Returns false for a
+    /// tick that is lost, because later ones have been delivered.
+    #[inline]
+    pub(crate) fn message_received(
+        &mut self,
+        route: Route,
+        message: &Envelope,
+        counters: &mut Counters,
+    ) -> bool {
+        counters.received += 1;
+        let Some(link) = self.queues.link(route) else { return true };
+        counters.lost_on_links += u64::from(link.note_sequence(message.sequence));
+        let subject = message.subject.as_str();
+        let is_counted =
+            message.kind == Kind::Tick && !matches!(subject, TUNNEL_SUBJECT | CHECK_SUBJECT);
+        if link.is_overtaken(message.sequence)
+            && (is_counted || subject.starts_with(FLOW_CONTROL_PREFIX))
+        {
+            return false;
+        }
+        link.tick_count.received += u64::from(is_counted);
+        true
     }
 
     /// Records that bytes have arrived on a link.
@@ -231,13 +282,17 @@ impl Links {
         &mut self,
         tunnel: Route,
         direction: Direction,
-        ticks: u64,
+        Ping { number, ticks, .. }: Ping,
         peers: &Peers,
         counters: &mut Counters,
     ) {
         let Some(peer) = self.peer(tunnel).cloned() else { return };
         let Some(incarnation) = self.joined_as(tunnel) else { return };
-        if let Some(route) = peers.link(&peer, direction, incarnation) {
+        let link = peers.link(&peer, direction, incarnation);
+        if let Some(route) = link.or_else(|| self.suspended_link(&peer, direction, incarnation)) {
+            if let Some(link) = self.queues.link(route) {
+                link.overtaken_before = number.checked_sub(1).and_then(|it| it.try_into().ok());
+            }
             return self.record_tick_report(route, ticks, counters);
         }
         let mut tick_count = self.tick_counts.get(&(peer.clone(), direction), incarnation);
@@ -245,9 +300,34 @@ impl Links {
         self.tick_counts.keep((peer, direction), incarnation, tick_count);
     }
 
-    /// The number of ticks that were sent to a peer on a link that is lost.
-    pub(crate) fn ticks_sent(&self, link: &(NodeId, Direction), incarnation: Incarnation) -> u64 {
-        self.tick_counts.get(link, incarnation).sent
+    /// The report about a link to a peer that is lost or suspended, if the peer needs one. It has
+    /// the number of the ticks on that link. For a suspended one, `number` is 1 more than its next
+    /// sequence number.
+    pub(crate) fn tick_report(
+        &self,
+        peer: &NodeId,
+        direction: Direction,
+        incarnation: Incarnation,
+    ) -> Option<Ping> {
+        let suspended = self.suspended_link(peer, direction, incarnation);
+        let (number, ticks) = match suspended.and_then(|route| self.queues.peek(route)) {
+            Some(link) => (u64::from(link.upcoming_sequence()) + 1, link.tick_count.sent),
+            None => (0, self.tick_counts.get(&(peer.clone(), direction), incarnation).sent),
+        };
+        (number > 0 || ticks > 0).then_some(Ping { number, revision: 0, ticks })
+    }
+
+    fn suspended_link(
+        &self,
+        peer: &NodeId,
+        side: Direction,
+        incarnation: Incarnation,
+    ) -> Option<Route> {
+        self.suspended().find(|&route| {
+            direction(route) == side
+                && self.peer(route) == Some(peer)
+                && self.joined_as(route) == Some(incarnation)
+        })
     }
 
     /// Counts a message against the peer's rate limit; returns whether it is within the limit.
@@ -264,24 +344,27 @@ impl Links {
         now: Time,
         route: Route,
         request: RequestId,
-        timeout: Duration,
+        time_left: Option<Duration>,
         message: Message<'_>,
     ) {
         let outgoing = self.envelope(now, Kind::Request, message);
-        self.push(route, Outgoing { request, time_left: Some(timeout), ..outgoing }, message);
+        self.queues.push_message(
+            route,
+            Outgoing { request, time_left, ..outgoing },
+            message,
+            false,
+        );
     }
 
     /// Queues a tick. The caller has checked [`has_capacity`](Self::has_capacity).
     #[inline]
     pub(crate) fn push_tick(&mut self, now: Time, route: Route, tick: Message<'_>) {
-        self.push(route, self.envelope(now, Kind::Tick, tick), tick);
+        self.queues.push_message(route, self.envelope(now, Kind::Tick, tick), tick, true);
     }
 
     /// Queues a tick with packets. Their loss is repaired, so it is not counted like that of a tick.
     pub(crate) fn push_packets(&mut self, now: Time, route: Route, tick: Message<'_>) {
-        if let Some(message) = self.encode_tick(now, route, tick) {
-            self.queues.push(route, Queued::new(message, Kind::Reply));
-        }
+        self.queues.push_message(route, self.envelope(now, Kind::Tick, tick), tick, false);
     }
 
     /// Queues the check of a silent link, unless the neighbour does not read. It is not counted
@@ -303,35 +386,9 @@ impl Links {
         route: Route,
         tick: Message<'_>,
     ) -> Option<Bytes> {
-        self.encode(route, self.envelope(now, Kind::Tick, tick), tick)
-    }
-
-    #[inline]
-    fn push(&mut self, route: Route, outgoing: Outgoing<'_>, of: Message<'_>) {
-        let request = outgoing.request;
-        let kind = outgoing.kind;
-        if let Some(message) = self.encode(route, outgoing, of) {
-            self.queues.push(route, Queued { message, request, kind });
-        }
-    }
-
-    #[inline(always)]
-    fn encode(
-        &mut self,
-        route: Route,
-        mut outgoing: Outgoing<'_>,
-        of: Message<'_>,
-    ) -> Option<Bytes> {
-        let link = self.queues.link(route)?;
-        outgoing.to = link.incarnation.unwrap_or(Incarnation::UNKNOWN);
-        outgoing.sequence = link.next_sequence();
-        link.is_unanswered = true;
-        link.is_ordered = link.is_ordered || of.is_ordered();
-        Some(if link.supports_headers {
-            outgoing.encode_with(of.headers)
-        } else {
-            outgoing.encode()
-        })
+        let mut outgoing = self.envelope(now, Kind::Tick, tick);
+        let headers = self.queues.link(route)?.number(&mut outgoing, tick);
+        Some(Draft::new(&outgoing, headers, tick.tail).finish(&[]))
     }
 
     /// Queues or holds the response to a request, and returns whether it did.
@@ -379,28 +436,41 @@ impl Links {
 
     #[inline]
     fn queue_response(&mut self, now: Time, route: Route, response: OutgoingResponse<'_>) {
-        let queued = self.encode_response(now, route, response);
-        self.queues.push(route, queued);
+        // A reservation has to last as long as the whole frame.
+        if self.reply_budget.is_some() && response.payload.len() > SMALL_BYTES_MAX {
+            let queued = self.encode_response(now, route, response);
+            return self.queues.push(route, queued);
+        }
+        let message = Message::of_system_tail("", response.payload);
+        self.queues.push_message(route, self.response(now, response, message), message, false);
     }
 
-    #[inline]
     fn encode_response(
         &mut self,
         now: Time,
         route: Route,
         response: OutgoingResponse<'_>,
     ) -> Queued {
-        let OutgoingResponse { request, error, format, payload, .. } = response;
-        let kind = if error.is_some() { Kind::Error } else { Kind::Reply };
         let outgoing = Outgoing {
-            format,
-            code: error.map_or(0, ErrorCode::number),
             sequence: self.queues.link(route).map_or(0, SendQueue::next_sequence),
-            request,
             to: self.joined_as(route).unwrap_or(Incarnation::UNKNOWN),
-            ..self.envelope(now, kind, Message::of_system("", payload))
+            ..self.response(now, response, Message::of_system("", response.payload))
         };
-        Queued::new(self.charged(outgoing.encode()), kind)
+        Queued::new(self.charged(outgoing.encode()), outgoing.kind)
+    }
+
+    /// The envelope of a response, without the fields that depend on its link.
+    #[inline]
+    fn response<'a>(
+        &self,
+        now: Time,
+        response: OutgoingResponse<'_>,
+        message: Message<'a>,
+    ) -> Outgoing<'a> {
+        let OutgoingResponse { request, error, format, .. } = response;
+        let kind = if error.is_some() { Kind::Error } else { Kind::Reply };
+        let code = error.map_or(0, ErrorCode::number);
+        Outgoing { format, code, request, ..self.envelope(now, kind, message) }
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
@@ -450,7 +520,7 @@ impl Links {
             sent_ms: millis(now),
             time_left: None,
             subject: message.subject,
-            payload: message.payload,
+            payload: message.head,
         }
     }
 
@@ -555,6 +625,14 @@ impl Links {
         self.queues.peek(route).is_some_and(|link| link.is_unanswered)
     }
 
+    pub(crate) fn suspended(&self) -> impl Iterator<Item = Route> {
+        self.suspended.iter().copied()
+    }
+
+    pub(crate) fn is_suspended(&self, route: Route) -> bool {
+        self.suspended.contains(&route)
+    }
+
     pub(crate) fn is_open(&self, route: Route) -> bool {
         self.queues.peek(route).is_some()
     }
@@ -574,13 +652,8 @@ impl Links {
     #[inline]
     pub(crate) fn has_capacity(&self, route: Route, message: Message<'_>) -> bool {
         let headers = message.headers.as_bytes();
-        let bytes = message.payload.len() + message.subject.len() + headers.len();
+        let bytes = message.payload_bytes() + message.subject.len() + headers.len();
         self.queues.has_capacity(route, bytes, self.limits)
-    }
-
-    /// Whether several messages with this many bytes in all can be queued together.
-    pub(crate) fn has_capacity_for_all(&self, route: Route, bytes: usize) -> bool {
-        self.queues.has_capacity(route, bytes, self.limits) && bytes <= self.limits.total_bytes_max
     }
 
     /// Whether a large reply can be queued, with space left for other traffic.
@@ -610,7 +683,8 @@ pub(crate) fn direction(route: Route) -> Direction {
 
 /// Milliseconds on our clock. The value wraps after 49 days, like the 32-bit field on the wire.
 #[inline]
+#[expect(clippy::cast_possible_truncation, reason = "that is the wrapping")]
 pub(crate) fn millis(now: Time) -> u32 {
-    let millis = now.since_start().as_millis() & u128::from(u32::MAX);
-    u32::try_from(millis).expect("masked to 32 bits")
+    let since_start = now.since_start();
+    (since_start.as_secs() as u32).wrapping_mul(1_000).wrapping_add(since_start.subsec_millis())
 }

@@ -60,7 +60,7 @@ impl<T> Core<T> {
     pub(crate) fn close_link(&mut self, link: LinkId) {
         self.outputs.push(Output::HangUp(link));
         for queued in self.links.close(Route::Upstream(link)) {
-            self.unsent(&queued);
+            self.unsent(Route::Upstream(link), &queued);
         }
     }
 
@@ -84,7 +84,7 @@ impl<T> Core<T> {
         }
         self.dialer_input(now, link, dialer::Input::NotReady);
         for queued in self.links.reset(Route::Upstream(link)) {
-            self.unsent(&queued);
+            self.unsent(Route::Upstream(link), &queued);
         }
     }
 
@@ -322,44 +322,31 @@ impl<T> Core<T> {
         let was_silent = matches!(reason, LeaveReason::ConnectionLost | LeaveReason::Ghost)
             && self.queues().peek(route).is_some_and(|link| now > link.heard + timeout);
         let departure = self.links.leave(now, route, reason, &mut self.peers);
-        let Some(LeftPeer { peer, incarnation, unsent }) = departure else { return };
+        let Some(LeftPeer { peer, incarnation, was_suspended, unsent }) = departure else { return };
         if let Route::Downstream(route) = route {
             self.authority.forget_key(route);
         }
         let direction = direction(route);
         tracing::info!(%peer, ?direction, %reason, "peer left");
-        debug_assert!(
-            !self.peers.links(&peer).contains(&route),
-            "a link that has left is no route"
-        );
         for queued in unsent {
             // A refusal or a goodbye must still reach the peer that has just been removed.
             if queued.is_system() {
                 self.links.push_stray(route, queued, &mut self.counters);
             } else {
-                self.unsent(&queued);
+                self.unsent(route, &queued);
             }
         }
         self.fail_requests(route, &peer);
-        self.reroute_tunnels(now, None);
-        self.unreached.link_changed(now, &peer);
         self.cancel_forwarded_from(now, route);
-        self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
+        if was_suspended {
+            self.outputs.push(Output::RouteClosed);
+        } else {
+            self.unrouted(now, route, &peer, incarnation, reason, was_silent);
+        }
         if self.peers.route(peer.as_str()).is_none() {
             self.gossip.left(&peer);
             if reason != LeaveReason::Goodbye && !self.is_member() {
                 self.gossip.repair_soon(now);
-            }
-            if was_silent && !self.is_member() && self.peers.len() > 0 {
-                self.unreached.went_silent(now, &peer);
-            }
-        }
-        match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
-            (Some(_), _) => {}
-            (None, None) => self.lose(&peer, was_silent),
-            (None, Some(via)) => {
-                let labels = self.peers.labels(&peer);
-                self.event(Event::NodeReachable { node: peer.clone(), via, labels });
             }
         }
         let dialed = self.dialed_address(route);

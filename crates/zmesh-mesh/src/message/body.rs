@@ -24,11 +24,12 @@ pub struct MessageBody {
 pub type Encoded = Result<MessageBody, InvalidMessage>;
 
 impl MessageBody {
+    #[inline]
     pub(crate) fn message_pack<P>(value: &P, headers: Headers, behalf: Option<Behalf>) -> Encoded
     where
         P: serde::Serialize + ?Sized,
     {
-        let payload = payload::encode(value)?.into();
+        let payload = payload::encode_message(value)?;
         Ok(Self { format: Format::MessagePack, payload, headers, behalf })
     }
 
@@ -46,11 +47,22 @@ impl MessageBody {
         Ok(self)
     }
 
+    #[inline]
     pub(crate) fn message<'a>(&'a self, subject: &'a str, system: bool) -> Message<'a> {
         let Self { format, payload, headers, behalf } = self;
         let format = *format;
         let behalf = behalf.as_ref();
-        Message { subject, format, payload, headers, system, wraps: None, behalf }
+        Message { subject, format, head: &[], tail: payload, headers, system, wraps: None, behalf }
+    }
+}
+
+/// Sets a header, or makes the body invalid.
+#[inline]
+pub(crate) fn set_header(body: &mut Encoded, name: &str, value: &str) {
+    if let Ok(valid) = body
+        && let Err(invalid) = valid.headers.insert(name, value)
+    {
+        *body = Err(invalid.into());
     }
 }
 
@@ -70,7 +82,7 @@ macro_rules! header_methods {
         /// # Ok(()) }
         /// ```
         pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-            self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+            $crate::message::body::set_header(&mut self.body, name.as_ref(), value.as_ref());
             self
         }
     };

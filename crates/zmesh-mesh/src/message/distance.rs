@@ -24,6 +24,8 @@ pub struct Reach {
     pub(crate) incarnation: Incarnation,
     /// How far away the node is.
     pub distance: Distance,
+    /// Whether it is in this site, and reached through a relay.
+    pub is_relayed: bool,
     pub(crate) is_draining: bool,
 }
 
@@ -43,13 +45,13 @@ impl Mesh {
             let site: SmallSet<&NodeId> = site.map(|link| link.node).collect();
             for (node, labels) in core.peers().announcing() {
                 let Some(incarnation) = core.peers().labels_of(node) else { continue };
+                let is_relayed = core.peers().relayed_identity(node).is_some();
                 let distance = Distance {
                     is_other_zone: zone.is_some() && labels.get(ZONE_LABEL) != zone,
-                    is_other_site: !site.contains(node)
-                        && core.peers().relayed_identity(node).is_none(),
+                    is_other_site: !site.contains(node) && !is_relayed,
                 };
                 let is_draining = labels.contains_key(DRAINING_LABEL);
-                let reach = Reach { incarnation, distance, is_draining };
+                let reach = Reach { incarnation, distance, is_relayed, is_draining };
                 see(node, labels, reach, core.restricted(node.as_str()));
             }
             core.peers().revision()
@@ -60,6 +62,6 @@ impl Mesh {
     pub(crate) fn own_reach(&self) -> Reach {
         let incarnation = self.incarnation();
         let is_draining = self.is_draining();
-        Reach { incarnation, distance: Distance::default(), is_draining }
+        Reach { incarnation, distance: Distance::default(), is_relayed: false, is_draining }
     }
 }

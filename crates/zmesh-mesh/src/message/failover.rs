@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use smol_str::SmolStr;
 use tokio::sync::oneshot;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{NodeId, Time};
@@ -20,7 +21,7 @@ use crate::shared::{InFlight, Shared, Ticket};
 pub(super) struct Failover {
     pub(super) filter: Filter,
     pub(super) choice: Choice,
-    pub(super) subject: Box<str>,
+    pub(super) subject: SmolStr,
     pub(super) body: MessageBody,
     pub(super) system: bool,
     pub(super) timeout: Duration,
@@ -37,7 +38,7 @@ impl Failover {
         let with_self = shared.counts(filter, Some(choice), Verb::Request, &self.subject);
         let message = self.body.message(&self.subject, self.system);
         let tried = &mut self.tried;
-        let sent = shared.with(|core, now| {
+        let sent = shared.send(|core, now| {
             let mut refused = if core.is_stopped() {
                 RequestError::Stopped
             } else {

@@ -2,40 +2,38 @@
 //! receiver's handlers.
 //!
 //! A flow-controlled tick is sent as a request to a system subject, and the receiver acknowledges
-//! it when the handler has started. A sender has a limited window of unacknowledged ticks per
-//! receiver and subject. The wire protocol makes this optional: a program without it gets ordinary
+//! it when the handler has started. A sender has a limited [window] of unacknowledged ticks per
+//! link and subject. The wire protocol makes this optional: a program without it gets ordinary
 //! ticks, and the sender then waits only for its own queue.
 
+pub(crate) mod lines;
 pub(crate) mod window;
 
-use std::future::{Future, IntoFuture};
-use std::pin::Pin;
+use std::fmt;
+use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::sync::oneshot;
-use zmesh_base::{Incarnation, NodeId};
-use zmesh_protocol::subject::SUBJECT_BYTES_MAX;
+use smol_str::SmolStr;
+use zmesh_base::NodeId;
 
-use self::window::{FlowWindow, permits_for};
 use super::body::{Encoded, header_methods};
-use super::{FLOW_CONTROL_PREFIX, Message};
-use crate::error::{RequestError, TickError};
+use super::sending::{Sending, SendsOnce};
+use crate::error::TickError;
 use crate::mesh::Mesh;
-use crate::shared::{Shared, Ticket};
+use crate::shared::Shared;
 
 /// The subject of the probe for whether a node acknowledges flow-controlled ticks.
 pub(crate) const FLOW_CONTROL_SUBJECT: &str = "_tick";
-/// The timeout of an acknowledgement; long, because a tick is never cancelled.
-const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Mesh {
     /// Sends a one-way message like [`tick`](Self::tick), but with backpressure: waits while this
     /// node's send queue or the peer's handler queue is full.
     ///
     /// A sender that awaits each tick therefore cannot outrun the handler for long, and none of its
-    /// ticks is dropped for lack of capacity. Up to 64 ticks are in flight at a time.
+    /// ticks is dropped for lack of capacity. It is up to 64 ticks ahead of a slow handler, and up
+    /// to 4,096 of one that keeps up.
     ///
     /// # Errors
     ///
@@ -64,8 +62,8 @@ impl Mesh {
 #[must_use = "the tick is sent when it is awaited"]
 pub struct TickWait {
     shared: Arc<Shared>,
-    to: Box<str>,
-    subject: Box<str>,
+    to: SmolStr,
+    subject: SmolStr,
     body: Encoded,
     timeout: Duration,
 }
@@ -79,93 +77,68 @@ impl TickWait {
 
     header_methods!();
 
-    async fn send(self) -> Result<(), TickError> {
+    /// Sends the tick, unless it has to wait.
+    #[inline]
+    fn try_send(&self) -> Result<(), TickError> {
+        let body = self.body.as_ref().map_err(|invalid| TickError::Invalid(invalid.clone()))?;
+        let message = body.message(&self.subject, false);
+        self.shared.send_tick(|core, now| core.flow_controlled_tick(now, &self.to, message))
+    }
+
+    /// Sends the tick after those that have been waiting for the same window.
+    async fn send_later(self, peer: NodeId) -> Result<(), TickError> {
         let Self { shared, to, subject, body, timeout } = self;
-        let subject = &*subject;
         let body = body.map_err(TickError::Invalid)?;
-        let message = body.message(subject, false);
-        let (peer, incarnation) = shared.with(|core, now| core.receiver(now, &to, message))?;
-        let window = shared.windows.of(&peer, subject);
+        let message = body.message(&subject, false);
+        let line = shared.waiting_ticks.of(&peer, &subject);
         let send = async {
-            let is_short = FLOW_CONTROL_PREFIX.len() + subject.len() <= SUBJECT_BYTES_MAX;
-            if is_short && supports_acks(&shared, &window, &peer, incarnation).await {
-                send_flow_controlled(&shared, &window, &peer, message).await
-            } else {
-                let send = |core: &mut crate::core::Core<Ticket>, now| {
-                    (!core.is_full(&to, message)).then(|| core.tick(now, &to, message))
-                };
-                shared.until(send).await
-            }
+            let _turn = line.lock().await;
+            let sent =
+                shared.until(|core, now| match core.flow_controlled_tick(now, &to, message) {
+                    Err(TickError::Full { .. }) => None,
+                    result => Some(result),
+                });
+            sent.await
         };
-        match tokio::time::timeout(timeout, send).await {
-            Ok(sent) => sent,
-            Err(_elapsed) => Err(TickError::Full { peer: peer.clone() }),
+        let sent = tokio::time::timeout(timeout, send).await;
+        sent.unwrap_or(Err(TickError::Full { peer }))
+    }
+}
+
+impl SendsOnce for TickWait {
+    type Output = Result<(), TickError>;
+
+    #[inline]
+    fn bytes(&self) -> usize {
+        self.body.as_ref().map_or(0, |body| body.payload.len())
+    }
+
+    #[inline]
+    fn attempt(&mut self) -> Option<Self::Output> {
+        let sent = self.try_send();
+        if matches!(sent, Err(TickError::Full { .. })) { None } else { Some(sent) }
+    }
+
+    async fn wait(self) -> Self::Output {
+        match self.try_send() {
+            Err(TickError::Full { peer }) => self.send_later(peer).await,
+            sent => sent,
         }
     }
 }
 
-/// Whether this incarnation of a peer acknowledges flow-controlled ticks. Probes the peer once and
-/// caches the result in `window`.
-async fn supports_acks(
-    shared: &Shared,
-    window: &FlowWindow,
-    peer: &NodeId,
-    incarnation: Incarnation,
-) -> bool {
-    let known = *window.supports_acks.lock();
-    if let Some((_, supports_acks)) = known.filter(|(of, _)| *of == incarnation) {
-        return supports_acks;
-    }
-    let probe = Message::of_system(FLOW_CONTROL_SUBJECT, &[]);
-    let (ticket, reply) = oneshot::channel();
-    let sent = shared.with(|core, now| {
-        core.request(now, peer.as_str(), probe, ACK_TIMEOUT, Ticket::Caller(ticket)).is_ok()
-    });
-    let supports_acks = sent && matches!(reply.await, Ok(Ok(_)));
-    *window.supports_acks.lock() = Some((incarnation, supports_acks));
-    supports_acks
-}
-
-async fn send_flow_controlled(
-    shared: &Shared,
-    window: &FlowWindow,
-    peer: &NodeId,
-    message: Message<'_>,
-) -> Result<(), TickError> {
-    let permits =
-        Arc::clone(&window.permits).acquire_many_owned(permits_for(message.payload.len()));
-    // The semaphore is never closed.
-    let mut permit = permits.await.ok();
-    let subject = [FLOW_CONTROL_PREFIX, message.subject].concat();
-    let message = message.wrapped(&subject, message.payload);
-    shared
-        .until(|core, now| {
-            let ticket = Ticket::Permit(permit.take());
-            match core.request(now, peer.as_str(), message, ACK_TIMEOUT, ticket) {
-                Ok(_) => Some(Ok(())),
-                Err((Ticket::Permit(back), RequestError::Full { .. })) => {
-                    permit = back;
-                    None
-                }
-                Err((_, RequestError::Invalid(invalid))) => Some(Err(TickError::Invalid(invalid))),
-                Err((_, RequestError::Stopped)) => Some(Err(TickError::Stopped)),
-                Err(_) => Some(Err(TickError::NoPeer { peer: peer.to_string() })),
-            }
-        })
-        .await
-}
-
 impl IntoFuture for TickWait {
     type Output = Result<(), TickError>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+    type IntoFuture = Sending<Self>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+    #[inline]
+    fn into_future(self) -> Sending<Self> {
+        Sending::new(self)
     }
 }
 
-impl std::fmt::Debug for TickWait {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for TickWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TickWait").field("subject", &self.subject).finish_non_exhaustive()
     }
 }

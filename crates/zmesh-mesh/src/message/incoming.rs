@@ -10,6 +10,7 @@ use zmesh_protocol::subject::SUBJECT_BYTES_MAX;
 use zmesh_transport::keys::{PublicKey, Role};
 use zmesh_transport::transport::Route;
 
+use super::flow_control::window::TickAnswer;
 use super::in_flight::OpenRequest;
 use super::{
     CALL_SUBJECT, CANCEL_SUBJECT, CHECK_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, Reply,
@@ -24,7 +25,7 @@ use crate::relay::routes::SITE_PREFIX;
 use crate::relay::tunnels::tunnel_of;
 use crate::relay::without_tunnel::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
 use crate::rights::authorization::drop_system_labels;
-use crate::wire::envelope::{Envelope, HEADER_BYTES, Kind, Limits};
+use crate::wire::envelope::{Envelope, EnvelopeError, HEADER_BYTES, Kind, Limits};
 use crate::wire::frame::Envelopes;
 use crate::wire::handshake::{Handshake, Refusal, RefuseReason};
 use crate::wire::part::Part;
@@ -68,20 +69,35 @@ impl<T> Core<T> {
         let mut origin = FrameOrigin { route, key: sender, joined: None };
         let mut envelopes = Envelopes::new(frame);
         while let Some(bytes) = envelopes.next() {
-            match Envelope::decode_after(bytes, &limits, &self.last_headers) {
-                Ok((envelope, headers)) => {
-                    self.counters.received += 1;
-                    if !headers.is_empty() {
-                        self.last_headers.clone_from(&headers);
-                    }
-                    self.accept(now, &mut origin, envelope, headers);
-                }
-                Err(error) => {
-                    envelopes.stop();
-                    self.counters.reject(error.reason());
-                    self.drop_log.note(now, route, &error);
-                }
+            if let Err(error) = self.accept_envelope(now, &mut origin, bytes, &limits) {
+                envelopes.stop();
+                self.counters.reject(error.reason());
+                self.drop_log.note(now, route, &error);
             }
+        }
+    }
+
+    /// Handles the messages of one envelope.
+    fn accept_envelope(
+        &mut self,
+        now: Time,
+        origin: &mut FrameOrigin,
+        bytes: Bytes,
+        limits: &Limits,
+    ) -> Result<(), EnvelopeError> {
+        let (mut message, mut headers, mut followers) =
+            Envelope::decode_batch(bytes, limits, &self.last_headers)?;
+        if !headers.is_empty() {
+            self.last_headers.clone_from(&headers);
+        }
+        if followers.is_some() {
+            self.links.batch_received(origin.route);
+        }
+        let lateness = self.links.envelope_received(now, origin.route, message.sent_ms);
+        loop {
+            self.accept(now, origin, message, headers, lateness);
+            let Some(next) = followers.as_mut().and_then(Iterator::next) else { return Ok(()) };
+            (message, headers) = next?;
         }
     }
 
@@ -128,8 +144,12 @@ impl<T> Core<T> {
         origin: &mut FrameOrigin,
         envelope: Envelope,
         headers: Headers,
+        lateness: Duration,
     ) {
-        let lateness = self.links.received(now, origin.route, &envelope, &mut self.counters);
+        if !self.links.message_received(origin.route, &envelope, &mut self.counters) {
+            let message = "later ticks have overtaken this one";
+            return self.refuse_request(now, origin.route, &envelope, ErrorCode::Busy, message);
+        }
         match envelope.kind {
             Kind::Request | Kind::Tick => {
                 self.accept_message(now, origin, envelope, headers, lateness);
@@ -278,6 +298,7 @@ impl<T> Core<T> {
 
     /// Whether an envelope is from the peer joined on its route. If so, records the peer's
     /// activity.
+    #[inline(always)]
     fn is_from_joined_peer(
         &mut self,
         now: Time,
@@ -421,10 +442,14 @@ impl<T> Core<T> {
         {
             return self.counters.reject("not_joined");
         }
+        let error = (envelope.kind == Kind::Error).then(|| ErrorCode::from_number(envelope.code));
+        let answer = TickAnswer::of(error, &envelope.payload);
+        if self.tick_windows.acknowledge(route, envelope.request, answer) {
+            return;
+        }
         let request = self.requests.complete(envelope.request, route, &mut self.peers);
         let Some(OpenRequest { caller, peer, .. }) = request else { return };
-        let result = if envelope.kind == Kind::Error {
-            let code = ErrorCode::from_number(envelope.code);
+        let result = if let Some(code) = error {
             let message = String::from_utf8_lossy(&envelope.payload).into_owned();
             // If the request was forwarded to a relay, the text names the node that has refused it.
             let relay = self.links.peer(route).filter(|neighbour| **neighbour != peer);

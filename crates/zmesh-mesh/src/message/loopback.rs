@@ -9,9 +9,10 @@ use zmesh_base::{RequestId, Time};
 use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::Route;
 
+use super::flow_control::window::TickAnswer;
 use super::in_flight::OpenRequest;
 use super::{Inbound, LOOPBACK, Message, OutgoingResponse, Reply};
-use crate::core::Core;
+use crate::core::{Core, Output};
 use crate::error::{RequestError, TickError};
 
 impl<T> Core<T> {
@@ -39,7 +40,7 @@ impl<T> Core<T> {
         if let Err(invalid) = self.check(message) {
             return Err((ticket, RequestError::Invalid(invalid)));
         }
-        if !self.outputs.has_loopback_capacity(message.payload.len(), self.settings.queue) {
+        if !self.outputs.has_loopback_capacity(message.payload_bytes(), self.settings.queue) {
             return Err((ticket, RequestError::Full { peer }));
         }
         let request = self.start_request(now, LOOPBACK, peer, timeout, ticket)?;
@@ -49,7 +50,7 @@ impl<T> Core<T> {
 
     pub(super) fn tick_itself(&mut self, message: Message<'_>) -> Result<(), TickError> {
         self.check(message).map_err(TickError::Invalid)?;
-        if !self.outputs.has_loopback_capacity(message.payload.len(), self.settings.queue) {
+        if !self.outputs.has_loopback_capacity(message.payload_bytes(), self.settings.queue) {
             self.counters.ticks_refused_full += 1;
             return Err(TickError::Full { peer: self.settings.identity.node.clone() });
         }
@@ -57,7 +58,7 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    fn deliver_to_itself(
+    pub(super) fn deliver_to_itself(
         &mut self,
         request: RequestId,
         deadline: Option<Time>,
@@ -72,7 +73,7 @@ impl<T> Core<T> {
             request,
             subject: Subject::new(message.subject).unwrap_or_default(),
             format: message.format,
-            payload: Bytes::copy_from_slice(message.payload),
+            payload: [message.head, message.tail].concat().into(),
             headers,
             deadline,
         });
@@ -81,6 +82,10 @@ impl<T> Core<T> {
     /// Completes a loopback request with its response.
     pub(super) fn answer_itself(&mut self, response: OutgoingResponse<'_>) {
         let OutgoingResponse { request, error, format, payload, .. } = response;
+        if self.tick_windows.acknowledge(LOOPBACK, request, TickAnswer::of(error, payload)) {
+            // Only an output makes the driver wake the senders that wait.
+            return self.outputs.push(Output::WindowOpened);
+        }
         let request = self.requests.complete(request, LOOPBACK, &mut self.peers);
         let Some(OpenRequest { caller, peer, .. }) = request else { return };
         let result = match error {

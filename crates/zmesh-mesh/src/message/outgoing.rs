@@ -6,6 +6,7 @@ use zmesh_base::{NodeId, RequestId, Time};
 use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::Route;
 
+use super::flow_control::window::TickAnswer;
 use super::in_flight::{OpenRequest, RequestOrigin};
 use super::{CANCEL_SUBJECT, LOOPBACK, Message, Reply};
 use crate::core::{Core, Output};
@@ -37,7 +38,7 @@ impl<T> Core<T> {
             Err(error) => return Err((ticket, error)),
         };
         let request = self.start_request(now, route, peer, timeout, ticket)?;
-        self.links.push_request(now, route, request, timeout, message);
+        self.links.push_request(now, route, request, Some(timeout), message);
         self.silence.sent(now);
         Ok(request)
     }
@@ -61,7 +62,7 @@ impl<T> Core<T> {
     }
 
     /// Logs a likely cause if an application message was addressed to a peer that has not joined.
-    fn note_absence(&mut self, now: Time, message: Message<'_>) {
+    pub(super) fn note_absence(&mut self, now: Time, message: Message<'_>) {
         if !message.system {
             self.note_no_receiver(now);
         }
@@ -138,6 +139,7 @@ impl<T> Core<T> {
         self.drop_log.note(now, route, error);
     }
 
+    #[inline]
     pub(crate) fn check(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
         let subject = || message.subject.to_owned();
         if Subject::check(message.subject.as_bytes()).is_err() {
@@ -147,24 +149,11 @@ impl<T> Core<T> {
             return Err(InvalidMessage::SystemSubject(subject()));
         }
         let max = self.payload_bytes_max(message.system);
-        if message.payload.len() > max {
-            Err(InvalidMessage::TooLarge { bytes: message.payload.len(), max })
+        if message.payload_bytes() > max {
+            Err(InvalidMessage::TooLarge { bytes: message.payload_bytes(), max })
         } else {
             Ok(())
         }
-    }
-
-    /// Whether a peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of that size
-    /// are queued together. A node behind a hub has none, so that its ticks are [spread](Self::spread).
-    pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
-        let Some((peer, route)) = self.queue_to(to) else {
-            return false;
-        };
-        // Doubling the size allows for the envelope headers.
-        self.links.has_capacity_for_all(route, 2 * bytes * ticks)
-            && bytes <= self.payload_bytes_max(false)
-            && !self.stopped
-            && (self.peers.via(peer).is_none() || self.peers.relayed_identity(peer).is_some())
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
@@ -179,20 +168,25 @@ impl<T> Core<T> {
         self.links.push_system(now, route, kind, &payload, &mut self.counters);
     }
 
-    /// Counts a message that could not be sent, and fails its request immediately.
-    pub(crate) fn unsent(&mut self, queued: &Queued) {
+    /// Counts the messages that could not be sent, and fails their requests immediately.
+    pub(crate) fn unsent(&mut self, route: Route, queued: &Queued) {
         if queued.is_system() {
             self.counters.dropped_full += 1;
         } else {
-            self.counters.dropped_not_connected += 1;
+            self.counters.dropped_not_connected += queued.messages() as u64;
         }
-        if let Some(request) = self.requests.cancel(queued.request, &mut self.peers) {
-            self.resolve(request.caller, Err(RequestError::NotConnected { peer: request.peer }));
+        for id in queued.requests() {
+            self.tick_windows.acknowledge(route, id, TickAnswer::Failed);
+            if let Some(request) = self.requests.cancel(id, &mut self.peers) {
+                let error = RequestError::NotConnected { peer: request.peer };
+                self.resolve(request.caller, Err(error));
+            }
         }
     }
 
     /// Fails the requests that were sent on a lost link. Their effect is unknown.
     pub(crate) fn fail_requests(&mut self, route: Route, peer: &NodeId) {
+        self.counters.requests_lost += self.tick_windows.close(route);
         for request in self.requests.fail_route(route, &mut self.peers) {
             self.counters.requests_lost += 1;
             self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
@@ -200,6 +194,7 @@ impl<T> Core<T> {
     }
 
     /// Passes the result of a request that has left the table to its caller.
+    #[inline]
     pub(crate) fn resolve(
         &mut self,
         caller: RequestOrigin<T>,

@@ -1,14 +1,13 @@
 //! Selects the recipients of a message for any or all nodes that match a filter.
 
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Incarnation, NodeId, Time};
+use zmesh_base::{NodeId, Time};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::labels::Labels;
 
-use super::Message;
 use super::peer_choice::{Candidate, Choice, Filter, ZONE_LABEL};
 use crate::core::Core;
-use crate::error::{RequestError, TickError};
+use crate::error::RequestError;
 use crate::event::{Event, Source};
 
 /// The system label of a draining node, which finishes its requests and accepts no new ones.
@@ -119,33 +118,6 @@ impl<T> Core<T> {
     /// Every joined peer that matches, in the order of their ids.
     pub(crate) fn matching(&self, filter: &Filter) -> Vec<NodeId> {
         self.peers.matching(filter).map(|candidate| candidate.node.clone()).collect()
-    }
-
-    /// The node and incarnation that would receive a tick.
-    pub(crate) fn receiver(
-        &mut self,
-        now: Time,
-        to: &str,
-        message: Message<'_>,
-    ) -> Result<(NodeId, Incarnation), TickError> {
-        if self.stopped {
-            return Err(TickError::Stopped);
-        }
-        self.check(message).map_err(TickError::Invalid)?;
-        let identity = &self.settings.identity;
-        if self.is_itself(to) {
-            return Ok((identity.node.clone(), identity.incarnation));
-        }
-        if let Some((node, _, incarnation)) = self.peers.first_hop(to) {
-            return Ok((node.clone(), incarnation));
-        }
-        self.note_no_receiver(now);
-        Err(TickError::NoPeer { peer: to.to_owned() })
-    }
-
-    /// Whether the send queue to `to` has no capacity for this tick.
-    pub(crate) fn is_full(&self, to: &str, message: Message<'_>) -> bool {
-        self.queue_to(to).is_some_and(|(_, route)| !self.links.has_capacity(route, message))
     }
 
     fn report_no_match(&mut self, now: Time) {

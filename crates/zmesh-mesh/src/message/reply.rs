@@ -1,5 +1,6 @@
 //! Sends the reply or the error with which a request is answered.
 
+use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::HANDLER_ERROR_BYTES;
 use zmesh_base::{RequestId, Time};
@@ -11,7 +12,7 @@ use crate::core::Core;
 
 impl<T> Core<T> {
     /// Answers a request that was delivered.
-    pub(crate) fn reply(&mut self, now: Time, to: ReplyTo, format: Format, payload: &[u8]) {
+    pub(crate) fn reply(&mut self, now: Time, to: ReplyTo, format: Format, payload: &Bytes) {
         let max = self.payload_bytes_max(to.system);
         let ReplyTo { route, request, is_paced, .. } = to;
         if payload.len() > max {
@@ -35,7 +36,7 @@ impl<T> Core<T> {
         code: ErrorCode,
         message: &str,
     ) {
-        let payload = truncate(message, HANDLER_ERROR_BYTES).as_bytes();
+        let payload = &Bytes::copy_from_slice(truncate(message, HANDLER_ERROR_BYTES).as_bytes());
         let response = OutgoingResponse {
             request,
             error: Some(code),

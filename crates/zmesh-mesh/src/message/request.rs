@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use smol_str::SmolStr;
 use tokio::sync::oneshot;
 use zmesh_base::{NodeId, internals};
 use zmesh_protocol::payload::Format;
@@ -27,7 +28,7 @@ use crate::trace::Span;
 /// The recipient of a request.
 pub(crate) enum RequestTarget {
     Any(Filter, Choice),
-    Node(Box<str>),
+    Node(SmolStr),
 }
 
 /// A request that is sent when it is awaited. See [`Mesh::request`](crate::mesh::Mesh::request).
@@ -35,7 +36,7 @@ pub(crate) enum RequestTarget {
 pub struct Request<R> {
     pub(crate) shared: Arc<Shared>,
     pub(crate) target: RequestTarget,
-    pub(crate) subject: Box<str>,
+    pub(crate) subject: SmolStr,
     pub(crate) body: Encoded,
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
@@ -139,7 +140,7 @@ impl<R> Request<R> {
             Some(mark) => Ticket::Watched(caller, mark),
             None => Ticket::Caller(caller),
         };
-        let sent = shared.with(|core, now| {
+        let sent = shared.send(|core, now| {
             // Checked under the same lock as the sending, so that the peer cannot change in between.
             if let Some(required) = &self.provided
                 && core.peers().announces(&to, required) == Some(false)
@@ -253,6 +254,7 @@ pub struct Undecoded {
 impl Future for InFlight {
     type Output = Result<Undecoded, RequestError>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.receiver).poll(cx));
         Poll::Ready(result.unwrap_or(Err(RequestError::Stopped)).and_then(undecoded))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::{NodeId, internals};
@@ -11,7 +11,6 @@ use zmesh_protocol::pattern::Verb;
 
 use super::any_peer::Any;
 use super::body::{Encoded, MessageBody};
-use super::burst::Burst;
 use super::peer_choice::{Choice, Filter};
 use super::request::{Request, RequestAll, RequestTarget};
 use super::{Message, Reply};
@@ -302,22 +301,9 @@ impl Mesh {
         payload: &Bytes,
         announced: Option<&RequiredLabel>,
     ) -> Result<(), TickError> {
-        self.system_tick_with(to, subject, payload, &Headers::new(), announced)
-    }
-
-    /// Like [`system_tick_if_announced`](Self::system_tick_if_announced), with headers.
-    #[internal]
-    pub(crate) fn system_tick_with(
-        &self,
-        to: &NodeId,
-        subject: &str,
-        payload: &Bytes,
-        headers: &Headers,
-        announced: Option<&RequiredLabel>,
-    ) -> Result<(), TickError> {
-        let behalf = self.acts_for();
-        let message = Message { headers, behalf, ..Message::of_system(subject, payload) };
-        self.handle.shared.with(|core, now| {
+        let message =
+            Message { behalf: self.acts_for(), ..Message::of_system_tail(subject, payload) };
+        self.handle.shared.send_tick(|core, now| {
             let announces = |announced| core.peers().announces(to.as_str(), announced);
             match announced.and_then(announces) {
                 Some(false) => Err(TickError::NoNodesMatchFilter),
@@ -326,18 +312,19 @@ impl Mesh {
         })
     }
 
-    /// Starts a [`Burst`]. Returns false, and sends nothing, unless all its peers have queue
-    /// capacity.
+    /// Notifies the node that a participant is collecting messages. The driver asks for them with
+    /// [`send_batch`](crate::lifecycle::Participant::send_batch) in its next turn, and so does
+    /// whoever sends another message before that. So a batch adds no delay, and nothing overtakes
+    /// it.
     #[internal]
-    pub(crate) fn begin_burst(&self, burst: Burst) -> bool {
-        self.handle.shared.begin_burst(burst)
+    pub(crate) fn begin_batch(&self) {
+        self.handle.shared.begin_batch();
     }
 
-    /// Lets `write` append `bytes` bytes to the last burst. Returns false if the burst is full or
-    /// already queued.
+    /// Notifies the node that those messages are queued.
     #[internal]
-    pub(crate) fn extend_burst(&self, bytes: usize, write: impl FnOnce(&mut BytesMut)) -> bool {
-        self.handle.shared.extend_burst(bytes, write)
+    pub(crate) fn end_batch(&self) {
+        self.handle.shared.end_batch();
     }
 
     pub(crate) fn send_tick(
@@ -349,8 +336,6 @@ impl Mesh {
     ) -> Result<(), TickError> {
         let body = body.as_ref().map_err(|invalid| TickError::Invalid(invalid.clone()))?;
         let message = body.message(subject, system);
-        self.handle.shared.with(|core, now| core.tick(now, to, message))
+        self.handle.shared.send_tick(|core, now| core.tick(now, to, message))
     }
-
-    // ---- peers -----------------------------------------------------------------------------
 }

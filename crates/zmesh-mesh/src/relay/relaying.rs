@@ -79,17 +79,17 @@ impl<T> Core<T> {
             }
         }
         for ((next, behalf), packets) in onward {
-            self.forward(now, next, behalf.as_ref(), &Packet::encode(&packets, &tail));
+            self.forward(now, next, behalf.as_ref(), &Packet::encode(&packets, &tail).into());
         }
     }
 
-    fn forward(&mut self, now: Time, link: Route, behalf: Option<&Behalf>, payload: &[u8]) {
+    fn forward(&mut self, now: Time, link: Route, behalf: Option<&Behalf>, payload: &Bytes) {
         let headers = match behalf {
             Some(behalf) => behalf.add_to(&Headers::new()),
             None => Ok(Headers::new()),
         };
         let Ok(headers) = &headers else { return self.counters.reject("not_forwarded") };
-        let tick = Message { headers, ..Message::of_system(TUNNEL_SUBJECT, payload) };
+        let tick = Message { headers, ..Message::of_system_tail(TUNNEL_SUBJECT, payload) };
         if self.links.has_capacity(link, tick) {
             self.links.push_packets(now, link, tick);
         } else {

@@ -6,13 +6,24 @@ use bytes::Bytes;
 use zmesh_base::{NodeId, Time, internals};
 use zmesh_protocol::headers::Headers;
 use zmesh_protocol::labels::Labels;
-use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::Address;
 
 use crate::error::TickError;
 use crate::link::trust::NotDialed;
 use crate::mesh::Mesh;
-use crate::peers::{FarView, Linked, Remote, RequiredLabel};
+use crate::message::Message;
+use crate::peers::{FarView, Linked, REFUSES_LABEL, Remote, RequiredLabel};
+
+/// One recipient of a tick for several nodes.
+#[derive(Debug)]
+pub struct SpreadHead<'a> {
+    /// Its id.
+    pub node: &'a NodeId,
+    /// The label that it must announce at the time.
+    pub announced: &'a RequiredLabel,
+    /// The start of its payload.
+    pub head: Vec<u8>,
+}
 
 #[internals]
 impl Mesh {
@@ -22,6 +33,19 @@ impl Mesh {
         self.handle.shared.with(|core, _| core.reachable())
     }
 
+    /// The relay of a node without a link, unless the node refuses routes.
+    #[internal]
+    pub(crate) fn relay_of(&self, node: &NodeId) -> Option<NodeId> {
+        self.handle.shared.read(|core| {
+            let peers = core.peers();
+            let is_relayed = peers.reached(node).is_none() && !peers.has_label(node, REFUSES_LABEL);
+            let relay = peers.via(node).filter(|_| is_relayed)?;
+            let current =
+                core.tunnels.current_path(node).and_then(|(link, _)| core.links.peer(link));
+            Some(current.unwrap_or(relay).clone())
+        })
+    }
+
     /// Updates the routes to remote nodes.
     pub(crate) fn set_remote(&self, changes: Vec<(NodeId, Option<Remote>)>) {
         if !changes.is_empty() {
@@ -29,37 +53,20 @@ impl Mesh {
         }
     }
 
-    /// Sends a system tick to several nodes, each of which must currently announce the given label.
-    /// Each payload is a per-node head followed by the shared `tail`. The tail crosses each
-    /// inter-site link only once.
+    /// Sends a system tick to several nodes, and returns the result for each. Its payload is a head
+    /// for the node, followed by `tail`, which crosses each link between sites once.
+    ///
+    /// This is how a [pending batch](Self::begin_batch) is sent, so it does not wait for that.
     #[internal]
     pub(crate) fn system_spread(
         &self,
-        subject: &Subject,
-        heads: Vec<(NodeId, RequiredLabel, Bytes)>,
+        subject: &str,
+        heads: &[SpreadHead<'_>],
         tail: &Bytes,
         headers: &Headers,
     ) -> Vec<Result<(), TickError>> {
-        self.handle.shared.with(|core, now| {
-            if core.is_stopped() {
-                return heads.iter().map(|_| Err(TickError::Stopped)).collect();
-            }
-            let is_announced = |(node, announced, _): &(NodeId, RequiredLabel, Bytes)| {
-                core.peers().announces(node.as_str(), announced) == Some(true)
-            };
-            let there: Vec<bool> = heads.iter().map(is_announced).collect();
-            let nodes: Vec<NodeId> = heads.iter().map(|(node, ..)| node.clone()).collect();
-            let heads = heads.into_iter().zip(&there).filter(|(_, is_announced)| **is_announced);
-            let heads = heads.map(|((node, _, head), _)| (node, head)).collect();
-            let full = core.spread(now, subject, heads, tail, headers);
-            let result =
-                |(node, is_announced): (NodeId, bool)| match (is_announced, full.contains(&node)) {
-                    (false, _) => Err(TickError::NoPeer { peer: node.to_string() }),
-                    (true, true) => Err(TickError::Full { peer: node }),
-                    (true, false) => Ok(()),
-                };
-            nodes.into_iter().zip(there).map(result).collect()
-        })
+        let tick = Message { headers, ..Message::of_system_tail(subject, tail) };
+        self.handle.shared.with(|core, now| core.spread(now, tick, heads))
     }
 
     /// Whether the allow-list permits `linked` to relay for `node`.
@@ -75,12 +82,6 @@ impl Mesh {
     #[internal]
     pub(crate) fn has_peer_role(&self, linked: &NodeId) -> bool {
         self.handle.shared.read(|core| core.has_peer_role(linked))
-    }
-
-    /// Whether any node is reached through a relay.
-    #[internal]
-    pub(crate) fn has_remote(&self) -> bool {
-        self.handle.shared.read(|core| core.peers().has_remote())
     }
 
     /// Dials a node of another site, and keeps the link.

@@ -86,8 +86,12 @@ impl<T> Core<T> {
         }
         // The site protocol concerns the link itself, even if that is surplus.
         let is_for_link = subject.starts_with(SITE_PREFIX);
-        let (peer, route) =
-            if is_for_link { self.peers.route(to)? } else { self.link_or_tunnel(now, to)? };
+        let found = if is_for_link { self.peers.route(to) } else { self.tunnels.route(to) };
+        let (peer, route) = match found {
+            Some(found) => found,
+            None if is_for_link => return None,
+            None => self.link_or_tunnel(now, to)?,
+        };
         Some((peer.clone(), route))
     }
 

@@ -27,7 +27,7 @@ use crate::error::RequestError;
 use crate::event::Direction;
 use crate::wire::envelope::Envelope;
 use crate::wire::frame::Envelopes;
-use crate::wire::system::{Ping, System};
+use crate::wire::system::System;
 
 /// What is known about the unacknowledged messages of a tunnel that ends.
 enum TunnelEnd {
@@ -59,18 +59,16 @@ impl<T> Core<T> {
         self.move_tunnel(now, id, path);
     }
 
-    /// Sends the tick counts of the lost links to a tunnel's peer, which may never return. As on
-    /// those links, a ping is that of the end that has dialed.
+    /// Sends the tick counts of the lost and suspended links to a tunnel's peer, which may never
+    /// return. As on those links, a ping is that of the end that has dialed.
     fn report_ticks(&mut self, now: Time, id: u64) {
         let Tunnel { peer, other, .. } = &self.tunnels.all[&id];
         let peer = peer.clone();
         let incarnation = other.incarnation;
         for direction in [Direction::Upstream, Direction::Downstream] {
-            let ticks = self.links.ticks_sent(&(peer.clone(), direction), incarnation);
-            if ticks == 0 {
+            let Some(ping) = self.links.tick_report(&peer, direction, incarnation) else {
                 continue;
-            }
-            let ping = Ping { number: 0, revision: 0, ticks };
+            };
             let report = match direction {
                 Direction::Upstream => System::Ping(ping),
                 Direction::Downstream => System::Pong(ping),
@@ -82,13 +80,13 @@ impl<T> Core<T> {
 
     /// Handles a message of the link protocol in a tunnel, where only such a report is valid.
     pub(crate) fn accept_tick_report(&mut self, tunnel: Route, envelope: &Envelope) {
-        let (direction, ticks) = match System::decode(envelope.kind, &envelope.payload) {
-            Ok(System::Ping(ping)) => (Direction::Downstream, ping.ticks),
-            Ok(System::Pong(pong)) => (Direction::Upstream, pong.ticks),
+        let (direction, report) = match System::decode(envelope.kind, &envelope.payload) {
+            Ok(System::Ping(ping)) => (Direction::Downstream, ping),
+            Ok(System::Pong(pong)) => (Direction::Upstream, pong),
             _ => return self.counters.reject("system_not_allowed"),
         };
         let Self { links, peers, counters, .. } = self;
-        links.record_relayed_tick_report(tunnel, direction, ticks, peers, counters);
+        links.record_relayed_tick_report(tunnel, direction, report, peers, counters);
     }
 
     fn new_endpoint(&mut self) -> Endpoint {
@@ -97,7 +95,12 @@ impl<T> Core<T> {
 
     fn add_tunnel(&mut self, now: Time, tunnel: Tunnel) -> u64 {
         let id = tunnel.own.id;
-        self.links.open_tunnel(route_of(id), tunnel.peer.clone(), tunnel.other.incarnation);
+        self.links.open_tunnel(
+            route_of(id),
+            tunnel.peer.clone(),
+            tunnel.other.incarnation,
+            &self.peers,
+        );
         self.tunnels.insert(tunnel);
         self.tunnels.check_soon(now);
         id
@@ -216,7 +219,10 @@ impl<T> Core<T> {
         self.tunnels.check_at = Some(now + IDLE_CHECK_INTERVAL);
         let awaited = self.requests.routes();
         for id in self.tunnels.ids() {
-            let is_busy = awaited.contains(&route_of(id)) || self.links.has_queued(route_of(id));
+            let route = route_of(id);
+            let is_busy = awaited.contains(&route)
+                || self.links.has_queued(route)
+                || self.tick_windows.is_waiting(route);
             match self.tunnels.all[&id].upkeep(now, is_busy, self.ghost_timeout()) {
                 TunnelUpkeep::Nothing => {}
                 TunnelUpkeep::Wait => self.tunnels.check_soon(now),
@@ -309,18 +315,19 @@ impl<T> Core<T> {
         let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id) else { return };
         tracing::debug!(%peer, "tunnel closed");
         let mut unsent = Vec::new();
+        let mut dropped = 0;
         for queued in self.links.close(route_of(id)) {
             if !queued.is_system() {
-                unsent.push(queued.request);
+                dropped += queued.messages();
+                unsent.extend(queued.requests());
             }
         }
-        let mut dropped = unsent.len();
         for segment in window.into_unacknowledged() {
             dropped += segment.messages;
             // Only a final acknowledgement proves that the requests in a segment have not arrived.
             if let TunnelEnd::Closed = ending {
                 for envelope in Envelopes::new(segment.frame) {
-                    unsent.extend(Envelope::partial_request_id(&envelope));
+                    unsent.extend(Envelope::request_ids(&envelope));
                 }
             }
         }
@@ -338,6 +345,6 @@ impl<T> Core<T> {
         }
         self.counters.dropped_not_connected += dropped as u64;
         self.fail_requests(route_of(id), &peer);
-        self.outputs.push(Output::TunnelClosed);
+        self.outputs.push(Output::RouteClosed);
     }
 }

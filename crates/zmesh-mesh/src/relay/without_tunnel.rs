@@ -130,7 +130,7 @@ impl<T> Core<T> {
             Header { hops: forward.hops - 1, ..forward.header() }.encode(&forward.payload);
         let message = match &relayed {
             Some(headers) => Message { headers, ..message.wrapped(RELAYED_SUBJECT, &payload) },
-            None => Message { payload: &payload, ..message },
+            None => Message { head: &payload, ..message },
         };
         if !self.links.has_capacity(route, message) {
             return Err((ErrorCode::Busy, format!("the send queue for {name} is full")));
@@ -148,7 +148,7 @@ impl<T> Core<T> {
         let started = self.requests.start(now, route, request, &mut self.peers);
         let busy = |peer| (ErrorCode::Busy, RequestError::Full { peer }.to_string());
         let request = started.map_err(|full| busy(full.peer))?;
-        self.links.push_request(now, route, request, timeout, message);
+        self.links.push_request(now, route, request, Some(timeout), message);
         Ok(())
     }
 

@@ -186,6 +186,11 @@ impl OwnRights {
         }
     }
 
+    /// Whether any operation of the node itself can be denied.
+    pub(crate) fn is_restricted(&self) -> bool {
+        !self.rights.is_unrestricted() || self.rights.has_rate_quota()
+    }
+
     /// Whether the node is still waiting for its first copy of the policy.
     pub fn is_pending(&self) -> bool {
         self.policy.is_pending()

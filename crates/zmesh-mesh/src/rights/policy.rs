@@ -1,15 +1,17 @@
 //! Shell: The [`Mesh`] methods that apply the access policy, and that act on behalf of others.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use zmesh_base::{internals, watch};
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 use zmesh_transport::keys::KeyPair;
 
 use super::permissions::{Behalf, OwnRights, Principal};
+use zmesh_protocol::subject::Subject;
+
 use crate::error::InvalidMessage;
 use crate::mesh::Mesh;
-use crate::message::Message;
 use crate::peers::POLICY_LABEL;
 
 #[internals]
@@ -87,16 +89,24 @@ impl Mesh {
 
     /// Checks that this handle may publish a message, and charges its rate quota.
     #[internal]
+    #[inline]
     pub(crate) fn admit_publication(
         &self,
-        subject: &str,
-        payload: &[u8],
+        subject: &Subject,
+        payload_bytes: usize,
     ) -> Result<(), InvalidMessage> {
-        let message = Message { system: false, ..Message::of_system(subject, payload) };
-        let rights = self
-            .handle
-            .shared
-            .read(|core| core.check(message).map(|()| core.own_rights().of(self.acts_for())))?;
+        if subject.is_system() {
+            return Err(InvalidMessage::SystemSubject(subject.to_string()));
+        }
+        let max = self.handle.payload_bytes_max;
+        if payload_bytes > max {
+            return Err(InvalidMessage::TooLarge { bytes: payload_bytes, max });
+        }
+        let shared = &self.handle.shared;
+        if self.behalf.is_none() && !shared.is_restricted.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let rights = shared.read(|core| core.own_rights().of(self.acts_for()));
         Ok(self.guard().admit(&rights, Verb::Publish, subject.as_bytes())?)
     }
 

@@ -18,6 +18,7 @@ thread_local! {
 }
 
 /// Runs application code, which may block this worker. `run` must not unwind.
+#[inline(always)]
 pub(crate) fn in_handler<T>(run: impl FnOnce() -> T) -> T {
     let before = IN_HANDLER.replace(true);
     let result = run();

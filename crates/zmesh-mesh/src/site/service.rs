@@ -24,7 +24,7 @@ use zmesh_transport::transport::Address;
 use super::state::{Behind, NO_HUB_LABEL, NodeView, SiteLink, State};
 use super::table::{RoutePage, RouteTable, Seen};
 use super::uplink::{Uplink, UplinkAction, Uplinks};
-use super::wire::{JOIN, Join, JoinReply, LEAVE, NODES, Reason};
+use super::wire::{JOIN, Join, JoinReply, LEAVE, NODES, NODES_NOW, Reason};
 use crate::error::{HandlerError, RequestError};
 use crate::event::stream::Events;
 use crate::handler::Call;
@@ -49,6 +49,10 @@ const HANDOVER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const HANDOVER_GRACE: Duration = Duration::from_millis(250);
 /// Maximum number of concurrent polls served.
 const POLLS_MAX: usize = 8_192;
+/// How long a node waits for the current routes of all its relays, of which one may hang.
+const CATCH_UP_ALL: Duration = Duration::from_secs(1);
+/// The same for any relay. TCP takes over three seconds to recover from an outage of two.
+const CATCH_UP_ANY: Duration = Duration::from_secs(5);
 /// Each step scans all links. With at least `MANY_LINKS` links, the task pauses this long per link
 /// to batch changes. Otherwise the time for nodes to join would grow with the square of their
 /// number.
@@ -269,28 +273,7 @@ impl Service {
                 Err(error) => Err(error.to_string()),
             };
             match page {
-                Ok(mut page) => {
-                    let forbidden = withdraw_forbidden(&node, &neighbour, &mut page);
-                    let mut state = self.state.lock();
-                    let too_many = state.table.offered(&neighbour, incarnation, seen, page);
-                    self.propagate(&node, &mut state);
-                    let is_relay = state.relays.contains(&neighbour);
-                    // An alternative route to the hub may have appeared or disappeared.
-                    if state.uplinks.is_some() {
-                        self.work.notify_one();
-                    }
-                    drop(state);
-                    if too_many > 0 {
-                        tracing::warn!(%neighbour, too_many, "neighbour advertises more nodes than this node can store");
-                    }
-                    if forbidden > 0 && (!is_relay || seen.revision == 0) {
-                        tracing::warn!(
-                            %neighbour, forbidden,
-                            "neighbour advertises nodes that it may not speak for: allow it with a line \
-                             `{neighbour} speaks-for NAMES` in the allow-list"
-                        );
-                    }
-                }
+                Ok(page) => self.take_page(&node, &neighbour, incarnation, seen, page),
                 Err(reason) => {
                     tracing::debug!(%neighbour, reason, "failed to fetch routes from neighbour");
                     tokio::time::sleep(POLL_RETRY_DELAY).await;
@@ -300,6 +283,82 @@ impl Service {
         self.state.lock().polled.remove(&(neighbour, incarnation));
         // The neighbour may have reconnected already.
         self.work.notify_one();
+    }
+
+    /// Applies a neighbour's response to a poll from `seen`.
+    fn take_page(
+        self: &Arc<Self>,
+        node: &Mesh,
+        neighbour: &NodeId,
+        incarnation: Incarnation,
+        seen: Seen,
+        mut page: RoutePage,
+    ) {
+        let forbidden = withdraw_forbidden(node, neighbour, &mut page);
+        let mut state = self.state.lock();
+        let too_many = state.table.offered(neighbour, incarnation, seen, page);
+        self.propagate(node, &mut state);
+        let is_relay = state.relays.contains(neighbour);
+        // An alternative route to the hub may have appeared or disappeared.
+        if state.uplinks.is_some() {
+            self.work.notify_one();
+        }
+        drop(state);
+        if too_many > 0 {
+            tracing::warn!(%neighbour, too_many, "neighbour advertises more nodes than this node can store");
+        }
+        if forbidden > 0 && (!is_relay || seen.revision == 0) {
+            tracing::warn!(
+                %neighbour, forbidden,
+                "neighbour advertises nodes that it may not speak for: allow it with a line \
+                 `{neighbour} speaks-for NAMES` in the allow-list"
+            );
+        }
+    }
+
+    /// See [`Mesh::catch_up_with_relays`].
+    pub(super) fn catch_up(self: &Arc<Self>, node: &Mesh) -> Option<Draining> {
+        let followed = self.state.lock().followed();
+        if followed.is_empty() {
+            return None;
+        }
+        let (done, mut fetched) = tokio::sync::mpsc::unbounded_channel();
+        for (relay, incarnation) in followed {
+            let fetching = Arc::clone(self).fetch_current(node.bare(), relay, incarnation);
+            let done = done.clone();
+            node.spawn_task(async move {
+                if let Ok(Some(())) = tokio::time::timeout(CATCH_UP_ANY, fetching).await {
+                    let _nobody_waits = done.send(());
+                }
+            });
+        }
+        let clock = node.clock();
+        let for_all = clock.instant(clock.now() + CATCH_UP_ALL);
+        Some(Box::pin(async move {
+            fetched.recv().await;
+            while let Ok(Some(())) = tokio::time::timeout_at(for_all, fetched.recv()).await {}
+        }))
+    }
+
+    /// Fetches a relay's routes up to its revision at the first request; `None` if that fails.
+    async fn fetch_current(
+        self: Arc<Self>,
+        node: Mesh,
+        relay: NodeId,
+        incarnation: Incarnation,
+    ) -> Option<()> {
+        let mut wanted = None;
+        loop {
+            let seen = self.state.lock().table.seen(&relay, incarnation)?;
+            if wanted.is_some_and(|wanted| seen.revision >= wanted) {
+                return Some(());
+            }
+            let reply =
+                node.system_request(&relay, NODES_NOW, seen.encode()).timeout(CATCH_UP_ANY).await;
+            let page = RoutePage::decode(reply.ok()?).ok()?;
+            wanted.get_or_insert(page.last);
+            self.take_page(&node, &relay, incarnation, seen, page);
+        }
     }
 
     // ---- as a hub --------------------------------------------------------------------------
@@ -321,6 +380,14 @@ impl Service {
         let service = Arc::clone(self);
         let nodes = node.on_system(NODES, Role::Client).concurrent(POLLS_MAX);
         nodes.request_raw(move |call| Arc::clone(&service).answer_poll(call))?;
+        let service = Arc::clone(self);
+        let nodes_now = node.on_system(NODES_NOW, Role::Client).concurrent(usize::MAX);
+        nodes_now.request_raw(move |call| {
+            // The task may not have seen the requester's latest labels yet.
+            service.step(&call.peer.mesh());
+            let seen = Seen::decode(call.payload.clone()).map_err(malformed);
+            std::future::ready(seen.and_then(|seen| Ok(service.page(&call, seen)?.encode())))
+        })?;
         Ok(())
     }
 
@@ -372,12 +439,14 @@ impl Service {
     }
 
     /// The response to a poll. A neighbour that has just joined may be ahead of the task.
-    fn page(self: &Arc<Self>, call: &Call, seen: Seen) -> Option<RoutePage> {
+    fn page(self: &Arc<Self>, call: &Call, seen: Seen) -> Result<RoutePage, HandlerError> {
         let page = || self.state.lock().table.page(call.peer.id(), seen);
-        page().or_else(|| {
+        let page = page().or_else(|| {
             self.step(&call.peer.mesh());
             page()
-        })
+        });
+        let message = "the requester is not a neighbour of this node yet";
+        page.ok_or_else(|| HandlerError::new(ErrorCode::Busy, message))
     }
 
     /// Answers a neighbour's poll with this node's routes, as soon as there are changes.
@@ -388,13 +457,7 @@ impl Service {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
-            let page = self.page(&call, seen);
-            let page = page.ok_or_else(|| {
-                HandlerError::new(
-                    ErrorCode::Busy,
-                    "the requester is not a neighbour of this node yet",
-                )
-            })?;
+            let page = self.page(&call, seen)?;
             let has_changes = !page.nodes.is_empty() || page.is_full && page.revision > 0;
             if has_changes || self.clock.now() >= until {
                 return Ok(page.encode());

@@ -214,6 +214,13 @@ impl State {
         to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
     }
 
+    /// The polled neighbours of this site.
+    pub(super) fn followed(&self) -> Vec<(NodeId, Incarnation)> {
+        let inside = self.linked.iter().filter(|link| self.side(link) == Some(SiteSide::Inside));
+        let inside = inside.map(|link| (link.node.clone(), link.incarnation));
+        inside.filter(|link| self.polled.contains(link)).collect()
+    }
+
     /// Hubs that could replace this node: first the other nodes of its site, then the nodes that
     /// use it as their hub, unless their address is private to their site.
     pub(super) fn other_hubs(&self, own: Option<&Address>) -> Vec<Address> {

@@ -20,6 +20,8 @@ pub(super) const JOIN: &str = "_site.join";
 pub(super) const LEAVE: &str = "_site.leave";
 /// The subject of a poll for this node's routes.
 pub(super) const NODES: &str = "_site.nodes";
+/// The same request, which is answered immediately even if nothing has changed.
+pub(super) const NODES_NOW: &str = "_site.nodes_now";
 /// Maximum number of alternative hubs in a response.
 pub(super) const HUBS_MAX: usize = 16;
 

@@ -1,10 +1,10 @@
 //! The envelope: a fixed header, a subject and a payload. A [frame](super::frame) contains one or
 //! more.
 //!
-//! Every message between two nodes is one envelope. The header is parsed by hand because it is the
-//! first untrusted input: every field is checked before use, and invalid input causes an
-//! [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md` documents the same
-//! layout for other implementations.
+//! Every message between two nodes is in an envelope, alone or in a [batch]. The header is parsed
+//! by hand because it is the first untrusted input: every field is checked before use, and invalid
+//! input causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md`
+//! documents the same layout for other implementations.
 //!
 //! ```text
 //!  0 magic "ZM"   2 version   3 kind   4 flags   5 subject bytes   6 code
@@ -20,6 +20,8 @@
 //! Pure: bytes in, bytes out. Invariant: [`Envelope::decode_with_headers`] inverts
 //! [`Outgoing::encode_with`] for valid input, and no two frames decode to the same envelope.
 
+mod batch;
+
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -29,16 +31,26 @@ use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_protocol::subject::{InvalidSubject, Subject};
 
+pub(crate) use self::batch::Draft;
+pub use self::batch::Followers;
+
 /// Size of the header that precedes the subject and payload.
 pub const HEADER_BYTES: usize = 52;
+/// Maximum size of a frame with several messages. The limit is small because each payload is a
+/// slice of its frame and keeps the whole frame in memory.
+pub const SHARED_BYTES_MAX: usize = 8 * 1024;
 
 /// The protocol version that this crate implements.
 pub const PROTOCOL_VERSION: u8 = 1;
 const MAGIC: [u8; 2] = *b"ZM";
+const FLAGS_AT: usize = 4;
+const CODE_AT: usize = 6;
 const CHECKSUM_AT: usize = 8;
+const PAYLOAD_BYTES_AT: usize = 44;
 const CHECKSUM_BYTES: usize = 4;
 const FLAG_RAW: u8 = 1;
 const FLAG_HEADERS: u8 = 2;
+const FLAG_BATCH: u8 = 4;
 /// Size of the length prefix of the headers.
 const HEADERS_LENGTH_BYTES: usize = 2;
 
@@ -131,6 +143,11 @@ impl Kind {
     pub const fn has_request(self) -> bool {
         matches!(self, Self::Request | Self::Reply | Self::Error)
     }
+
+    /// Whether several messages of this kind can share an envelope.
+    const fn has_batches(self) -> bool {
+        matches!(self, Self::Request | Self::Reply | Self::Tick)
+    }
 }
 
 /// A message between two nodes.
@@ -211,9 +228,7 @@ impl Envelope {
         Self::decode_owned(frame.clone(), limits)
     }
 
-    /// Decodes a received frame without copying: subject and payload are slices that keep the frame
-    /// alive. If there is no subject, the payload takes ownership of the frame, which avoids
-    /// allocating a reference count.
+    /// Decodes a received frame without copying: the payload keeps the frame alive.
     ///
     /// # Errors
     ///
@@ -222,7 +237,7 @@ impl Envelope {
     /// as having unknown flags.
     pub fn decode_owned(frame: Bytes, limits: &Limits) -> Result<Self, EnvelopeError> {
         Self::decode_with_flags(frame, limits, FLAG_RAW, &Headers::new())
-            .map(|(envelope, _none)| envelope)
+            .map(|(envelope, ..)| envelope)
     }
 
     /// Like [`decode_owned`](Self::decode_owned), but accepts headers. The payload limit applies to
@@ -235,30 +250,34 @@ impl Envelope {
         frame: Bytes,
         limits: &Limits,
     ) -> Result<(Self, Headers), EnvelopeError> {
-        Self::decode_after(frame, limits, &Headers::new())
+        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS, &Headers::new())
+            .map(|(envelope, headers, _)| (envelope, headers))
     }
 
-    /// Like [`decode_with_headers`](Self::decode_with_headers), but does not allocate for headers
-    /// that equal those of an `earlier` envelope.
+    /// Like [`decode_with_headers`](Self::decode_with_headers), but accepts a batch, and returns
+    /// its further messages too. Does not allocate for headers that equal those of an `earlier`
+    /// envelope.
     ///
     /// # Errors
     ///
     /// As [`decode_with_headers`](Self::decode_with_headers).
-    pub fn decode_after(
+    #[inline]
+    pub fn decode_batch(
         frame: Bytes,
         limits: &Limits,
         earlier: &Headers,
-    ) -> Result<(Self, Headers), EnvelopeError> {
-        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS, earlier)
+    ) -> Result<(Self, Headers, Option<Followers>), EnvelopeError> {
+        Self::decode_with_flags(frame, limits, FLAG_RAW | FLAG_HEADERS | FLAG_BATCH, earlier)
     }
 
+    #[inline]
     fn decode_with_flags(
         mut frame: Bytes,
         limits: &Limits,
         flags_known: u8,
         earlier: &Headers,
-    ) -> Result<(Self, Headers), EnvelopeError> {
-        let header = Header::parse(&frame)?;
+    ) -> Result<(Self, Headers, Option<Followers>), EnvelopeError> {
+        let mut header = Header::parse(&frame)?;
         header.check_lengths(frame.len(), limits)?;
         if checksum(&frame) != header.checksum {
             return Err(EnvelopeError::Checksum);
@@ -271,11 +290,19 @@ impl Envelope {
             0 => Format::MessagePack,
             _ => Format::Raw,
         };
-        header.check_fields(kind, format)?;
         let payload_at = HEADER_BYTES + usize::from(header.subject_bytes);
+        let mut further = None;
+        if header.flags & FLAG_BATCH != 0 {
+            let first_end = payload_at + usize::from(std::mem::take(&mut header.code));
+            if !kind.has_batches() || first_end >= frame.len() || frame.len() > SHARED_BYTES_MAX {
+                return Err(EnvelopeError::Batch);
+            }
+            further = Some(frame.split_off(first_end));
+        }
+        header.check_fields(kind, format)?;
         let subject = match header.subject_bytes {
             0 => Subject::default(),
-            _ => Subject::from_wire(frame.slice(HEADER_BYTES..payload_at))?,
+            _ => Subject::from_wire(&frame[HEADER_BYTES..payload_at])?,
         };
         frame.advance(payload_at);
         let headers = match header.flags & FLAG_HEADERS {
@@ -290,15 +317,13 @@ impl Envelope {
             request: header.request,
             from: header.from,
             to: header.to,
-            time_left: match header.time_left_ms {
-                0 => None,
-                ms => Some(Duration::from_millis(ms.into())),
-            },
+            time_left: time_left_of(header.time_left_ms),
             sent_ms: header.sent_ms,
             subject,
             payload: frame,
         };
-        Ok((envelope, headers))
+        let followers = further.map(|bytes| Followers::after(&envelope, &headers, bytes));
+        Ok((envelope, headers, followers))
     }
 }
 
@@ -349,25 +374,7 @@ impl Outgoing<'_> {
     ///
     /// The same as for [`encode`](Self::encode).
     pub fn encode_with(&self, headers: &Headers) -> Bytes {
-        let headers = headers.as_bytes();
-        let headers_bytes = match headers.len() {
-            0 => 0,
-            bytes => HEADERS_LENGTH_BYTES + bytes,
-        };
-        let header = self.header(headers_bytes);
-        debug_assert_eq!(header.check_fields(self.kind, self.format), Ok(()), "{self:?}");
-        let mut frame = Vec::with_capacity(self.encoded_len() + headers_bytes);
-        header.write(&mut frame);
-        frame.extend_from_slice(self.subject.as_bytes());
-        if !headers.is_empty() {
-            let length = u16::try_from(headers.len()).expect("headers are limited");
-            frame.extend_from_slice(&length.to_le_bytes());
-            frame.extend_from_slice(headers);
-        }
-        frame.extend_from_slice(self.payload);
-        let checksum = crc32c::crc32c(&frame).to_le_bytes();
-        frame[CHECKSUM_AT..CHECKSUM_AT + CHECKSUM_BYTES].copy_from_slice(&checksum);
-        Bytes::from(frame)
+        Draft::new(self, headers, &[]).finish(&[])
     }
 
     /// The size of the encoded frame, excluding headers.
@@ -419,6 +426,9 @@ impl Default for Limits {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnvelopeError {
+    /// The messages of a batch cannot be told apart, or are too many.
+    #[error("the batch is malformed")]
+    Batch,
     /// The checksum does not match: the frame is corrupt or was not produced by zmesh.
     #[error("the checksum does not match")]
     Checksum,
@@ -476,6 +486,7 @@ impl EnvelopeError {
     /// A stable name for counters and logs.
     pub const fn reason(&self) -> &'static str {
         match self {
+            Self::Batch => "batch",
             Self::Checksum => "checksum",
             Self::Field { .. } => "field",
             Self::Flags(_) => "flags",
@@ -528,16 +539,16 @@ impl Header {
         Ok(Self {
             version: header[2],
             kind: header[3],
-            flags: header[4],
+            flags: header[FLAGS_AT],
             subject_bytes: header[5],
-            code: u16::from_le_bytes(field(header, 6)),
+            code: u16::from_le_bytes(field(header, CODE_AT)),
             checksum: u32::from_le_bytes(field(header, CHECKSUM_AT)),
             sequence: u32::from_le_bytes(field(header, 12)),
             request: RequestId(u64::from_le_bytes(field(header, 16))),
             from: Incarnation(u64::from_le_bytes(field(header, 24))),
             to: Incarnation(u64::from_le_bytes(field(header, 32))),
             time_left_ms: u32::from_le_bytes(field(header, 40)),
-            payload_bytes: u32::from_le_bytes(field(header, 44)),
+            payload_bytes: u32::from_le_bytes(field(header, PAYLOAD_BYTES_AT)),
             sent_ms: u32::from_le_bytes(field(header, 48)),
         })
     }
@@ -624,6 +635,11 @@ fn checksum(frame: &[u8]) -> u32 {
     let mut header: [u8; HEADER_BYTES] = *frame.first_chunk().expect("the header was parsed");
     header[CHECKSUM_AT..CHECKSUM_AT + CHECKSUM_BYTES].fill(0);
     crc32c::crc32c_append(crc32c::crc32c(&header), &frame[HEADER_BYTES..])
+}
+
+#[inline]
+fn time_left_of(milliseconds: u32) -> Option<Duration> {
+    (milliseconds != 0).then(|| Duration::from_millis(milliseconds.into()))
 }
 
 /// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1,

@@ -9,11 +9,7 @@
 
 use bytes::Bytes;
 
-use super::envelope::Envelope;
-
-/// Maximum size of a frame with several envelopes. The limit is small because each payload is a
-/// slice of its frame and keeps the whole frame in memory.
-pub const SHARED_BYTES_MAX: usize = 8 * 1024;
+use super::envelope::{Envelope, SHARED_BYTES_MAX};
 
 /// Whether an envelope of size `bytes` may be appended to a frame that already holds `present`
 /// bytes.

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -22,6 +23,7 @@ use zmesh_base::NodeId;
 use zmesh_mesh::interest::index::MAILBOX_PREFIX;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::message::peer_choice::sticky_weight;
+use zmesh_mesh::message::sending::poll_budget;
 use zmesh_mesh::{InvalidMessage, Mesh};
 use zmesh_protocol::access::Verb;
 use zmesh_protocol::headers::Headers;
@@ -31,8 +33,8 @@ use zmesh_protocol::subject::Subject;
 use super::error::{PublishError, SubscribeError};
 use super::inbox::OnSlow;
 use super::message::{Loss, Message, PatternId};
-use super::publisher::HoldFor;
-use super::sending::publish_except;
+use super::publisher::{HoldFor, Origin};
+use super::sending::publish_as;
 use super::service::Service;
 use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
@@ -78,6 +80,8 @@ impl Bridge {
         };
         let service = Service::of(node);
         let id = service.subscribe(node, options)?;
+        // A port looks at the subscriptions of others before it publishes.
+        service.announce(node);
         let patterns = Mutex::new(BTreeMap::from([(id, false)]));
         let bridge =
             Self { node: node.clone(), service, protocol, id, mailbox: Mutex::default(), patterns };
@@ -179,8 +183,9 @@ impl Bridge {
         headers: Headers,
         excluded: &[PatternId],
     ) -> Result<usize, PublishError> {
-        self.node.admit_publication(subject, &payload)?;
-        self.emit(subject, payload, headers, excluded, HoldFor::All).await
+        let content = raw(subject, payload, headers)?;
+        self.node.admit_publication(&content.subject, content.payload.len())?;
+        self.emit(&content, excluded, HoldFor::All).await
     }
 
     /// Like [`publish`](Self::publish), for a sender that learns if nobody gets the message. In that
@@ -196,8 +201,9 @@ impl Bridge {
         headers: Headers,
         excluded: &[PatternId],
     ) -> Result<usize, PublishError> {
-        self.node.admit_publication(subject, &payload)?;
-        self.emit(subject, payload, headers, excluded, HoldFor::AllIfHeard).await
+        let content = raw(subject, payload, headers)?;
+        self.node.admit_publication(&content.subject, content.payload.len())?;
+        self.emit(&content, excluded, HoldFor::AllIfHeard).await
     }
 
     /// Gives a message to another member of the queue group for which this bridge has received it.
@@ -206,8 +212,14 @@ impl Bridge {
         let Message { format, subject, payload, headers, .. } = message;
         let content = Publication { format, subject, payload, headers };
         let is_skipped = |own: Option<u64>, other: &str| own.is_some() || other != group;
-        let sent =
-            publish_except(&self.node, self.node.id(), &content, HoldFor::Nobody, is_skipped).await;
+        let origin = Origin {
+            from: self.node.id(),
+            hold_for: HoldFor::Nobody,
+            is_skipped: &is_skipped,
+            skips: None,
+        };
+        let _pending = self.service.pending();
+        let sent = publish_as(&self.node, &content, &origin).await;
         sent.is_ok_and(|sent| sent > 0)
     }
 
@@ -227,7 +239,7 @@ impl Bridge {
     ///
     /// [`PublishError`]: the message is too large, or the node has stopped.
     pub async fn send_to(&self, mailbox: &str, payload: Bytes) -> Result<usize, PublishError> {
-        self.emit(mailbox, payload, Headers::new(), &[], HoldFor::Nobody).await
+        self.emit(&raw(mailbox, payload, Headers::new())?, &[], HoldFor::Nobody).await
     }
 
     /// Takes the next message or loss, or wakes the task of `cx` when there is one. `None` means
@@ -248,24 +260,20 @@ impl Bridge {
 
     async fn emit(
         &self,
-        subject: &str,
-        payload: Bytes,
-        headers: Headers,
+        content: &Publication,
         excluded: &[PatternId],
         hold_for: HoldFor,
     ) -> Result<usize, PublishError> {
-        let subject =
-            Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
-        let content = Publication { format: Format::Raw, subject, payload, headers };
-        if let Some((sent, _)) = self.service.extend_burst(&self.node, &content) {
-            return Ok(sent);
-        }
         let is_skipped = |own: Option<u64>, _: &str| {
             let Some(id) = own else { return false };
             let is_member = self.patterns.lock().get(&id).copied();
             is_member.is_some_and(|it| !it || excluded.contains(&PatternId::new(id - self.id)))
         };
-        Box::pin(publish_except(&self.node, self.node.id(), &content, hold_for, is_skipped)).await
+        poll_fn(|cx| poll_budget(cx, content.payload.len())).await;
+        let skips = excluded.is_empty().then_some(self.id);
+        let origin = Origin { from: self.node.id(), hold_for, is_skipped: &is_skipped, skips };
+        let _pending = self.service.pending();
+        publish_as(&self.node, content, &origin).await
     }
 }
 
@@ -279,6 +287,11 @@ impl fmt::Debug for Bridge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Bridge").field("protocol", &self.protocol).finish_non_exhaustive()
     }
+}
+
+fn raw(subject: &str, payload: Bytes, headers: Headers) -> Result<Publication, InvalidMessage> {
+    let subject = Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
+    Ok(Publication { format: Format::Raw, subject, payload, headers })
 }
 
 /// The subject of a node's mailbox, or of the shared one. A node's name may not fit into a subject.

@@ -100,13 +100,10 @@ impl Message {
         value::decode(self.format, &self.payload)
     }
 
-    /// Copies the subject and the payload, which may keep a much larger buffer allocated.
+    /// Copies the payload, which may keep a much larger buffer allocated.
     #[cold]
     pub(super) fn release_buffer(&mut self) {
         self.payload = Bytes::copy_from_slice(&self.payload);
-        if let Ok(copy) = Subject::new(self.subject.as_str()) {
-            self.subject = copy;
-        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The publishing side of a node: the subscriptions that it serves, and their message counts.
 //!
 //! ```text
-//! publish ──> Offer ──batches──> one message for each node ──settle──> sent, or back into the offer
-//!               ^ a subscription without capacity stays open until it has some, or times out
+//! publish ──offer──> the open batch ──seal──> a tick in each node's outbox ──send_ticks──> its link
+//!              └──> a recipient without capacity stays open until it has some, or times out
 //! ```
 //!
 //! Each node's messages stay in its [outbox] until it has acknowledged them, also while it has no
@@ -12,8 +12,7 @@
 //!
 //! Invariant: `index` has exactly the allowed subscriptions of all peers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use zmesh_base::{Incarnation, NodeId, Time, earliest};
@@ -24,11 +23,9 @@ use zmesh_protocol::access::{Denied, Verb};
 use zmesh_protocol::pattern::{InvalidPattern, Pattern};
 
 use super::counters::Publications;
-use super::wire::{
-    Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, TickPosition, Wanted,
-};
+use super::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts, Wanted};
 
-mod bursts;
+mod batch;
 mod congestion;
 mod delivery;
 mod eviction;
@@ -38,17 +35,18 @@ mod groups;
 mod outbox;
 mod pool;
 mod rights;
+mod sealing;
 
-pub(super) use bursts::BurstAudience;
+use batch::{Batch, Mark};
+pub(super) use batch::{Offered, Origin};
 use delivery::Asking;
-pub(super) use delivery::{AckFailure, AckRequest};
+pub(super) use delivery::{AckFailure, AckRequest, OutgoingTick, SentTick};
 use expected::ExpectedInterest;
 pub(super) use flush::FlushOf;
 use flush::IncompleteNodes;
-pub(super) use outbox::KeptTick;
 use outbox::Outbox;
-use pool::{SharedContent, TickPool};
-pub(super) use pool::{TickContent, pool_bytes};
+use pool::TickPool;
+pub(super) use pool::pool_bytes;
 use zmesh_base::limit::DISCONNECTED_SUBSCRIBER_TTL;
 use zmesh_base::{SmallMap, SmallSet};
 
@@ -72,7 +70,10 @@ pub(super) struct Publisher {
     peers: BTreeMap<NodeId, SubscribedNode>,
     /// Linked nodes whose subscriptions are expected.
     expected: BTreeMap<NodeId, ExpectedInterest>,
+    /// When the subscribers could first know that this node publishes.
+    announced: Time,
     index: Index<Key>,
+    batch: Batch,
     /// The linked nodes that the access policy limits.
     restricted: SmallMap<NodeId, Principal>,
     denials: Vec<Denied>,
@@ -106,6 +107,9 @@ pub(super) struct LinkedNode {
     /// How many seconds its subscriptions may take; 0 if it never had any.
     pub(super) subscribes: u32,
     pub(super) distance: Distance,
+    pub(super) takes_batches: bool,
+    /// Whether it is behind a relay and has never published, so that it needs no subscriptions.
+    pub(super) is_idle: bool,
 }
 
 #[derive(Debug)]
@@ -117,6 +121,7 @@ struct SubscribedNode {
     /// If not, no tick is held or repeated either. That is so for this node itself, which loses none,
     /// and for a minimal client of the protocol, which may not expect duplicates.
     supports_bursts: bool,
+    takes_batches: bool,
     distance: Distance,
     /// Whose rights the subscriptions were checked against.
     subscriber: Principal,
@@ -155,6 +160,7 @@ struct RemoteSubscription {
     unclaimed: u64,
     /// How many of the messages that count as sent wait for its node to return.
     held: u64,
+    mark: Mark,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -194,13 +200,21 @@ pub(super) struct OfferedMessage {
     hold_for: HoldFor,
     bytes: usize,
     open: Vec<OpenRecipient>,
-    /// Nodes whose send queues are currently full.
-    full: BTreeSet<NodeId>,
     /// The number of subscriptions to which the message was sent; a queue group counts as one.
     pub(super) sent: usize,
 }
 
 impl OfferedMessage {
+    fn new(now: Time, hold_for: HoldFor, bytes: usize) -> Self {
+        Self { began: now, polled: now, hold_for, bytes, open: Vec::new(), sent: 0 }
+    }
+
+    /// Starts its wait, which may be later than the start of its batch.
+    pub(super) fn begin(&mut self, now: Time) {
+        self.began = now;
+        self.polled = now;
+    }
+
     /// Whether no recipient is left to serve.
     pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
@@ -209,28 +223,8 @@ impl OfferedMessage {
 
 /// A recipient that has not been sent the message yet: either a single subscription, or the
 /// subscriptions of a queue group, of which one gets the message.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct OpenRecipient(Vec<Key>);
-
-/// The part of an offer for one node.
-#[derive(Debug)]
-pub(super) struct NodeBatch {
-    pub(super) node: NodeId,
-    pub(super) position: TickPosition,
-    /// The subscription ids, each with the counts that it will have once the message is sent.
-    pub(super) targets: Vec<(u64, SentCounts)>,
-    /// Whether it waits in the outbox. The caller settles it as if it had been sent.
-    pub(super) is_held: bool,
-    open: Vec<OpenRecipient>,
-}
-
-/// The result of sending a batch.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum SentBatch {
-    Gone,
-    Full,
-    Yes,
-}
 
 /// Why a publisher refuses an [`Interest`], a subscriber's update of its subscriptions.
 #[derive(Debug, thiserror::Error)]
@@ -274,6 +268,8 @@ impl Publisher {
     /// Updates the set of linked nodes.
     pub(super) fn linked(&mut self, now: Time, linked: &SmallMap<NodeId, LinkedNode>) {
         let mut gone = Vec::new();
+        let announced = self.announced;
+        let expect = |link| ExpectedInterest::new(now, announced, link, linked.len());
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
             match linked.get(node) {
@@ -283,7 +279,7 @@ impl Publisher {
                     if peer.disconnected.is_some() {
                         peer.reconnect();
                         self.due = Some(now);
-                        self.expected.insert(node.clone(), ExpectedInterest::new(now, link));
+                        self.expected.insert(node.clone(), expect(link));
                     }
                 }
                 Some(_another) => gone.push(node.clone()),
@@ -298,9 +294,7 @@ impl Publisher {
         gone.iter().for_each(|node| self.forget(node));
         for (node, link) in linked.iter().filter(|(_, link)| link.subscribes > 0) {
             if !self.peers.contains_key(node) {
-                self.expected
-                    .entry(node.clone())
-                    .or_insert_with(|| ExpectedInterest::new(now, link));
+                self.expected.entry(node.clone()).or_insert_with(|| expect(link));
             }
         }
     }
@@ -325,7 +319,7 @@ impl Publisher {
         link: LinkedNode,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
-        let LinkedNode { incarnation, distance, .. } = link;
+        let LinkedNode { incarnation, distance, takes_batches, .. } = link;
         let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
@@ -341,6 +335,7 @@ impl Publisher {
             epoch: self.epochs,
             revision: 0,
             supports_bursts: interest.supports_bursts,
+            takes_batches,
             distance,
             subscriber: Principal::default(),
             disconnected: None,
@@ -465,7 +460,7 @@ impl Publisher {
 
     // ---- messages --------------------------------------------------------------------------
 
-    /// Whether [`offer_except`](Self::offer_except) would find a recipient, or has to wait.
+    /// Whether [`offer`](Self::offer) would find a recipient, or has to wait.
     pub(super) fn has_recipients(
         &self,
         now: impl FnOnce() -> Time,
@@ -483,110 +478,34 @@ impl Publisher {
         self.peers.get(&key.0)?.subscriptions.get(&key.1)
     }
 
-    #[cfg(test)]
-    pub(super) fn offer(
-        &mut self,
-        now: Time,
-        from: &NodeId,
-        subject: &str,
-        bytes: usize,
-    ) -> OfferedMessage {
-        self.offer_except(now, from, subject, bytes, HoldFor::Subscribers, |_, _| false)
+    /// The first of a recipient's candidates with capacity, and whether the message would wait in
+    /// its outbox. A member of a queue group whose link takes the message now goes before all
+    /// others.
+    fn first_with_capacity(
+        &self,
+        candidates: &[Key],
+        offer: &OfferedMessage,
+    ) -> Option<(usize, bool)> {
+        [false, true].into_iter().find_map(|is_held| {
+            let has_capacity = |key| self.has_capacity(key, candidates, offer, is_held);
+            Some((candidates.iter().position(has_capacity)?, is_held))
+        })
     }
 
-    /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those that
-    /// `is_skipped`. It gets the id if the subscription is one of `from`, and the queue group.
-    pub(super) fn offer_except(
-        &mut self,
-        now: Time,
-        from: &NodeId,
-        subject: &str,
-        bytes: usize,
-        hold_for: HoldFor,
-        is_skipped: impl Fn(Option<u64>, &str) -> bool,
-    ) -> OfferedMessage {
-        self.totals.published += 1;
-        self.last_published = Some(now);
-        self.overtake_expected();
-        let mut open = Vec::new();
-        let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
-        for key in self.index.matching(subject) {
-            let Some(subscription) = self.subscription(key) else { continue };
-            let own = (key.0 == *from).then_some(key.1);
-            let is_echo = own.is_some() && !subscription.echo;
-            if is_echo || is_skipped(own, &subscription.group) || !subscription.wants(subject) {
-                continue;
-            }
-            if subscription.group.is_empty() {
-                open.push(OpenRecipient(vec![key.clone()]));
-            } else {
-                groups.entry(subscription.group.clone()).or_default().push(key.clone());
-            }
-        }
-        for mut members in groups.into_values() {
-            members.sort_unstable_by(|one, other| self.compare_members(one, other));
-            open.push(OpenRecipient(members));
-        }
-        let is_heard = || open.iter().flat_map(|it| &it.0).any(|key| self.is_present(key));
-        if hold_for == HoldFor::AllIfHeard && !is_heard() {
-            open.clear();
-        }
-        OfferedMessage {
-            began: now,
-            polled: now,
-            hold_for,
-            bytes,
-            open,
-            full: BTreeSet::new(),
-            sent: 0,
-        }
-    }
-
-    /// Removes from an offer the recipients that have capacity now, and returns one batch of them for
-    /// each node. The caller sends each, calls [`settle`](Self::settle), and asks for more.
-    pub(super) fn batches(&self, offer: &mut OfferedMessage) -> Vec<NodeBatch> {
-        let mut by_node: BTreeMap<NodeId, NodeBatch> = BTreeMap::new();
-        let mut open = Vec::new();
-        for one in std::mem::take(&mut offer.open) {
-            // A member of a queue group whose link takes the message now goes before all others.
-            let found = [false, true].into_iter().find_map(|is_held| {
-                let counts = |key| Some((key, self.next_counts(key, &one.0, offer, is_held)?));
-                one.0.iter().find_map(counts).map(|(key, counts)| (key.clone(), counts, is_held))
-            });
-            let Some(((node, id), counts, is_held)) = found else {
-                open.push(one);
-                continue;
-            };
-            let batch = by_node.entry(node).or_insert_with_key(|node| NodeBatch {
-                node: node.clone(),
-                position: self.peers[node].outbox.next_position(),
-                targets: Vec::new(),
-                is_held,
-                open: Vec::new(),
-            });
-            if batch.targets.len() < TARGETS_MAX {
-                batch.targets.push((id, counts));
-                batch.open.push(one);
-            } else {
-                open.push(one);
-            }
-        }
-        offer.open = open;
-        by_node.into_values().collect()
-    }
-
-    /// The counts of a subscription after this message, if it can be sent now, or else if it
-    /// `is_held` in the outbox.
-    fn next_counts(
+    /// Whether a message can be sent to a subscription now, or else whether it can be held in the
+    /// outbox.
+    fn has_capacity(
         &self,
         key: &Key,
         candidates: &[Key],
         offer: &OfferedMessage,
         is_held: bool,
-    ) -> Option<SentCounts> {
+    ) -> bool {
         let (node, id) = key;
-        let peer = self.peers.get(node)?;
-        let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
+        let Some(peer) = self.peers.get(node) else { return false };
+        let Some(subscription) = peer.subscriptions.get(id).filter(|it| it.is_allowed) else {
+            return false;
+        };
         let credit = subscription.credit.as_ref();
         let may_hold = || match peer.disconnected {
             Some(_) => self.may_hold_for_absent(offer.hold_for, candidates),
@@ -595,12 +514,10 @@ impl Publisher {
                     || peer.outbox.unsent_bytes() < self.pool.bytes_max / BLOCKING_PARTS
             }
         };
-        let has_capacity = is_held == (peer.is_holding() || offer.full.contains(node))
+        is_held == peer.is_holding()
             && credit.is_none_or(|it| it.has_capacity(offer.bytes))
             && self.congested_until(key, offer).is_none()
-            && (!is_held || peer.supports_bursts && may_hold());
-        let SentCounts { sent, dropped } = subscription.counts;
-        has_capacity.then_some(SentCounts { sent: sent + 1, dropped })
+            && (!is_held || peer.supports_bursts && may_hold())
     }
 
     fn is_present(&self, key: &Key) -> bool {
@@ -616,61 +533,10 @@ impl Publisher {
         })
     }
 
-    /// Records the result of sending a batch with this `shared` content.
-    pub(super) fn settle(
-        &mut self,
-        now: Time,
-        offer: &mut OfferedMessage,
-        batch: NodeBatch,
-        sent: SentBatch,
-        shared: &Arc<SharedContent>,
-    ) {
-        let Some(peer) = self.peers.get_mut(&batch.node) else { return };
-        match sent {
-            SentBatch::Yes => {
-                for &(id, counts) in &batch.targets {
-                    let Some(subscription) = peer.subscriptions.get_mut(&id) else { continue };
-                    subscription.sent(counts, offer.bytes);
-                    if peer.disconnected.is_some() {
-                        subscription.held += 1;
-                    } else {
-                        offer.sent += 1;
-                        self.turns += 1;
-                        subscription.turn = self.turns;
-                    }
-                }
-                return self.keep(now, batch, shared);
-            }
-            SentBatch::Gone => peer.disconnected = peer.disconnected.or(Some(now)),
-            SentBatch::Full => {
-                offer.full.insert(batch.node);
-            }
-        }
-        offer.open.extend(batch.open);
-    }
-
-    /// Puts the tick of a batch into its node's outbox.
-    fn keep(&mut self, now: Time, batch: NodeBatch, shared: &Arc<SharedContent>) {
-        let Some(peer) = self.peers.get_mut(&batch.node) else { return };
-        let was_holding = peer.is_holding();
-        if peer.outbox.is_settled() {
-            peer.progressed = now;
-        }
-        peer.outbox.push(&mut self.pool, batch.targets, Some(Arc::clone(shared)));
-        self.numbered += 1;
-        if !batch.is_held {
-            self.totals.sent += peer.advance();
-        } else if !was_holding {
-            self.deliver_at(now + CAPACITY_POLL_INTERVAL);
-        }
-        self.expect_acknowledgements(now);
-    }
-
     /// Drops the message for recipients that are not worth a further wait. Returns the deadline
     /// for waiting on the remaining recipients, or `None` if the offer is done.
     pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
-        let has_full = !std::mem::take(&mut offer.full).is_empty();
         let mut open = std::mem::take(&mut offer.open);
         open.retain(|OpenRecipient(candidates)| {
             if let Some(end) = self.await_acknowledgements(now, candidates, offer) {
@@ -687,8 +553,7 @@ impl Publisher {
         });
         offer.open = open;
         offer.polled = now;
-        // A link does not signal when it has capacity again, so poll.
-        until.map(|until| if has_full { until.min(now + CAPACITY_POLL_INTERVAL) } else { until })
+        until
     }
 
     /// Until when a message waits for capacity at a subscription; `None` if it does not.
@@ -765,20 +630,13 @@ impl RemoteSubscription {
             turn: 0,
             unclaimed: 0,
             held: 0,
+            mark: Mark::default(),
         }
     }
 
     /// Whether a subject that matches the pattern also has the prefix.
     fn wants(&self, subject: &str) -> bool {
         subject.starts_with(&*self.prefix)
-    }
-
-    fn sent(&mut self, counts: SentCounts, bytes: usize) {
-        self.counts = counts;
-        if let Some(credit) = &mut self.credit {
-            credit.outstanding.push_back(bytes);
-            credit.bytes += bytes;
-        }
     }
 
     fn take(&mut self, progress: ReadProgress) {

@@ -14,7 +14,7 @@ pub(super) struct Screening {
     /// Whether the publisher is a client, which may address only patterns that match the subject.
     pub(super) is_restricted: bool,
     /// The positions of the rejected messages, in order.
-    rejected: Vec<(u64, Undeliverable)>,
+    rejected: Vec<(usize, Undeliverable)>,
 }
 
 impl Screening {
@@ -40,7 +40,7 @@ impl Screening {
     }
 
     #[inline]
-    pub(super) fn rejection(&self, position: u64) -> Option<Undeliverable> {
+    pub(super) fn rejection(&self, position: usize) -> Option<Undeliverable> {
         let found = self.rejected.binary_search_by_key(&position, |(position, _)| *position);
         Some(self.rejected[found.ok()?].1)
     }

@@ -2,8 +2,6 @@
 
 use std::fmt;
 use std::future::IntoFuture;
-use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Buf;
 use zmesh_base::NodeId;
@@ -11,7 +9,7 @@ use zmesh_client::internals::*;
 use zmesh_client::log::Topic;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::message::body::{Encoded, MessageBody};
-use zmesh_mesh::peers::PUBLISH_LABEL;
+use zmesh_mesh::message::sending::{Sending, SendsOnce};
 use zmesh_mesh::trace::Span;
 use zmesh_mesh::{InvalidMessage, Mesh, RequestError};
 use zmesh_protocol::subject::Subject;
@@ -19,7 +17,7 @@ use zmesh_protocol::subject::Subject;
 use super::error::PublishError;
 use super::kept;
 use super::path::PublishPath;
-use super::publisher::{HoldFor, OfferedMessage};
+use super::publisher::{Offered, OfferedMessage, Origin};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
 
@@ -27,17 +25,29 @@ use super::wire::{Publication, RELAY};
 #[must_use = "a message is published when it is awaited"]
 pub struct Publish {
     node: Mesh,
-    subject: Result<Subject, InvalidMessage>,
-    body: Encoded,
+    content: Result<Publication, InvalidMessage>,
     path: PublishPath,
     topic: Option<Box<Topic>>,
+    /// Set once the message is allowed, and is being published.
+    begun: Option<Box<Begun>>,
+}
+
+/// A publication that could not be completed immediately.
+struct Begun {
+    span: Span,
+    /// Its recipients without capacity; `None` if it has not been offered to any yet.
+    offer: Option<Box<OfferedMessage>>,
 }
 
 impl Publish {
+    #[inline]
     pub(super) fn new(node: Mesh, subject: &str, body: Encoded) -> Self {
-        let subject =
-            Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()));
-        Self { node, subject, body, path: PublishPath::Direct, topic: None }
+        let content = body.and_then(|MessageBody { format, payload, headers, .. }| {
+            let subject =
+                Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
+            Ok(Publication { format, subject, payload, headers })
+        });
+        Self { node, content, path: PublishPath::Direct, topic: None, begun: None }
     }
 
     /// Sends a header with the message, which subscribers find in
@@ -45,7 +55,11 @@ impl Publish {
     ///
     /// The rules and the error are those of [`Request::header`](zmesh_mesh::Request::header).
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-        self.body = self.body.and_then(|body| body.with_header(name.as_ref(), value.as_ref()));
+        if let Ok(content) = &mut self.content
+            && let Err(invalid) = content.headers.insert(name.as_ref(), value.as_ref())
+        {
+            self.content = Err(invalid.into());
+        }
         self
     }
 
@@ -61,7 +75,7 @@ impl Publish {
 
     /// Uses [`via`](Self::via) while some subscriber can only be reached that way.
     pub(crate) fn via_relay_if_needed(self) -> Self {
-        Self { path: Service::of(&self.node).path(&self.node), ..self }
+        Self { path: Service::on(&self.node).path(&self.node), ..self }
     }
 
     /// Appends the message to a topic of the log before sending it, for subscribers with a
@@ -70,44 +84,84 @@ impl Publish {
         self.topic = Some(Box::new(topic.clone()));
         self
     }
+}
 
-    async fn send(self) -> Result<usize, PublishError> {
-        let Self { node, subject, body, path, topic } = self;
-        let MessageBody { format, payload, headers, .. } = body?;
-        let mut content = Publication { format, subject: subject?, payload, headers };
-        let admit = |it: &Publication| node.admit_publication(it.subject.as_str(), &it.payload);
-        let service = Service::of(&node);
-        let is_direct = matches!(path, PublishPath::Direct);
-        // The append and the relay wait for other nodes, so a drain must know of the message.
-        let _pending = (topic.is_some() || !is_direct).then(|| service.pending());
-        // Futures that the burst path does not need are boxed, to keep this future small.
-        if let Some(topic) = &topic {
-            // The members check only the append, and subscribers trust the topic.
-            if node.keys().is_some() && node.guard().policy().revision() == 0 {
-                Box::pin(topic.client()).await?;
-                Box::pin(node.first_policy()).await;
-            }
-            admit(&content)?;
-            Box::pin(topic.append(kept::record(&node, &content))).await?;
+impl SendsOnce for Publish {
+    type Output = Result<usize, PublishError>;
+
+    #[inline]
+    fn bytes(&self) -> usize {
+        self.content.as_ref().map_or(0, |content| content.payload.len())
+    }
+
+    #[inline]
+    fn attempt(&mut self) -> Option<Self::Output> {
+        let node = &self.node;
+        let service = Service::on(node);
+        let content = self.content.as_mut().ok()?;
+        if !matches!(self.path, PublishPath::Direct)
+            || self.topic.is_some()
+            || !service.turns.is_free()
+        {
+            return None;
+        }
+        if let Err(invalid) = node.admit_publication(&content.subject, content.payload.len()) {
+            return Some(Err(invalid.into()));
         }
         let span = Span::publication(content.subject.as_str(), &mut content.headers);
-        if is_direct
-            && service.turns.is_free()
-            && let Some((sent, messages)) = service.extend_burst(&node, &content)
-        {
-            // Every fourth message consumes one unit of tokio's cooperative budget, so the task
-            // yields about once per full burst.
-            if messages % 4 == 0 {
-                tokio::task::consume_budget().await;
+        let offer = match service.offer(node, content, &Origin::of(node.id())) {
+            Ok(Ok(Offered::Sent(sent))) => return Some(Ok(sent)),
+            Ok(Ok(Offered::Waiting(offer))) => Some(offer),
+            Ok(Err(error)) => {
+                span.failed(&error);
+                return Some(Err(error));
             }
-            return Ok(sent);
-        }
-        if topic.is_none() {
-            admit(&content)?;
-        }
-        let sent = span.run(Box::pin(publish(&node, node.id(), &content, path))).await;
-        sent.inspect_err(|error| span.failed(error))
+            Err(_until) => None,
+        };
+        self.begun = Some(Box::new(Begun { span, offer }));
+        None
     }
+
+    async fn wait(self) -> Self::Output {
+        let Self { node, content, path, topic, begun } = self;
+        let mut content = content?;
+        let _pending = Service::on(&node).pending();
+        let Begun { span, offer } = match begun {
+            Some(begun) => *begun,
+            None => {
+                admit_and_keep(&node, &content, topic.as_deref()).await?;
+                Begun {
+                    span: Span::publication(content.subject.as_str(), &mut content.headers),
+                    offer: None,
+                }
+            }
+        };
+        let sending = async {
+            match offer {
+                Some(offer) => finish(&node, node.id(), &content, offer).await,
+                None => publish(&node, node.id(), &content, path).await,
+            }
+        };
+        span.run(sending).await.inspect_err(|error| span.failed(error))
+    }
+}
+
+/// Checks that a message is allowed, and appends it to its topic, if it has one.
+async fn admit_and_keep(
+    node: &Mesh,
+    content: &Publication,
+    topic: Option<&Topic>,
+) -> Result<(), PublishError> {
+    let admit = || node.admit_publication(&content.subject, content.payload.len());
+    let Some(topic) = topic else { return Ok(admit()?) };
+    // The members check only the append, and subscribers trust the topic.
+    if node.keys().is_some() && node.guard().policy().revision() == 0 {
+        Box::pin(topic.client()).await?;
+        Box::pin(node.first_policy()).await;
+    }
+    admit()?;
+    Box::pin(topic.append(kept::record(node, content))).await?;
+    Ok(())
 }
 
 /// Sends a message published by `from` to all subscriptions that this node serves, or to the peer
@@ -118,12 +172,15 @@ pub(super) async fn publish(
     content: &Publication,
     path: PublishPath,
 ) -> Result<usize, PublishError> {
-    let service = Service::of(node);
-    let direct = || publish_except(node, from, content, HoldFor::Subscribers, |_, _| false);
-    if matches!(path, PublishPath::Direct) && service.turns.is_free() && service.is_ready(node) {
-        return direct().await;
+    let service = Service::on(node);
+    let origin = Origin::of(from);
+    let direct = || publish_as(node, content, &origin);
+    if matches!(path, PublishPath::Direct)
+        && service.turns.is_free()
+        && let Ok(offered) = service.offer(node, content, &origin)
+    {
+        return complete(node, from, content, offered?).await;
     }
-    let _pending = service.pending();
     let ready =
         async { (service.relaying.acquire().await, service.choose_relay(node, path).await) };
     let send = |(permit, via): (_, Option<Box<str>>)| async move {
@@ -136,51 +193,51 @@ pub(super) async fn publish(
     Box::pin(service.turns.run(ready, send)).await
 }
 
-/// Like [`publish`], but not to those subscriptions that `is_skipped`. It gets the id if the
-/// subscription is one of `from`, and the queue group.
-pub(super) async fn publish_except(
+/// Like [`publish`], for any origin, but without regard to other messages that wait. The caller of
+/// either makes a drain wait for the message.
+pub(super) async fn publish_as(
+    node: &Mesh,
+    content: &Publication,
+    origin: &Origin<'_>,
+) -> Result<usize, PublishError> {
+    let service = Service::on(node);
+    let offer = || service.offer(node, content, origin);
+    let offered = match offer() {
+        Ok(offered) => offered,
+        Err(_until) => Box::pin(service.retry(offer)).await,
+    };
+    complete(node, origin.from, content, offered?).await
+}
+
+async fn complete(
     node: &Mesh,
     from: &NodeId,
     content: &Publication,
-    hold_for: HoldFor,
-    is_skipped: impl Fn(Option<u64>, &str) -> bool,
+    offered: Offered,
 ) -> Result<usize, PublishError> {
-    if node.is_stopped() {
-        return Err(PublishError::Stopped);
+    match offered {
+        Offered::Sent(sent) => Ok(sent),
+        Offered::Waiting(offer) => Box::pin(finish(node, from, content, offer)).await,
     }
-    // Yield periodically, so that the node can send while a task publishes in a loop.
-    tokio::task::consume_budget().await;
-    // The message was checked for whom it is published. Subscribers check this node.
-    let itself = node.acts_for().map(|_| node.itself());
-    let node = itself.as_ref().unwrap_or(node);
-    let service = Service::of(node);
-    let try_offer = || service.offer(node, from, content, hold_for, &is_skipped);
-    let offer = match try_offer() {
-        Ok(offer) => offer,
-        Err(_until) => service.wait(try_offer).await,
-    };
-    let mut open = LossGuard { service: &service, offer };
-    let offer = &mut open.offer;
-    let mut serve = || match service.serve(node, from, content, offer) {
-        Ok(Some(until)) => Err(until),
-        Ok(None) => Ok(Ok(())),
-        Err(error) => Ok(Err(error)),
-    };
-    match serve() {
-        Ok(served) => served?,
-        Err(_until) => service.wait(serve).await?,
-    }
-    let sent = open.offer.sent;
-    if sent == 0 && !node.labels().contains_key(PUBLISH_LABEL) {
-        return Err(PublishError::NoLabel);
-    }
-    Ok(sent)
+}
+
+/// Waits until the recipients without capacity have got a message, or have timed out.
+async fn finish(
+    node: &Mesh,
+    from: &NodeId,
+    content: &Publication,
+    offer: Box<OfferedMessage>,
+) -> Result<usize, PublishError> {
+    let service = Service::on(node);
+    let mut open = LossGuard { service, offer };
+    service.retry(|| service.serve(node, from, content, &mut open.offer)).await?;
+    Ok(open.offer.sent)
 }
 
 /// Counts a loss for the unserved recipients if the publish future is dropped.
 struct LossGuard<'a> {
-    service: &'a Arc<Service>,
-    offer: OfferedMessage,
+    service: &'a Service,
+    offer: Box<OfferedMessage>,
 }
 
 impl Drop for LossGuard<'_> {
@@ -210,15 +267,17 @@ async fn relay(node: &Mesh, via: &str, content: &Publication) -> Result<usize, P
 
 impl IntoFuture for Publish {
     type Output = Result<usize, PublishError>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+    type IntoFuture = Sending<Self>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+    #[inline]
+    fn into_future(self) -> Sending<Self> {
+        Sending::new(self)
     }
 }
 
 impl fmt::Debug for Publish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Publish").field("subject", &self.subject).finish_non_exhaustive()
+        let subject = self.content.as_ref().map(|content| &content.subject);
+        f.debug_struct("Publish").field("subject", &subject).finish_non_exhaustive()
     }
 }

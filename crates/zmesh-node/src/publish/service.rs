@@ -9,30 +9,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Clock, Incarnation, NodeId, Time, earliest};
-use zmesh_mesh::message::burst::Burst;
 use zmesh_mesh::message::distance::{Distance, Reach};
-use zmesh_mesh::peers::{PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL};
+use zmesh_mesh::peers::{
+    PUBLISH_LABEL, PUBLISHES_LABEL, RequiredLabel, SUBSCRIBES_LABEL, has_batches,
+    has_never_published,
+};
 use zmesh_mesh::rights::guard::POLICY_WAIT;
 use zmesh_mesh::rights::permissions::{OwnRights, Principal};
-use zmesh_mesh::{HandlerError, Mesh, TickError};
-use zmesh_protocol::access::Verb;
-use zmesh_protocol::headers::Headers;
-use zmesh_protocol::subject::Subject;
+use zmesh_mesh::{HandlerError, Mesh};
 
 use super::counters::{Publications, ReceivedTotals};
+use super::error::PublishError;
 use super::path::{PublishPath, RELAYED_MAX, needed_relay};
 use super::publisher::{
-    BurstAudience, HoldFor, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch,
-    SubscriberView, TickContent, pool_bytes,
+    LinkedNode, Offered, OfferedMessage, Origin, Publisher, SubscriberView, pool_bytes,
 };
-use super::screening::Screening;
 use super::turns::Turns;
-use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
+use super::wire::{Answer, Interest, Publication};
 
 mod bridging;
 mod delivery;
@@ -41,10 +39,8 @@ mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
-use zmesh_base::SmallMap;
+use zmesh_base::{SmallMap, SmallSet};
 use zmesh_mesh::internals::*;
-use zmesh_mesh::peers::REFUSES_LABEL;
-use zmesh_protocol::internals::*;
 
 use crate::publish::wire::LOOKUP;
 
@@ -76,13 +72,20 @@ pub(super) struct Service {
     /// Notified when a publisher responds or leaves, and at every step of a drain.
     progressed: Notify,
     has_task: AtomicBool,
+    /// Whether the relays are known to have the label that says that this node subscribes.
+    is_known_to_relays: AtomicBool,
 }
 
 struct Publishing {
     table: Publisher,
     links: Arc<LinkedNodes>,
-    /// The recipients of the last burst, whose messages the table has not counted yet.
-    audience: Option<BurstAudience>,
+    /// Set while the table has an open batch: the node that will send it.
+    batch_sender: Option<Mesh>,
+    /// Whether messages wait until the relays know that this node publishes.
+    is_announcing: bool,
+    /// The nodes that have asked for this node's subscriptions, whose label may be held up at a
+    /// relay.
+    askers: SmallSet<NodeId>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
     has_task: bool,
@@ -99,6 +102,10 @@ struct LinkedNodes {
     nodes: SmallMap<NodeId, LinkedNode>,
     announced: SmallMap<NodeId, RequiredLabel>,
     own: OwnRights,
+    /// Whether this node has the label of pub/sub, and whether its labels say that it has never
+    /// published.
+    has_label: bool,
+    seems_idle: bool,
     /// Until when further nodes may become reachable through a relay.
     awaits_relay: Option<Time>,
     needed_relay: OnceLock<Option<NodeId>>,
@@ -113,7 +120,9 @@ impl Service {
             publishing: Mutex::new(Publishing {
                 table: Publisher::new(node.incarnation().0),
                 links: Arc::default(),
-                audience: None,
+                batch_sender: None,
+                is_announcing: false,
+                askers: SmallSet::default(),
                 awaits_policy: None,
                 has_task: false,
                 wakes_at: None,
@@ -127,6 +136,7 @@ impl Service {
             work: Notify::new(),
             progressed: Notify::new(),
             has_task: AtomicBool::new(false),
+            is_known_to_relays: AtomicBool::new(false),
         }
     }
 
@@ -134,34 +144,94 @@ impl Service {
         node.attached().expect("every node gets a service when it starts")
     }
 
-    /// Finds the recipients of a message published by `from`. If a newly linked node has not sent
-    /// its subscriptions yet, returns `Err` with the deadline for waiting on them.
+    /// Like [`of`](Self::of), but borrows the service.
+    #[inline]
+    pub(super) fn on(node: &Mesh) -> &Self {
+        node.attached_ref().expect("every node gets a service when it starts")
+    }
+
+    /// Publishes a message to the recipients that have capacity. Returns `Err` with the time of the
+    /// next attempt while the message has to wait for routes, subscriptions or the policy.
+    #[inline]
     pub(super) fn offer(
         &self,
         node: &Mesh,
-        from: &NodeId,
         content: &Publication,
-        hold_for: HoldFor,
-        is_skipped: impl Fn(Option<u64>, &str) -> bool,
-    ) -> Result<OfferedMessage, Time> {
-        let mut publishing = self.publishing.lock();
-        let now = self.clock.now();
-        self.refresh(node, now, &mut publishing);
-        publishing.check_ready(node, now)?;
-        let subject = content.subject.as_str();
-        let bytes = content.payload.len() + content.headers.as_bytes().len();
-        Ok(publishing.table.offer_except(now, from, subject, bytes, hold_for, is_skipped))
+        origin: &Origin<'_>,
+    ) -> Result<Result<Offered, PublishError>, Time> {
+        let publishing = &mut *self.publishing.lock();
+        let is_current = publishing.links.revision == Some(node.peers_revision());
+        let mut offered =
+            match is_current.then(|| publishing.table.offer(content, origin)).flatten() {
+                Some(offered) => offered,
+                None if node.is_stopped() => return Ok(Err(PublishError::Stopped)),
+                None => self.begin_batch(node, publishing, content, origin)?,
+            };
+        if let Offered::Waiting(offer) = &mut offered {
+            let now = self.clock.now();
+            offer.begin(now);
+            // If the others are not worth waiting for, the batch stays open.
+            if publishing.table.wait_until(now, offer).is_none() {
+                offered = Offered::Sent(offer.sent);
+            }
+            self.schedule_delivery(publishing);
+        }
+        let has_no_label = matches!(offered, Offered::Sent(0)) && !publishing.links.has_label;
+        Ok(if has_no_label { Err(PublishError::NoLabel) } else { Ok(offered) })
     }
 
-    /// Like [`retry`](Self::retry), for a publication, which a drain waits for.
-    pub(super) async fn wait<T>(&self, attempt: impl FnMut() -> Result<T, Time>) -> T {
-        let _pending = self.pending();
-        self.retry(attempt).await
+    /// Sends the open batch, and starts the next one with a message.
+    #[inline(never)]
+    fn begin_batch(
+        &self,
+        node: &Mesh,
+        publishing: &mut Publishing,
+        content: &Publication,
+        origin: &Origin<'_>,
+    ) -> Result<Offered, Time> {
+        let now = self.clock.now();
+        self.check_ready(node, now, publishing)?;
+        let table = &mut publishing.table;
+        table.begin(now, origin.from);
+        let offered = table.offer(content, origin).expect("a new batch takes any message");
+        if table.has_batch() {
+            // The message was checked for whom it is published. Subscribers check this node.
+            publishing.batch_sender = Some(node.bare());
+            node.begin_batch();
+        } else {
+            table.seal(now, &self.own);
+        }
+        Ok(offered)
+    }
+
+    /// Sends the open batch, if there is one, and returns the table with its messages counted.
+    fn sealed<'a>(&self, publishing: &'a mut Publishing) -> &'a mut Publisher {
+        if let Some(node) = publishing.batch_sender.take() {
+            self.seal_and_send(&node, self.clock.now(), publishing);
+            node.end_batch();
+        }
+        &mut publishing.table
+    }
+
+    /// Sends the open batch if this node is among its recipients.
+    fn send_own_batch(&self) {
+        let mut publishing = self.publishing.lock();
+        if publishing.table.has_batch_for(&self.own) {
+            self.sealed(&mut publishing);
+        }
+    }
+
+    fn seal_and_send(&self, node: &Mesh, now: Time, publishing: &mut Publishing) {
+        let Publishing { table, links, .. } = publishing;
+        let ready = table.seal(now, &self.own);
+        table.send_ticks(now, ready, |ticks| self.send_alike(node, links, ticks));
+        table.limit_pool();
+        self.schedule_delivery(publishing);
     }
 
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
     /// deadline that the last attempt returned.
-    async fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
+    pub(super) async fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Time>) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before the attempt, so that no notification is missed.
@@ -176,190 +246,67 @@ impl Service {
         }
     }
 
-    /// Sends a message to all recipients with capacity. Returns the deadline for waiting on the
-    /// remaining recipients, if any.
+    /// Sends a message that has waited to the recipients that have capacity now. Returns `Err` with
+    /// the deadline for waiting on the others.
     pub(super) fn serve(
         &self,
         node: &Mesh,
         from: &NodeId,
         content: &Publication,
         offer: &mut OfferedMessage,
-    ) -> Result<Option<Time>, TickError> {
-        let mut publishing = self.publishing.lock();
+    ) -> Result<Result<(), PublishError>, Time> {
+        if node.is_stopped() {
+            return Ok(Err(PublishError::Stopped));
+        }
+        let publishing = &mut *self.publishing.lock();
         let now = self.clock.now();
-        self.refresh(node, now, &mut publishing);
-        let served = self.send_batches(node, now, &mut publishing, from, content, offer);
-        publishing.table.limit_pool();
-        self.schedule_delivery(&mut publishing);
-        served
+        self.refresh(node, now, publishing);
+        publishing.table.offer_again(now, from, content, offer);
+        self.seal_and_send(node, now, publishing);
+        let until = publishing.table.wait_until(now, offer);
+        self.schedule_delivery(publishing);
+        until.map_or(Ok(Ok(())), Err)
     }
 
-    fn send_batches(
-        &self,
-        node: &Mesh,
-        now: Time,
-        publishing: &mut Publishing,
-        from: &NodeId,
-        content: &Publication,
-        offer: &mut OfferedMessage,
-    ) -> Result<Option<Time>, TickError> {
-        let Publishing { table, links, audience, .. } = publishing;
-        let relayed_for = (*from != self.own).then_some(from);
-        let tick = |tail| TickContent {
-            subject: MESSAGE,
-            from: relayed_for.cloned(),
-            tail,
-            headers: content.headers.clone(),
-            messages: 1,
-        };
-        let mut shared = None;
-        loop {
-            let batches = table.batches(offer);
-            if batches.is_empty() {
-                return Ok(table.wait_until(now, offer));
-            }
-            if offer.is_done()
-                && shared.is_none()
-                && offer.sent == 0
-                && let Some(mut found) = table.audience(now, from, &content.subject, &batches)
-                && self.burst(links, &batches, from, content).is_some_and(|it| node.begin_burst(it))
-            {
-                found.add(content);
-                found.set_batches(batches, relayed_for.cloned());
-                offer.sent = audience.insert(found).len();
-                table.expect_acknowledgements(now);
-                return Ok(None);
-            }
-            let (spread, single) = if node.has_remote() {
-                batches.into_iter().partition(|batch| batch.node != self.own && !batch.is_held)
-            } else {
-                (Vec::new(), batches)
-            };
-            for batch in single {
-                let NodeBatch { position, targets, .. } = &batch;
-                let encode = || {
-                    PublishEnvelope::encode(
-                        self.incarnation,
-                        *position,
-                        targets,
-                        relayed_for,
-                        content,
-                    )
-                };
-                let bytes = (!batch.is_held).then(encode);
-                let tail = |bytes: &Bytes| bytes.slice(bytes.len() - content.len()..);
-                let shared = shared.get_or_insert_with(|| {
-                    table.pool.share(tick(bytes.as_ref().map_or_else(|| content.encode(), tail)))
-                });
-                let sent = match bytes {
-                    Some(bytes) => self.send(node, links, &batch.node, bytes, &content.headers)?,
-                    None => SentBatch::Yes,
-                };
-                table.settle(now, offer, batch, sent, shared);
-            }
-            if !spread.is_empty() {
-                let shared = shared.get_or_insert_with(|| table.pool.share(tick(content.encode())));
-                let sent = self.spread(node, links, &spread, &shared.content)?;
-                for (batch, sent) in spread.into_iter().zip(sent) {
-                    table.settle(now, offer, batch, sent, shared);
-                }
-            }
+    /// Lets the subscribers behind relays know that this node needs their subscriptions.
+    pub(super) fn announce(&self, node: &Mesh) {
+        self.announce_locked(node, self.clock.now(), &mut self.publishing.lock());
+    }
+
+    fn announce_locked(&self, node: &Mesh, now: Time, publishing: &mut Publishing) {
+        self.refresh(node, now, publishing);
+        if !publishing.links.seems_idle {
+            return;
         }
+        node.set_system_label(PUBLISHES_LABEL, Some("1".to_owned()));
+        self.refresh(node, now, publishing);
+        publishing.table.announced(now, &publishing.links.nodes);
+        // A subscription that has returned must be known here, or else know of this node.
+        let Some(caught_up) = node.catch_up_with_relays() else { return };
+        publishing.is_announcing = true;
+        let own = node.bare();
+        node.spawn_task(async move {
+            caught_up.await;
+            let service = Self::on(&own);
+            let publishing = &mut *service.publishing.lock();
+            let now = service.clock.now();
+            service.refresh(&own, now, publishing);
+            publishing.table.announced(now, &publishing.links.nodes);
+            publishing.is_announcing = false;
+            service.changed.notify_waiters();
+        });
     }
 
-    /// Builds a burst that starts with this message. Returns `None` if the message must be sent
-    /// unbatched, or if this node is among its recipients.
-    fn burst(
-        &self,
-        links: &LinkedNodes,
-        batches: &[NodeBatch],
-        from: &NodeId,
-        content: &Publication,
-    ) -> Option<Burst> {
-        let mut tail = BytesMut::with_capacity(content.bytes_in_burst()?);
-        content.put_in_burst(&mut tail);
-        let from = (*from != self.own).then_some(from);
-        let heads = batches.iter().filter(|it| !it.is_held).map(|it| self.head(links, it, from));
-        let heads: Vec<_> = heads.collect::<Option<_>>()?;
-        (!heads.is_empty()).then_some(Burst { subject: BURST, heads, tail })
-    }
-
-    /// Appends a message to the last burst if possible. Returns the number of subscriptions that
-    /// get the burst, and the number of messages in it. A message that is not allowed, or that
-    /// counts against a rate quota, is never appended.
-    pub(super) fn extend_burst(
-        &self,
-        node: &Mesh,
-        content: &Publication,
-    ) -> Option<(usize, usize)> {
-        let in_burst = content.bytes_in_burst()?;
-        let bytes = content.payload.len();
-        let Publishing { table, links, audience, .. } = &mut *self.publishing.lock();
-        let audience = audience.as_mut()?;
-        // A change of the policy ends the burst, so these rights are current.
-        let rights = links.own.of(node.acts_for());
-        let is_added = rights.allows(Verb::Publish, content.subject.as_bytes())
-            && !rights.has_rate_quota()
-            && table.continues(audience, &self.own, &content.subject, bytes)
-            && node.extend_burst(in_burst, |tail| content.put_in_burst(tail));
-        is_added.then(|| (audience.len(), audience.add(content)))
-    }
-
-    /// The per-node head of a message for several nodes.
-    fn head(
-        &self,
-        links: &LinkedNodes,
-        batch: &NodeBatch,
-        from: Option<&NodeId>,
-    ) -> Option<(NodeId, RequiredLabel, Bytes)> {
-        let announced = links.announced.get(&batch.node)?.clone();
-        Some((
-            batch.node.clone(),
-            announced,
-            PublishEnvelope::head(self.incarnation, batch.position, &batch.targets, from),
-        ))
-    }
-
-    /// Sends a message to several nodes, which may be in other sites. The message crosses each
-    /// inter-site link only once.
-    fn spread(
-        &self,
-        node: &Mesh,
-        links: &LinkedNodes,
-        batches: &[NodeBatch],
-        content: &TickContent,
-    ) -> Result<Vec<SentBatch>, TickError> {
-        let from = content.from.as_ref();
-        let heads: Vec<_> =
-            batches.iter().filter_map(|batch| self.head(links, batch, from)).collect();
-        let subject = Subject::new(MESSAGE).map_err(|_| TickError::Stopped)?;
-        let mut results =
-            node.system_spread(&subject, heads, &content.tail, &content.headers).into_iter();
-        let sent = |batch: &NodeBatch| {
-            if links.announced.contains_key(&batch.node) {
-                sent(results.next().unwrap_or(Err(TickError::Stopped)))
-            } else {
-                Ok(SentBatch::Gone)
-            }
-        };
-        batches.iter().map(sent).collect()
-    }
-
-    fn send(
-        &self,
-        node: &Mesh,
-        links: &LinkedNodes,
-        to: &NodeId,
-        bytes: Bytes,
-        headers: &Headers,
-    ) -> Result<SentBatch, TickError> {
-        if *to == self.own {
-            let receive = |envelope| self.receive(to, envelope, &Screening::default());
-            let taken = PublishEnvelope::decode(bytes, headers).map(receive);
-            return Ok(taken.map_or(SentBatch::Gone, |()| SentBatch::Yes));
+    /// Returns when to check again, while a message must wait for routes, subscriptions or the
+    /// policy.
+    fn check_ready(&self, node: &Mesh, now: Time, publishing: &mut Publishing) -> Result<(), Time> {
+        // Checked before the links are read, which then include the first.
+        let is_early = !publishing.table.has_published() && node.awaits_first_link(now);
+        self.announce_locked(node, now, publishing);
+        if is_early {
+            return Err(now + ROUTES_POLL_INTERVAL);
         }
-        let Some(announced) = links.announced.get(to) else { return Ok(SentBatch::Gone) };
-        sent(node.system_tick_with(to, MESSAGE, &bytes, headers, Some(announced)))
+        publishing.check_ready(node, now)
     }
 
     /// The pub/sub label of a linked node, if it supports pub/sub.
@@ -382,24 +329,14 @@ impl Service {
         }
     }
 
-    /// Whether a direct message need not wait for routes, subscriptions or the policy.
-    pub(super) fn is_ready(&self, node: &Mesh) -> bool {
-        let mut publishing = self.publishing.lock();
-        let now = self.clock.now();
-        self.refresh(node, now, &mut publishing);
-        publishing.check_ready(node, now).is_ok()
-    }
-
     /// Waits until a message can be sent, and returns the peer that must publish it.
     pub(super) async fn choose_relay(&self, node: &Mesh, path: PublishPath) -> Option<Box<str>> {
         if let PublishPath::Via(peer) = path {
             return Some(peer);
         }
-        self.wait(|| {
+        self.retry(|| {
             let mut publishing = self.publishing.lock();
-            let now = self.clock.now();
-            self.refresh(node, now, &mut publishing);
-            publishing.check_ready(node, now)?;
+            self.check_ready(node, self.clock.now(), &mut publishing)?;
             if matches!(path, PublishPath::Direct) || publishing.table.has_published() {
                 return Ok(None);
             }
@@ -411,36 +348,46 @@ impl Service {
     /// Drops a message for the recipients that have not received it.
     pub(super) fn abandon(&self, offer: &mut OfferedMessage) {
         let mut publishing = self.publishing.lock();
-        publishing.counted().abandon(self.clock.now(), offer);
+        self.sealed(&mut publishing).abandon(self.clock.now(), offer);
         self.schedule_delivery(&mut publishing);
     }
 
     /// Every subscription that this node serves.
     pub(super) fn subscribers(&self, node: &Mesh) -> Vec<SubscriberView> {
         let mut publishing = self.publishing.lock();
-        self.refresh(node, self.clock.now(), &mut publishing);
+        self.announce_locked(node, self.clock.now(), &mut publishing);
         publishing.table.subscribers()
     }
 
     /// The totals of this node.
     pub(super) fn publications(&self) -> Publications {
-        let totals = self.publishing.lock().counted().totals;
+        let totals = self.sealed(&mut self.publishing.lock()).totals;
         let ReceivedTotals { messages, missed, gaps } = self.subscribing.lock().table.received();
         Publications { received: messages, missed, gaps, ..totals }
     }
 
-    /// Updates the table with the last burst and the currently linked nodes.
+    /// Sends the open batch, and updates the table with the currently linked nodes.
     fn refresh(&self, node: &Mesh, now: Time, publishing: &mut Publishing) {
-        publishing.counted();
-        let Publishing { table, links, .. } = publishing;
+        self.sealed(publishing);
+        let Publishing { table, links, askers, .. } = publishing;
         let is_same = links.revision == Some(node.peers_revision());
         if is_same && now.saturating_since(links.refreshed) < REFRESH_INTERVAL {
             return;
         }
         let (mut found, restricted) = LinkedNodes::of(node, now);
+        *askers = SmallSet::from_iter(askers.iter().filter(|it| found.is_idle(it)).cloned());
+        for asker in askers.iter() {
+            found.nodes.get_mut(asker).into_iter().for_each(|link| link.is_idle = false);
+        }
         let incarnation = self.incarnation;
         let distance = Distance::default();
-        let own = LinkedNode { incarnation, subscribes: 0, distance };
+        let own = LinkedNode {
+            incarnation,
+            subscribes: 0,
+            distance,
+            takes_batches: true,
+            is_idle: false,
+        };
         found.nodes.insert(self.own.clone(), own);
         table.pool.bytes_max = Self::blocking_window(node, pool_bytes(node.queue_total()));
         table.stall_timeout = node.ghost_timeout();
@@ -450,6 +397,27 @@ impl Service {
         *links = Arc::new(found);
         self.schedule_delivery(publishing);
         self.changed.notify_waiters();
+    }
+
+    /// The subscriptions of an incarnation, for the publisher `asker`.
+    pub(super) fn interest_of(
+        &self,
+        node: &Mesh,
+        asker: &NodeId,
+        of: Incarnation,
+    ) -> Option<Interest> {
+        let found = self.inspect(node, |table| table.interest_of(of));
+        if of != self.incarnation {
+            return found;
+        }
+        let publishing = &mut *self.publishing.lock();
+        publishing.askers.insert(asker.clone());
+        self.sealed(publishing);
+        // The links have to be read again, although their revision is the same.
+        publishing.links = Arc::default();
+        self.refresh(node, self.clock.now(), publishing);
+        self.work.notify_one();
+        Some(Interest { supports_bursts: true, ..found? })
     }
 
     /// Applies the subscription changes of a linked node.
@@ -477,12 +445,14 @@ impl Service {
 }
 
 impl Publishing {
-    /// Returns when to check again, while a message must wait for routes, subscriptions or the policy.
     fn check_ready(&mut self, node: &Mesh, now: Time) -> Result<(), Time> {
         while let Some(silent) = self.table.poll_lookup(now) {
             if let Some(&link) = self.links.nodes.get(&silent) {
                 node.spawn_task(look_up(node.weak().itself(), silent, link));
             }
+        }
+        if self.is_announcing {
+            return Err(self.table.next_lookup().unwrap_or(now + CONFIRM_TIMEOUT));
         }
         let interests = || earliest(self.table.expects_until(now), self.table.next_lookup());
         let routes =
@@ -500,33 +470,25 @@ impl Publishing {
         let since = *self.awaits_policy.get_or_insert(now);
         (now < since + POLICY_WAIT).then(|| now + POLICY_POLL_INTERVAL)
     }
-
-    /// Ends the last burst, and returns the table with its messages counted.
-    fn counted(&mut self) -> &mut Publisher {
-        if let Some(audience) = self.audience.take() {
-            self.table.count(audience);
-        }
-        &mut self.table
-    }
-}
-
-/// Maps the result of sending a tick to the publisher's [`SentBatch`].
-fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
-    match result {
-        Ok(()) => Ok(SentBatch::Yes),
-        Err(TickError::Full { .. }) => Ok(SentBatch::Full),
-        Err(TickError::NoNodesMatchFilter | TickError::NoPeer { .. }) => Ok(SentBatch::Gone),
-        Err(error) => Err(error),
-    }
 }
 
 impl LinkedNodes {
+    fn is_idle(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|link| link.is_idle)
+    }
+
     /// Reads the links, and the nodes that the policy limits.
     fn of(node: &Mesh, now: Time) -> (Self, SmallMap<NodeId, Principal>) {
         let mut restricted = Vec::new();
         let mut nodes = Vec::new();
         let mut announced = Vec::new();
-        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
+        // Read first, so that a change of this node's labels during the scan causes another one.
+        let revision = node.peers_revision();
+        let own_labels = node.labels();
+        // Without that label, a node that starts to publish would not wait for this one.
+        let is_expected = own_labels.contains_key(SUBSCRIBES_LABEL);
+        let label: Arc<str> = PUBLISH_LABEL.into();
+        node.for_each_reachable(|peer, labels, Reach { distance, is_relayed, .. }, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
@@ -534,8 +496,13 @@ impl LinkedNodes {
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
             let subscribes = labels.get(SUBSCRIBES_LABEL).map_or(0, |it| it.parse().unwrap_or(1));
             let incarnation = Incarnation(incarnation);
-            nodes.push((peer.clone(), LinkedNode { incarnation, subscribes, distance }));
-            let label = PUBLISH_LABEL.into();
+            let takes_batches = has_batches(labels);
+            let is_idle = is_relayed && is_expected && has_never_published(labels);
+            nodes.push((
+                peer.clone(),
+                LinkedNode { incarnation, subscribes, distance, takes_batches, is_idle },
+            ));
+            let label = Arc::clone(&label);
             announced.push((peer.clone(), RequiredLabel { label, value: value.as_str().into() }));
         });
         let links = Self {
@@ -544,6 +511,8 @@ impl LinkedNodes {
             nodes: nodes.into_iter().collect(),
             announced: announced.into_iter().collect(),
             own: node.own_rights(),
+            has_label: own_labels.contains_key(PUBLISH_LABEL),
+            seems_idle: has_never_published(&own_labels),
             awaits_relay: node.awaits_relay(),
             needed_relay: OnceLock::new(),
         };
@@ -552,10 +521,12 @@ impl LinkedNodes {
 }
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long only the relay is asked, because asking the node itself takes a tunnel.
+const RELAY_PRECEDENCE: Duration = Duration::from_millis(300);
 
 /// Looks up the subscriptions of `silent`, and wakes the messages that wait for them.
 async fn look_up(node: Mesh, silent: NodeId, link: LinkedNode) {
-    let found = ask_relay(&node, &silent, link).await;
+    let found = find_interest(&node, &silent, link).await;
     let service = Service::of(&node);
     let mut publishing = service.publishing.lock();
     let now = service.clock.now();
@@ -570,11 +541,24 @@ async fn look_up(node: Mesh, silent: NodeId, link: LinkedNode) {
     service.changed.notify_waiters();
 }
 
-/// A node that pauses completes no handshake, so it is reached through a relay.
-async fn ask_relay(node: &Mesh, silent: &NodeId, link: LinkedNode) -> Option<Interest> {
-    let mut routes = node.reachable().into_iter();
-    let route = routes.find(|it| it.node == *silent && !it.labels.contains_key(REFUSES_LABEL))?;
-    let incarnation = Bytes::copy_from_slice(&link.incarnation.0.to_le_bytes());
-    let request = node.system_request(&route.via, LOOKUP, incarnation).timeout(LOOKUP_TIMEOUT);
-    Interest::decode(request.await.ok()?).ok()
+/// A node that pauses completes no handshake, so it is reached through a relay, which has its
+/// subscriptions. If that relay hangs instead, the node has not learned that this one publishes.
+async fn find_interest(node: &Mesh, silent: &NodeId, link: LinkedNode) -> Option<Interest> {
+    let ask = async |whom: &NodeId| {
+        let incarnation = Bytes::copy_from_slice(&link.incarnation.0.to_le_bytes());
+        let request = node.system_request(whom, LOOKUP, incarnation).timeout(LOOKUP_TIMEOUT);
+        Interest::decode(request.await.ok()?).ok()
+    };
+    let relay = node.relay_of(silent)?;
+    let ask_itself = async {
+        tokio::time::sleep(RELAY_PRECEDENCE).await;
+        // A node without batches registers unasked.
+        if link.takes_batches { ask(silent).await } else { None }
+    };
+    tokio::select! {
+        biased;
+        Some(found) = ask(&relay) => Some(found),
+        Some(found) = ask_itself => Some(found),
+        else => None,
+    }
 }

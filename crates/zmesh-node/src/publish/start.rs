@@ -43,7 +43,7 @@ fn handle(node: &Mesh, service: &Arc<Service>) -> Result<(), RegisterError> {
     node.on_system(LOOKUP, Role::Client).request_raw(|mut call| async move {
         let node = call.peer.mesh();
         let of = Incarnation(call.payload.u64().map_err(malformed)?);
-        let found = Service::of(&node).inspect(&node, |table| table.interest_of(of));
+        let found = Service::on(&node).interest_of(&node, call.peer.id(), of);
         Ok(found.as_ref().map(Interest::encode).unwrap_or_default())
     })?;
     let receiver = Arc::clone(service);
@@ -91,8 +91,9 @@ fn handle(node: &Mesh, service: &Arc<Service>) -> Result<(), RegisterError> {
         let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
         // Subscribers see only this node, so it needs the right, and checks the publisher's.
         node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;
-        let allowed = node.admit_publication(content.subject.as_str(), &content.payload);
+        let allowed = node.admit_publication(&content.subject, content.payload.len());
         allowed.map_err(|error| refused(error.into()))?;
+        let _pending = Service::on(&node).pending();
         let sent = publish(&node, call.peer.id(), &content, PublishPath::Direct).await;
         let sent = sent.map_err(refused)?;
         Ok(Bytes::copy_from_slice(&(sent as u64).to_le_bytes()))

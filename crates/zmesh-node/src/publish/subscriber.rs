@@ -10,7 +10,6 @@
 //! Pure: time enters as `now`.
 
 use std::collections::BTreeMap;
-use std::iter::repeat_n;
 use std::time::Duration;
 
 use zmesh_base::memory::Budget;
@@ -24,6 +23,7 @@ use super::inbox::{Inbox, OnSlow, PublisherFeed, Undeliverable};
 use super::message::{Loss, Message, PatternId};
 use super::publisher::SUBSCRIPTIONS_MAX;
 use super::screening::Screening;
+use super::selection::Selection;
 use super::wire::{Interest, Publication, PublishEnvelope, SentCounts, Wanted};
 
 mod drain;
@@ -33,6 +33,8 @@ use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
+/// A longer list takes the timeout of an update again for each of this many patterns.
+pub(super) const PATTERNS_PER_TIMEOUT: usize = 10_000;
 /// The size of a pattern in an update, besides its texts, and what an update needs besides them all.
 const PATTERN_BYTES: usize = 43;
 const UPDATE_BYTES: usize = 256 << 10;
@@ -134,6 +136,8 @@ pub(super) struct InterestUpdate {
     pub(super) node: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) interest: Interest,
+    /// How long the publisher may take to answer before the update is repeated.
+    pub(super) timeout: Duration,
 }
 
 impl Subscriber {
@@ -321,7 +325,8 @@ impl Subscriber {
         envelope: PublishEnvelope,
         screening: &Screening,
     ) -> Vec<u64> {
-        let PublishEnvelope { origin, position, mut targets, from, contents } = envelope;
+        let PublishEnvelope { origin, position, targets, selections, from, mut contents } =
+            envelope;
         if position.is_some_and(|position| !self.takes_tick(now, sender, origin, position)) {
             return Vec::new();
         }
@@ -330,34 +335,40 @@ impl Subscriber {
             return self.take_woken();
         }
         let from = from.as_ref().unwrap_or(sender);
-        let patterns = &self.patterns;
-        let owner = |(id, _): &(u64, SentCounts)| patterns.get(id).map(|it| it.subscription);
-        // A subscription gets each message of a burst for all its patterns before the next one.
-        targets.sort_unstable_by_key(|target| (owner(target), target.0));
-        let by_owner = || targets.chunk_by(|one, other| owner(one) == owner(other));
-        let mut taken = Vec::with_capacity(targets.len());
-        for (targets, contents) in by_owner().zip(repeat_n(contents, by_owner().count())) {
-            let Some(owner) = owner(&targets[0]) else { continue };
+        let all = Selection::first(contents.len());
+        let mut targets =
+            Vec::from_iter(targets.iter().enumerate().filter_map(|(at, &(id, next))| {
+                let pattern = self.patterns.get(&id)?;
+                Some(Target { id, pattern, next, messages: selections.get(at).unwrap_or(&all) })
+            }));
+        targets.sort_unstable_by_key(|target| (target.pattern.subscription, target.id));
+        // The last target of a message gets the message itself, and the others get clones.
+        let mut copies = vec![0_u32; contents.len()];
+        for target in &targets {
+            target.messages.iter().for_each(|position| copies[position] += 1);
+        }
+        let mut taken = Vec::new();
+        for targets in targets
+            .chunk_by_mut(|one, other| one.pattern.subscription == other.pattern.subscription)
+        {
+            let owner = targets[0].pattern.subscription;
             let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&owner) else {
                 continue;
             };
-            let Some((last, others)) = targets.split_last() else { continue };
-            for (before, content) in (0..).zip(contents) {
-                let rejection = screening.rejection(before);
-                let mut deliver = |&(id, first): &(u64, SentCounts), content: Publication| {
-                    let counts = SentCounts { sent: first.sent.saturating_add(before), ..first };
-                    let feed = PublisherFeed { publisher: origin, id };
-                    let is_misdirected = screening.is_restricted
-                        && !patterns.get(&id).is_some_and(|it| it.matches(&content));
-                    let misdirected = is_misdirected.then_some(Undeliverable::Denied);
-                    let arrival = match rejection.or(misdirected) {
-                        Some(why) => Err(why),
-                        None => Ok(message(from, screening, PatternId::new(id - owner), content)),
-                    };
-                    inbox.receive(sender, feed, counts, arrival);
+            for (position, at) in arrival_order(targets) {
+                let Target { id, pattern, next, .. } = &mut targets[at];
+                copies[position] -= 1;
+                let content = &mut contents[position];
+                let content =
+                    if copies[position] == 0 { std::mem::take(content) } else { content.clone() };
+                let is_misdirected = screening.is_restricted && !pattern.matches(&content);
+                let misdirected = is_misdirected.then_some(Undeliverable::Denied);
+                let arrival = match screening.rejection(position).or(misdirected) {
+                    Some(why) => Err(why),
+                    None => Ok(message(from, screening, PatternId::new(*id - owner), content)),
                 };
-                others.iter().for_each(|target| deliver(target, content.clone()));
-                deliver(last, content);
+                inbox.receive(sender, PublisherFeed { publisher: origin, id: *id }, *next, arrival);
+                next.sent = next.sent.saturating_add(1);
             }
             taken.push(owner);
         }
@@ -455,6 +466,28 @@ impl RegisteredPattern {
     fn matches(&self, content: &Publication) -> bool {
         self.matcher.as_ref().is_some_and(|pattern| pattern.matches(content.subject.as_str()))
     }
+}
+
+/// A pattern that gets messages of a tick.
+struct Target<'a> {
+    id: u64,
+    pattern: &'a RegisteredPattern,
+    /// The counts of its next message.
+    next: SentCounts,
+    messages: &'a Selection,
+}
+
+/// The positions of a message and of its target, for one subscription. That gets each message for
+/// all its patterns before the next one.
+fn arrival_order(targets: &[Target<'_>]) -> Vec<(usize, usize)> {
+    let mut order = Vec::with_capacity(targets.iter().map(|target| target.messages.len()).sum());
+    for (at, target) in targets.iter().enumerate() {
+        order.extend(target.messages.iter().map(|position| (position, at)));
+    }
+    if targets.len() > 1 {
+        order.sort_unstable();
+    }
+    order
 }
 
 fn message(

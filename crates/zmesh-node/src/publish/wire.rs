@@ -9,10 +9,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_base::{Incarnation, NODE_ID_BYTES_MAX, NodeId};
+use zmesh_mesh::wire::entry::{Entry, Validator};
 use zmesh_protocol::codec::{Malformed, Reader, Writer};
 use zmesh_protocol::headers::Headers;
+use zmesh_protocol::internals::*;
 use zmesh_protocol::payload::Format;
 use zmesh_protocol::subject::Subject;
+
+use super::selection::{BATCH_MESSAGES_MAX, Selection};
 
 /// The request that sends a subscriber's [`Interest`] to a publisher.
 pub(super) const INTEREST: &str = "_publish.interest";
@@ -22,9 +26,9 @@ pub(super) const LOOKUP: &str = "_publish.lookup";
 pub(super) const RECEIPT: &str = "_publish.receipt";
 /// The request that asks a peer to publish a message on the sender's behalf.
 pub(super) const RELAY: &str = "_publish.relay";
-/// The tick that carries a published message.
+/// The tick that carries one message, from or to a node without batches.
 pub(super) const MESSAGE: &str = "_publish.message";
-/// The tick that carries several messages for the same subscriptions. Without messages, it carries
+/// The tick that carries a batch of messages. Without messages, it carries
 /// the final counts of a publisher that stops.
 pub(super) const BURST: &str = "_publish.burst";
 /// The tick that says that the messages up to its counts have either arrived or are lost.
@@ -32,6 +36,8 @@ pub(super) const NOTICE: &str = "_publish.notice";
 
 /// The id of the target that carries a tick's [`TickPosition`]. No subscription has it.
 const POSITION_ID: u64 = 0;
+/// The byte that precedes the selections of a batch. No entry starts with it.
+const SELECTIONS_MARK: u8 = 0x80;
 
 /// The typical size of a small message in a burst, from which their number is estimated.
 const BURST_MESSAGE_BYTES: usize = 64;
@@ -47,7 +53,7 @@ pub(super) struct Interest {
     pub(super) added: Vec<Wanted>,
     pub(super) removed: Vec<u64>,
     pub(super) progress: Vec<ReadProgress>,
-    /// Whether the node understands [`BURST`].
+    /// Whether the node follows the positions of ticks, so that they can be repeated.
     pub(super) supports_bursts: bool,
     /// See [`Acknowledgement::losses`].
     pub(super) losses: u64,
@@ -167,21 +173,23 @@ pub(super) struct PublishEnvelope {
     pub(super) origin: Incarnation,
     /// A minimal client sends none, and never repeats a tick.
     pub(super) position: Option<TickPosition>,
-    /// The target subscription ids, each with its counts up to and including the first message.
+    /// The target subscription ids, each with its counts up to and including its first message.
     pub(super) targets: Vec<(u64, SentCounts)>,
+    /// The messages of each target; empty if each gets all.
+    pub(super) selections: Vec<Selection>,
     /// The original publisher, if the sender is a relay.
     pub(super) from: Option<NodeId>,
     pub(super) contents: Vec<Publication>,
 }
 
 /// The content of a published message.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Publication {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
-    /// The headers are not part of this encoding. They are carried in the envelope of the tick or
-    /// request, or in the topic record.
+    /// Outside a batch, the headers are carried in the envelope of the tick or request, or in the
+    /// topic record.
     pub(super) headers: Headers,
 }
 
@@ -304,85 +312,71 @@ impl Answer {
 }
 
 impl PublishEnvelope {
-    /// Encodes a message from borrowed parts, so that the payload is copied only once per peer.
-    pub(super) fn encode(
-        origin: Incarnation,
-        position: TickPosition,
-        targets: &[(u64, SentCounts)],
-        from: Option<&NodeId>,
-        content: &Publication,
-    ) -> Bytes {
-        let mut out = Self::begin(origin, position, targets, from, content.len());
-        content.put(&mut out);
-        out.freeze()
-    }
-
-    /// Encodes the per-node head of a message. It precedes the [content](Publication::encode),
-    /// which is the same for all nodes.
+    /// Encodes the start of a tick, which differs from node to node.
     pub(super) fn head(
         origin: Incarnation,
         position: TickPosition,
         targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
-    ) -> Bytes {
-        Self::begin(origin, position, targets, from, 0).freeze()
-    }
-
-    pub(super) fn head_bytes(targets: usize, from: Option<&NodeId>) -> usize {
-        FIXED_BYTES + (1 + targets) * TARGET_BYTES + from.map_or(0, |it| it.as_str().len())
-    }
-
-    fn begin(
-        origin: Incarnation,
-        position: TickPosition,
-        targets: &[(u64, SentCounts)],
-        from: Option<&NodeId>,
-        content_bytes: usize,
     ) -> BytesMut {
+        let from = from.map_or("", NodeId::as_str);
         let mut out =
-            BytesMut::with_capacity(Self::head_bytes(targets.len(), from) + content_bytes);
+            BytesMut::with_capacity(FIXED_BYTES + (1 + targets.len()) * TARGET_BYTES + from.len());
         out.put_u64_le(origin.0);
         out.put_u32_le(u32::try_from(1 + targets.len()).unwrap_or(u32::MAX));
         let TickPosition { number, floor } = position;
         put_target(&mut out, POSITION_ID, SentCounts { sent: number, dropped: floor });
         targets.iter().for_each(|(id, counts)| put_target(&mut out, *id, *counts));
-        out.put_name(from.map_or("", NodeId::as_str).as_bytes());
+        out.put_name(from.as_bytes());
         out
     }
 
+    /// Appends to the head of a batch which messages each target gets, unless each gets all.
+    pub(super) fn put_selections(head: &mut BytesMut, selections: &[Selection]) {
+        if !selections.is_empty() {
+            head.put_u8(SELECTIONS_MARK);
+            selections.iter().for_each(|selection| head.put_name(&selection.bitmap()));
+        }
+    }
+
     /// Reads a [`MESSAGE`].
-    pub(super) fn decode(input: Bytes, headers: &Headers) -> Result<Self, Malformed> {
-        Self::decode_with(input, |input| {
-            let mut content =
-                Publication { headers: headers.clone(), ..Publication::decode(input)? };
-            if content.payload.len() <= COPIED_MAX {
-                content.payload = Bytes::copy_from_slice(&content.payload);
-            }
-            Ok(vec![content])
+    pub(super) fn decode(mut input: Bytes, headers: &Headers) -> Result<Self, Malformed> {
+        let head = Self::decode_head(&mut input)?;
+        let content = Publication::decode(input)?;
+        let payload = detached(&content.payload, &content.payload);
+        Ok(Self {
+            contents: vec![Publication { payload, headers: headers.clone(), ..content }],
+            ..head
         })
     }
 
     /// Reads a [`BURST`].
-    pub(super) fn decode_burst(input: Bytes) -> Result<Self, Malformed> {
-        Self::decode_with(input, |input| {
-            let capacity = (input.len() / BURST_MESSAGE_BYTES).min(BURST_MESSAGES_MAX);
-            let mut input = &input[..];
-            let mut contents = Vec::with_capacity(capacity);
-            while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
-                contents.push(
-                    Publication::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?,
-                );
+    pub(super) fn decode_burst(mut input: Bytes) -> Result<Self, Malformed> {
+        let mut envelope = Self::decode_head(&mut input)?;
+        if input.first() == Some(&SELECTIONS_MARK) {
+            input.u8()?;
+            for _ in &envelope.targets {
+                envelope.selections.push(Selection::from_bitmap(&input.name()?).ok_or(Malformed)?);
             }
-            if input.is_empty() { Ok(contents) } else { Err(Malformed) }
-        })
+        }
+        let contents = &mut envelope.contents;
+        contents.reserve_exact((input.len() / BURST_MESSAGE_BYTES).min(BATCH_MESSAGES_MAX));
+        let mut validator = Validator::default();
+        let mut rest = &input[..];
+        while !rest.is_empty() && contents.len() < BATCH_MESSAGES_MAX {
+            let entry = Entry::read(&mut rest).ok_or(Malformed)?;
+            let payload = detached(&input, entry.payload);
+            contents.push(Publication::of_entry(&entry, payload, &mut validator).ok_or(Malformed)?);
+        }
+        let is_valid = rest.is_empty()
+            && (contents.len() <= 1 || envelope.targets.len() <= BURST_TARGETS_MAX)
+            && envelope.selections.iter().all(|selection| selection.end() <= contents.len());
+        if is_valid { Ok(envelope) } else { Err(Malformed) }
     }
 
-    fn decode_with(
-        mut input: Bytes,
-        contents: impl FnOnce(Bytes) -> Result<Vec<Publication>, Malformed>,
-    ) -> Result<Self, Malformed> {
+    fn decode_head(input: &mut Bytes) -> Result<Self, Malformed> {
         let origin = Incarnation(input.u64()?);
-        let mut targets = targets(&mut input)?;
+        let mut targets = targets(input)?;
         let position = targets.first().is_some_and(|(id, _)| *id == POSITION_ID).then(|| {
             let (_, SentCounts { sent, dropped }) = targets.remove(0);
             TickPosition { number: sent, floor: dropped }
@@ -391,11 +385,18 @@ impl PublishEnvelope {
             "" => None,
             from => Some(NodeId::new(from).map_err(|_| Malformed)?),
         };
-        let contents = contents(input)?;
-        if contents.len() > 1 && targets.len() > BURST_TARGETS_MAX {
-            return Err(Malformed);
-        }
-        Ok(Self { origin, position, targets, from, contents })
+        Ok(Self { origin, position, targets, selections: Vec::new(), from, contents: Vec::new() })
+    }
+}
+
+/// A payload within a tick. A small one is copied, so that it does not keep the whole tick in
+/// memory.
+#[inline]
+fn detached(tick: &Bytes, payload: &[u8]) -> Bytes {
+    if payload.len() <= COPIED_MAX {
+        Bytes::copy_from_slice(payload)
+    } else {
+        tick.slice_ref(payload)
     }
 }
 
@@ -418,37 +419,24 @@ impl Publication {
         Ok(Self { format, subject, payload: input, headers: Headers::new() })
     }
 
-    /// The encoded size in a burst; `None` if the message must be sent unbatched.
-    pub(super) fn bytes_in_burst(&self) -> Option<usize> {
-        (self.headers.is_empty() && self.payload.len() <= COPIED_MAX).then(|| self.len() + 2)
+    /// The message of an entry with this payload; `None` if its subject or headers are invalid.
+    #[inline]
+    pub(super) fn of_entry(
+        entry: &Entry<'_>,
+        payload: Bytes,
+        validator: &mut Validator,
+    ) -> Option<Self> {
+        let subject = validator.subject(entry).filter(|subject| !subject.is_empty())?;
+        Some(Self { format: entry.format, subject, payload, headers: validator.headers(entry)? })
     }
 
-    pub(super) fn put_in_burst(&self, out: &mut BytesMut) {
-        out.put_u8(u8::from(self.format == Format::Raw));
-        out.put_name(self.subject.as_bytes());
-        out.put_key(&self.payload);
+    /// What it counts in the window of a blocking subscription.
+    #[inline]
+    pub(super) fn counted_bytes(&self) -> usize {
+        self.payload.len() + self.headers.as_bytes().len()
     }
 
-    fn read_of_burst(input: &mut &[u8], before: Option<&Self>) -> Option<Self> {
-        let (&[format, subject_bytes], rest) = input.split_first_chunk()?;
-        let (subject, rest) = rest.split_at_checked(subject_bytes.into())?;
-        let (payload_bytes, rest) = rest.split_first_chunk()?;
-        let (payload, rest) = rest.split_at_checked(u16::from_le_bytes(*payload_bytes).into())?;
-        *input = rest;
-        let format = *[Format::MessagePack, Format::Raw].get(usize::from(format))?;
-        let subject = match before.filter(|before| before.subject.as_bytes() == subject) {
-            Some(before) => before.subject.clone(),
-            None => Subject::new(str::from_utf8(subject).ok()?).ok()?,
-        };
-        Some(Self {
-            format,
-            subject,
-            payload: Bytes::copy_from_slice(payload),
-            headers: Headers::new(),
-        })
-    }
-
-    pub(super) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         2 + self.subject.as_bytes().len() + self.payload.len()
     }
 }
@@ -473,9 +461,7 @@ impl Kept {
 const BURST_TARGETS_MAX: usize = 1_000;
 /// Maximum number of subscriptions per message; a node with more gets several messages.
 pub(super) const TARGETS_MAX: usize = BURST_TARGETS_MAX - 1;
-/// Maximum number of messages in a burst.
-pub(super) const BURST_MESSAGES_MAX: usize = 512;
-/// Payloads up to this size are copied, so that they do not keep their whole frame in memory.
+/// The largest payload that is copied out of its tick.
 const COPIED_MAX: usize = 4_096;
 /// Maximum size of a stored message without its content.
 const KEPT_BYTES: usize = 8 + 1 + NODE_ID_BYTES_MAX;
@@ -547,16 +533,34 @@ mod tests {
             origin: Incarnation(0x1122),
             position: Some(position),
             targets: vec![(3, SentCounts { sent: 8, dropped: 2 })],
+            selections: Vec::new(),
             from: Some("ada".parse().unwrap()),
             contents: vec![content.clone()],
         };
         let origin = envelope.origin;
         let from = envelope.from.as_ref();
-        let sent = PublishEnvelope::encode(origin, position, &envelope.targets, from, &content);
-        let mut burst =
-            BytesMut::from(PublishEnvelope::head(origin, position, &envelope.targets, from));
-        (0..2).for_each(|_| content.put_in_burst(&mut burst));
-        let burst = burst.freeze();
+        let head = PublishEnvelope::head(origin, position, &envelope.targets, from);
+        let sent = Bytes::from([&head[..], &content.encode()].concat());
+        let entry = Entry {
+            format: content.format,
+            subject: b"a.b",
+            headers: &[],
+            payload: &content.payload,
+        };
+        let mut burst = head.to_vec();
+        (0..2).for_each(|_| entry.put(0, &mut burst));
+        let mut selected = head;
+        PublishEnvelope::put_selections(&mut selected, &[Selection::only(1)]);
+        let mut selected = selected.to_vec();
+        let headers = Headers::from_pairs([("k", "v")]).unwrap();
+        entry.put(0, &mut selected);
+        Entry { headers: headers.as_bytes(), ..entry }.put(0, &mut selected);
+        let decoded = PublishEnvelope::decode_burst(selected.clone().into()).unwrap();
+        assert_eq!(
+            (decoded.selections, &decoded.contents[1].headers),
+            (vec![Selection::only(1)], &headers)
+        );
+        let burst = Bytes::from(burst);
         assert_eq!(
             PublishEnvelope::decode_burst(burst.clone()).unwrap().contents,
             vec![content.clone(); 2]
@@ -580,6 +584,7 @@ mod tests {
             ("unknown", Answer::Unknown.encode()),
             ("message", sent.clone()),
             ("burst", burst),
+            ("selected", selected.into()),
             ("receipt", acknowledgement.encode()),
             ("relay", content.encode()),
             ("kept", kept.encode()),

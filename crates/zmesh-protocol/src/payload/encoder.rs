@@ -7,6 +7,7 @@
 //!
 //! Pure. Invariant: the output is a single value within the limits of [`super::check`].
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::mem;
 use std::panic::Location;
@@ -14,13 +15,19 @@ use std::panic::Location;
 use rmp::Marker;
 use rmp::encode::{self, ByteBuf, ValueWriteError};
 use serde::ser::{self, Serialize, Serializer};
+use zmesh_base::buffers::{self, REUSED_BYTES_MIN};
 
 use super::{DEPTH_MAX, ELEMENTS_MAX, PayloadError, typed_text};
 
 /// The minimum length at which a sequence of `u8` is packed into a byte string.
 const PACKED_MIN: usize = 4 * 1024;
-/// Initial capacity of the buffer: enough for most values.
-const USUAL_BYTES: usize = 128;
+/// The space that a buffer gets for whatever follows a large string.
+const TRAILING_BYTES: usize = 256;
+
+thread_local! {
+    /// The buffer in which small values are written, so that each needs one allocation of its size.
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// Writes one value.
 #[derive(Default)]
@@ -42,8 +49,11 @@ impl Encoder {
     /// element. With `packs_bytes`, a long `Vec<u8>` is written as a byte string instead. Any type
     /// that expects a sequence can decode a byte string, unless serde buffers the value first, as
     /// it does for tagged enums.
+    #[inline]
     pub(super) fn new(packs_bytes: bool) -> Self {
-        Self { out: ByteBuf::with_capacity(USUAL_BYTES), packs_bytes, ..Self::default() }
+        // A thread that is ending has no buffer.
+        let scratch = SCRATCH.try_with(Cell::take).unwrap_or_default();
+        Self { out: ByteBuf::from_vec(scratch), packs_bytes, ..Self::default() }
     }
 
     /// Returns the value's bytes.
@@ -52,7 +62,34 @@ impl Encoder {
         value: &T,
     ) -> Result<Vec<u8>, PayloadError> {
         value.serialize(&mut self)?;
-        Ok(self.out.into_vec())
+        Ok(self.finish())
+    }
+
+    #[inline]
+    fn finish(self) -> Vec<u8> {
+        let mut written = self.out.into_vec();
+        if written.len() >= REUSED_BYTES_MIN {
+            return written;
+        }
+        let exact = written.clone();
+        written.clear();
+        let _is_ending = SCRATCH.try_with(|scratch| scratch.set(written));
+        exact
+    }
+
+    /// Appends the contents of a string or byte string.
+    #[inline]
+    fn append(&mut self, contents: &[u8]) {
+        let out = self.out.as_mut_vec();
+        // The first large string gets a reused buffer. After that, the buffer grows as usual.
+        if contents.len() >= REUSED_BYTES_MIN && out.len() < REUSED_BYTES_MIN {
+            let before = mem::replace(
+                out,
+                buffers::with_capacity(out.len() + contents.len() + TRAILING_BYTES),
+            );
+            out.extend_from_slice(&before);
+        }
+        out.extend_from_slice(contents);
     }
 
     /// Writes a 128-bit number. Beyond MessagePack's integers of 64 bits, it is a byte string.
@@ -302,13 +339,13 @@ impl<'a> Serializer for &'a mut Encoder {
 
     fn serialize_str(self, value: &str) -> Result<(), PayloadError> {
         Header::Text.write(&mut self.out, value.len())?;
-        self.out.as_mut_vec().extend_from_slice(value.as_bytes());
+        self.append(value.as_bytes());
         Ok(())
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), PayloadError> {
         Header::Bytes.write(&mut self.out, value.len())?;
-        self.out.as_mut_vec().extend_from_slice(value);
+        self.append(value);
         Ok(())
     }
 

@@ -6,6 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 
 use super::address::is_ipv6;
 
+/// Connections that may wait to be accepted. With the usual 128, nodes that start together would
+/// repeat their SYN for seconds.
+pub(super) const BACKLOG: i32 = 4_096;
 /// How many ephemeral ports to try, in case the chosen one is already in use for IPv4.
 const PORTS_TRIED: usize = 8;
 
@@ -45,6 +48,9 @@ pub(super) fn tcp(host: &str, port: u16) -> io::Result<(Vec<TcpListener>, u16)> 
         let mut listeners = vec![first];
         if socket_addr.ip() == Ipv6Addr::UNSPECIFIED && is_only_ipv6(&listeners[0])? {
             listeners.push(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?);
+        }
+        for listener in &listeners {
+            socket2::SockRef::from(listener).listen(BACKLOG)?;
         }
         Ok((listeners, port))
     };

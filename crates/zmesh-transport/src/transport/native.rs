@@ -590,14 +590,18 @@ impl Transport for NativeTransport {
     }
 
     fn send(&mut self, route: Route, message: &Bytes) -> Result<(), SendError> {
-        let bytes = message.len();
+        self.send_pieces(route, message, &Bytes::new())
+    }
+
+    fn send_pieces(&mut self, route: Route, head: &Bytes, tail: &Bytes) -> Result<(), SendError> {
+        let bytes = head.len() + tail.len();
         let max = self.options.message_bytes_max;
         if bytes > max {
             return Err(SendError::TooLarge { bytes, max });
         }
         let id = self.connection_of(route).ok_or(SendError::NotConnected)?;
         let connection = self.connections.get_mut(&id).ok_or(SendError::NotConnected)?;
-        connection.send(message, &self.options)?;
+        connection.send(head, tail, &self.options)?;
         self.counters.sent += 1;
         self.mark_unflushed(id);
         Ok(())

@@ -119,7 +119,7 @@ fn request_times_out_at_its_deadline() {
     let now = world.now;
     for _ in 0..2 {
         let core = &mut world.nodes[1].core;
-        core.reply(now, delivery.reply_to(), Format::Raw, b"late");
+        core.reply(now, delivery.reply_to(), Format::Raw, &"late".into());
     }
     world.settle();
     assert_eq!(world.counters(0).late_replies, 2, "late, and late again");
@@ -323,7 +323,7 @@ fn reply_over_the_limit_becomes_an_error_that_names_it() {
     world.settle();
     let delivery = world.nodes[1].deliveries[0].clone();
     let now = world.now;
-    let large = vec![0; 64 * 1024 + 1];
+    let large = vec![0; 64 * 1024 + 1].into();
     world.nodes[1].core.reply(now, delivery.reply_to(), Format::Raw, &large);
     world.settle();
     let Some((1, Some(RequestError::Handler { code, message, .. }))) = errors(&world, 0).pop()

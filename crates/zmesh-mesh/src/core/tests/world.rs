@@ -272,7 +272,8 @@ impl World {
                 | Output::Interrupted(_)
                 | Output::Lost { .. }
                 | Output::RightsChanged(_)
-                | Output::TunnelClosed => {}
+                | Output::RouteClosed
+                | Output::WindowOpened => {}
                 Output::Dial { link, address, routing_id, .. } => {
                     sim.dials.push(Dial { link, address, routing_id, connections: 0 });
                 }
@@ -293,9 +294,9 @@ impl World {
             let result = if self.nodes[node].full {
                 Err(SendError::Full)
             } else {
-                self.transmit(node, outbound.route, &outbound.frame)
+                self.transmit(node, outbound.route, &outbound.whole())
             };
-            self.bytes += outbound.frame.len();
+            self.bytes += outbound.frame.len() + outbound.tail.len();
             busy |= result != Err(SendError::Full);
             self.nodes[node].core.sent(self.now, outbound, result);
         }

@@ -3,8 +3,8 @@
 use zmesh_base::error::ErrorCode;
 use zmesh_protocol::pattern::Verb;
 
-use super::Dispatcher;
-use super::job::HandlerJob;
+use super::job::{Callee, HandlerJob};
+use super::{Dispatcher, may_serve};
 use crate::call::served::Addressee;
 use crate::error::HandlerError;
 use crate::handler::Call;
@@ -14,24 +14,18 @@ use crate::message::Inbound;
 impl Dispatcher {
     pub(super) fn deliver_addressed(&mut self, mut delivery: Inbound) {
         let reply_to = delivery.reply_to();
-        let deadline = delivery.deadline;
         let (handler, stream) = match self.unwrap(&mut delivery) {
             Ok(found) => found,
-            Err(error) => return self.outcomes.push((reply_to, Err(error))),
+            Err(error) => return self.answer_with(reply_to, Err(error)),
         };
         if handler.needs > delivery.sender.role() {
-            return self.forbidden(reply_to, &delivery);
+            return self.answer_with(reply_to, Err(self.role_error(&delivery)));
         }
         let mut call = Call::new(&self.node, Verb::Request, delivery);
         call.peer.stream = Some(stream);
         // The handler applies the middleware itself, before it encodes its reply.
-        let order = handler.order;
-        let handler = handler.call;
-        let middleware = None;
-        self.submit(
-            order,
-            HandlerJob { handler, call, middleware, reply_to, deadline, receipt: None },
-        );
+        let callee = Callee { handler: handler.call, middleware: None };
+        self.starter.submit(handler.order, &callee, HandlerJob { call, receipt: None });
     }
 
     /// Replaces subject and payload by those of the call, and returns its handler and stream id.
@@ -45,7 +39,7 @@ impl Dispatcher {
             return Err(HandlerError::draining());
         }
         let bytes = payload.len();
-        let max = self.payload_bytes_max;
+        let max = self.node.payload_bytes_max();
         if bytes > max {
             let message = format!("payload of {bytes} bytes is over the limit of {max}");
             return Err(HandlerError::new(ErrorCode::PayloadTooLarge, message));
@@ -55,7 +49,7 @@ impl Dispatcher {
         let server = registry.served.handler(to.offer).filter(|(pattern, handler)| {
             to.incarnation == self.node.incarnation()
                 && pattern.matches(subject.as_str())
-                && self.may_serve(handler, subject.as_str())
+                && may_serve(&self.shared, &self.policy, handler, subject.as_str())
         });
         let Some((_, handler)) = server else {
             return Err(HandlerError::declined(format!("no handler for {}", subject.as_str())));

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use super::job::{Callee, HandlerJob};
 use super::runner::{Arrivals, HandlerRunner, weight};
-use super::{BusyQueues, QueueId, QueuedJob};
-use crate::handler::queue::HandlerQueue;
+use super::waiting::{BusyQueues, Claim, Queue, QueueId, QueuedJob, Tracking};
 use crate::handler::registry::Order;
+use crate::handler::unfinished::Key;
 
 /// The runners of a node.
 pub(super) struct Handoff {
@@ -25,11 +26,14 @@ pub(super) struct Handoff {
     /// The messages that this runner has not been given yet, and their weight.
     batch: VecDeque<QueuedJob>,
     weight: usize,
+    /// What the last of them share, and the requests among those.
+    claim: Option<Arc<Claim>>,
+    requests: Vec<Key>,
 }
 
 impl Handoff {
-    /// `payload_bytes_max` is the node's limit on the payloads that wait for handlers.
-    pub(super) fn new(backlog: BusyQueues, payload_bytes_max: usize) -> Self {
+    pub(super) fn new(backlog: BusyQueues) -> Self {
+        let payload_bytes_max = backlog.shared.payloads.limits().total_bytes_max;
         Self {
             backlog,
             arrivals: Arc::new(Arrivals::new(payload_bytes_max)),
@@ -37,33 +41,63 @@ impl Handoff {
             runner: None,
             batch: VecDeque::new(),
             weight: 0,
+            claim: None,
+            requests: Vec::new(),
         }
     }
 
     /// Adds a message for the runner of `queue`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(
         &mut self,
         order: Order,
         id: &QueueId,
-        queue: &Arc<HandlerQueue<QueuedJob>>,
-        message: QueuedJob,
+        queue: &Arc<Queue>,
+        callee: &Callee,
+        job: HandlerJob,
     ) {
         if !self.runner.as_ref().is_some_and(|runner| runner.feeds(queue)) {
-            self.flush();
-            let runner = self.runners.entry(id.clone()).or_insert_with(|| {
-                let backlog = self.backlog.clone();
-                let arrivals = Arc::clone(&self.arrivals);
-                Arc::new(HandlerRunner::new(backlog, arrivals, order, Arc::clone(queue)))
-            });
-            self.runner = Some(Arc::clone(runner));
+            self.select(order, id, queue);
         }
-        self.weight += weight(&message);
-        self.batch.push_back(message);
+        let claim = match &self.claim {
+            Some(claim) if claim.callee.is(&callee.handler, callee.middleware.as_ref()) => claim,
+            _ => self.begin_claim(callee),
+        };
+        let claim = Arc::clone(claim);
+        if !job.is_tick() {
+            self.requests.push((job.call.peer.route, job.call.peer.request));
+        }
+        self.weight += weight(&job);
+        self.batch.push_back(QueuedJob { job, held: None, claim });
+    }
+
+    fn select(&mut self, order: Order, id: &QueueId, queue: &Arc<Queue>) {
+        self.flush();
+        let runner = self.runners.entry(id.clone()).or_insert_with(|| {
+            let backlog = self.backlog.clone();
+            let arrivals = Arc::clone(&self.arrivals);
+            Arc::new(HandlerRunner::new(backlog, arrivals, order, Arc::clone(queue)))
+        });
+        self.runner = Some(Arc::clone(runner));
+    }
+
+    fn begin_claim(&mut self, callee: &Callee) -> &Arc<Claim> {
+        self.end_claim();
+        let tracking = Tracking::Batch(self.backlog.shared.unfinished.hold_batch());
+        self.claim.insert(Arc::new(Claim { callee: callee.clone(), tracking }))
+    }
+
+    fn end_claim(&mut self) {
+        if let Some(claim) = self.claim.take()
+            && let Tracking::Batch(hold) = &claim.tracking
+        {
+            hold.covers(self.requests.drain(..).collect());
+        }
     }
 
     /// Passes the batch to its runner.
     pub(super) fn flush(&mut self) {
+        self.end_claim();
         if !self.batch.is_empty()
             && let Some(runner) = &self.runner
         {

@@ -3,68 +3,140 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::Bytes;
-use zmesh_base::error::ErrorCode;
 use zmesh_base::{RequestId, Time};
-use zmesh_protocol::payload::Format;
 
-use crate::core::Core;
+use super::receipts::Receipt;
 use crate::error::HandlerError;
 use crate::handler::context::Context as Inherited;
 use crate::handler::{Call, HandlerFn, HandlerFuture, Middleware, Next, Outcome};
 use crate::lifecycle::panic_message;
 use crate::message::ReplyTo;
-use crate::shared::{Shared, Ticket};
+use crate::shared::Shared;
 use crate::trace::Span;
 
-/// A message for one handler.
-pub(super) struct HandlerJob {
+/// Quick tick handlers cost less than a reading of the clock, so only one of this many is timed.
+pub(super) const TIMED_EVERY: u32 = 8;
+
+/// A handler with its middleware.
+#[derive(Clone)]
+pub(super) struct Callee {
     pub(super) handler: HandlerFn,
-    pub(super) call: Call,
     pub(super) middleware: Option<Arc<[Arc<dyn Middleware>]>>,
-    pub(super) reply_to: ReplyTo,
-    pub(super) deadline: Option<Time>,
-    /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the
-    /// job is discarded.
-    pub(super) receipt: Option<Arc<TickAck>>,
+}
+
+impl Callee {
+    #[inline]
+    pub(super) fn is(
+        &self,
+        handler: &HandlerFn,
+        middleware: Option<&Arc<[Arc<dyn Middleware>]>>,
+    ) -> bool {
+        let address = |all: &Arc<[_]>| Arc::as_ptr(all).addr();
+        Arc::ptr_eq(&self.handler, handler)
+            && self.middleware.as_ref().map(address) == middleware.map(address)
+    }
+
+    #[inline(always)]
+    fn call(&self, shared: &Shared, call: Call) -> HandlerFuture {
+        let handler = &self.handler;
+        let Some(all) = &self.middleware else {
+            // A handler may also panic before it returns its future.
+            return catch_unwind(AssertUnwindSafe(|| handler(call))).unwrap_or_else(|panic| {
+                Box::pin(std::future::ready(note_panic(shared, panic.as_ref())))
+            });
+        };
+        // The middleware runs inside the poll, where panics are caught.
+        let next = Next::new(Arc::clone(all), Arc::clone(handler));
+        Box::pin(async { next.run(call).await })
+    }
+}
+
+/// A message for a handler.
+pub(super) struct HandlerJob {
+    pub(super) call: Call,
+    /// Set for a flow-controlled tick.
+    pub(super) receipt: Option<Receipt>,
+}
+
+/// How far a handler has got at its first poll.
+pub(super) enum Progress {
+    /// It has completed. The time is known only for an application's request.
+    Done(Outcome, Option<Time>),
+    Pending(RunningHandler),
 }
 
 impl HandlerJob {
     /// The bytes that count against the total limit. System handlers have their own limits, and a
     /// slow application must not starve them.
+    #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         if self.is_system() { 0 } else { self.call.payload.len() }
     }
 
+    #[inline]
     pub(super) fn is_system(&self) -> bool {
         self.call.peer.subject.is_system()
     }
 
-    #[inline(always)]
-    pub(super) fn start(self, shared: &Shared, now: Option<Time>) -> RunningHandler {
+    #[inline]
+    pub(super) fn is_tick(&self) -> bool {
+        self.call.peer.request == RequestId::NONE
+    }
+
+    #[inline]
+    pub(super) fn reply_to(&self) -> ReplyTo {
+        let peer = &self.call.peer;
         let is_system = self.is_system();
-        let is_counted = self.reply_to.request != RequestId::NONE && !is_system;
+        // An addressed call has arrived in a system message.
+        let system = is_system || peer.stream.is_some();
+        ReplyTo { route: peer.route, request: peer.request, system, is_paced: !is_system }
+    }
+
+    /// Makes the receipt independent of who drops the job.
+    pub(super) fn guard_receipt(&mut self, shared: &Arc<Shared>) {
+        if let Some(receipt) = &mut self.receipt {
+            receipt.guard(shared, self.call.peer.route);
+        }
+    }
+
+    /// Takes the id to acknowledge, unless the receipt is sent by itself.
+    #[inline]
+    pub(super) fn take_due_receipt(&mut self) -> Option<RequestId> {
+        let Some(Receipt::Due(id)) = self.receipt else { return None };
+        self.receipt = None;
+        Some(id)
+    }
+
+    /// Runs the handler until its first await. If it is pending, a task has to poll it again.
+    #[inline(always)]
+    pub(super) fn start(self, callee: &Callee, shared: &Shared, now: Option<Time>) -> Progress {
+        debug_assert!(!matches!(self.receipt, Some(Receipt::Due(_))), "the caller has taken it");
+        let is_system = self.is_system();
+        let is_counted = !self.is_tick() && !is_system;
         let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
-        let handler = self.handler;
         let span = Span::handler(&self.call);
         // System handlers pass nothing on: the services have timeouts of their own.
         let peer = &self.call.peer;
-        let has_context = !is_system && (self.deadline.is_some() || !peer.headers().is_empty());
+        let has_context = !is_system && Inherited::is_any(peer.deadline, peer.headers());
         let context = has_context.then(|| peer.context());
-        let begin = || match self.middleware {
-            // A handler may also panic before it returns its future.
-            None => catch_unwind(AssertUnwindSafe(|| handler(self.call))).unwrap_or_else(|panic| {
-                let outcome = note_panic(shared, panic.as_ref());
-                Box::pin(std::future::ready(outcome))
-            }),
-            // The middleware runs inside the poll, where panics are caught.
-            Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
-        };
-        let future = span.within(|| Inherited::enter(context.as_ref(), begin));
-        RunningHandler { future: span.around(future), began, context }
+        let Self { call, receipt } = self;
+        drop(receipt);
+        let (future, polled) = Inherited::enter(context.as_ref(), || {
+            let future = span.within(|| callee.call(shared, call));
+            let mut future = span.around(future);
+            let polled = poll_caught(shared, &mut future, &mut Context::from_waker(Waker::noop()));
+            (future, polled)
+        });
+        match polled {
+            Poll::Ready(outcome) => {
+                let ended = began.map(|began| record(shared, began, &outcome));
+                Progress::Done(outcome, ended)
+            }
+            Poll::Pending => Progress::Pending(RunningHandler { future, began, context }),
+        }
     }
 }
 
@@ -77,66 +149,38 @@ pub(super) struct RunningHandler {
 }
 
 impl RunningHandler {
-    /// Polls the handler and converts a panic into an error. Records a request's duration, and
-    /// returns its end time.
-    pub(super) fn poll(
-        &mut self,
-        shared: &Shared,
-        cx: &mut Context<'_>,
-    ) -> Poll<(Outcome, Option<Time>)> {
-        let poll = || Inherited::enter(self.context.as_ref(), || self.future.as_mut().poll(cx));
-        // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its
-        // broken state.
-        let outcome = match catch_unwind(AssertUnwindSafe(poll)) {
-            Ok(poll) => ready!(poll),
-            Err(panic) => note_panic(shared, panic.as_ref()),
-        };
-        let ended = self.began.map(|began| {
-            let now = shared.clock.now();
-            shared.handled.record(now - began);
-            if outcome.is_err() {
-                shared.handler_errors.fetch_add(1, Ordering::Relaxed);
-            }
-            now
-        });
-        Poll::Ready((outcome, ended))
+    pub(super) fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<Outcome> {
+        let poll = || poll_caught(shared, &mut self.future, cx);
+        let outcome = ready!(Inherited::enter(self.context.as_ref(), poll));
+        if let Some(began) = self.began {
+            record(shared, began, &outcome);
+        }
+        Poll::Ready(outcome)
     }
 }
 
+/// Polls a handler, and converts a panic into an error.
+#[inline]
+fn poll_caught(shared: &Shared, future: &mut HandlerFuture, cx: &mut Context<'_>) -> Poll<Outcome> {
+    // A future that panicked is never polled again, so `AssertUnwindSafe` cannot expose its broken
+    // state.
+    catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx)))
+        .unwrap_or_else(|panic| Poll::Ready(note_panic(shared, panic.as_ref())))
+}
+
+/// Records the duration and the outcome of a request, and returns the time.
+#[inline]
+fn record(shared: &Shared, began: Time, outcome: &Outcome) -> Time {
+    let now = shared.clock.now();
+    shared.handled.record(now - began);
+    if outcome.is_err() {
+        shared.handler_errors.fetch_add(1, Ordering::Relaxed);
+    }
+    now
+}
+
+#[cold]
 fn note_panic(shared: &Shared, panic: &(dyn Any + Send)) -> Outcome {
     shared.with(|core, _| core.counters_mut().handler_panics += 1);
     Err(HandlerError::failed(format!("the handler panicked: {}", panic_message(panic))))
-}
-
-/// Acknowledges a flow-controlled tick once all its handlers have started.
-pub(super) struct TickAck {
-    pub(super) shared: Arc<Shared>,
-    pub(super) reply_to: ReplyTo,
-    pub(super) dropped: AtomicBool,
-}
-
-impl Drop for TickAck {
-    fn drop(&mut self) {
-        let outcome = if self.dropped.load(Ordering::Relaxed) {
-            Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full"))
-        } else {
-            Ok((Format::Raw, Bytes::new()))
-        };
-        finish(&self.shared, self.reply_to, outcome);
-    }
-}
-
-pub(super) fn finish(shared: &Shared, reply_to: ReplyTo, outcome: Outcome) {
-    shared.with(|core, now| reply(core, now, reply_to, outcome));
-}
-
-pub(super) fn reply(core: &mut Core<Ticket>, now: Time, to: ReplyTo, outcome: Outcome) {
-    match (to.request, outcome) {
-        (RequestId::NONE, Ok(_)) => {}
-        (RequestId::NONE, Err(error)) => core.tick_failed(now, to.route, &error),
-        (_, Ok((format, payload))) => core.reply(now, to, format, &payload),
-        (request, Err(error)) => {
-            core.reply_error(now, to.route, request, error.code, &error.message);
-        }
-    }
 }

@@ -23,11 +23,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use zmesh_base::{RequestId, Time};
 
-use super::{
-    BusyQueues, Hold, Outcome, QueuedJob, ReplyTo, StartedHandler, complete, reply, start_next,
+use super::job::{HandlerJob, Progress, TIMED_EVERY};
+use super::receipts::Receipts;
+use super::replies::reply;
+use super::waiting::{
+    BusyQueues, Claim, Queue, QueuedJob, StartedHandler, Work, may_start, put_aside,
 };
-use crate::handler::queue::HandlerQueue;
+use crate::handler::Outcome;
 use crate::handler::registry::{Order, SHARED_QUEUE};
+use crate::message::ReplyTo;
 use crate::shared::blocked_worker;
 
 /// The longest time that a handler blocks its runner before another task takes over.
@@ -39,6 +43,8 @@ const SLOW: Duration = Duration::from_micros(500);
 const AVERAGE_OF: u32 = 8;
 /// How long a task starts one handler after another before it yields.
 const RUN_MAX: Duration = SLOW;
+/// While tick handlers take less than this, the clock is read only after [`TIMED_EVERY`] of them.
+const QUICK: Duration = Duration::from_micros(20);
 /// A reply that has waited this long is sent without waiting for the next handler.
 const LINGER: Duration = Duration::from_micros(100);
 /// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
@@ -55,7 +61,7 @@ pub(super) struct HandlerRunner {
     backlog: BusyQueues,
     arrivals: Arc<Arrivals>,
     order: Order,
-    queue: Arc<HandlerQueue<QueuedJob>>,
+    queue: Arc<Queue>,
     state: Mutex<State>,
 }
 
@@ -79,6 +85,7 @@ struct State {
     quick_at: Option<Time>,
     /// The replies that wait for the rest of their burst, oldest first.
     replies: Vec<Reply>,
+    receipts: Receipts,
 }
 
 struct Reply {
@@ -87,15 +94,7 @@ struct Reply {
     to: ReplyTo,
     outcome: Outcome,
     /// Keeps a drain waiting until the reply is sent.
-    hold: Hold,
-}
-
-/// The work that is left for the holder of a slot.
-enum RemainingWork {
-    /// A handler that has to wait.
-    Pending(StartedHandler),
-    /// A message whose handler has not started.
-    Waiting(QueuedJob),
+    claim: Arc<Claim>,
 }
 
 impl HandlerRunner {
@@ -103,7 +102,7 @@ impl HandlerRunner {
         backlog: BusyQueues,
         arrivals: Arc<Arrivals>,
         order: Order,
-        queue: Arc<HandlerQueue<QueuedJob>>,
+        queue: Arc<Queue>,
     ) -> Self {
         Self { backlog, arrivals, order, queue, state: Mutex::default() }
     }
@@ -113,7 +112,7 @@ impl HandlerRunner {
         self.state.lock().is_running
     }
 
-    pub(super) fn feeds(&self, queue: &Arc<HandlerQueue<QueuedJob>>) -> bool {
+    pub(super) fn feeds(&self, queue: &Arc<Queue>) -> bool {
         Arc::ptr_eq(&self.queue, queue)
     }
 
@@ -121,6 +120,9 @@ impl HandlerRunner {
     pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<QueuedJob>, weight: usize) {
         self.arrivals.weight.fetch_add(weight, Ordering::SeqCst);
         let mut state = self.state.lock();
+        if state.messages.is_empty() {
+            std::mem::swap(&mut state.messages, messages);
+        }
         state.messages.append(messages);
         if std::mem::replace(&mut state.is_running, true) {
             return;
@@ -137,7 +139,9 @@ impl HandlerRunner {
 
     /// Takes messages until none is left or another task has taken over.
     async fn run(self: Arc<Self>, generation: u64) {
-        while let Some(message) = self.take(generation) {
+        while let Some(mut message) = self.take(generation) {
+            // The flush ends the cover of the runner's own limit.
+            message.held = Some(self.backlog.shared.payloads.hold(message.job.held_bytes()));
             self.flush();
             // The tasks that this worker has woken must not wait for a handler.
             blocked_worker::requeue().await;
@@ -154,7 +158,7 @@ impl HandlerRunner {
             let (rest, is_current) = if self.begin_unless_slow() {
                 (self.start(message, Some(generation)), self.end(generation))
             } else {
-                (Some(RemainingWork::Waiting(message)), true)
+                (Some(Work::Waiting(message)), true)
             };
             if let Some(rest) = rest {
                 tokio::spawn(Arc::clone(&self).keep_slot(rest));
@@ -177,7 +181,7 @@ impl HandlerRunner {
     /// Whether a tick would be dropped although its handler is quick.
     fn must_wait(&self, QueuedJob { job, .. }: &QueuedJob) -> bool {
         let quick_at = self.state.lock().quick_at;
-        job.reply_to.request == RequestId::NONE
+        job.is_tick()
             && quick_at.is_some_and(|at| self.backlog.shared.clock.now() < at + PREEMPTION_MAX)
             && self.queue.is_full(&job.call.peer.node, job.call.payload.len())
     }
@@ -202,15 +206,15 @@ impl HandlerRunner {
     }
 
     /// Does the rest of a slot's work away from the runner's task, until no message waits for it.
-    async fn keep_slot(self: Arc<Self>, first: RemainingWork) {
+    async fn keep_slot(self: Arc<Self>, first: Work) {
         let mut next = Some(first);
         while let Some(rest) = next {
             next = match rest {
-                RemainingWork::Pending(started) => {
-                    let waiting = complete(&self.backlog.shared, &self.queue, started, true);
-                    waiting.await.map(RemainingWork::Waiting)
+                Work::Pending(started) => {
+                    let waiting = started.complete(&self.backlog.shared, &self.queue, true);
+                    waiting.await.map(Work::Waiting)
                 }
-                RemainingWork::Waiting(message) => {
+                Work::Waiting(message) => {
                     blocked_worker::requeue().await;
                     let rest = self.start(message, None);
                     self.flush();
@@ -223,45 +227,64 @@ impl HandlerRunner {
     /// Runs the handler of a message that holds a slot until its first await, and the handlers of
     /// further messages while they complete immediately. The runner's task passes its `generation`.
     /// The caller flushes afterwards.
-    fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<RemainingWork> {
+    fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<Work> {
         let shared = &self.backlog.shared;
         let queue = &self.queue;
         let mut began = shared.clock.now();
         let until = began + RUN_MAX;
         let mut last_subject = None;
+        let mut untimed_left = 0;
         loop {
-            let subject = &message.job.call.peer.subject;
+            if !may_start(shared, &message.job, began) {
+                put_aside(shared, queue, message, began);
+                message = queue.pop()?;
+                continue;
+            }
+            let QueuedJob { mut job, held, claim } = message;
+            let subject = &job.call.peer.subject;
             if self.order.queue == SHARED_QUEUE && last_subject.as_ref() != Some(subject) {
                 queue.continues(subject.clone());
                 last_subject = Some(subject.clone());
             }
-            let (started, poll) = blocked_worker::in_handler(|| {
-                let mut started = start_next(shared, queue, message)?;
-                let poll = started.future.poll(shared, &mut Context::from_waker(Waker::noop()));
-                Some((started, poll))
-            })?;
-            let now = shared.clock.now();
-            let Poll::Ready((outcome, _)) = poll else {
-                let mut state = self.state.lock();
-                state.record(now - began);
-                state.quick_at = None;
-                return Some(RemainingWork::Pending(started));
+            let receipt = job.take_due_receipt();
+            let reply_to = job.reply_to();
+            let bytes = job.held_bytes();
+            let start = || job.start(&claim.callee, shared, Some(began));
+            let (outcome, ended) = match blocked_worker::in_handler(start) {
+                Progress::Done(outcome, ended) => (outcome, ended),
+                Progress::Pending(future) => {
+                    let started = StartedHandler::new(shared, future, reply_to, bytes);
+                    let mut state = self.state.lock();
+                    state.record(shared.clock.now() - began);
+                    state.quick_at = None;
+                    state.receipts.add(reply_to.route, receipt);
+                    return Some(Work::Pending(started));
+                }
             };
-            let StartedHandler { future, reply_to, held, hold } = started;
-            drop((future, held));
+            drop(held);
+            let ended = ended.or_else(|| (untimed_left == 0).then(|| shared.clock.now()));
             let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
-            let reply = is_answered.then(move || Reply { began, to: reply_to, outcome, hold });
-            // Without budget, the next handler would be pending at its first await.
-            let continues = now < until && tokio::task::coop::has_budget_remaining();
+            let reply = is_answered.then(move || Reply { began, to: reply_to, outcome, claim });
             let mut state = self.state.lock();
-            state.completed(began, now);
-            began = now;
+            state.receipts.add(reply_to.route, receipt);
+            if let Some(now) = ended {
+                state.completed(began, now);
+                began = now;
+                let is_quick = state.average < QUICK && state.replies.is_empty() && !is_answered;
+                untimed_left = if is_quick { TIMED_EVERY - 1 } else { 0 };
+            } else {
+                untimed_left -= 1;
+            }
+            // Without budget, the next handler would be pending at its first await.
+            let continues = began < until && tokio::task::coop::has_budget_remaining();
             let oldest = state.replies.first().or(reply.as_ref());
-            let is_due = oldest.is_some_and(|oldest| now - oldest.began > LINGER);
+            let is_due = oldest.is_some_and(|oldest| began - oldest.began > LINGER);
             // No message waits in the queue while the runner's task holds a slot that it found free.
             let keeps_slot = continues && !is_due && generation == Some(state.generation);
             if keeps_slot && let Some(next) = state.begin_next() {
-                state.replies.extend(reply);
+                if let Some(reply) = reply {
+                    state.replies.push(reply);
+                }
                 message = next;
                 continue;
             }
@@ -271,7 +294,7 @@ impl HandlerRunner {
                 (Some(waiting), None) if continues => message = waiting,
                 (waiting, reply) => {
                     self.state.lock().replies.extend(reply);
-                    return waiting.map(RemainingWork::Waiting);
+                    return waiting.map(Work::Waiting);
                 }
             }
         }
@@ -281,22 +304,24 @@ impl HandlerRunner {
     /// taken. Either may wake the driver on this worker, so the caller yields before any handler.
     fn flush(&self) {
         let mut state = self.state.lock();
-        let replies = std::mem::take(&mut state.replies);
+        let replies = Vec::from_iter(state.replies.drain(..));
+        let mut receipts = std::mem::take(&mut state.receipts);
         let taken = std::mem::take(&mut state.taken);
         drop(state);
         self.arrivals.remove(taken);
-        if replies.is_empty() {
+        if replies.is_empty() && receipts.is_empty() {
             return;
         }
-        // The holds end after the core is unlocked, and only once it has the replies.
-        let mut holds = Vec::with_capacity(replies.len());
-        self.backlog.shared.with(|core, now| {
-            for Reply { to, outcome, hold, .. } in replies {
+        // The claims end after the core is unlocked, and only once it has the replies.
+        let mut claims = Vec::with_capacity(replies.len());
+        self.backlog.shared.send(|core, now| {
+            receipts.send(core, now);
+            for Reply { to, outcome, claim, .. } in replies {
                 reply(core, now, to, outcome);
-                holds.push(hold);
+                claims.push(claim);
             }
         });
-        drop(holds);
+        drop(claims);
     }
 
     /// Replaces the runner's task whenever it stays in one handler for too long.
@@ -324,13 +349,15 @@ impl HandlerRunner {
 }
 
 impl State {
+    #[inline(always)]
     fn take(&mut self) -> Option<QueuedJob> {
         let message = self.messages.pop_front()?;
-        self.taken += weight(&message);
+        self.taken += weight(&message.job);
         Some(message)
     }
 
     /// Takes the next message for a task that has just left a handler, unless handlers are slow.
+    #[inline(always)]
     fn begin_next(&mut self) -> Option<QueuedJob> {
         self.starts += 1;
         if self.average <= SLOW { self.take() } else { None }
@@ -345,7 +372,10 @@ impl State {
     }
 
     fn record(&mut self, took: Duration) {
-        self.average = (self.average * (AVERAGE_OF - 1) + took.min(SLOW * AVERAGE_OF)) / AVERAGE_OF;
+        // All values are far below a second, and dividing a `Duration` is slow.
+        let took = took.min(SLOW * AVERAGE_OF).subsec_nanos();
+        let average = (self.average.subsec_nanos() * (AVERAGE_OF - 1) + took) / AVERAGE_OF;
+        self.average = Duration::new(0, average);
     }
 }
 
@@ -390,6 +420,7 @@ impl Arrivals {
     }
 }
 
-pub(super) fn weight(message: &QueuedJob) -> usize {
-    MESSAGE_WEIGHT + message.job.call.payload.len()
+#[inline]
+pub(super) fn weight(job: &HandlerJob) -> usize {
+    MESSAGE_WEIGHT + job.call.payload.len()
 }

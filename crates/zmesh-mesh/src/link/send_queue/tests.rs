@@ -1,13 +1,31 @@
 //! Tests of the send queues.
 
+use zmesh_protocol::payload::Format;
 use zmesh_transport::transport::LinkId;
 
 use super::*;
+use crate::wire::envelope::SHARED_BYTES_MAX;
 
 const LIMITS: QueueLimits = QueueLimits { messages_max: 2, bytes_max: 10, total_bytes_max: 12 };
 
 fn queued(bytes: usize) -> Queued {
     Queued::new(Bytes::from(vec![0; bytes]), Kind::Ping)
+}
+
+fn request(id: u64, payload: &[u8]) -> Outgoing<'_> {
+    Outgoing {
+        kind: Kind::Request,
+        format: Format::Raw,
+        code: 0,
+        sequence: 0,
+        request: RequestId(id),
+        from: Incarnation(1),
+        to: Incarnation(2),
+        time_left: None,
+        sent_ms: 0,
+        subject: "a",
+        payload,
+    }
 }
 
 fn route(number: u64) -> Route {
@@ -86,7 +104,7 @@ fn routes_take_turns() {
     let mut queues = SendQueues::default();
     for number in [1, 1, 1, 2] {
         queues.open(route(number));
-        queues.push(route(number), queued(frame::SHARED_BYTES_MAX));
+        queues.push(route(number), queued(SHARED_BYTES_MAX));
     }
     let order: Vec<Route> = std::iter::from_fn(|| {
         let next = queues.next_frame()?;
@@ -100,7 +118,7 @@ fn routes_take_turns() {
 /// A blocked route keeps its order and is skipped until it is writable.
 #[test]
 fn blocked_route_waits_and_keeps_its_order() {
-    for large in [0, frame::SHARED_BYTES_MAX] {
+    for large in [0, SHARED_BYTES_MAX] {
         let mut queues = SendQueues::default();
         queues.open(route(1));
         queues.push(route(1), queued(1 + large));
@@ -126,18 +144,23 @@ fn blocked_route_waits_and_keeps_its_order() {
 /// The messages of a lost frame are returned individually, since each has its own caller.
 #[test]
 fn messages_of_a_lost_frame_are_returned_individually() {
-    let mut queues = SendQueues::default();
-    queues.open(route(1));
-    for number in 1..=3 {
-        let message = Bytes::from(vec![0; 10]);
-        let request = RequestId(number);
-        queues.push(route(1), Queued { message, request, kind: Kind::Request });
+    for supports_batches in [false, true] {
+        let mut queues = SendQueues::default();
+        queues.open(route(1)).supports_batches = supports_batches;
+        for id in 1..=3 {
+            queues.push_message(route(1), request(id, b"x"), Message::of_system("a", b"x"), false);
+        }
+        let outbound = queues.next_frame().unwrap();
+        queues.push(route(1), queued(1));
+        let lost = queues.unsent(outbound);
+        assert_eq!(lost.len(), if supports_batches { 1 } else { 3 });
+        assert!(lost.iter().flat_map(Queued::requests).eq([1, 2, 3].map(RequestId)));
+        assert_eq!(
+            queues.next_frame().unwrap().frame.len(),
+            1,
+            "the later message is still queued"
+        );
     }
-    let outbound = queues.next_frame().unwrap();
-    queues.push(route(1), queued(1));
-    let lost: Vec<RequestId> = queues.unsent(outbound).iter().map(|lost| lost.request).collect();
-    assert_eq!(lost, [RequestId(1), RequestId(2), RequestId(3)]);
-    assert_eq!(queues.next_frame().unwrap().frame.len(), 1, "the later message is still queued");
 }
 
 /// A peer that opts in gets a large message in parts, in order, even after backpressure. A
@@ -146,9 +169,9 @@ fn messages_of_a_lost_frame_are_returned_individually() {
 fn large_message_is_sent_in_parts() {
     let mut queues = SendQueues::default();
     queues.open(route(1)).supports_parts = true;
-    let large = Bytes::from(vec![7; 2 * PART_BYTES_MAX + 1]);
-    let request = RequestId(1);
-    let message = || Queued { message: large.clone(), request, kind: Kind::Request };
+    let large = Draft::new(&request(1, &vec![7; 2 * PART_BYTES_MAX]), &Headers::new(), &[]);
+    let large = large.finish(&[]);
+    let message = || Queued::new(large.clone(), Kind::Request);
     for next in [queued(1), message(), queued(2)] {
         queues.push(route(1), next);
     }
@@ -174,8 +197,8 @@ fn large_message_is_sent_in_parts() {
     let begun = queues.next_frame().unwrap();
     queues.sent(&begun);
     let next = queues.next_frame().unwrap();
-    let lost: Vec<RequestId> = queues.unsent(next).iter().map(|queued| queued.request).collect();
-    assert_eq!(lost, [request]);
+    let lost: Vec<RequestId> = queues.unsent(next).iter().flat_map(Queued::requests).collect();
+    assert_eq!(lost, [RequestId(1)]);
     queues.push(route(1), message());
     assert!(queues.next_frame().unwrap().frame == first, "the next message starts at offset 0");
 }

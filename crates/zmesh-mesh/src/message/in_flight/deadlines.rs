@@ -4,22 +4,22 @@
 //! comparison, and a late or duplicate reply finds a newer generation. A ticket is the caller's
 //! per-request data: a channel in the node, a number in a test.
 //!
-//! Deadlines are kept in a heap. Completed requests are removed from the heap lazily: when they
-//! reach the top, or in bulk when they outnumber the live ones two to one. The requests of a lost
+//! Deadlines are kept in order. Those of completed requests are removed lazily: when they
+//! come first, or in bulk when they outnumber the live ones two to one. The requests of a lost
 //! link are found by scanning the slots. An index by link would slow down every request, and lost
 //! links are rare.
 //!
 //! Pure: time is passed in as `now`, and output order depends only on the calls. Invariants: the
-//! top of the heap, if any, is an in-flight request; every ticket is returned exactly once.
+//! first deadline, if any, is that of an in-flight request; every ticket is returned exactly once.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 
 use serde::Serialize;
 use zmesh_base::{RequestId, Time};
 use zmesh_transport::transport::Route;
 
-/// The number of completed requests that the heap always tolerates, so that a small heap is not
+/// The number of completed requests that the deadlines always tolerate, so that a few are not
 /// swept constantly.
 const STALE_MIN: usize = 64;
 
@@ -29,7 +29,7 @@ pub struct Requests<T> {
     slots: Vec<RequestSlot<T>>,
     /// Free slots. The most recently freed one is reused first, while it is still in the CPU cache.
     free: Vec<u32>,
-    deadlines: BinaryHeap<Reverse<(Time, RequestId)>>,
+    deadlines: Deadlines,
     limit: usize,
     first_generation: u32,
     counters: Counters,
@@ -45,7 +45,7 @@ impl<T> Requests<T> {
         Self {
             slots: Vec::new(),
             free: Vec::new(),
-            deadlines: BinaryHeap::new(),
+            deadlines: Deadlines::default(),
             limit: limit.min(u32::MAX as usize),
             first_generation: first_generation.max(1),
             counters: Counters::default(),
@@ -57,6 +57,7 @@ impl<T> Requests<T> {
     /// # Errors
     ///
     /// [`Full`] returns the ticket if the in-flight limit is reached.
+    #[inline]
     pub fn insert(
         &mut self,
         deadline: Time,
@@ -75,7 +76,7 @@ impl<T> Requests<T> {
         let slot = &mut self.slots[index as usize];
         slot.pending = Some(PendingRequest { route, ticket });
         let id = request_id(slot.generation, index);
-        self.deadlines.push(Reverse((deadline, id)));
+        self.deadlines.push((deadline, id));
         Ok(id)
     }
 
@@ -106,7 +107,7 @@ impl<T> Requests<T> {
     /// Removes the next expired request, earliest deadline first; `None` if there is none. A
     /// deadline equal to `now` has expired.
     pub fn poll_expired(&mut self, now: Time) -> Option<(RequestId, T)> {
-        let &Reverse((deadline, id)) = self.deadlines.peek()?;
+        let (deadline, id) = self.deadlines.first()?;
         if deadline > now {
             return None;
         }
@@ -144,7 +145,7 @@ impl<T> Requests<T> {
 
     /// The earliest deadline of a request in flight.
     pub fn next_deadline(&self) -> Option<Time> {
-        self.deadlines.peek().map(|Reverse((deadline, _))| *deadline)
+        self.deadlines.first().map(|(deadline, _)| deadline)
     }
 
     /// The route on which an in-flight request was sent.
@@ -155,7 +156,7 @@ impl<T> Requests<T> {
     /// The requests in flight with their deadlines and tickets.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, Time, &T)> {
         let deadlines = self.deadlines.iter();
-        deadlines.filter_map(|&Reverse((at, id))| Some((id, at, &self.pending(id)?.ticket)))
+        deadlines.filter_map(|(at, id)| Some((id, at, &self.pending(id)?.ticket)))
     }
 
     /// How many requests are in flight.
@@ -179,6 +180,7 @@ impl<T> Requests<T> {
         if slot.generation == generation { slot.pending.as_ref() } else { None }
     }
 
+    #[inline]
     fn remove(&mut self, id: RequestId) -> Option<T> {
         let (generation, index) = parts(id);
         let slot = self.slots.get_mut(index as usize)?;
@@ -194,15 +196,59 @@ impl<T> Requests<T> {
     }
 
     fn sweep_deadlines(&mut self) {
+        let is_live = |id| is_in_flight(&self.slots, id);
         if self.deadlines.len() > 3 * self.len() + STALE_MIN {
-            let slots = &self.slots;
-            self.deadlines.retain(|Reverse((_, id))| is_in_flight(slots, *id));
+            self.deadlines.retain(is_live);
         }
-        while let Some(Reverse((_, id))) = self.deadlines.peek() {
-            if is_in_flight(&self.slots, *id) {
-                break;
-            }
-            self.deadlines.pop();
+        self.deadlines.skip_to(is_live);
+    }
+}
+
+/// A priority queue. Requests with the same timeout are in order already, and bypass the heap.
+#[derive(Debug, Default)]
+struct Deadlines {
+    in_order: VecDeque<(Time, RequestId)>,
+    others: BinaryHeap<Reverse<(Time, RequestId)>>,
+}
+
+impl Deadlines {
+    #[inline]
+    fn push(&mut self, deadline: (Time, RequestId)) {
+        if self.in_order.back().is_none_or(|last| *last < deadline) {
+            self.in_order.push_back(deadline);
+        } else {
+            self.others.push(Reverse(deadline));
+        }
+    }
+
+    #[inline]
+    fn first(&self) -> Option<(Time, RequestId)> {
+        let other = self.others.peek().map(|Reverse(other)| other);
+        self.in_order.front().into_iter().chain(other).min().copied()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (Time, RequestId)> {
+        self.in_order.iter().chain(self.others.iter().map(|Reverse(other)| other)).copied()
+    }
+
+    #[inline]
+    fn len(&self) -> usize {
+        self.in_order.len() + self.others.len()
+    }
+
+    fn retain(&mut self, keeps: impl Fn(RequestId) -> bool) {
+        self.in_order.retain(|(_, id)| keeps(*id));
+        self.others.retain(|Reverse((_, id))| keeps(*id));
+    }
+
+    /// Removes the first deadlines of both kinds, up to one that is kept.
+    #[inline]
+    fn skip_to(&mut self, keeps: impl Fn(RequestId) -> bool) {
+        while self.in_order.front().is_some_and(|(_, id)| !keeps(*id)) {
+            self.in_order.pop_front();
+        }
+        while self.others.peek().is_some_and(|Reverse((_, id))| !keeps(*id)) {
+            self.others.pop();
         }
     }
 }

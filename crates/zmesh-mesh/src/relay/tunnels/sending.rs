@@ -1,19 +1,19 @@
 //! Turns the frames of a tunnel into packets on its first link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::{NodeId, Time};
-use zmesh_protocol::headers::Headers;
-use zmesh_protocol::subject::Subject;
 use zmesh_transport::transport::{Route, SendError};
 
 use super::table::{route_of, tunnel_of};
 use super::window::SentSegment;
 use super::wire::Packet;
 use crate::core::{Core, SYSTEM_BYTES_EXTRA, SYSTEM_BYTES_MIN};
+use crate::error::TickError;
 use crate::link::send_queue::Outbound;
-use crate::message::{Message, TUNNEL_SUBJECT, without_behalf};
+use crate::message::{Message, TUNNEL_SUBJECT};
+use crate::relay::remote_nodes::SpreadHead;
 
 impl<T> Core<T> {
     /// Acts as the transport for a frame from the send queue of a tunnel.
@@ -37,7 +37,7 @@ impl<T> Core<T> {
     }
 
     fn take_frame(&mut self, now: Time, id: u64, outbound: Outbound) {
-        let segment = SentSegment { frame: outbound.frame.clone(), messages: outbound.messages() };
+        let segment = SentSegment { frame: outbound.whole(), messages: outbound.messages() };
         self.add_segment(now, id, segment);
         self.links.sent(outbound, &Ok(()), &mut self.counters);
     }
@@ -99,37 +99,29 @@ impl<T> Core<T> {
         }
     }
 
-    /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared
-    /// `tail`, which crosses each link once. Returns the nodes whose queue is full.
+    /// Sends a system tick to several nodes, and returns the result for each. Its payload is a head
+    /// for the node, followed by the tail of `tick`, which crosses each link between sites once.
     pub(crate) fn spread(
         &mut self,
         now: Time,
-        subject: &Subject,
-        heads: Vec<(NodeId, Bytes)>,
-        tail: &Bytes,
-        headers: &Headers,
-    ) -> BTreeSet<NodeId> {
-        let stripped = without_behalf(headers);
-        let headers = stripped.as_ref().unwrap_or(headers);
+        tick: Message<'_>,
+        heads: &[SpreadHead<'_>],
+    ) -> Vec<Result<(), TickError>> {
+        let tail = tick.tail;
         // Every relay accepts this size, whatever its payload limit.
-        let may_share = heads.len() > 1 && tail.len() <= SYSTEM_BYTES_MIN;
-        let mut full = BTreeSet::new();
+        let may_share = heads.len() > 1 && tail.len() <= SYSTEM_BYTES_MIN && !self.stopped;
+        let mut results = Vec::with_capacity(heads.len());
         let mut shared: BTreeMap<Route, Vec<Packet>> = BTreeMap::new();
-        for (node, head) in heads {
-            let Some((_, route)) = self.link_or_tunnel(now, node.as_str()) else {
-                self.counters.reject("not_forwarded");
-                continue;
-            };
-            let payload = [&head[..], tail].concat();
-            let tick = Message { headers, ..Message::of_system(subject.as_str(), &payload) };
-            if self.check(tick).is_err() || !self.links.has_capacity(route, tick) {
-                full.insert(node);
-            } else if may_share && let Some((link, mut packet)) = self.skip_queue(now, route, tick)
-            {
+        for SpreadHead { node, announced, head } in heads {
+            let tick = Message { head, ..tick };
+            if self.peers.announces(node.as_str(), announced) != Some(true) {
+                results.push(Err(TickError::NoPeer { peer: node.to_string() }));
+            } else if may_share && let Some((link, mut packet)) = self.skip_queue(now, node, tick) {
                 packet.data.truncate(packet.data.len() - tail.len());
                 shared.entry(link).or_default().push(packet);
+                results.push(Ok(()));
             } else {
-                self.links.push_tick(now, route, tick);
+                results.push(self.tick(now, node.as_str(), tick));
             }
         }
         for (link, packets) in shared {
@@ -141,22 +133,18 @@ impl<T> Core<T> {
                 self.links.push_packets(now, link, Message::of_system(TUNNEL_SUBJECT, &payload));
             }
         }
-        self.counters.ticks_refused_full += full.len() as u64;
-        full
+        results
     }
 
     /// Makes a tick the next segment of a tunnel to another site. If it waited for the window, it
     /// would cross the uplink alone, so it takes the memory of the empty send queue instead.
-    fn skip_queue(
-        &mut self,
-        now: Time,
-        route: Route,
-        tick: Message<'_>,
-    ) -> Option<(Route, Packet)> {
+    fn skip_queue(&mut self, now: Time, to: &NodeId, tick: Message<'_>) -> Option<(Route, Packet)> {
+        let (_, route) = self.link_or_tunnel(now, to.as_str())?;
         let id = tunnel_of(route)?;
         let extra = self.tunnel_share();
         let tunnel = self.tunnels.all.get(&id)?;
-        if tunnel.is_local || !tunnel.takes_segment(extra) || self.links.has_queued(route) {
+        let has_capacity = tunnel.takes_segment(extra) && self.links.has_capacity(route, tick);
+        if tunnel.is_local || !has_capacity || self.links.has_queued(route) {
             return None;
         }
         let frame = self.links.encode_tick(now, route, tick)?;

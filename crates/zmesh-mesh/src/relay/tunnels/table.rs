@@ -21,6 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an end waits without progress before it asks for an answer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
+/// The longest wait after probes that nobody has answered.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A path that leaves a probe unanswered for this long competes with all others.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
 /// A drain does not wait for the acknowledgement of a node that has been silent for this long.
@@ -147,10 +149,22 @@ impl Tunnel {
             TunnelUpkeep::Close
         } else if !(is_busy || is_unrouted || self.heard + 2 * IDLE_MAX <= now) {
             TunnelUpkeep::Nothing
-        } else if now < self.moved + PROBE_INTERVAL {
+        } else if now < self.moved + self.probe_interval() {
             TunnelUpkeep::Wait
         } else {
             TunnelUpkeep::Probe
+        }
+    }
+
+    /// Unanswered probes may be waiting in a busy relay, where further ones would only lengthen the
+    /// queue. A relay that reports a broken path has let go of them.
+    fn probe_interval(&self) -> Duration {
+        match self.asked {
+            Some(asked) if !self.is_detached && !self.is_hurried => {
+                let unanswered = self.moved.saturating_since(asked);
+                (unanswered / 2).clamp(PROBE_INTERVAL, PROBE_INTERVAL_MAX)
+            }
+            Some(_) | None => PROBE_INTERVAL,
         }
     }
 }
@@ -227,5 +241,44 @@ impl Tunnels {
             let is_silent = tunnel.asked.is_some_and(|asked| asked + SILENT_AFTER <= tunnel.moved);
             tunnel.window.is_empty() || is_silent
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zmesh_base::Incarnation;
+
+    use super::*;
+
+    /// The milliseconds at which a busy tunnel is probed during ten seconds without an answer.
+    fn probes(is_detached: bool) -> Vec<u128> {
+        let [own, relay, peer] = ["a", "relay", "b"].map(|name| name.parse::<NodeId>().unwrap());
+        let path = Path::new(&own, &[relay], &peer);
+        let ends = [1, 0].map(|id| Endpoint { incarnation: Incarnation(1), id });
+        let mut tunnel = Tunnel::new(Time::ZERO, peer, ends, path.clone());
+        tunnel.paths = vec![path];
+        tunnel.is_detached = is_detached;
+        let mut probes = Vec::new();
+        for check in 1..=100 {
+            let now = Time::ZERO + CHECK_INTERVAL * check;
+            if tunnel.upkeep(now, true, Duration::from_secs(10)) == TunnelUpkeep::Probe {
+                tunnel.asked = tunnel.asked.or(Some(now));
+                tunnel.moved = now;
+                probes.push(now.since_start().as_millis());
+            }
+        }
+        probes
+    }
+
+    /// The first three find another path as soon as the current one counts as stalled.
+    #[test]
+    fn unanswered_probes_back_off() {
+        assert_eq!(probes(false), [300, 600, 900, 1_200, 1_700, 2_400, 3_500, 5_100, 7_100, 9_100]);
+    }
+
+    /// The other end may reconnect at any time, and nothing else would tell.
+    #[test]
+    fn probes_of_a_broken_path_keep_their_interval() {
+        assert_eq!(probes(true), Vec::from_iter((1..=33).map(|probe| probe * 300)));
     }
 }

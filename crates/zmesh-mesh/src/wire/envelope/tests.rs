@@ -146,13 +146,12 @@ proptest! {
     }
 }
 
-/// Decoding does not copy: subject and payload point into the frame.
+/// Decoding does not copy: the payload points into the frame.
 #[test]
-fn decoding_copies_neither_subject_nor_payload() {
+fn decoding_copies_no_payload() {
     let frame = request().encode();
     let inside = frame.as_ptr_range();
     let envelope = Envelope::decode(&frame, &LIMITS).unwrap();
-    assert!(inside.contains(&envelope.subject.as_str().as_ptr()));
     assert!(inside.contains(&envelope.payload.as_ptr()));
 }
 

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use zmesh_base::{NodeId, Time, earliest};
+use zmesh_base::{Incarnation, NodeId, Time, earliest};
 
 use super::outbox::KeptTick;
-use super::{CAPACITY_POLL_INTERVAL, Publisher, SentBatch, SubscribedNode};
-use crate::publish::wire::{Acknowledgement, PublishEnvelope, TickPosition};
+use super::{CAPACITY_POLL_INTERVAL, Publisher, SubscribedNode};
+use crate::publish::wire::{Acknowledgement, TickPosition};
 
 /// The time between two rounds, in which all nodes with unacknowledged ticks are asked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,6 +39,22 @@ pub(super) struct Asking {
     pub(super) timeouts: u32,
     /// Until when nothing is asked or repeated, after a failure.
     paused_until: Time,
+}
+
+/// The next tick of a node.
+#[derive(Debug)]
+pub(in crate::publish) struct OutgoingTick<'a> {
+    pub(in crate::publish) node: &'a NodeId,
+    pub(in crate::publish) position: TickPosition,
+    pub(in crate::publish) tick: &'a KeptTick,
+}
+
+/// The result of sending it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::publish) enum SentTick {
+    Gone,
+    Full,
+    Yes,
 }
 
 /// A request for an acknowledgement.
@@ -182,11 +198,12 @@ impl Publisher {
     pub(in crate::publish) fn deliver(
         &mut self,
         now: Time,
-        mut send: impl FnMut(&NodeId, TickPosition, &KeptTick) -> Option<SentBatch>,
+        send: impl FnMut(&[OutgoingTick<'_>]) -> Vec<SentTick>,
         mut ask: impl FnMut(AckRequest),
     ) {
         let is_round = self.round_at.take_if(|at| *at <= now).is_some();
-        let mut due = None;
+        let mut ready = Vec::new();
+        self.due = None;
         for (node, peer) in self.peers.iter_mut().filter(|(_, it)| !it.outbox.is_settled()) {
             // Rounds also continue for an absent node, because only they notice its return.
             self.round_at.get_or_insert(now + ROUND_INTERVAL);
@@ -201,33 +218,58 @@ impl Publisher {
                 peer.asking.wanted = peer.outbox.last();
             }
             if now < peer.asking.paused_until {
-                due = earliest(due, Some(peer.asking.paused_until));
+                self.due = earliest(self.due, Some(peer.asking.paused_until));
                 continue;
             }
             // The request goes first, or the ticks might leave it no space in the send queue.
             peer.poll_request(node).into_iter().for_each(&mut ask);
-            while !peer.asking.is_resuming
-                && let Some((position, tick)) = peer.outbox.next_unsent()
-            {
-                match send(node, position, tick) {
-                    Some(SentBatch::Yes) => self.totals.sent += peer.advance(),
-                    None if tick.shared.is_some() => peer.outbox.drop_next(),
-                    None | Some(SentBatch::Gone) => {
-                        peer.disconnected = Some(now);
-                        break;
-                    }
-                    Some(SentBatch::Full) => {
-                        due = earliest(due, Some(now + CAPACITY_POLL_INTERVAL));
-                        break;
-                    }
-                }
+            if !peer.asking.is_resuming {
+                ready.push(node.clone());
             }
-            peer.poll_request(node).into_iter().for_each(&mut ask);
+        }
+        self.send_ticks(now, ready.clone(), send);
+        for node in &ready {
+            let request = self.peers.get_mut(node).and_then(|peer| peer.poll_request(node));
+            request.into_iter().for_each(&mut ask);
         }
         if is_round {
             self.pool.unasked = 0;
         }
-        self.due = due;
+    }
+
+    /// Sends the waiting ticks of these nodes, as far as their links take them. Each call of `send`
+    /// gets ticks with the same content, and returns the result for each.
+    pub(in crate::publish) fn send_ticks(
+        &mut self,
+        now: Time,
+        mut nodes: Vec<NodeId>,
+        mut send: impl FnMut(&[OutgoingTick<'_>]) -> Vec<SentTick>,
+    ) {
+        let content = |it: &OutgoingTick<'_>| it.tick.shared.as_ref().map(|shared| shared.number);
+        while !nodes.is_empty() {
+            let mut ticks = Vec::from_iter(nodes.iter().filter_map(|node| {
+                let (position, tick) = self.peers.get(node)?.outbox.next_unsent()?;
+                Some(OutgoingTick { node, position, tick })
+            }));
+            ticks.sort_unstable_by_key(|it| (content(it), it.node));
+            let mut results = Vec::with_capacity(ticks.len());
+            for alike in ticks.chunk_by(|one, other| content(one) == content(other)) {
+                results.extend(alike.iter().map(|it| it.node.clone()).zip(send(alike)));
+            }
+            nodes.clear();
+            for (node, result) in results {
+                let Some(peer) = self.peers.get_mut(&node) else { continue };
+                match result {
+                    SentTick::Yes => {
+                        self.totals.sent += peer.advance();
+                        nodes.extend(peer.outbox.has_unsent().then_some(node));
+                    }
+                    SentTick::Gone => peer.disconnected = Some(now),
+                    // A link does not signal when it has capacity again, so poll.
+                    SentTick::Full => self.deliver_at(now + CAPACITY_POLL_INTERVAL),
+                }
+            }
+        }
     }
 
     /// Handles the reply to a request.
@@ -266,8 +308,6 @@ fn doubled(first: Duration, times: u32) -> Duration {
 
 /// The size of a tick's payload.
 fn tick_bytes(tick: &KeptTick) -> u64 {
-    let content = tick.shared.as_ref().map(|it| &it.content);
-    let from = content.and_then(|it| it.from.as_ref());
-    let head = PublishEnvelope::head_bytes(tick.targets.len(), from);
-    (head + content.map_or(0, |it| it.tail.len())) as u64
+    let head = tick.head(Incarnation::UNKNOWN, TickPosition::default());
+    (head.len() + tick.shared.as_ref().map_or(0, |it| it.content.tail.len())) as u64
 }

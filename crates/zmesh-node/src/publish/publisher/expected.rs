@@ -7,13 +7,16 @@
 
 use std::time::Duration;
 
-use zmesh_base::{Incarnation, NodeId, Time};
+use zmesh_base::{Incarnation, NodeId, SmallMap, Time};
 
 use super::{LinkedNode, Publisher, RemoteSubscription};
 use crate::publish::wire::{Interest, SentCounts, Wanted};
 
 /// How long messages wait for the subscriptions of a node, and for a lookup.
 const INTEREST_WAIT: Duration = Duration::from_secs(1);
+/// They wait once more for this many linked nodes, which all answer a new publisher at the same
+/// time.
+const NODES_PER_WAIT: usize = 100;
 /// The most by which a node can multiply that: what it announces with the most subscriptions. The
 /// number comes from a peer, so it needs a bound.
 const INTEREST_WAITS_MAX: u32 = 32;
@@ -37,9 +40,11 @@ enum InterestLookup {
 }
 
 impl ExpectedInterest {
-    pub(super) fn new(now: Time, link: &LinkedNode) -> Self {
-        let waits_max = if now < Time::ZERO + START_PERIOD { INTEREST_WAITS_MAX } else { 1 };
-        let wait = INTEREST_WAIT * link.subscribes.clamp(1, waits_max);
+    /// `announced` is when the publisher became known as one, and `nodes` how many are linked.
+    pub(super) fn new(now: Time, announced: Time, link: &LinkedNode, nodes: usize) -> Self {
+        let waits_max = if now < announced + START_PERIOD { INTEREST_WAITS_MAX } else { 1 };
+        let crowd = u32::try_from(nodes / NODES_PER_WAIT).unwrap_or(u32::MAX);
+        let wait = INTEREST_WAIT * link.subscribes.max(1).saturating_add(crowd).min(waits_max);
         Self {
             until: now + wait,
             lookup: InterestLookup::DueAt(now + wait / 10),
@@ -49,6 +54,26 @@ impl ExpectedInterest {
 }
 
 impl Publisher {
+    /// Starts the waits anew, because the nodes behind relays learn only now that this one
+    /// publishes.
+    pub(in crate::publish) fn announced(
+        &mut self,
+        now: Time,
+        linked: &SmallMap<NodeId, LinkedNode>,
+    ) {
+        self.announced = now;
+        for (node, expected) in self.expected.iter_mut().filter(|(_, it)| !it.is_overtaken) {
+            let Some(link) = linked.get(node) else { continue };
+            let anew = ExpectedInterest::new(now, now, link, linked.len());
+            // A repeated lookup would be queued behind the first.
+            if matches!(expected.lookup, InterestLookup::AwaitedUntil(_)) {
+                expected.until = anew.until;
+            } else {
+                *expected = anew;
+            }
+        }
+    }
+
     /// Until when a message has to wait for the subscriptions of a newly linked node.
     pub(in crate::publish) fn expects_until(&self, now: Time) -> Option<Time> {
         let ends = self.expected.values().map(|it| match it.lookup {

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use zmesh_base::{NodeId, Time};
 use zmesh_mesh::message::peer_choice::sticky_weight;
 
-use super::{Key, Publisher, RemoteSubscription};
+use super::{Key, OfferedMessage, Publisher, RemoteSubscription};
 
 impl Publisher {
     /// Orders the members of a queue group by their priority for the next message.
@@ -23,6 +23,28 @@ impl Publisher {
         // Without this, all publishers would send their first message to the same member.
         let weight = |(node, id): &Key| sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
         rank(one).cmp(&rank(other)).then_with(|| weight(one).cmp(&weight(other)))
+    }
+
+    /// The members that take turns with the one at `first`, which is the best with capacity.
+    pub(super) fn equal_members(
+        &self,
+        candidates: &[Key],
+        first: usize,
+        is_held: bool,
+        offer: &OfferedMessage,
+    ) -> Vec<Key> {
+        let distance = |(node, _): &Key| {
+            self.peers
+                .get(node)
+                .filter(|peer| peer.disconnected.is_none())
+                .map(|peer| peer.distance)
+        };
+        // An absent member has no turn, so the same one is preferred for every message.
+        let Some(nearest) = distance(&candidates[first]) else {
+            return vec![candidates[first].clone()];
+        };
+        let near = candidates[first..].iter().take_while(|key| distance(key) == Some(nearest));
+        near.filter(|key| self.has_capacity(key, candidates, offer, is_held)).cloned().collect()
     }
 
     /// Counts a message that none of the candidates gets.

@@ -18,13 +18,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use zmesh_base::Incarnation;
+
 use super::pool::{PoolCharge, SharedContent, TickPool};
-use crate::publish::wire::{SentCounts, TARGETS_MAX, TickPosition};
+use crate::publish::selection::Selection;
+use crate::publish::wire::{PublishEnvelope, SentCounts, TARGETS_MAX, TickPosition};
 
 /// A tick for one node.
 #[derive(Debug)]
 pub(in crate::publish) struct KeptTick {
-    pub(in crate::publish) targets: Vec<(u64, SentCounts)>,
+    pub(super) targets: Vec<(u64, SentCounts)>,
+    /// The messages of each target; empty if each gets all.
+    selections: Vec<Selection>,
     /// `None` for a notice.
     pub(in crate::publish) shared: Option<Arc<SharedContent>>,
     /// The bytes of all earlier ticks of the stream.
@@ -33,24 +38,40 @@ pub(in crate::publish) struct KeptTick {
 }
 
 impl KeptTick {
-    fn messages(&self) -> u64 {
-        self.shared.as_ref().map_or(0, |it| it.content.messages)
+    /// Its payload up to the tail of its content.
+    pub(in crate::publish) fn head(&self, origin: Incarnation, position: TickPosition) -> Vec<u8> {
+        let content = self.shared.as_ref().map(|it| &it.content);
+        let from = content.and_then(|it| it.from.as_ref());
+        let mut head = PublishEnvelope::head(origin, position, &self.targets, from);
+        PublishEnvelope::put_selections(&mut head, &self.selections);
+        head.extend_from_slice(content.map_or(&[], |it| &it.start));
+        head.into()
+    }
+
+    /// The number of messages for the target at this position.
+    fn messages(&self, target: usize) -> u64 {
+        match self.selections.get(target) {
+            Some(selection) => selection.len() as u64,
+            None => self.shared.as_ref().map_or(0, |it| it.content.messages),
+        }
     }
 
     /// The number of messages, for all subscriptions together.
     fn copies(&self) -> u64 {
-        self.messages() * self.targets.len() as u64
+        (0..self.targets.len()).map(|target| self.messages(target)).sum()
     }
 
-    /// The counts of each subscription after the last message.
+    /// The counts of each subscription after its last message.
     fn last_counts(&self) -> impl Iterator<Item = (u64, SentCounts)> {
-        let further = self.messages().saturating_sub(1);
-        let last = move |first: SentCounts| SentCounts { sent: first.sent + further, ..first };
-        self.targets.iter().map(move |(id, first)| (*id, last(*first)))
+        self.targets.iter().enumerate().map(|(target, &(id, first))| {
+            let further = self.messages(target).saturating_sub(1);
+            (id, SentCounts { sent: first.sent + further, ..first })
+        })
     }
 
     fn turn_into_notice(&mut self) {
         self.targets = self.last_counts().collect();
+        self.selections = Vec::new();
         self.shared = None;
     }
 }
@@ -98,11 +119,6 @@ impl Outbox {
         TickPosition { number: self.sent, floor: self.floor }
     }
 
-    /// The position that a new tick gets.
-    pub(super) fn next_position(&self) -> TickPosition {
-        TickPosition { number: self.last() + 1, floor: self.floor }
-    }
-
     pub(super) fn has_in_transit(&self) -> bool {
         self.floor < self.sent
     }
@@ -137,12 +153,19 @@ impl Outbox {
         &mut self,
         pool: &mut TickPool,
         targets: Vec<(u64, SentCounts)>,
+        selections: Vec<Selection>,
         shared: Option<Arc<SharedContent>>,
     ) {
-        let own = own_bytes(&targets);
+        let own = own_bytes(&targets) + size_of_val(&selections[..]);
         let offset = self.end;
         self.end = offset.wrapping_add(own + shared.as_ref().map_or(0, |it| it.charge.bytes));
-        self.ticks.push_back(KeptTick { targets, shared, offset, _charge: pool.charge(own) });
+        self.ticks.push_back(KeptTick {
+            targets,
+            selections,
+            shared,
+            offset,
+            _charge: pool.charge(own),
+        });
     }
 
     /// The next tick to send, which the caller reports with [`advance`](Self::advance).
@@ -198,6 +221,7 @@ impl Outbox {
             let offset = self.ticks.front().map_or(self.end, |it| it.offset).wrapping_sub(own);
             self.ticks.push_front(KeptTick {
                 targets,
+                selections: Vec::new(),
                 shared: None,
                 offset,
                 _charge: pool.charge(own),
@@ -231,13 +255,9 @@ impl Outbox {
         let unreported = std::mem::take(&mut self.unreported).into_iter();
         let targets =
             Vec::from_iter(unreported.map(|(id, then)| (id, current(id).unwrap_or(then))));
-        targets.chunks(TARGETS_MAX).for_each(|targets| self.push(pool, targets.to_vec(), None));
-    }
-
-    /// Replaces the next tick by a notice, because its link will never take it.
-    pub(super) fn drop_next(&mut self) {
-        let next = self.in_transit();
-        self.ticks[next].turn_into_notice();
+        targets
+            .chunks(TARGETS_MAX)
+            .for_each(|targets| self.push(pool, targets.to_vec(), Vec::new(), None));
     }
 
     /// Replaces by notices the ticks whose size `is_refused`, given their targets and content.
@@ -248,10 +268,12 @@ impl Outbox {
     /// Removes the other subscriptions from all ticks.
     pub(super) fn retain_subscriptions(&mut self, is_kept: impl Fn(u64) -> bool) {
         for tick in &mut self.ticks {
-            tick.targets.retain(|(id, _)| is_kept(*id));
-            if tick.targets.is_empty() {
+            let kept = tick.targets.iter().filter(|(id, _)| is_kept(*id)).count();
+            // With selections, some of its messages may be only for a subscription that is removed.
+            if kept == 0 || kept < tick.selections.len() {
                 tick.turn_into_notice();
             }
+            tick.targets.retain(|(id, _)| is_kept(*id));
         }
     }
 }

@@ -28,6 +28,7 @@ pub(in crate::publish) struct TickPool {
     used: Arc<AtomicUsize>,
     /// The bytes that were charged since all nodes were last asked for acknowledgements.
     pub(super) unasked: usize,
+    contents: u64,
 }
 
 /// Bytes of the pool, which return when this is dropped.
@@ -48,6 +49,8 @@ impl Drop for PoolCharge {
 pub(in crate::publish) struct TickContent {
     pub(in crate::publish) subject: &'static str,
     pub(in crate::publish) from: Option<NodeId>,
+    /// The payload after the head of a node is `start`, followed by `tail`.
+    pub(in crate::publish) start: Vec<u8>,
     pub(in crate::publish) tail: Bytes,
     pub(in crate::publish) headers: Headers,
     pub(in crate::publish) messages: u64,
@@ -57,6 +60,8 @@ pub(in crate::publish) struct TickContent {
 #[derive(Debug)]
 pub(in crate::publish) struct SharedContent {
     pub(in crate::publish) content: TickContent,
+    /// Distinguishes it from all other contents.
+    pub(super) number: u64,
     pub(super) charge: PoolCharge,
 }
 
@@ -72,9 +77,10 @@ impl TickPool {
     }
 
     pub(in crate::publish) fn share(&mut self, content: TickContent) -> Arc<SharedContent> {
-        let TickContent { tail, headers, .. } = &content;
-        let charge =
-            self.charge(size_of::<SharedContent>() + tail.len() + headers.as_bytes().len());
-        Arc::new(SharedContent { content, charge })
+        let TickContent { start, tail, headers, .. } = &content;
+        let bytes = start.len() + tail.len() + headers.as_bytes().len();
+        let charge = self.charge(size_of::<SharedContent>() + bytes);
+        self.contents += 1;
+        Arc::new(SharedContent { content, number: self.contents, charge })
     }
 }

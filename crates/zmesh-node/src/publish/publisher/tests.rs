@@ -1,7 +1,14 @@
 //! Tests of recipient selection and loss counting.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use zmesh_protocol::headers::Headers;
+use zmesh_protocol::subject::Subject;
+
 use super::*;
-use crate::publish::wire::Acknowledgement;
+use crate::publish::wire::{Acknowledgement, Publication, PublishEnvelope};
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -16,6 +23,8 @@ fn link(incarnation: u64) -> LinkedNode {
         incarnation: Incarnation(incarnation),
         subscribes: 1,
         distance: Distance::default(),
+        takes_batches: true,
+        is_idle: false,
     }
 }
 
@@ -52,21 +61,58 @@ fn publisher(subscriptions: &[(&str, Wanted)]) -> Publisher {
     publisher
 }
 
+fn content(subject: &str, bytes: usize) -> Publication {
+    let subject = Subject::new(subject).unwrap();
+    Publication { subject, payload: vec![0; bytes].into(), ..Publication::default() }
+}
+
 /// Publishes a message of ten bytes; returns its recipients, and the deadline for the remaining
 /// ones.
 fn publish(publisher: &mut Publisher, now: Time, subject: &str) -> (Vec<String>, Option<Time>) {
-    let mut offer = publisher.offer(now, &node("me"), subject, 10);
-    let got = send(publisher, now, &mut offer);
-    (got, publisher.wait_until(now, &mut offer))
+    let (got, offer) = send(publisher, now, "me", &content(subject, 10));
+    (got, offer.and_then(|mut offer| publisher.wait_until(now, &mut offer)))
 }
 
-fn send(publisher: &mut Publisher, now: Time, offer: &mut OfferedMessage) -> Vec<String> {
+/// Sends a batch of one message; returns its recipients, and its offer if some remain.
+fn send(
+    publisher: &mut Publisher,
+    now: Time,
+    from: &str,
+    content: &Publication,
+) -> (Vec<String>, Option<Box<OfferedMessage>>) {
+    let from = node(from);
+    publisher.begin(now, &from);
+    let offer = match publisher.offer(content, &Origin::of(&from)).unwrap() {
+        Offered::Sent(_) => None,
+        Offered::Waiting(offer) => Some(offer),
+    };
+    let got = seal(publisher, now, |_| SentTick::Yes);
+    (Vec::from_iter(got.into_iter().map(|(subscription, _)| subscription)), offer)
+}
+
+/// Sends the open batch, and returns what each subscription reads.
+fn seal(
+    publisher: &mut Publisher,
+    now: Time,
+    result: impl Fn(&NodeId) -> SentTick,
+) -> Vec<(String, Publication)> {
     let mut got = Vec::new();
-    for batch in publisher.batches(offer) {
-        got.extend(batch.targets.iter().map(|(id, _)| format!("{}{id}", batch.node)));
-        let shared = publisher.pool.share(TickContent { messages: 1, ..TickContent::default() });
-        publisher.settle(now, offer, batch, SentBatch::Yes, &shared);
-    }
+    let mut read = |OutgoingTick { node, position, tick }: &OutgoingTick<'_>| {
+        let Some(shared) = tick.shared.as_ref().filter(|_| result(node) == SentTick::Yes) else {
+            return result(node);
+        };
+        let bytes = [&tick.head(Incarnation(1), *position)[..], &shared.content.tail].concat();
+        let envelope = PublishEnvelope::decode_burst(bytes.into()).unwrap();
+        for (at, (id, _)) in envelope.targets.iter().enumerate() {
+            let selection = envelope.selections.get(at);
+            let all = envelope.contents.iter().enumerate();
+            let own = all.filter(|(position, _)| selection.is_none_or(|it| it.contains(*position)));
+            got.extend(own.map(|(_, content)| (format!("{node}{id}"), content.clone())));
+        }
+        SentTick::Yes
+    };
+    let ready = publisher.seal(now, &node("me"));
+    publisher.send_ticks(now, ready, |ticks| ticks.iter().map(&mut read).collect());
     got
 }
 
@@ -94,11 +140,9 @@ fn own_messages_are_delivered_only_with_echo() {
     let echo = Wanted { echo: true, ..wanted(1, "x") };
     let mut publisher = publisher(&[("a", wanted(1, "x")), ("b", echo), ("me", wanted(1, "x"))]);
     for (from, expected) in [("me", ["a1", "b1"]), ("a", ["b1", "me1"])] {
-        let mut offer = publisher.offer(secs(0), &node(from), "x", 10);
-        assert_eq!(send(&mut publisher, secs(0), &mut offer), expected);
+        assert_eq!(send(&mut publisher, secs(0), from, &content("x", 10)).0, expected);
     }
-    let mut offer = publisher.offer(secs(0), &node("b"), "x", 10);
-    assert_eq!(send(&mut publisher, secs(0), &mut offer), ["a1", "b1", "me1"]);
+    assert_eq!(send(&mut publisher, secs(0), "b", &content("x", 10)).0, ["a1", "b1", "me1"]);
 }
 
 /// Applying a delta to the wrong base would lose subscriptions.
@@ -166,8 +210,9 @@ fn publisher_waits_for_a_blocking_subscriber_up_to_a_limit() {
     for _ in 0..2 {
         assert_eq!(publish(&mut publisher, secs(0), "x").0, ["a1", "b1"]);
     }
-    let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
-    assert_eq!(send(&mut publisher, secs(0), &mut offer), ["b1"]);
+    let (got, offer) = send(&mut publisher, secs(0), "me", &content("x", 10));
+    let mut offer = offer.unwrap();
+    assert_eq!(got, ["b1"]);
     assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(1)));
     assert_eq!(publisher.wait_until(secs(1), &mut offer), None);
     assert_eq!(lost(&publisher), [1, 0]);
@@ -220,15 +265,12 @@ fn one_subscription_of_a_queue_group_gets_a_message() {
     for _ in 0..5 {
         assert_eq!(publish(&mut publisher, secs(0), "x").0, ["b1", "d1"]);
     }
-    // The link to b is full: only a is left, and the publisher waits for it.
-    let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
-    for batch in publisher.batches(&mut offer) {
-        let sent = if batch.node == node("b") { SentBatch::Full } else { SentBatch::Yes };
-        let shared = publisher.pool.share(TickContent::default());
-        publisher.settle(secs(0), &mut offer, batch, sent, &shared);
-    }
-    assert!(publisher.batches(&mut offer).is_empty());
-    assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(0) + CAPACITY_POLL_INTERVAL));
+    // Then b leaves too: only a is left, and the publisher waits for it.
+    publisher.linked(secs(0), &["a", "d"].map(|name| (node(name), link(1))).into());
+    let (got, offer) = send(&mut publisher, secs(0), "me", &content("x", 10));
+    let mut offer = offer.unwrap();
+    assert_eq!(got, ["d1"]);
+    assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(1)));
     publisher.abandon(secs(0), &mut offer);
     assert_eq!(lost(&publisher).iter().sum::<u64>(), 1, "one message, one loss");
 }
@@ -319,6 +361,14 @@ fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
     }
 }
 
+#[test]
+fn starting_publisher_waits_longer_for_many_subscribers() {
+    let mut publisher = Publisher::new(1);
+    publisher
+        .linked(secs(0), &(0..500).map(|number| (node(&format!("s{number}")), link(1))).collect());
+    assert_eq!(publisher.expects_until(secs(0)), Some(secs(6)));
+}
+
 /// A publisher with a pool of 100 kB, whose nodes each subscribe to their own name and to `all`.
 fn acknowledged_publisher(names: &[&str]) -> Publisher {
     let mut publisher = Publisher::default();
@@ -334,13 +384,7 @@ fn acknowledged_publisher(names: &[&str]) -> Publisher {
 /// Publishes messages of 10 kB.
 fn publish_large(publisher: &mut Publisher, subject: &str, count: usize) {
     for _ in 0..count {
-        let mut offer = publisher.offer(secs(0), &node("me"), subject, 10_000);
-        let tail = vec![0; 10_000].into();
-        let shared = publisher.pool.share(TickContent { tail, messages: 1, ..Default::default() });
-        for batch in publisher.batches(&mut offer) {
-            publisher.settle(secs(0), &mut offer, batch, SentBatch::Yes, &shared);
-        }
-        drop(shared);
+        send(publisher, secs(0), "me", &content(subject, 10_000));
         publisher.limit_pool();
     }
 }
@@ -349,10 +393,11 @@ fn publish_large(publisher: &mut Publisher, subject: &str, count: usize) {
 fn deliver(publisher: &mut Publisher, now: Time) -> (String, Vec<AckRequest>) {
     let mut ticks = Vec::new();
     let mut requests = Vec::new();
-    let send = |_: &NodeId, position: TickPosition, tick: &KeptTick| {
+    let mut note = |OutgoingTick { position, tick, .. }: &OutgoingTick<'_>| {
         ticks.push(format!("{}{}", position.number, if tick.shared.is_some() { "" } else { "!" }));
-        Some(SentBatch::Yes)
+        SentTick::Yes
     };
+    let send = |alike: &[OutgoingTick<'_>]| alike.iter().map(&mut note).collect();
     publisher.deliver(now, send, |request| requests.push(request));
     (ticks.join(" "), requests)
 }
@@ -439,5 +484,85 @@ fn crashed_subscriber_delays_only_the_first_flush() {
         assert_eq!(first.unconfirmed, [node("a")]);
         let mut second = publisher.begin_flush(secs(6), &node("me"), FlushOf::All, limit);
         assert_eq!(publisher.poll_flush(secs(6), &mut second), second_until);
+    }
+}
+
+/// Its link may be full for long, so the member must not be given the group's later messages.
+#[test]
+fn queue_group_avoids_a_member_whose_link_is_full() {
+    let mut publisher = Publisher::default();
+    publisher.pool.bytes_max = 100_000;
+    for name in ["a", "b"] {
+        let interest = Interest { supports_bursts: true, ..everything(vec![member("g", "x")]) };
+        publisher.apply(secs(0), &node(name), link(1), interest).unwrap();
+    }
+    let me = node("me");
+    let result = |to: &NodeId| if *to == node("b") { SentTick::Full } else { SentTick::Yes };
+    for _ in 0..10 {
+        publisher.begin(secs(0), &me);
+        publisher.offer(&content("x", 10), &Origin::of(&me)).unwrap();
+        seal(&mut publisher, secs(0), result);
+    }
+    assert_eq!(Vec::from_iter(publisher.subscribers().iter().map(|it| it.sent)), [9, 1]);
+}
+
+proptest! {
+    /// However the messages are cut into batches, a subscription gets exactly those that match, in
+    /// order, and the members of a queue group get them between them.
+    #[test]
+    fn batches_change_nothing_for_subscriptions(
+        subscriptions in prop::collection::vec(
+            ("[a-c]", "(x|y|x[.]a|x[.][*]|[*][.]a|>)", "(|||g|h)"),
+            1..10,
+        ),
+        messages in prop::collection::vec(
+            ("(x|y|x[.]a|x[.]b|y[.]a)", prop::option::of("[12]"), 0..40_u8),
+            1..700,
+        ),
+    ) {
+        let mut publisher = Publisher::default();
+        let subscriptions = Vec::from_iter((1..).zip(subscriptions));
+        for name in ["a", "b", "c"] {
+            let own = subscriptions.iter().filter(|(_, (node, ..))| node == name);
+            let added = own.map(|(id, (_, pattern, group))| Wanted { id: *id, ..member(group, pattern) });
+            publisher.apply(secs(0), &node(name), link(1), everything(added.collect())).unwrap();
+        }
+        let me = node("me");
+        let mut published = Vec::new();
+        let mut got = Vec::new();
+        for (number, (subject, header, luck)) in (0_u16..).zip(messages) {
+            let padding = vec![0; if luck == 1 { 40_000 } else { luck.into() }];
+            let payload = Bytes::from([&number.to_le_bytes()[..], &padding].concat());
+            let headers = Headers::from_pairs(header.map(|value| ("k", value))).unwrap();
+            let content = Publication { payload, headers, ..content(&subject, 0) };
+            if luck == 0 || publisher.offer(&content, &Origin::of(&me)).is_none() {
+                got.extend(seal(&mut publisher, secs(0), |_| SentTick::Yes));
+                publisher.begin(secs(0), &me);
+                publisher.offer(&content, &Origin::of(&me)).unwrap();
+            }
+            published.push(content);
+        }
+        got.extend(seal(&mut publisher, secs(0), |_| SentTick::Yes));
+
+        // A subscription without a queue group is like a group of its own.
+        let mut groups: BTreeMap<String, Vec<(String, Pattern)>> = BTreeMap::new();
+        for (id, (node, pattern, group)) in subscriptions {
+            let name = format!("{node}{id}");
+            let group = if group.is_empty() { name.clone() } else { group };
+            groups.entry(group).or_default().push((name, Pattern::new(&pattern).unwrap()));
+        }
+        let number = |content: &&Publication| u16::from_le_bytes([content.payload[0], content.payload[1]]);
+        for members in groups.values() {
+            let mut all = Vec::new();
+            for (name, pattern) in members {
+                let own = Vec::from_iter(got.iter().filter(|it| it.0 == *name).map(|it| &it.1));
+                prop_assert!(own.iter().is_sorted_by_key(number));
+                prop_assert!(own.iter().all(|it| pattern.matches(it.subject.as_str())));
+                all.extend(own);
+            }
+            all.sort_by_key(number);
+            let matches = |it: &&Publication| members.iter().any(|(_, pattern)| pattern.matches(it.subject.as_str()));
+            prop_assert!(all.into_iter().eq(published.iter().filter(matches)));
+        }
     }
 }

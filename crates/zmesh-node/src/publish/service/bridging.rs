@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
+use zmesh_mesh::lifecycle::Participant;
 
-use super::{CONFIRM_TIMEOUT, Service};
+use super::{CONFIRM_TIMEOUT, Publishing, Service};
 use crate::publish::error::SubscribeError;
 use crate::publish::message::{Loss, Message};
 use crate::publish::publisher::Publisher;
@@ -26,6 +28,8 @@ impl Service {
 
     /// Withdraws a pattern but continues to receive for it. Returns the revision of the change.
     pub(in crate::publish) fn withdraw(&self, id: u64) -> u64 {
+        // The open batch would go on choosing the pattern.
+        self.send_batch();
         let revision = self.subscribing.lock().table.retire(id);
         self.work.notify_one();
         revision
@@ -39,8 +43,7 @@ impl Service {
         subscription: u64,
         revision: u64,
     ) {
-        self.send_updates(node);
-        self.confirmed(revision, CONFIRM_TIMEOUT).await;
+        self.register(node, revision, CONFIRM_TIMEOUT).await;
         // An arrival notifies nobody, and is rarely later than the confirmation.
         let poll = Duration::from_millis(5);
         self.wait_for(|table| table.awaits_retired(subscription).then_some(poll)).await;
@@ -53,9 +56,9 @@ impl Service {
         subject: &str,
         is_skipped: impl Fn(u64) -> bool,
     ) -> bool {
-        self.inspect(node, |it| {
-            it.has_recipients(|| self.clock.now(), &self.own, subject, is_skipped)
-        })
+        let publishing = self.current(node);
+        publishing.is_announcing
+            || publishing.table.has_recipients(|| self.clock.now(), &self.own, subject, is_skipped)
     }
 
     /// Looks at the subscriptions that this node serves.
@@ -64,12 +67,16 @@ impl Service {
         node: &Mesh,
         see: impl FnOnce(&Publisher) -> T,
     ) -> T {
+        see(&self.current(node).table)
+    }
+
+    fn current(&self, node: &Mesh) -> MutexGuard<'_, Publishing> {
         let mut publishing = self.publishing.lock();
-        // A refresh would end the current burst.
+        // A refresh would end the open batch.
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
         }
-        see(&publishing.table)
+        publishing
     }
 
     pub(in crate::publish) fn take_missed(&self, id: u64) -> Vec<u64> {
@@ -78,8 +85,7 @@ impl Service {
 
     /// The next message or loss of a subscription, if one is queued.
     pub(in crate::publish) fn take(&self, id: u64) -> Option<Result<Message, Loss>> {
-        let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.take(|| self.clock.now(), id);
+        let (subscribing, taken) = self.take_next(id);
         self.release(subscribing, &[]);
         taken
     }

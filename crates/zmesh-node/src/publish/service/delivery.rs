@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{NodeId, Time};
+use zmesh_base::{NodeId, Time, buffers};
 use zmesh_mesh::internals::*;
+use zmesh_mesh::relay::remote_nodes::SpreadHead;
 use zmesh_mesh::{Mesh, RequestError, TickError};
 use zmesh_protocol::headers::Headers;
 
-use super::{LinkedNodes, Publishing, Service, sent};
-use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, KeptTick, SentBatch};
+use super::{LinkedNodes, Publishing, Service};
+use crate::publish::publisher::{AckFailure, AckRequest, FlushOf, OutgoingTick, SentTick};
 use crate::publish::screening::Screening;
-use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT, TickPosition};
+use crate::publish::wire::{Acknowledgement, NOTICE, PublishEnvelope, RECEIPT};
 
 impl Service {
     /// Starts the task, unless it runs.
@@ -43,7 +44,7 @@ impl Service {
             let Publishing { table, links, .. } = &mut *publishing;
             table.deliver(
                 now,
-                |to, position, tick| self.send_kept(node, links, to, position, tick),
+                |ticks| self.send_alike(node, links, ticks),
                 |request| self.ask(node, links, request),
             );
             self.changed.notify_waiters();
@@ -52,38 +53,51 @@ impl Service {
         publishing.wakes_at
     }
 
-    /// Returns `None` if the link will never take the tick.
-    fn send_kept(
+    /// Sends ticks with the same content, and returns the result for each.
+    pub(super) fn send_alike(
         &self,
         node: &Mesh,
         links: &LinkedNodes,
-        to: &NodeId,
-        position: TickPosition,
-        tick: &KeptTick,
-    ) -> Option<SentBatch> {
-        let no_headers = Headers::new();
-        let content = tick.shared.as_ref().map(|it| &it.content);
-        let from = content.and_then(|it| it.from.as_ref());
-        let head = PublishEnvelope::head(self.incarnation, position, &tick.targets, from);
-        if *to == self.own {
-            // Only a notice waits for this node itself.
-            self.receive(to, PublishEnvelope::decode_burst(head).ok()?, &Screening::default());
-            return Some(SentBatch::Yes);
-        }
-        let (subject, bytes, headers) = match content {
-            Some(it) => (it.subject, Bytes::from([&head[..], &it.tail].concat()), &it.headers),
-            None => (NOTICE, head, &no_headers),
+        ticks: &[OutgoingTick<'_>],
+    ) -> Vec<SentTick> {
+        let nothing = (Bytes::new(), Headers::new());
+        let (subject, tail, headers) = match ticks.first().and_then(|it| it.tick.shared.as_ref()) {
+            Some(shared) => (shared.content.subject, &shared.content.tail, &shared.content.headers),
+            None => (NOTICE, &nothing.0, &nothing.1),
         };
-        let Some(announced) = links.announced.get(to) else { return Some(SentBatch::Gone) };
-        match node.system_tick_with(to, subject, &bytes, headers, Some(announced)) {
-            Err(TickError::Invalid(_)) => None,
-            result => Some(sent(result).unwrap_or(SentBatch::Gone)),
+        let mut results = vec![SentTick::Gone; ticks.len()];
+        let mut heads = Vec::with_capacity(ticks.len());
+        let mut remote = Vec::with_capacity(ticks.len());
+        for (OutgoingTick { node: to, position, tick }, result) in ticks.iter().zip(&mut results) {
+            let head = tick.head(self.incarnation, *position);
+            if **to == self.own {
+                let envelope = PublishEnvelope::decode_burst(buffers::joined(&head.into(), tail));
+                self.receive(
+                    to,
+                    envelope.expect("this node has written it"),
+                    &Screening::default(),
+                );
+                *result = SentTick::Yes;
+            } else if let Some(announced) = links.announced.get(*to) {
+                heads.push(SpreadHead { node: to, announced, head });
+                remote.push(result);
+            }
         }
+        for (result, sent) in
+            remote.into_iter().zip(node.system_spread(subject, &heads, tail, headers))
+        {
+            *result = match sent {
+                Ok(()) => SentTick::Yes,
+                Err(TickError::Full { .. }) => SentTick::Full,
+                Err(_) => SentTick::Gone,
+            };
+        }
+        results
     }
 
     fn ask(self: &Arc<Self>, node: &Mesh, links: &LinkedNodes, request: AckRequest) {
         let AckRequest { node: to, position, timeout, .. } = &request;
-        let asked = PublishEnvelope::head(self.incarnation, *position, &[], None);
+        let asked = PublishEnvelope::head(self.incarnation, *position, &[], None).freeze();
         let response = (*to != self.own).then(|| {
             let request = node.system_request(to, RECEIPT, asked).timeout(*timeout);
             request.provided(links.announced.get(to).cloned()).into_future()
@@ -95,7 +109,7 @@ impl Service {
                 None => Err(AckFailure::Unsupported),
             };
             let mut publishing = service.publishing.lock();
-            publishing.counted().answered(service.clock.now(), &request, reply);
+            service.sealed(&mut publishing).answered(service.clock.now(), &request, reply);
             service.schedule_delivery(&mut publishing);
             service.changed.notify_waiters();
         });

@@ -38,6 +38,10 @@ impl Participant for Service {
         }
     }
 
+    fn send_batch(&self) {
+        self.sealed(&mut self.publishing.lock());
+    }
+
     fn interrupted(&self, nodes: &[NodeId]) {
         let table = &mut self.subscribing.lock().table;
         nodes.iter().for_each(|node| table.joined(Some(node)));
@@ -49,7 +53,7 @@ impl Participant for Service {
     }
 
     fn settle(self: Arc<Self>, node: Mesh, limit: Duration) -> Option<Draining> {
-        if !self.publishing.lock().counted().has_unacknowledged(&self.own) {
+        if !self.sealed(&mut self.publishing.lock()).has_unacknowledged(&self.own) {
             return None;
         }
         Some(Box::pin(async move {
@@ -66,16 +70,19 @@ impl Participant for Service {
     fn last_ticks(&self) -> Vec<LastTick> {
         let mut publishing = self.publishing.lock();
         let links = Arc::clone(&publishing.links);
-        let mut counts = SmallMap::from_iter(publishing.counted().final_counts());
+        let mut counts = SmallMap::from_iter(self.sealed(&mut publishing).final_counts());
         if self.has_task.load(Ordering::Acquire) {
             // The same tick tells the publishers that the subscriptions have ended.
-            for node in links.announced.keys() {
+            let table = &self.subscribing.lock().table;
+            for node in
+                links.announced.keys().filter(|it| !links.is_idle(it) || table.registers_with(it))
+            {
                 counts.entry(node).or_default();
             }
         }
         counts.remove(&self.own);
         let head = |counts: &[_]| {
-            PublishEnvelope::head(self.incarnation, TickPosition::default(), counts, None)
+            PublishEnvelope::head(self.incarnation, TickPosition::default(), counts, None).freeze()
         };
         counts.into_iter().map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
     }
@@ -111,7 +118,7 @@ impl Service {
             progressed.await;
         }
         let later = || self.clock.now() + CONFIRM_TIMEOUT;
-        let is_catching_up = || self.publishing.lock().table.is_catching_up();
+        let is_catching_up = || self.sealed(&mut self.publishing.lock()).is_catching_up();
         self.retry(|| if is_catching_up() { Err(later()) } else { Ok(()) }).await;
     }
 

@@ -11,6 +11,7 @@ use parking_lot::MutexGuard;
 use zmesh_base::memory::Priority;
 use zmesh_base::{Incarnation, NodeId, Time, watch};
 use zmesh_mesh::internals::*;
+use zmesh_mesh::lifecycle::Participant;
 use zmesh_mesh::link::identity::LeaveReason;
 use zmesh_mesh::peers::SUBSCRIBES_LABEL;
 use zmesh_mesh::rights::permissions::Behalf;
@@ -24,7 +25,7 @@ use crate::publish::error::{SubscribeError, names};
 use crate::publish::inbox::MESSAGE_BYTES;
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
-use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
+use crate::publish::subscriber::{InterestUpdate, Options, PATTERNS_PER_TIMEOUT, Subscriber};
 use crate::publish::wire::{
     Acknowledgement, Answer, INTEREST, Interest, PublishEnvelope, TickPosition,
 };
@@ -33,10 +34,6 @@ use crate::publish::wire::{
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of publishers that can fill a blocking subscription within the memory budget.
 const BLOCKED_FEEDS: usize = 4;
-/// How long a publisher may take to answer before the update is repeated.
-const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A long list takes that time again for each of this many patterns.
-const PATTERNS_PER_TIMEOUT: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Subscribing {
@@ -158,8 +155,7 @@ impl Service {
         while !timeout.is_zero() && node.awaits_relay().is_some() {
             tokio::time::sleep(super::ROUTES_POLL_INTERVAL).await;
         }
-        self.send_updates(node);
-        self.confirmed(id, timeout).await;
+        self.register(node, id, timeout).await;
         if node.is_stopped() {
             return Err(SubscribeError::Stopped);
         }
@@ -175,6 +171,22 @@ impl Service {
             );
         }
         Ok(())
+    }
+
+    /// Sends the subscriptions to the publishers, and waits until those have
+    /// [confirmed](Self::confirmed) a revision.
+    pub(super) async fn register(self: &Arc<Self>, node: &Mesh, revision: u64, timeout: Duration) {
+        // A node that has just begun to publish must be known here, or else know of this one.
+        let is_known = self.is_known_to_relays.load(Ordering::Acquire);
+        let caught_up = (!is_known).then(|| node.catch_up_with_relays()).flatten();
+        self.send_updates(node);
+        if let Some(caught_up) = caught_up
+            && tokio::time::timeout(timeout, caught_up).await.is_ok()
+        {
+            self.is_known_to_relays.store(true, Ordering::Release);
+            self.send_updates(node);
+        }
+        self.confirmed(revision, timeout).await;
     }
 
     /// Waits until each linked publisher has confirmed a revision or been silent for `timeout`.
@@ -204,6 +216,8 @@ impl Service {
     }
 
     pub(in crate::publish) fn remove(&self, subscription: u64, ids: &[u64]) {
+        // This node's own messages so far are still delivered.
+        self.send_batch();
         self.subscribing.lock().table.remove(subscription, ids);
         self.work.notify_one();
     }
@@ -232,8 +246,7 @@ impl Service {
         cx: &Context<'_>,
         id: u64,
     ) -> Poll<Option<Result<Message, Loss>>> {
-        let mut subscribing = self.subscribing.lock();
-        let taken = subscribing.table.take(|| self.clock.now(), id);
+        let (mut subscribing, taken) = self.take_next(id);
         if taken.is_none() && !subscribing.has_stopped && !subscribing.table.has_ended(id) {
             subscribing.wakers.insert(id, cx.waker().clone());
             return Poll::Pending;
@@ -241,6 +254,22 @@ impl Service {
         let taken = taken.or_else(|| Some(Err(Loss::Denied(subscribing.denied.remove(&id)?))));
         self.unlock(subscribing);
         Poll::Ready(taken)
+    }
+
+    /// Takes the next message or loss of a subscription, and leaves the state locked. What this
+    /// node has published counts as queued.
+    #[inline(always)]
+    pub(super) fn take_next(
+        &self,
+        id: u64,
+    ) -> (MutexGuard<'_, Subscribing>, Option<Result<Message, Loss>>) {
+        let mut subscribing = self.subscribing.lock();
+        let mut taken = subscribing.table.take(|| self.clock.now(), id);
+        if taken.is_none() {
+            MutexGuard::unlocked(&mut subscribing, || self.send_own_batch());
+            taken = subscribing.table.take(|| self.clock.now(), id);
+        }
+        (subscribing, taken)
     }
 
     /// Delivers received messages, or the losses of a notice, to the local subscriptions.
@@ -257,7 +286,7 @@ impl Service {
 
     /// Handles the last tick of a node that stops, which ends its messages and its subscriptions.
     pub(in crate::publish) fn finished(&self, from: &NodeId, envelope: PublishEnvelope) {
-        self.publishing.lock().counted().stopped(from, envelope.origin);
+        self.sealed(&mut self.publishing.lock()).stopped(from, envelope.origin);
         self.changed.notify_waiters();
         let mut subscribing = self.subscribing.lock();
         let woken = subscribing.table.finished(self.clock.now(), from, envelope);
@@ -330,9 +359,7 @@ impl Service {
             let announced = links.announced.get(&update.node).cloned();
             let request =
                 node.itself().system_request(&update.node, INTEREST, update.interest.encode());
-            let periods = u32::try_from(update.interest.added.len() / PATTERNS_PER_TIMEOUT + 1);
-            let timeout = INTEREST_TIMEOUT * periods.unwrap_or(1);
-            let response = request.provided(announced).timeout(timeout).into_future();
+            let response = request.provided(announced).timeout(update.timeout).into_future();
             let service = Arc::clone(self);
             node.spawn_task(async move {
                 let answer = response.await.map_err(|error: RequestError| error.to_string());

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use zmesh_base::{Incarnation, NodeId, SmallMap, Time, earliest};
 
-use super::{CountedMessages, InterestUpdate, Subscriber};
+use super::{CountedMessages, InterestUpdate, PATTERNS_PER_TIMEOUT, Subscriber};
 use crate::publish::inbox::PublisherFeed;
 use crate::publish::publisher::LinkedNode;
 use crate::publish::wire::{
@@ -26,6 +26,10 @@ use crate::publish::wire::{
 /// the time since the first failure.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long a publisher may take to answer an update. The previous one may still be on its way, so
+/// this grows to four times the time since the first that is unanswered.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
+const UPDATE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// How long a publisher may take to reconnect before a possible gap is reported.
 const RETURN_GRACE: Duration = Duration::from_secs(2);
 /// How long a node that was cut off may take to meet the publishers that have started meanwhile.
@@ -97,7 +101,12 @@ impl Subscriber {
             self.departed.recent.push_back((now, publisher.incarnation));
             self.departed.records.insert(publisher.incarnation, (now, node, publisher));
         }
-        for (node, &LinkedNode { incarnation, .. }) in linked {
+        for (node, &LinkedNode { incarnation, is_idle, .. }) in linked {
+            // A node that has had the subscriptions relies on them, so it keeps getting their
+            // changes.
+            if is_idle && !self.departed.records.contains_key(&incarnation) {
+                continue;
+            }
             self.publishers.entry(node.clone()).or_insert_with(|| {
                 let before = self.departed.records.remove(&incarnation);
                 let before = before.filter(|(_, name, _)| name == node).map(|(.., it)| it);
@@ -110,6 +119,11 @@ impl Subscriber {
                 publisher
             });
         }
+    }
+
+    /// Whether a linked node is sent the subscriptions.
+    pub(in crate::publish) fn registers_with(&self, node: &NodeId) -> bool {
+        self.publishers.contains_key(node)
     }
 
     /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost,
@@ -266,7 +280,7 @@ impl Subscriber {
             .iter_mut()
             .find(|(_, publisher)| publisher.due(revision).is_some_and(|due| due <= now))?;
         publisher.is_updating = true;
-        publisher.unanswered.get_or_insert(now);
+        let unanswered = now.saturating_since(*publisher.unanswered.get_or_insert(now));
         publisher.retry_at = None;
         publisher.report_at = None;
         let mut reports = std::mem::take(&mut publisher.reports);
@@ -281,7 +295,9 @@ impl Subscriber {
             publisher.reports = reports;
             publisher.report_at = Some(now);
         }
-        Some(InterestUpdate { node, incarnation, interest })
+        let periods = u32::try_from(interest.added.len() / PATTERNS_PER_TIMEOUT + 1).unwrap_or(1);
+        let timeout = (UPDATE_TIMEOUT * periods).max((unanswered * 4).min(UPDATE_TIMEOUT_MAX));
+        Some(InterestUpdate { node, incarnation, interest, timeout })
     }
 
     fn interest(

@@ -35,7 +35,11 @@ fn options(pattern: &str) -> Options {
 fn linked(name: &str, incarnation: u64) -> SmallMap<NodeId, LinkedNode> {
     let incarnation = Incarnation(incarnation);
     let distance = Distance::default();
-    [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
+    [(
+        node(name),
+        LinkedNode { incarnation, subscribes: 0, distance, takes_batches: true, is_idle: false },
+    )]
+    .into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -58,6 +62,7 @@ fn message(id: u64, subject: &str, sent: u64) -> PublishEnvelope {
         origin: Incarnation(1),
         position: None,
         targets: vec![(id, SentCounts { sent, dropped: 0 })],
+        selections: Vec::new(),
         from: None,
         contents: vec![Publication {
             format: Format::Raw,
@@ -117,6 +122,26 @@ fn unresponsive_publisher_is_retried_later() {
     let update = InterestUpdate { incarnation: Incarnation(9), ..update };
     subscriber.answered(secs(1), &node("me"), &update, Err("gone".to_owned()));
     assert!(subscriber.unaware(id).next().is_none());
+}
+
+/// Each repeat is queued behind the earlier copies, so on a slow path a fixed timeout is never met.
+#[test]
+fn unanswered_update_gets_more_time_when_it_is_repeated() {
+    let mut subscriber = subscriber();
+    subscriber.subscribe(options("a")).unwrap();
+    let mut now = secs(0);
+    let mut timeouts = Vec::new();
+    for _ in 0..4 {
+        let update = subscriber.poll_update(now).unwrap();
+        timeouts.push(update.timeout.as_secs());
+        subscriber.answered(now + update.timeout, &node("me"), &update, Err("late".to_owned()));
+        now = subscriber.poll_timeout().unwrap();
+    }
+    assert_eq!(timeouts, [2, 8, 30, 30]);
+
+    confirm_next(&mut subscriber, now).unwrap();
+    subscriber.subscribe(options("b")).unwrap();
+    assert_eq!(subscriber.poll_update(now).unwrap().timeout.as_secs(), 2);
 }
 
 /// Progress is reported immediately when half of a blocking queue is free again, and otherwise

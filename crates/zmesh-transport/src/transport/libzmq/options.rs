@@ -13,10 +13,9 @@
 //!   has never stopped (issue 3937). With `ZMQ_IMMEDIATE`, each connection has a queue of its own.
 
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::listening::BACKLOG;
 use crate::transport::{IdleTimeout, Options, RoutingId};
 
-/// Connections that may wait to be accepted.
-const BACKLOG: i32 = 128;
 /// TCP connect timeout.
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 /// ZMTP handshake timeout, so that idle connections do not pile up.
@@ -161,7 +160,7 @@ mod tests {
                 (socket.get_tcp_keepalive_idle(), 10),
                 (socket.get_tcp_keepalive_intvl(), 5),
                 (socket.get_tcp_keepalive_cnt(), 3),
-                (socket.get_backlog(), 128),
+                (socket.get_backlog(), 4_096),
             ];
             for (number, (value, expected)) in read.into_iter().enumerate() {
                 assert_eq!(value.unwrap(), expected, "option {number}");

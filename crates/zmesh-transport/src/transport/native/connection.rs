@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::buffers;
 
 use super::socket::PeerStream;
 use super::tls::{self, Session, TlsKeys};
@@ -38,10 +39,12 @@ const READ_BYTES_MIN: usize = 2 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Buffer size for one read before the handshake completes.
 const READ_BYTES_EARLY: usize = 512;
+/// How much is read beyond a large frame: enough to learn the size of the next one.
+const READ_BYTES_AHEAD: usize = 512;
 /// Bodies up to this size are copied into one buffer with other messages.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
 /// The unwritten bytes at which a connection is full. The rest waits in the node's send queues,
-/// which have a limit for all peers together. No buffer of a larger frame is reused.
+/// which have a limit for all peers together.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// How much is encrypted with TLS before it is written.
 const ENCRYPTED_BYTES_MAX: usize = 128 * 1024;
@@ -173,7 +176,12 @@ impl Connection {
 
     /// Queues one message. A broken connection counts as full until its input has been read, because
     /// the caller would ignore the messages of a peer that it knows to be gone.
-    pub(super) fn send(&mut self, message: &Bytes, options: &Options) -> Result<(), SendError> {
+    pub(super) fn send(
+        &mut self,
+        head: &Bytes,
+        tail: &Bytes,
+        options: &Options,
+    ) -> Result<(), SendError> {
         if !self.established {
             return Err(SendError::NotConnected);
         }
@@ -184,31 +192,39 @@ impl Connection {
                 return Err(SendError::Full);
             }
         }
-        self.put(message);
+        if self.codec.zmtp.is_encrypted() {
+            self.put_encrypted(&buffers::joined(head, tail));
+        } else {
+            self.control(|_, output| {
+                zmtp::put_frame_head(head.len() + tail.len(), false, output);
+                Ok(())
+            });
+            self.put(head);
+            if !tail.is_empty() {
+                self.put(tail);
+            }
+        }
         self.ends.push_back(self.queued);
         Ok(())
     }
 
-    fn put(&mut self, message: &Bytes) {
-        if self.codec.zmtp.is_encrypted() {
-            self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
-            if message.len() > QUEUED_BYTES_MAX {
-                self.output.push_back(std::mem::take(&mut self.tail).freeze());
-                self.encrypted = Some((message.clone(), self.queued));
-            }
-            return;
+    fn put_encrypted(&mut self, message: &Bytes) {
+        self.control(|codec, output| codec.zmtp.put_frame(message, false, output));
+        if message.len() > QUEUED_BYTES_MAX {
+            self.output.push_back(std::mem::take(&mut self.tail).freeze());
+            self.encrypted = Some((message.clone(), self.queued));
         }
-        self.control(|_, output| {
-            zmtp::put_frame_head(message.len(), false, output);
-            Ok(())
-        });
-        if message.len() <= COPIED_BYTES_MAX {
-            self.tail.extend_from_slice(message);
+    }
+
+    /// Queues a piece of a frame.
+    fn put(&mut self, piece: &Bytes) {
+        if piece.len() <= COPIED_BYTES_MAX {
+            self.tail.extend_from_slice(piece);
         } else {
             self.seal();
-            self.output.push_back(message.clone());
+            self.output.push_back(piece.clone());
         }
-        self.queued += message.len() as u64;
+        self.queued += piece.len() as u64;
     }
 
     /// The name of the connection's encryption, for the log.
@@ -462,10 +478,13 @@ impl Connection {
                     self.suspect = false;
                     continue;
                 }
-                if buffered - self.input.len() > QUEUED_BYTES_MAX {
-                    self.input = BytesMut::from(&self.input[..]);
+                if buffered - self.input.len() <= READ_BYTES_MAX {
+                    return Ok(Some(item));
                 }
-                return Ok(Some(item));
+                // A large message takes its buffer along, so that an idle connection keeps none.
+                self.input = BytesMut::from(&self.input[..]);
+                let Item::Message(message) = item else { return Ok(Some(item)) };
+                return Ok(Some(Item::Message(buffers::lend(message))));
             }
             match self.read() {
                 Poll::Ready(Ok(0)) => return Err(LossReason::Closed),
@@ -488,26 +507,49 @@ impl Connection {
         }
     }
 
-    /// Performs one read. For a large frame, it reserves the missing bytes but at most doubles the
-    /// buffer, so that a declared length alone cannot force a large allocation.
+    /// Performs one read.
     fn read(&mut self) -> Poll<io::Result<usize>> {
         let least = if self.established { self.read_bytes } else { READ_BYTES_EARLY };
-        let missing = self.codec.zmtp.wanted().saturating_sub(self.input.len());
-        let (buffer, wanted) = match &mut self.tls {
-            Some(tls) => (tls.incoming(), least),
+        let frame_bytes = self.codec.zmtp.wanted();
+        let missing = frame_bytes.saturating_sub(self.input.len());
+        let is_large = frame_bytes > READ_BYTES_MAX;
+        if is_large {
+            self.reuse_buffer(frame_bytes);
+        }
+        let (buffer, wanted, most) = match &mut self.tls {
+            Some(tls) => (tls.incoming(), least, usize::MAX),
+            // The buffer at most doubles, so that a declared length alone cannot force a large
+            // allocation. Whatever is read beyond a large frame has to be copied.
+            None if is_large => {
+                let most = missing + READ_BYTES_AHEAD;
+                let wanted = most.min(self.input.len().max(least));
+                (&mut self.input, wanted, most)
+            }
             None => {
                 let wanted = missing.min(self.input.len()).max(least / 4);
-                (&mut self.input, wanted)
+                (&mut self.input, wanted, usize::MAX)
             }
         };
         if buffer.capacity() - buffer.len() < wanted {
-            buffer.reserve(wanted.max(least));
+            buffer.reserve(wanted.max(least).min(most));
         }
         // After a pause of this process, a write can fail before the runtime has seen the input.
         if self.established && self.broken.is_some() {
             return self.stream.read_now(buffer);
         }
-        self.stream.poll_read(&mut Context::from_waker(&self.waker), buffer)
+        self.stream.poll_read(&mut Context::from_waker(&self.waker), &mut buffer.limit(most))
+    }
+
+    /// Continues a large frame in a spare buffer, if there is one that holds it.
+    fn reuse_buffer(&mut self, frame_bytes: usize) {
+        // TLS decrypts whole records.
+        let ahead = if self.tls.is_some() { 2 * READ_BYTES_MAX } else { READ_BYTES_AHEAD };
+        if self.input.capacity() < frame_bytes
+            && let Some(spare) = buffers::spare(frame_bytes + ahead)
+        {
+            let begun = std::mem::replace(&mut self.input, Bytes::from(spare).into());
+            self.input.extend_from_slice(&begun);
+        }
     }
 
     /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as

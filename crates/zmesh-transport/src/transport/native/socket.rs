@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -100,7 +100,7 @@ impl PeerStream {
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
-        input: &mut BytesMut,
+        input: &mut impl BufMut,
     ) -> Poll<io::Result<usize>> {
         match self {
             Self::Tcp(stream) => pin!(unconstrained(stream.read_buf(input))).poll(cx),
