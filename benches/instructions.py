@@ -3,6 +3,7 @@
 
 Times on a shared machine vary by a factor of two, whereas these counts repeat within a few percent.
 They cover all threads in user space. With --python, the instructions of a Python client are counted too.
+With --shapes, so are those of the library for each shape of small message.
 Needs valgrind, redis-benchmark and binutils.
 """
 
@@ -70,6 +71,8 @@ with zmesh.Node(connect=sys.argv[1], timeout=60) as node:
     for _ in range({count}):
         {operation}
 """
+# No shape may cost a process more than this many plain publications.
+SHAPE_RATIO_MAX = 1.5
 CALLGRIND = ["valgrind", "--quiet", "--tool=callgrind", "--fair-sched=yes"]
 
 
@@ -212,31 +215,60 @@ def python_instructions(binary: Path, python: Path) -> Iterator[tuple[str, int]]
             yield case, round((run(operation, long) - run(operation, short)) / (long - short))
 
 
+def shape_instructions(rivals: Path, profiles: Path | None) -> Iterator[tuple[str, int]]:
+    """Counts each process of each shape, as in `tick header: sender`."""
+    with tempfile.TemporaryDirectory() as scratch:
+        for line in output_of(rivals, "--instructions", profiles or scratch).splitlines():
+            case, count = line.split("\t")
+            yield case, int(count)
+
+
+def dear_shapes(counts: dict[str, int]) -> Iterator[str]:
+    """The streams that cost too much beside a plain publication with the same runtime and encryption."""
+    for case, count in counts.items():
+        shape, _, role = case.partition(": ")
+        words = shape.split()
+        if role not in ("sender", "receiver") or "call" in words:
+            continue
+        encryption = ["encrypted"] if {"encrypted", "rules"} & set(words) else []
+        runtime = ["multi-thread"] if "multi-thread" in words else []
+        plain = counts[f"{' '.join(['publication', *encryption, *runtime])}: {role}"]
+        if count > SHAPE_RATIO_MAX * plain:
+            yield f"{case} takes {count / plain:.2f} plain publications"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="zmesh, built with the dist profile")
+    parser.add_argument("binary", type=Path, nargs="?", help="zmesh, built with the dist profile")
     parser.add_argument("--record", action="store_true", help=f"write the counts to {RECORD.name}")
     parser.add_argument("--python", type=Path, help="an interpreter with a release build of the package")
+    parser.add_argument("--shapes", type=Path, help="a release build of benches/rivals")
     parser.add_argument("--profiles", type=Path, help="directory for a callgrind file per case")
     arguments = parser.parse_args()
+    if not arguments.binary and (arguments.python or not arguments.shapes):
+        parser.error("name the binary, unless only the shapes are counted")
     recorded: dict[str, int] = {} if arguments.record else json.loads(RECORD.read_text())
     counts: dict[str, int] = {}
 
     def report(case: str, count: int) -> None:
         counts[case] = count
         change = f"{count / recorded[case] - 1:+6.0%}" if case in recorded else ""
-        print(f"{case:15}{count:11,} {change}", flush=True)
+        print(f"{case:48}{count:11,} {change}", flush=True)
 
-    report(CODE, code_bytes(arguments.binary))
-    with running(arguments.binary.resolve()) as member:
-        for case in [*REDIS, *NATIVE]:
-            report(case, member.instructions(case))
-            if arguments.profiles:
-                arguments.profiles.mkdir(parents=True, exist_ok=True)
-                copy = arguments.profiles / case.replace(" ", "-")
-                shutil.copy(member.directory / "profile", copy)
+    if arguments.binary:
+        report(CODE, code_bytes(arguments.binary))
+        with running(arguments.binary.resolve()) as member:
+            for case in [*REDIS, *NATIVE]:
+                report(case, member.instructions(case))
+                if arguments.profiles:
+                    arguments.profiles.mkdir(parents=True, exist_ok=True)
+                    copy = arguments.profiles / case.replace(" ", "-")
+                    shutil.copy(member.directory / "profile", copy)
     if arguments.python:
         for case, count in python_instructions(arguments.binary, arguments.python):
+            report(case, count)
+    if arguments.shapes:
+        for case, count in shape_instructions(arguments.shapes, arguments.profiles):
             report(case, count)
     if arguments.record:
         RECORD.write_text(json.dumps(json.loads(RECORD.read_text()) | counts, indent=2) + "\n")
@@ -245,6 +277,8 @@ def main() -> None:
     if risen:
         listed = ", ".join(f"{case} by {limits[case]:.0%} or more" for case in risen)
         sys.exit(f"risen: {listed}; --profiles shows where the instructions go")
+    if dear := list(dear_shapes(counts)):
+        sys.exit("\n".join(dear))
 
 
 if __name__ == "__main__":

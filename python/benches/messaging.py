@@ -1,4 +1,4 @@
-"""Compares calls and publications between two Python processes with nats-py, gRPC, zenoh and pyzmq.
+"""Compares calls and publications between two Python processes with nats-py, gRPC, zenoh, pyzmq and pyomq.
 
     pip install './python[bench]'
     ZMESH=target/release/zmesh python python/benches/messaging.py
@@ -16,10 +16,11 @@ import time
 from collections.abc import Awaitable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Callable
+from typing import Any, Callable
 
 import grpc
 import nats
+import pyomq
 import responders
 import zenoh
 import zmq
@@ -124,23 +125,21 @@ class Systems:
         publisher = session.declare_publisher("news", congestion_control=zenoh.CongestionControl.BLOCK)
         self.publications["zenoh"] = publishing(each(partial(publisher.put, PAYLOAD)), counted)
 
-    def add_pyzmq(self) -> None:
-        """Plain sockets: REQ, and an XPUB that waits instead of dropping."""
+    def add_sockets(self, name: str, library: Any) -> None:
+        """Plain sockets: REQ, and PUSH, which waits instead of dropping."""
         replier, subscriber = free_address(), free_address()
-        counted = self.respond("pyzmq", f"{replier},{subscriber}")
-        context = zmq.Context.instance()
-        requester, publisher = context.socket(zmq.REQ), context.socket(zmq.XPUB)
-        publisher.setsockopt(zmq.XPUB_NODROP, 1)
+        counted = self.respond(f"{name}_sockets", f"{replier},{subscriber}")
+        context = library.Context.instance()
+        requester, publisher = context.socket(library.REQ), context.socket(library.PUSH)
         requester.connect(f"tcp://{replier}")
         publisher.connect(f"tcp://{subscriber}")
-        publisher.recv()
 
         def call() -> bytes:
             requester.send(PAYLOAD)
             return bytes(requester.recv())
 
-        self.calls["pyzmq"] = call
-        self.publications["pyzmq"] = publishing(each(partial(publisher.send, PAYLOAD)), counted)
+        self.calls[name] = call
+        self.publications[name] = publishing(each(partial(publisher.send, PAYLOAD)), counted)
 
 
 def free_address() -> str:
@@ -157,7 +156,8 @@ async def main() -> None:
         await systems.add_nats()
         await systems.add_grpc()
         systems.add_zenoh()
-        systems.add_pyzmq()
+        systems.add_sockets("pyzmq", zmq)
+        systems.add_sockets("pyomq", pyomq)
         one, many = ({name: concurrent(it, n) for name, it in systems.awaited_calls.items()} for n in (1, 64))
         one |= {name: blocking(call) for name, call in systems.calls.items()}
         await compare("call", one, options)

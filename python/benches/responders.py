@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 import nats
+import pyomq
 import zenoh
 import zmq
 
@@ -118,10 +119,20 @@ async def zenoh_blocking(address: str) -> None:
     await ready()
 
 
-async def pyzmq(address: str) -> None:
-    """REP at the first of two addresses, and SUB at the second."""
-    replier, subscriber = zmq.Context.instance().socket(zmq.REP), zmq.Context.instance().socket(zmq.SUB)
-    subscriber.subscribe(b"")
+async def pyzmq_sockets(address: str) -> None:
+    """With libzmq."""
+    sockets(zmq, address)
+
+
+async def pyomq_sockets(address: str) -> None:
+    """With omq.rs, which has the same API."""
+    sockets(pyomq, address)
+
+
+def sockets(library: Any, address: str) -> None:
+    """REP at the first of two addresses, and PULL at the second."""
+    context = library.Context.instance()
+    replier, subscriber = context.socket(library.REP), context.socket(library.PULL)
     for bound, endpoint in zip((replier, subscriber), address.split(",")):
         bound.bind(f"tcp://{endpoint}")
 

@@ -1,10 +1,8 @@
-//! gRPC with tonic, on a current-thread runtime. It has no publications.
+//! gRPC with tonic. It has only calls.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::Runtime;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
@@ -12,56 +10,48 @@ use tonic::{Request, Response, Status, client, server};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
-use crate::PAYLOAD;
-use crate::measure::{Sample, System, concurrent};
-use crate::mesh::runtime;
-use crate::responder::{Responder, free_address, report_ready};
+use crate::System;
+use crate::child::{block_on, concurrent, serve, take_orders};
+use crate::shape::Shape;
 
-struct Grpc {
-    channel: Channel,
-    runtime: Runtime,
-    _responder: Responder,
-}
+pub(crate) const SYSTEM: System = System {
+    name: "gRPC",
+    goal: 3.0,
+    counterpart: |shape| {
+        (shape.without(&["pipelined", "multi-thread"]).name == "call").then(|| shape.clone())
+    },
+    needs_middle: |_| false,
+    run: |role, shape, addresses| match role {
+        "sender" => block_on(shape, send(shape, addresses[0])),
+        _ => block_on(shape, receive(shape, addresses[0])),
+    },
+};
 
 fn codec() -> ProstCodec<Bytes, Bytes> {
     ProstCodec::default()
 }
 
-pub(crate) fn connect(system: &str) -> Box<dyn System> {
-    let address = free_address();
-    let responder = Responder::start(system, &address);
-    let runtime = runtime();
-    let endpoint = Channel::from_shared(format!("http://{address}")).unwrap();
-    let channel = runtime.block_on(endpoint.connect()).unwrap();
-    Box::new(Grpc { channel, runtime, _responder: responder })
-}
-
-pub(crate) fn respond(_system: &str, address: &str) {
+async fn receive(shape: &Shape, address: &str) {
     async fn echo(request: Request<Bytes>) -> Result<Response<Bytes>, Status> {
         Ok(Response::new(request.into_inner()))
     }
     let service = service_fn(|request| async {
         Ok::<_, Infallible>(server::Grpc::new(codec()).unary(service_fn(echo), request).await)
     });
-    runtime().block_on(async {
-        let listener = TcpIncoming::bind(address.parse().unwrap()).unwrap();
-        report_ready();
-        let incoming = listener.with_nodelay(Some(true));
-        Server::builder().serve_with_incoming(service, incoming).await.unwrap();
-    });
+    let incoming = TcpIncoming::bind(address.parse().unwrap()).unwrap().with_nodelay(Some(true));
+    tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
+    serve(shape).await;
 }
 
-impl System for Grpc {
-    fn request(&mut self, in_flight: usize, length: Duration) -> Sample {
-        self.runtime.block_on(concurrent(in_flight, length, async || {
-            let mut client = client::Grpc::new(self.channel.clone());
-            client.ready().await.unwrap();
-            let request = Request::new(Bytes::from_static(PAYLOAD));
-            client.unary(request, PathAndQuery::from_static("/bench/Echo"), codec()).await.unwrap();
-        }))
-    }
-
-    fn publish(&mut self, _length: Duration) -> Option<Sample> {
-        None
-    }
+async fn send(shape: &Shape, address: &str) {
+    let endpoint = Channel::from_shared(format!("http://{address}")).unwrap();
+    let channel = endpoint.connect().await.unwrap();
+    let payload = shape.payload();
+    let call = async |_| {
+        let mut client = client::Grpc::new(channel.clone());
+        client.ready().await.unwrap();
+        let request = Request::new(payload.clone());
+        client.unary(request, PathAndQuery::from_static("/bench/Echo"), codec()).await.unwrap();
+    };
+    take_orders(shape, async |count| concurrent(shape, count, &call).await).await;
 }

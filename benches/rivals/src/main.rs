@@ -1,64 +1,77 @@
-//! Compares requests and publications between two processes with zenoh, gRPC and plain ZeroMQ.
+//! Measures calls, ticks and publications between processes, in every shape that users send.
 //!
-//! This process is the client of all systems, which take turns for short rounds. Each has a
-//! responder process, which echoes requests and counts publications. No publication may be dropped.
+//! For each [shape](shape), the systems that have it take turns for short rounds. No message may be
+//! dropped. With `--instructions`, zmesh's instructions are counted instead.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
+mod child;
+#[cfg(feature = "grpc")]
 mod grpc;
-mod measure;
+mod instructions;
 mod mesh;
-mod responder;
+mod nats;
+mod omq;
+mod processes;
+mod shape;
 mod sockets;
+mod timing;
+#[cfg(feature = "zenoh")]
 mod zenoh_peer;
 
+use std::path::Path;
 use std::time::Duration;
 
-use measure::{Sample, System};
+use shape::Shape;
 
-const PAYLOAD: &[u8] = &[b'x'; 128];
+const USAGE: &str = "usage: zmesh-rivals [--test | --instructions DIRECTORY] [SHAPE...]";
 
-/// Starts the responder of a system, and connects to it.
-type Connect = fn(&str) -> Box<dyn System>;
-/// Listens on an address for ever.
-type Respond = fn(&str, &str);
+/// A way to connect two programs.
+pub(crate) struct System {
+    name: &'static str,
+    /// By how much zmesh aims to be faster.
+    goal: f64,
+    /// The shape that it is compared in; `None` if it has no such thing.
+    counterpart: fn(&Shape) -> Option<Shape>,
+    needs_middle: fn(&Shape) -> bool,
+    /// Runs as `sender`, `receiver` or `middle`, with an address for each receiver.
+    run: fn(&str, &Shape, &[&str]),
+}
 
-/// The first is the reference.
-const SYSTEMS: [(&str, Connect, Respond); 6] = [
-    ("zmesh", mesh::connect, mesh::respond),
-    (mesh::SLEEPING, mesh::connect, mesh::respond),
-    (mesh::LIBZMQ, mesh::connect, mesh::respond),
-    ("zenoh", zenoh_peer::connect, zenoh_peer::respond),
-    ("gRPC", grpc::connect, grpc::respond),
-    ("ZeroMQ sockets", sockets::connect, sockets::respond),
+const RIVALS: &[System] = &[
+    omq::SYSTEM,
+    nats::SYSTEM,
+    sockets::SYSTEM,
+    mesh::PLAINTEXT,
+    #[cfg(feature = "zenoh")]
+    zenoh_peer::SYSTEM,
+    #[cfg(feature = "grpc")]
+    grpc::SYSTEM,
 ];
 
 fn main() {
     let args = Vec::from_iter(std::env::args().skip(1));
-    let (rounds, length) = match args.as_slice() {
-        [] => (7, Duration::from_millis(500)),
-        [flag] if flag == "--test" => (1, Duration::from_millis(50)),
-        [name, address] => {
-            let (_, _, respond) = SYSTEMS.iter().find(|it| it.0 == name).expect("a known system");
-            return respond(name, address);
+    match Vec::from_iter(args.iter().map(String::as_str)).as_slice() {
+        ["--child", role, name, shape, addresses] => {
+            let mut systems = RIVALS.iter().chain([&mesh::SYSTEM, &mesh::SLEEPING]);
+            let system = systems.find(|system| system.name == *name).expect("a known system");
+            let addresses = Vec::from_iter(addresses.split(','));
+            (system.run)(role, &Shape::new((*shape).to_owned()), &addresses);
         }
-        _ => return eprintln!("usage: zmesh-rivals [--test]"),
-    };
-    let mut systems = SYSTEMS.map(|(name, connect, _)| connect(name));
-    println!("| case | system | a second | median, µs | 99 %, µs | zmesh's rate to it |");
-    println!("|---|---|--:|--:|--:|--:|");
-    let mut compare = |case: &str, run: &dyn Fn(&mut dyn System) -> Option<Sample>| {
-        let mut round = || systems.each_mut().map(|system| run(system.as_mut()));
-        let _warm_up = round();
-        let rounds = Vec::from_iter((0..rounds).map(|_| round()));
-        for (at, (name, ..)) in SYSTEMS.iter().enumerate() {
-            let pairs = rounds.iter().filter_map(|round| round[0].as_ref().zip(round[at].as_ref()));
-            if let Some(figures) = measure::figures(&Vec::from_iter(pairs)) {
-                println!("| {} | {name} | {figures} |", if at == 0 { case } else { "" });
-            }
+        ["--instructions", directory, names @ ..] => {
+            instructions::count(&shapes(names, instructions::is_counted), Path::new(directory));
         }
-    };
-    compare("request", &|system| Some(system.request(1, length)));
-    compare("request, 64 in flight", &|system| Some(system.request(64, length)));
-    compare("publication", &|system| system.publish(length));
+        ["--test", names @ ..] => timing::compare(&shapes(names, |_| true), 1, Duration::ZERO),
+        [first, ..] if first.starts_with('-') => eprintln!("{USAGE}"),
+        names => timing::compare(&shapes(names, |_| true), 5, Duration::from_millis(250)),
+    }
+}
+
+/// The shapes with these names, or else those of the matrix that are `wanted`.
+fn shapes(names: &[&str], wanted: fn(&Shape) -> bool) -> Vec<Shape> {
+    if names.is_empty() {
+        Shape::all().filter(wanted).collect()
+    } else {
+        names.iter().map(|name| Shape::new((*name).to_owned())).collect()
+    }
 }

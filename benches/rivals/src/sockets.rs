@@ -1,66 +1,75 @@
-//! Plain libzmq sockets: a DEALER with a ROUTER, and an XPUB without a limit with a SUB.
-
-use std::thread;
-use std::time::Duration;
+//! Plain libzmq sockets without limits, of the same types as [omq's](crate::omq).
 
 use zmq::{Context, Socket, SocketType};
 
-use crate::PAYLOAD;
-use crate::measure::{Sample, System, pipelined};
-use crate::responder::{BATCH, Responder, count_publication, free_address, report_ready};
+use crate::System;
+use crate::child::{block_on, counter, pipelined, serve, take_orders};
+use crate::shape::{Kind, Shape};
 
-struct Sockets {
-    dealer: Socket,
-    publisher: Socket,
-    responder: Responder,
+pub(crate) const SYSTEM: System = System {
+    name: "libzmq",
+    goal: 0.9,
+    counterpart: |shape| shape.has("libzmq").then(|| shape.clone()),
+    needs_middle: |_| false,
+    run,
+};
+
+fn run(role: &str, shape: &Shape, addresses: &[&str]) {
+    let (sending, receiving) = match shape.kind() {
+        Kind::Call => (zmq::DEALER, zmq::ROUTER),
+        Kind::Publication => (zmq::XPUB, zmq::SUB),
+        Kind::Tick => (zmq::PUSH, zmq::PULL),
+    };
+    let address = format!("tcp://{}", addresses[0]);
+    block_on(shape, async {
+        if role == "sender" {
+            send(socket(sending), shape, &address).await;
+        } else {
+            receive(socket(receiving), shape, &address);
+            serve(shape).await;
+        }
+    });
 }
 
-fn socket(context: &Context, kind: SocketType) -> Socket {
-    let socket = context.socket(kind).unwrap();
+fn socket(kind: SocketType) -> Socket {
+    let socket = Context::new().socket(kind).unwrap();
     socket.set_sndhwm(0).unwrap();
     socket.set_rcvhwm(0).unwrap();
-    socket.set_linger(0).unwrap();
     socket
 }
 
-pub(crate) fn connect(system: &str) -> Box<dyn System> {
-    let addresses = [(); 2].map(|()| format!("tcp://{}", free_address()));
-    let responder = Responder::start(system, &addresses.join(","));
-    let context = Context::new();
-    let [dealer, publisher] = [zmq::DEALER, zmq::XPUB].map(|kind| socket(&context, kind));
-    dealer.connect(&addresses[0]).unwrap();
-    publisher.connect(&addresses[1]).unwrap();
-    let _subscription = publisher.recv_msg(0).unwrap();
-    Box::new(Sockets { dealer, publisher, responder })
-}
-
-pub(crate) fn respond(_system: &str, addresses: &str) {
-    let (requests, publications) = addresses.split_once(',').unwrap();
-    let context = Context::new();
-    let [router, subscriber] = [zmq::ROUTER, zmq::SUB].map(|kind| socket(&context, kind));
-    router.bind(requests).unwrap();
-    subscriber.set_subscribe(b"").unwrap();
-    subscriber.bind(publications).unwrap();
-    report_ready();
-    thread::spawn(move || {
-        while subscriber.recv_msg(0).is_ok() {
-            count_publication();
+fn receive(socket: Socket, shape: &Shape, address: &str) {
+    let kind = shape.kind();
+    if kind == Kind::Publication {
+        socket.set_subscribe(b"").unwrap();
+    }
+    socket.bind(address).unwrap();
+    let count = counter(shape);
+    std::thread::spawn(move || {
+        while let Ok(frame) = socket.recv_msg(0) {
+            if kind == Kind::Call {
+                let flags = if frame.get_more() { zmq::SNDMORE } else { 0 };
+                socket.send(frame, flags).unwrap();
+            } else {
+                count();
+            }
         }
     });
-    while let Ok(frame) = router.recv_msg(0) {
-        let flags = if frame.get_more() { zmq::SNDMORE } else { 0 };
-        router.send(frame, flags).unwrap();
-    }
 }
 
-impl System for Sockets {
-    fn request(&mut self, in_flight: usize, length: Duration) -> Sample {
-        let send = || self.dealer.send(PAYLOAD, 0).unwrap();
-        pipelined(in_flight, length, send, || drop(self.dealer.recv_msg(0).unwrap()))
+async fn send(socket: Socket, shape: &Shape, address: &str) {
+    socket.connect(address).unwrap();
+    if shape.kind() == Kind::Publication {
+        let _subscription = socket.recv_msg(0).unwrap();
     }
-
-    fn publish(&mut self, length: Duration) -> Option<Sample> {
-        let batch = || (0..BATCH).for_each(|_| self.publisher.send(PAYLOAD, 0).unwrap());
-        Some(self.responder.count(length, batch))
-    }
+    let payload = shape.payload();
+    let send = || socket.send(&payload[..], 0).unwrap();
+    take_orders(shape, async |count| {
+        if shape.kind() == Kind::Call {
+            pipelined(shape, count, async |_| send(), async || drop(socket.recv_msg(0))).await;
+        } else {
+            (0..count).for_each(|_| send());
+        }
+    })
+    .await;
 }
