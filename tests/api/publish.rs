@@ -101,6 +101,19 @@ async fn first_messages_arrive_in_either_join_order() {
     }
 }
 
+/// A message that is still in the open batch counts as queued, also behind an earlier one.
+#[tokio::test]
+async fn own_messages_displace_earlier_ones_before_the_next_read() {
+    let node = listen("alone").start().unwrap();
+    let mut echo =
+        node.subscribe("a").echo().queue(1, 1 << 20).on_slow(OnSlow::DropOldest).await.unwrap();
+    for number in 0..3_u64 {
+        node.publish("a", &number).await.unwrap();
+    }
+    assert!(matches!(next(&mut echo).await, Err(Loss::Missed { count: 2, .. })));
+    assert_eq!(number(&mut echo).await, 2);
+}
+
 #[tokio::test]
 async fn own_messages_are_received_only_with_echo() {
     let node = listen("alone").start().unwrap();

@@ -50,17 +50,35 @@ pub type Outcome = Result<Answer, HandlerError>;
 /// The sender of a message, with the message's subject, headers and deadline.
 #[derive(Clone)]
 pub struct Peer {
-    pub(crate) node: NodeId,
-    sender: Principal,
+    pub(crate) origin: Arc<Origin>,
     pub(crate) subject: Subject,
     pub(crate) deadline: Option<Time>,
     headers: Headers,
-    pub(crate) route: Route,
     pub(crate) request: RequestId,
     /// For an addressed call, the caller's id for the stream of replies, or 0.
     pub(crate) stream: Option<u64>,
+}
+
+/// What the consecutive messages of one sender have in common.
+pub(crate) struct Origin {
+    pub(crate) node: NodeId,
+    sender: Principal,
+    pub(crate) route: Route,
     /// The weak handle of the receiving node.
     receiver: Arc<Handle>,
+}
+
+impl Origin {
+    fn new(receiver: &Mesh, node: NodeId, sender: Principal, route: Route) -> Arc<Self> {
+        Arc::new(Self { node, sender, route, receiver: Arc::clone(&receiver.handle) })
+    }
+
+    #[inline]
+    fn has_sent(&self, delivery: &Inbound) -> bool {
+        self.route == delivery.route
+            && self.sender.address() == delivery.sender.address()
+            && self.node.cmp(&delivery.peer).is_eq()
+    }
 }
 
 #[internals]
@@ -74,22 +92,13 @@ impl Peer {
         subject: Subject,
         headers: Headers,
     ) -> Self {
-        Self {
-            node,
-            sender,
-            subject,
-            deadline: None,
-            headers,
-            route: LOOPBACK,
-            request: RequestId::NONE,
-            stream: None,
-            receiver: Arc::clone(&receiver.handle),
-        }
+        let origin = Origin::new(receiver, node, sender, LOOPBACK);
+        Self { origin, subject, deadline: None, headers, request: RequestId::NONE, stream: None }
     }
 
     /// The sender's id, as it was checked in the handshake.
     pub fn id(&self) -> &NodeId {
-        &self.node
+        &self.origin.node
     }
 
     /// The sender's authenticated identity: the owner of its key, or whom a gateway with the role
@@ -99,17 +108,17 @@ impl Peer {
     /// `None` if the sender is this node, if this node has no keys, or if it has no allow-list and
     /// the policy does not name the sender's key.
     pub fn identity(&self) -> Option<&Identity> {
-        self.sender.identity()
+        self.origin.sender.identity()
     }
 
     /// What the sender was allowed to do when the message arrived.
     pub fn rights(&self) -> &Rights {
-        self.sender.rights()
+        self.origin.sender.rights()
     }
 
     #[internal]
     pub(crate) fn sender(&self) -> &Principal {
-        &self.sender
+        &self.origin.sender
     }
 
     /// A [weak](Mesh::weak) handle to the `Node` that received the message.
@@ -123,11 +132,11 @@ impl Peer {
     /// A weak handle to the mesh of that node.
     #[internal]
     pub(crate) fn mesh(&self) -> Mesh {
-        Mesh { handle: Arc::clone(&self.receiver), headers: Headers::new(), behalf: None }
+        Mesh { handle: Arc::clone(&self.origin.receiver), headers: Headers::new(), behalf: None }
     }
 
     fn clock(&self) -> Clock {
-        self.receiver.shared.clock
+        self.origin.receiver.shared.clock
     }
 
     /// The actual subject of the message, not the pattern that matched it.
@@ -191,9 +200,10 @@ impl Peer {
                 None => std::future::pending().await,
             }
         };
+        let Origin { receiver, route, .. } = &*self.origin;
         tokio::select! {
             biased;
-            () = self.receiver.shared.unfinished.cancelled(self.route, self.request) => {}
+            () = receiver.shared.unfinished.cancelled(*route, self.request) => {}
             () = late => {}
         }
     }
@@ -201,7 +211,7 @@ impl Peer {
 
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peer").field("id", &self.node).field("subject", &self.subject()).finish()
+        f.debug_struct("Peer").field("id", self.id()).field("subject", &self.subject()).finish()
     }
 }
 
@@ -218,19 +228,29 @@ pub struct Call {
     pub payload: Bytes,
 }
 
+// A call is moved several times, and a larger value would be moved by a call of `memcpy`.
+const _: () = assert!(size_of::<Call>() <= 128);
+
 impl Call {
-    #[inline]
-    pub(crate) fn new(receiver: &Mesh, verb: Verb, delivery: Inbound) -> Self {
+    /// `last` is the origin of the previous call, which this one shares or replaces.
+    #[inline(always)]
+    pub(crate) fn new(
+        receiver: &Mesh,
+        last: &mut Option<Arc<Origin>>,
+        verb: Verb,
+        delivery: Inbound,
+    ) -> Self {
+        let origin = match last {
+            Some(origin) if origin.has_sent(&delivery) => origin,
+            _ => last.insert(Origin::new(receiver, delivery.peer, delivery.sender, delivery.route)),
+        };
         let peer = Peer {
-            node: delivery.peer,
-            sender: delivery.sender,
+            origin: Arc::clone(origin),
             subject: delivery.subject,
             deadline: delivery.deadline,
             headers: delivery.headers,
-            route: delivery.route,
             request: delivery.request,
             stream: None,
-            receiver: Arc::clone(&receiver.handle),
         };
         Self { peer, verb, format: delivery.format, payload: delivery.payload }
     }

@@ -13,7 +13,6 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::BufMut;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zmesh_base::internals;
 
@@ -78,29 +77,33 @@ impl Headers {
         let name_bytes = u8::try_from(name.len()).map_err(too_large)?;
         let value_bytes = u16::try_from(value.len()).map_err(too_large)?;
         let (before, after) = self.around(name);
-        let bytes = before.len() + ENTRY_BYTES + name.len() + value.len() + after.len();
-        check_size(HeaderEntries(before).count() + 1 + HeaderEntries(after).count(), bytes)?;
+        let entry_bytes = ENTRY_BYTES + name.len() + value.len();
+        let bytes = before.len() + entry_bytes + after.len();
         // Messages get their headers one by one, so this is written in place.
         let mut encoded = Arc::<[u8]>::from_iter(std::iter::repeat_n(0, bytes));
-        let mut out = &mut *Arc::make_mut(&mut encoded);
-        if !before.is_empty() {
-            out.put_slice(before);
-        }
-        out.put_u8(name_bytes);
-        for (to, from) in out.iter_mut().zip(name.bytes()) {
+        let all = Arc::make_mut(&mut encoded);
+        let (to_before, rest) = all.split_at_mut(before.len());
+        let (entry, to_after) = rest.split_at_mut(entry_bytes);
+        let (to_name, to_value) = entry.split_at_mut(1 + name.len());
+        to_name[0] = name_bytes;
+        for (to, from) in to_name[1..].iter_mut().zip(name.bytes()) {
             *to = NAME_BYTES[usize::from(from)];
         }
-        out = &mut out[name.len()..];
-        out.put_u16_le(value_bytes);
-        out.put_slice(value.as_bytes());
-        if !after.is_empty() {
-            out.put_slice(after);
+        to_value[..2].copy_from_slice(&value_bytes.to_le_bytes());
+        to_value[2..].copy_from_slice(value.as_bytes());
+        let mut count = 1;
+        if !self.is_empty() {
+            to_before.copy_from_slice(before);
+            to_after.copy_from_slice(after);
+            count = HeaderEntries(all).count();
         }
+        check_size(count, bytes)?;
         self.0 = Some(encoded);
         Ok(())
     }
 
     /// The encoded headers that sort before a name, and those that sort after it.
+    #[inline]
     fn around(&self, name: &str) -> (&[u8], &[u8]) {
         let all = self.as_bytes();
         let mut entries = HeaderEntries(all);

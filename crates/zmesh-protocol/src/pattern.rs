@@ -206,13 +206,13 @@ fn words_match(words: &[Word], subject: &str) -> bool {
     if subject.starts_with('_') && !matches!(words.first(), Some(Word::Exactly(_))) {
         return false;
     }
-    let mut rest = subject.split('.');
+    let mut rest = subject.as_bytes().split(|byte| *byte == b'.');
     for word in words {
         let matches = match (word, rest.next()) {
             (_, None) => false,
             (Word::AllThatFollow, Some(_)) => return true,
             (Word::AnyOne, Some(_)) => true,
-            (Word::Exactly(word), Some(actual)) => **word == *actual,
+            (Word::Exactly(word), Some(actual)) => word.as_bytes() == actual,
         };
         if !matches {
             return false;

@@ -35,7 +35,7 @@ use self::starting::Starter;
 use super::matching::HandlerId;
 use super::registry::{Handler, Order};
 use super::shortcut::{self, Finish, Shortcut};
-use super::{Call, Outcome};
+use super::{Call, Origin, Outcome};
 use crate::core::Core;
 use crate::error::HandlerError;
 use crate::mesh::Mesh;
@@ -51,6 +51,8 @@ pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
     /// The weak handle that handlers get.
     node: Mesh,
+    /// That of the last call.
+    origin: Option<Arc<Origin>>,
     finish: Finish,
     /// The policy for the handlers that serve on behalf of others.
     pub(crate) policy: Arc<Policy>,
@@ -79,6 +81,7 @@ impl Dispatcher {
             starter: Starter::new(Arc::clone(&shared), has_workers),
             shared,
             node,
+            origin: None,
             finish: Arc::new(move |to, outcome| finish(&of_node, to, outcome)),
             policy: Arc::default(),
             allowed: CheckCache::default(),
@@ -121,7 +124,7 @@ impl Dispatcher {
         if !self.find_handlers(verb, &delivery) {
             return self.starter.answers.receipts.add(delivery.route, receipt);
         }
-        let call = Call::new(&self.node, verb, delivery);
+        let call = Call::new(&self.node, &mut self.origin, verb, delivery);
         let mut job = HandlerJob { call, receipt: receipt.map(Receipt::Due) };
         // The last handler, usually the only one, gets the message itself. The others get clones.
         if self.found.len() > 1 {

@@ -61,7 +61,7 @@ impl Peer {
     /// The link on which the reply is sent.
     #[internal]
     pub(crate) fn route(&self) -> Route {
-        self.route
+        self.origin.route
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! Lock order: publisher, subscriber, node.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -57,6 +57,8 @@ pub(super) struct Service {
     incarnation: Incarnation,
     clock: Clock,
     publishing: Mutex<Publishing>,
+    /// Whether a batch is open, which spares the readers of subscriptions that lock.
+    has_batch: AtomicBool,
     /// Notified when subscribers join, leave or consume messages.
     changed: Notify,
     /// Wakes the task that sends what had to wait.
@@ -127,6 +129,7 @@ impl Service {
                 has_task: false,
                 wakes_at: None,
             }),
+            has_batch: AtomicBool::new(false),
             changed: Notify::new(),
             deliverable: Notify::new(),
             pending: AtomicUsize::new(0),
@@ -197,6 +200,7 @@ impl Service {
         if table.has_batch() {
             // The message was checked for whom it is published. Subscribers check this node.
             publishing.batch_sender = Some(node.bare());
+            self.has_batch.store(true, Ordering::Release);
             node.begin_batch();
         } else {
             table.seal(now, &self.own);
@@ -208,13 +212,18 @@ impl Service {
     fn sealed<'a>(&self, publishing: &'a mut Publishing) -> &'a mut Publisher {
         if let Some(node) = publishing.batch_sender.take() {
             self.seal_and_send(&node, self.clock.now(), publishing);
+            self.has_batch.store(false, Ordering::Release);
             node.end_batch();
         }
         &mut publishing.table
     }
 
     /// Sends the open batch if this node is among its recipients.
+    #[inline]
     fn send_own_batch(&self) {
+        if !self.has_batch.load(Ordering::Acquire) {
+            return;
+        }
         let mut publishing = self.publishing.lock();
         if publishing.table.has_batch_for(&self.own) {
             self.sealed(&mut publishing);

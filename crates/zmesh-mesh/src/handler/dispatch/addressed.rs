@@ -21,7 +21,7 @@ impl Dispatcher {
         if handler.needs > delivery.sender.role() {
             return self.answer_with(reply_to, Err(self.role_error(&delivery)));
         }
-        let mut call = Call::new(&self.node, Verb::Request, delivery);
+        let mut call = Call::new(&self.node, &mut self.origin, Verb::Request, delivery);
         call.peer.stream = Some(stream);
         // The handler applies the middleware itself, before it encodes its reply.
         let callee = Callee { handler: handler.call, middleware: None };

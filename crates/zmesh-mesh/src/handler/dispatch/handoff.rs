@@ -65,7 +65,7 @@ impl Handoff {
         };
         let claim = Arc::clone(claim);
         if !job.is_tick() {
-            self.requests.push((job.call.peer.route, job.call.peer.request));
+            self.requests.push((job.call.peer.origin.route, job.call.peer.request));
         }
         self.weight += weight(&job);
         self.batch.push_back(QueuedJob { job, held: None, claim });

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use zmesh_base::{RequestId, Time};
 
@@ -17,7 +18,9 @@ use crate::message::ReplyTo;
 use crate::shared::Shared;
 use crate::trace::Span;
 
-/// Quick tick handlers cost less than a reading of the clock, so only one of this many is timed.
+/// A handler that takes less than this delays nothing else noticeably.
+pub(super) const QUICK: Duration = Duration::from_micros(150);
+/// Quick tick handlers may cost less than a reading of the clock, so this many are timed together.
 pub(super) const TIMED_EVERY: u32 = 8;
 
 /// A handler with its middleware.
@@ -92,13 +95,13 @@ impl HandlerJob {
         let is_system = self.is_system();
         // An addressed call has arrived in a system message.
         let system = is_system || peer.stream.is_some();
-        ReplyTo { route: peer.route, request: peer.request, system, is_paced: !is_system }
+        ReplyTo { route: peer.origin.route, request: peer.request, system, is_paced: !is_system }
     }
 
     /// Makes the receipt independent of who drops the job.
     pub(super) fn guard_receipt(&mut self, shared: &Arc<Shared>) {
         if let Some(receipt) = &mut self.receipt {
-            receipt.guard(shared, self.call.peer.route);
+            receipt.guard(shared, self.call.peer.origin.route);
         }
     }
 

@@ -21,9 +21,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use zmesh_base::limit::UNACKNOWLEDGED_TICKS_MAX;
 use zmesh_base::{RequestId, Time};
 
-use super::job::{HandlerJob, Progress, TIMED_EVERY};
+use super::job::{HandlerJob, Progress, QUICK, TIMED_EVERY};
 use super::receipts::Receipts;
 use super::replies::reply;
 use super::waiting::{
@@ -42,9 +43,9 @@ const SLOW: Duration = Duration::from_micros(500);
 /// a single preempted handler does not make a runner slow.
 const AVERAGE_OF: u32 = 8;
 /// How long a task starts one handler after another before it yields.
-const RUN_MAX: Duration = SLOW;
-/// While tick handlers take less than this, the clock is read only after [`TIMED_EVERY`] of them.
-const QUICK: Duration = Duration::from_micros(20);
+const RUN_MAX: Duration = Duration::from_millis(4);
+/// How many it starts at most. Their senders get new capacity only at the end of the run.
+const RUN_HANDLERS_MAX: u32 = UNACKNOWLEDGED_TICKS_MAX / 4;
 /// A reply that has waited this long is sent without waiting for the next handler.
 const LINGER: Duration = Duration::from_micros(100);
 /// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
@@ -52,6 +53,8 @@ const LINGER: Duration = Duration::from_micros(100);
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 /// The driver stops delivering while the messages in all runners weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
+/// A smaller batch is copied behind the waiting messages, because its buffer may be mostly empty.
+const MOVED_WHOLE_MIN: usize = 64;
 /// The weight of a message in addition to its payload.
 const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
 const _: () = assert!(MESSAGE_WEIGHT <= crate::memory::QUEUED_MESSAGE_BYTES);
@@ -67,7 +70,9 @@ pub(super) struct HandlerRunner {
 
 #[derive(Default)]
 struct State {
+    /// The batch whose messages are being taken, and those that follow it. None of those is empty.
     messages: VecDeque<QueuedJob>,
+    later: VecDeque<VecDeque<QueuedJob>>,
     /// The weight of the messages that were taken, but still count as [`Arrivals`].
     taken: usize,
     /// Whether a task is taking the messages.
@@ -120,10 +125,15 @@ impl HandlerRunner {
     pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<QueuedJob>, weight: usize) {
         self.arrivals.weight.fetch_add(weight, Ordering::SeqCst);
         let mut state = self.state.lock();
-        if state.messages.is_empty() {
+        if state.is_empty() {
             std::mem::swap(&mut state.messages, messages);
+        } else if messages.len() < MOVED_WHOLE_MIN {
+            let State { messages: current, later, .. } = &mut *state;
+            later.back_mut().unwrap_or(current).append(messages);
+        } else {
+            let next = VecDeque::with_capacity(messages.len());
+            state.later.push_back(std::mem::replace(messages, next));
         }
-        state.messages.append(messages);
         if std::mem::replace(&mut state.is_running, true) {
             return;
         }
@@ -174,7 +184,7 @@ impl HandlerRunner {
     fn take(&self, generation: u64) -> Option<QueuedJob> {
         let mut state = self.state.lock();
         debug_assert_eq!(state.generation, generation, "a task that was replaced takes no message");
-        state.is_running = !state.messages.is_empty();
+        state.is_running = !state.is_empty();
         state.take()
     }
 
@@ -183,7 +193,7 @@ impl HandlerRunner {
         let quick_at = self.state.lock().quick_at;
         job.is_tick()
             && quick_at.is_some_and(|at| self.backlog.shared.clock.now() < at + PREEMPTION_MAX)
-            && self.queue.is_full(&job.call.peer.node, job.call.payload.len())
+            && self.queue.is_full(&job.call.peer.origin.node, job.call.payload.len())
     }
 
     /// Records that the runner's task enters a handler, unless the handlers are too slow for that.
@@ -233,7 +243,10 @@ impl HandlerRunner {
         let mut began = shared.clock.now();
         let until = began + RUN_MAX;
         let mut last_subject = None;
-        let mut untimed_left = 0;
+        let mut handlers_left = RUN_HANDLERS_MAX;
+        // How many handlers are timed together, and how many of those have completed.
+        let mut stride = 1;
+        let mut untimed = 0;
         loop {
             if !may_start(shared, &message.job, began) {
                 put_aside(shared, queue, message, began);
@@ -262,21 +275,22 @@ impl HandlerRunner {
                 }
             };
             drop(held);
-            let ended = ended.or_else(|| (untimed_left == 0).then(|| shared.clock.now()));
+            handlers_left -= 1;
+            untimed += 1;
+            let ended = ended.or_else(|| (untimed == stride).then(|| shared.clock.now()));
             let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
             let reply = is_answered.then(move || Reply { began, to: reply_to, outcome, claim });
             let mut state = self.state.lock();
             state.receipts.add(reply_to.route, receipt);
             if let Some(now) = ended {
-                state.completed(began, now);
+                state.completed(began, now, std::mem::take(&mut untimed));
                 began = now;
                 let is_quick = state.average < QUICK && state.replies.is_empty() && !is_answered;
-                untimed_left = if is_quick { TIMED_EVERY - 1 } else { 0 };
-            } else {
-                untimed_left -= 1;
+                stride = if is_quick { TIMED_EVERY } else { 1 };
             }
             // Without budget, the next handler would be pending at its first await.
-            let continues = began < until && tokio::task::coop::has_budget_remaining();
+            let continues =
+                began < until && handlers_left > 0 && tokio::task::coop::has_budget_remaining();
             let oldest = state.replies.first().or(reply.as_ref());
             let is_due = oldest.is_some_and(|oldest| began - oldest.began > LINGER);
             // No message waits in the queue while the runner's task holds a slot that it found free.
@@ -349,8 +363,15 @@ impl HandlerRunner {
 }
 
 impl State {
+    fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.later.is_empty()
+    }
+
     #[inline(always)]
     fn take(&mut self) -> Option<QueuedJob> {
+        if self.messages.is_empty() {
+            self.messages = self.later.pop_front()?;
+        }
         let message = self.messages.pop_front()?;
         self.taken += weight(&message.job);
         Some(message)
@@ -363,10 +384,11 @@ impl State {
         if self.average <= SLOW { self.take() } else { None }
     }
 
-    /// Records a handler that completed without waiting.
-    fn completed(&mut self, began: Time, now: Time) {
-        self.record(now - began);
-        if now - began <= SLOW {
+    /// Records handlers that completed in a row without waiting.
+    fn completed(&mut self, began: Time, now: Time, handlers: u32) {
+        let took = if handlers == 1 { now - began } else { (now - began) / handlers };
+        self.record(took);
+        if took <= SLOW {
             self.quick_at = Some(now);
         }
     }

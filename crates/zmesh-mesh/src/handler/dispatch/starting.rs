@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use zmesh_base::{RequestId, Time};
 
 use super::handoff::Handoff;
-use super::job::{Callee, HandlerJob, Progress, TIMED_EVERY};
+use super::job::{Callee, HandlerJob, Progress, QUICK, TIMED_EVERY};
 use super::receipts::Receipts;
 use super::replies::reply;
 use super::waiting::{
@@ -83,7 +83,7 @@ impl Starter {
         if !payloads.has_capacity(job.held_bytes()) || payloads.has_too_many() && !is_system {
             return self.backlog.busy(job);
         }
-        let peer = order.is_by_peer.then_some(&job.call.peer.node);
+        let peer = order.is_by_peer.then_some(&job.call.peer.origin.node);
         let is_wanted = |((number, of), _): &(QueueId, _)| {
             *number == order.queue && of.as_ref().cmp(&peer).is_eq()
         };
@@ -185,7 +185,8 @@ impl Answers {
         if self.ticks == 1 {
             self.ticks_began = shared.clock.now();
         }
-        self.ticks.is_multiple_of(TIMED_EVERY) && shared.clock.now() - self.ticks_began > BUSY_MAX
+        self.ticks.is_multiple_of(TIMED_EVERY)
+            && shared.clock.now() - self.ticks_began > BUSY_MAX.max(QUICK * self.ticks)
     }
 
     /// Like [`start`](Self::start), for a message that got its slot when it was about to be queued.

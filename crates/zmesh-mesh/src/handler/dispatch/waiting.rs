@@ -59,7 +59,7 @@ impl QueuedJob {
     /// Accounts for a message whose handler does not start immediately.
     pub(super) fn new(shared: &Shared, callee: &Callee, job: HandlerJob) -> Self {
         let peer = &job.call.peer;
-        let _hold = shared.unfinished.hold(peer.route, peer.request, job.is_system());
+        let _hold = shared.unfinished.hold(peer.origin.route, peer.request, job.is_system());
         let claim = Arc::new(Claim { callee: callee.clone(), tracking: Tracking::Own { _hold } });
         Self { held: Some(shared.payloads.hold(job.held_bytes())), claim, job }
     }
@@ -206,7 +206,8 @@ fn is_expired(job: &HandlerJob, now: Time) -> bool {
 
 #[inline]
 fn is_cancelled(shared: &Shared, job: &HandlerJob) -> bool {
-    !job.is_tick() && shared.unfinished.is_cancelled(job.call.peer.route, job.call.peer.request)
+    !job.is_tick()
+        && shared.unfinished.is_cancelled(job.call.peer.origin.route, job.call.peer.request)
 }
 
 /// Whether a request has to wait because replies to its sender wait for their link. It then stays
@@ -216,14 +217,14 @@ pub(super) fn is_held_back(shared: &Shared, job: &HandlerJob) -> bool {
     shared.holds_replies.load(Ordering::Relaxed)
         && !job.is_tick()
         && !job.is_system()
-        && shared.read(|core| core.holds_replies_for(job.call.peer.route))
+        && shared.read(|core| core.holds_replies_for(job.call.peer.origin.route))
 }
 
 /// Puts a message back, and pauses its sender. The caller still has to give up the slot.
 #[cold]
 pub(super) fn pause(shared: &Arc<Shared>, queue: &Arc<Queue>, message: QueuedJob) {
-    let peer = message.job.call.peer.node.clone();
-    let route = message.job.call.peer.route;
+    let peer = message.job.call.peer.origin.node.clone();
+    let route = message.job.call.peer.origin.route;
     if !queue.pause(&peer, message) {
         return;
     }
@@ -260,7 +261,7 @@ impl BusyQueues {
         let mut message = message.alone(&self.shared);
         message.job.guard_receipt(&self.shared);
         let job = &message.job;
-        let peer = job.call.peer.node.clone();
+        let peer = job.call.peer.origin.node.clone();
         let subject = job.call.peer.subject.clone();
         let is_watched = order.queue == SHARED_QUEUE && !job.is_system();
         let waiting = QueuedMessage {
@@ -297,7 +298,7 @@ impl BusyQueues {
         self.refuse(&job);
         if job.is_tick() && !job.is_system() {
             let peer = &job.call.peer;
-            self.drops.note(&self.shared, &peer.node, &peer.subject);
+            self.drops.note(&self.shared, &peer.origin.node, &peer.subject);
         }
     }
 

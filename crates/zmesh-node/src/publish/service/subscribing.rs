@@ -263,12 +263,9 @@ impl Service {
         &self,
         id: u64,
     ) -> (MutexGuard<'_, Subscribing>, Option<Result<Message, Loss>>) {
+        self.send_own_batch();
         let mut subscribing = self.subscribing.lock();
-        let mut taken = subscribing.table.take(|| self.clock.now(), id);
-        if taken.is_none() {
-            MutexGuard::unlocked(&mut subscribing, || self.send_own_batch());
-            taken = subscribing.table.take(|| self.clock.now(), id);
-        }
+        let taken = subscribing.table.take(|| self.clock.now(), id);
         (subscribing, taken)
     }
 
