@@ -519,9 +519,38 @@ mod tests {
 
     /// `docs/internals/publish.md` shows these bytes: clients in other languages are tested with
     /// them.
-    #[test]
-    fn bytes_are_those_of_the_document() {
+    fn assert_documented(rows: &[(&str, Bytes)]) {
         let document = include_str!("../../../../docs/internals/publish.md");
+        for (name, bytes) in rows {
+            let row = format!("| `{name}` | `{}` |", hex(bytes));
+            assert!(document.contains(&row), "docs/internals/publish.md lacks {row}");
+        }
+    }
+
+    #[test]
+    fn bytes_of_interests_and_answers_are_those_of_the_document() {
+        let counts = vec![(3, SentCounts { sent: 7, dropped: 2 })];
+        let idle = Some(Duration::from_secs(1));
+        let continuity = Continuity { epoch: 4, idle, absences: 2, is_late: false };
+        let acknowledgement = Acknowledgement { losses: 1, received: 6, bytes_max: Some(4_096) };
+        let continued = Answer::Known(counts.clone(), Some(continuity));
+        let known = Answer::Known(counts, None);
+        assert_documented(&[
+            ("interest", interest().encode()),
+            ("known", known.encode()),
+            ("continued", continued.encode()),
+            ("unknown", Answer::Unknown.encode()),
+            ("receipt", acknowledgement.encode()),
+        ]);
+        assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
+        assert_eq!(Answer::decode(continued.encode()), Ok(continued));
+        assert_eq!(Acknowledgement::decode(acknowledgement.encode()), Ok(acknowledgement));
+        assert_eq!(Answer::decode(known.encode()), Ok(known));
+        assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
+    }
+
+    #[test]
+    fn bytes_of_messages_are_those_of_the_document() {
         let content = Publication {
             format: Format::MessagePack,
             subject: Subject::new("a.b").unwrap(),
@@ -567,36 +596,13 @@ mod tests {
         );
         assert_eq!(PublishEnvelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
         let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
-        let counts = vec![(3, SentCounts { sent: 7, dropped: 2 })];
-        let continuity = Continuity {
-            epoch: 4,
-            idle: Some(Duration::from_secs(1)),
-            absences: 2,
-            is_late: false,
-        };
-        let acknowledgement = Acknowledgement { losses: 1, received: 6, bytes_max: Some(4_096) };
-        let continued = Answer::Known(counts.clone(), Some(continuity));
-        let known = Answer::Known(counts, None);
-        for (name, bytes) in [
-            ("interest", interest().encode()),
-            ("known", known.encode()),
-            ("continued", continued.encode()),
-            ("unknown", Answer::Unknown.encode()),
+        assert_documented(&[
             ("message", sent.clone()),
             ("burst", burst),
             ("selected", selected.into()),
-            ("receipt", acknowledgement.encode()),
             ("relay", content.encode()),
             ("kept", kept.encode()),
-        ] {
-            let row = format!("| `{name}` | `{}` |", hex(&bytes));
-            assert!(document.contains(&row), "docs/internals/publish.md lacks {row}");
-        }
-        assert_eq!(Interest::decode(interest().encode()), Ok(interest()));
-        assert_eq!(Answer::decode(continued.encode()), Ok(continued));
-        assert_eq!(Acknowledgement::decode(acknowledgement.encode()), Ok(acknowledgement));
-        assert_eq!(Answer::decode(known.encode()), Ok(known));
-        assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
+        ]);
         assert_eq!(PublishEnvelope::decode(sent, &Headers::new()), Ok(envelope));
         assert_eq!(Publication::decode(content.encode()), Ok(content));
         assert_eq!(Kept::decode(kept.encode()), Ok(kept));
