@@ -13,7 +13,7 @@ use crate::convert::{Once, Seconds, seconds};
 use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
-use crate::log::{Delivery, Log, NewRecord, Supervisor, within};
+use crate::log::{Delivery, Log, NewRecord, ServedGroup, Supervisor, within};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
@@ -25,8 +25,8 @@ pub(crate) struct TopicJobs {
     is_queue: bool,
 }
 
-/// One of the queues of a worker, with its consumer group and its time limit.
-type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>);
+/// One of the queues of a worker, with its consumer group, its time limit and its priority.
+type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>, i32);
 
 /// The fields of a `zmesh.JobStatus`, with the payload and the result encoded.
 type JobRow = (
@@ -67,7 +67,7 @@ impl TopicJobs {
 
 #[pymethods]
 impl TopicJobs {
-    /// Starts a worker for several queues, the first of which has the highest priority.
+    /// Starts a worker for several queues.
     #[staticmethod]
     fn worker(
         log: &Log,
@@ -78,8 +78,9 @@ impl TopicJobs {
     ) -> PyResult<Operation> {
         let groups = async move {
             let mut groups = Vec::new();
-            for (jobs, group, time_limit) in lanes {
-                groups.push((jobs.get().workers(group).await?, time_limit.map(|it| it.0)));
+            for (jobs, group, time_limit, priority) in lanes {
+                let group = jobs.get().workers(group).await?;
+                groups.push(ServedGroup { group, time_limit: time_limit.map(|it| it.0), priority });
             }
             Ok(groups)
         };
@@ -242,6 +243,7 @@ impl From<jobs::Error> for Failure {
             jobs::Error::Store(error) => error.into(),
             jobs::Error::Timeout(_) => failure.next_step("wait again, or check that a worker runs"),
             jobs::Error::Unknown => failure.next_step("check the queue, the id and `keep_result`"),
+            jobs::Error::Unstored(_) => failure.next_step("free space, or return a smaller result"),
             _ => failure,
         }
     }

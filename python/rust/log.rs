@@ -34,6 +34,7 @@ pub(crate) use job::{Delivery, Job};
 use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
 pub(crate) use rows::{NewRecord, content};
 pub(crate) use supervisor::Supervisor;
+pub(crate) use worker::ServedGroup;
 use worker::Worker;
 use zmesh_client::internals::*;
 
@@ -49,7 +50,7 @@ impl Log {
     /// Starts a worker for these consumer groups, each with its time limit.
     pub(crate) fn start_worker(
         &self,
-        groups: impl Future<Output = Result<Vec<(Group, Option<Duration>)>, Failure>> + Send + 'static,
+        groups: impl Future<Output = Result<Vec<ServedGroup>, Failure>> + Send + 'static,
         name: String,
         concurrency: usize,
         supervisor: Option<&Supervisor>,

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
+import time
+import types
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -101,16 +106,82 @@ def test_stuck_handler_stops_its_worker_until_it_ends(node: zmesh.Node, cluster:
 
 def test_command_replaces_a_process_that_hangs_or_dies(node: zmesh.Node, cluster: Cluster) -> None:
     hung, crashed = node.queue("backtracks").enqueue(), node.queue("crashes").enqueue()
-    with command(cluster, "tasks", "--queues", "backtracks,crashes"):
+    with command(cluster, "tasks", "--queues", "backtracks,crashes") as worker:
         assert hung.result(60) and hung.status().tries == 2
         assert crashed.result(60) == 2
+        worker.terminate()
+        log = worker.communicate(timeout=30)[1]
+    assert f"killed by SIGKILL while it ran job {crashed.id} of crashes" in log
+
+
+def test_process_is_an_ordinary_one_and_is_replaced(node: zmesh.Node, cluster: Cluster) -> None:
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    jobs = node.queue("scripts").enqueue_many([None] * 3)
+    flags = "--queues", "scripts", "--max-jobs", "2", "--time-limit", "1h30m", "--health", address
+    with command(cluster, "tasks", *flags) as worker:
+        first, second, third = (job.result(60) for job in jobs)
+        assert first == second != third
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{address}/", timeout=30) as response:
+            assert response.read() == b"ok\n"
+        worker.terminate()
+        log = worker.communicate(timeout=30)[1]
+    hooks = [line for line in log.splitlines() if line.startswith("hook")]
+    assert hooks == ["hook: start", "hook: stop"] * 2
+    assert all(f"job {job.id} of scripts ran for" in log for job in jobs)
+
+
+@pytest.mark.parametrize(("priority", "expected"), [(0, "ababab"), (1, "bbbaaa")])
+def test_queues_take_turns_unless_one_has_priority(node: zmesh.Node, priority: int, expected: str) -> None:
+    order: list[str] = []
+
+    def note(job: zmesh.Delivery, letter: str) -> None:
+        order.append(letter)
+        time.sleep(0.1)  # Quicker jobs would be fetched in batches.
+
+    names = {letter: f"turns-{priority}-{letter}" for letter in "ab"}
+    jobs = [job for letter, name in names.items() for job in node.queue(name).enqueue_many([letter] * 3)]
+    first = zmesh.handler(names["a"])(functools.partial(note))
+    second = zmesh.handler(names["b"], priority=priority)(functools.partial(note))
+    with node.worker(first, second):
+        for job in jobs:
+            job.result(30)
+    assert "".join(order) == expected
+
+
+def test_hopeless_job_is_not_retried(node: zmesh.Node) -> None:
+    @zmesh.handler("hopeless", fatal=LookupError)
+    def act(job: zmesh.Delivery, waits: bool) -> object:
+        return job.node.queue("unserved").enqueue().result() if waits else [][0]
+
+    with node.worker(act):
+        for waits, text in [(True, "must not wait for another job"), (False, "IndexError")]:
+            job = node.queue("hopeless").enqueue(waits)
+            with pytest.raises(zmesh.Error, match=text):
+                job.result(30)
+            assert (job.status().state, job.status().tries) == ("dead", 1)
+
+
+def test_django_renews_its_connections_around_a_job(
+    node: zmesh.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events: list[str] = []
+    database = types.SimpleNamespace(close_old_connections=lambda: events.append("renew"))
+    monkeypatch.setitem(sys.modules, "django.db", database)
+    with node.worker(zmesh.handler("django")(lambda job: events.append("job"))):
+        node.queue("django").enqueue().result(30)
+    assert events == ["renew", "job", "renew"]
 
 
 def test_command_finishes_running_jobs(node: zmesh.Node, cluster: Cluster, tmp_path: Path) -> None:
     running, waiting = (node.queue("finishes").enqueue(str(tmp_path / "go")) for _ in "12")
     with command(cluster, "tasks", "--queues", "finishes") as worker:
         wait_until(lambda: running.status().state == "running")
-        worker.send_signal(signal.SIGTERM)
+        for _ in "12":  # As from a service manager and from `uv run`.
+            worker.send_signal(signal.SIGTERM)
+            time.sleep(0.01)
         assert any("finishing the running jobs" in line for line in worker.stderr or ())
         wait_until(lambda: waiting.status().state == "waiting")
         (tmp_path / "go").touch()

@@ -136,6 +136,8 @@ features! {
     HeldTopics = 8,
     /// Transactions that delete or list all keys of a range, or fail.
     WholeRanges = 8,
+    /// Small results of jobs that may use the reserve of a full store.
+    ResultReserve = 8,
 }
 
 impl Feature {

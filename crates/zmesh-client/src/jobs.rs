@@ -89,8 +89,7 @@ impl Jobs {
         if status.options == QueueOptions::default() {
             let queue = self.topic.name();
             tracing::warn!(
-                "{queue} is a plain topic, which keeps finished jobs, and at a limit drops \
-                 unfinished ones: see `zmesh log queue enable`"
+                "{queue} is a plain topic, which keeps finished jobs: see `zmesh log queue enable`"
             );
         }
     }

@@ -27,20 +27,22 @@ const CANDIDATES_MAX: usize = 65_536;
 /// The number of rows that a write reclaims before it checks whether that was enough.
 const RECLAIMED_ROWS: usize = 64;
 
-/// How much of the reserve a write may use, in quarters.
+/// How much of the reserve a write may use, in eighths.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum SpacePriority {
     #[default]
     Ordinary = 0,
+    /// What tells that a job is done.
+    JobResult = 1,
     /// Redis locks, and new expiry times.
-    Transient = 1,
+    Transient = 2,
     /// Small keys with a lease, and the checkpoints of mirrors.
-    Leased = 2,
+    Leased = 4,
     /// The bookkeeping of consumers that drain a queue.
-    Consumer = 3,
-    Lock = 4,
+    Consumer = 6,
+    Lock = 8,
     /// A restore, which must accept whatever a running cluster can hold.
-    Restore = 5,
+    Restore = 10,
 }
 
 /// Tells whether the store is full. It informs operators only, and is not replicated.
@@ -113,7 +115,8 @@ fn allowance(draft: &Draft<'_>, priority: SpacePriority) -> u64 {
         let ceiling = store.ceiling.filter(|_| draft.supports(Feature::ClusterCopies));
         return restore_allowance(store.limits, ceiling.map(|it| (it, store.configured)));
     }
-    reserve(store.limits) / 4 * priority as u64
+    // Replicas of all releases must round alike.
+    reserve(store.limits) / 4 * priority as u64 / 2
 }
 
 /// How far a restore may exceed the limit: by the reserve, and by up to a quarter, for which the

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 use zmesh_commands::internals::*;
+use zmesh_commands::log::jobs::{RESULT_PREFIX, SMALL_RESULT_BYTES};
 
 use crate::capacity::SpacePriority;
 use crate::draft::{Drafted, Purge};
@@ -94,7 +95,10 @@ impl<'a> Transactor<'a> {
         let store = self.before.store;
         let stamp = EntryStamp::new(self.revision, self.keys.reading.time);
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
-        let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
+        let completes_job =
+            of_outputs.is_some() && self.keys.draft.supports(Feature::ResultReserve);
+        let of_steps = steps.iter().map(|step| priority(step, completes_job));
+        let priority = of_steps.chain(of_outputs).min().unwrap_or_default();
         let fits = if self.is_logical() {
             self.keys.make_fit(0, priority.max(least))
         } else {
@@ -371,7 +375,7 @@ impl<'a> Transactor<'a> {
 }
 
 /// How much of the reserve a step may use. Steps that take no space do not restrict the others.
-fn priority(step: &Step) -> SpacePriority {
+fn priority(step: &Step, completes_job: bool) -> SpacePriority {
     match step {
         Step::Operation(Operation::Set { key, value, lease, .. }) => {
             let is_note = is_note(key);
@@ -379,6 +383,11 @@ fn priority(step: &Step) -> SpacePriority {
                 SpacePriority::Lock
             } else if (is_note || lease.is_some()) && value.len() <= LEASED_BYTES_MAX {
                 SpacePriority::Leased
+            } else if completes_job
+                && key.starts_with(RESULT_PREFIX.as_bytes())
+                && value.len() <= SMALL_RESULT_BYTES
+            {
+                SpacePriority::JobResult
             } else {
                 SpacePriority::Ordinary
             }

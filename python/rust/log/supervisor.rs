@@ -66,6 +66,12 @@ impl Supervisor {
         Ok(Self(supervision))
     }
 
+    /// The seconds of a duration with the units of the `zmesh` command, such as `1h30m`.
+    #[staticmethod]
+    fn parse_duration(text: &str) -> Option<f64> {
+        humantime::parse_duration(text).ok().map(|duration| duration.as_secs_f64())
+    }
+
     fn drain(&self) {
         self.0.give(SupervisorOrder::Drain);
     }

@@ -27,6 +27,13 @@ use crate::operation::Operation;
 /// How long an interrupted handler may clean up before a supervised process ends.
 const CLEANUP_TIME: Duration = Duration::from_secs(1);
 
+/// One of the consumer groups of a worker.
+pub(crate) struct ServedGroup {
+    pub(crate) group: Group,
+    pub(crate) time_limit: Option<Duration>,
+    pub(crate) priority: i32,
+}
+
 /// A worker that has joined.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(super) struct Worker(Owned<Arc<Started>>);
@@ -127,11 +134,10 @@ impl Lender {
 }
 
 impl Worker {
-    /// `lanes` are the consumer groups with their time limits, in order of priority.
     pub(super) async fn start(
         engine: &'static Engine,
         node: zmesh::Node,
-        lanes: Vec<(Group, Option<Duration>)>,
+        lanes: Vec<ServedGroup>,
         name: String,
         concurrency: usize,
         supervision: Option<Arc<Supervision>>,
@@ -141,7 +147,8 @@ impl Worker {
         let loans = AtomicU64::new(1);
         let lender = Lender { engine, node, loans, jobs: lend, overdue: expired, supervision };
         let lender = Arc::new(lender);
-        let lanes = lanes.into_iter().enumerate().map(|(lane, (group, time_limit))| {
+        let lanes = lanes.into_iter().enumerate().map(|(lane, served)| {
+            let ServedGroup { group, time_limit, priority } = served;
             let lender = Arc::clone(&lender);
             let handler = Arc::new(move |job| {
                 let lender = Arc::clone(&lender);
@@ -150,7 +157,7 @@ impl Worker {
                     Ok(())
                 }) as _
             });
-            WorkerLane { group, handler, time_limit, is_cancelled: false }
+            WorkerLane { group, handler, priority, time_limit, is_cancelled: false }
         });
         let worker = Arc::new(start_worker(name, concurrency, lanes.collect()).await?);
         if let Some(supervision) = &lender.supervision {

@@ -12,6 +12,7 @@ from . import _native, txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
+from ._hooks import on_worker_start, on_worker_stop
 from ._interrupts import TimeLimitExceeded
 from ._jobs import JobStatus, PeriodicJob, encode_job
 from ._lanes import handler
@@ -113,5 +114,7 @@ __all__ = [
     "Worker",
     "encode_job",
     "handler",
+    "on_worker_start",
+    "on_worker_stop",
     "txn",
 ]

@@ -37,9 +37,18 @@ _COLLECTIONS: dict[Any, Callable[[Any], Any]] = {
 }
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """From Python 3.14, a plain `inspect.signature` fails on a name that only type checkers import."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 def payload_annotation(handler: Callable[..., Any]) -> Any:
     """Returns the annotation of a handler's second parameter."""
-    signature = inspect.signature(handler)
+    signature = signature_of(handler)
     try:
         signature.bind(None, None)
     except TypeError:

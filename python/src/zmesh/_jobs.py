@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Callable, Literal
 
@@ -12,6 +13,12 @@ from ._time import Duration
 from .errors import Error, _error_of
 
 JobState = Literal["waiting", "running", "retrying", "done", "dead", "cancelled"]
+
+IS_IN_HANDLER = ContextVar("zmesh_is_in_job_handler", default=False)
+
+
+class EndlessWaitError(RuntimeError):
+    """A handler was about to wait for another job without a limit. No retry would change that."""
 
 
 def encode_job(payload: object) -> bytes:
@@ -95,11 +102,17 @@ class Job:
         """Waits for what the handler has returned, also through retries and outages.
 
         Raises ``HANDLER_ERROR`` with the last error if the job is dead, and ``NOT_FOUND`` if it was
-        cancelled or its result has expired.
+        cancelled, or its result has expired or found no room in the store.
 
-        :param timeout: raise :class:`DeadlineExceeded` after this time; with 0, check once
+        :param timeout: raise :class:`DeadlineExceeded` after this time; with 0, check once. The handler of
+            another job must give one
         :param into: the type of the result
         """
+        if timeout is None and IS_IN_HANDLER.get():
+            raise EndlessWaitError(
+                "a handler must not wait for another job without a timeout: once all workers wait, none is "
+                "left to run that job. Enqueue the next step as a job, or pass `timeout`"
+            )
         read, wait = job_reader(into), float("inf") if timeout is None else timeout
         return read(await self._log._runtime.wait(self._log._jobs(self._topic).result(self.id, wait)))
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import inspect
 from dataclasses import dataclass, field
-from typing import Callable, TypeVar
+from typing import Callable, TypeVar, Union
 
-from ._annotations import payload_annotation
+from ._annotations import payload_annotation, signature_of
 from ._hints import bare
 from ._jobs import job_reader
 from ._records import Record
@@ -14,6 +14,7 @@ from ._time import Duration, seconds
 from .errors import Error
 
 H = TypeVar("H", bound=Callable[..., object])
+Errors = Union[type[BaseException], tuple[type[BaseException], ...]]
 
 _ATTRIBUTE = "__zmesh_handles__"
 _JOB_HEADERS = {"zmesh-result", "zmesh-periodic"}
@@ -28,6 +29,8 @@ class Lane:
     topic: str
     group: str | None
     time_limit: Duration | None
+    priority: int = 0
+    fatal: Errors = ()
     is_queue: bool = True
     _payload: _Payload | None = field(init=False)
 
@@ -47,14 +50,23 @@ class Lane:
         return self._payload.arguments(record) if self._payload else []
 
 
-def handler(*queues: str, time_limit: Duration | None = None, group: str | None = None) -> Callable[[H], H]:
+def handler(
+    *queues: str,
+    time_limit: Duration | None = None,
+    fatal: Errors = (),
+    priority: int = 0,
+    group: str | None = None,
+) -> Callable[[H], H]:
     """Marks a function as the handler of queues, for `zmesh-worker` or :meth:`Node.worker`.
 
     It is called with the :class:`Delivery` and, if it has a second parameter, with the payload as the
     annotated type. What it returns is the job's result. It stays a plain function, which a test can call.
 
-    :param queues: the names of the queues, in order of priority
+    :param queues: the names of the queues
     :param time_limit: end the handler after this many seconds, which fails its attempt
+    :param fatal: the exceptions after which the job is dead immediately, because a retry cannot help
+    :param priority: a worker starts a job only while no queue of a higher priority has any waiting.
+        Queues of the same priority take turns
     :param group: the consumer group, if it is not ``workers``. Each consumer group runs all jobs
 
     >>> @zmesh.handler("mails", time_limit=60)
@@ -63,9 +75,12 @@ def handler(*queues: str, time_limit: Duration | None = None, group: str | None 
     """
     if not queues or not all(isinstance(it, str) for it in queues):
         raise TypeError('name the queue: `@zmesh.handler("mails")`')
+    kinds = fatal if isinstance(fatal, tuple) else (fatal,)
+    if not all(isinstance(it, type) and issubclass(it, BaseException) for it in kinds):
+        raise TypeError(f"`fatal` must be a class of exceptions or a tuple of those, not {fatal!r}")
 
     def mark(function: H) -> H:
-        marks = [(queue, group, time_limit) for queue in queues]
+        marks = [(queue, group, time_limit, priority, fatal) for queue in queues]
         setattr(function, _ATTRIBUTE, [*marks, *getattr(function, _ATTRIBUTE, [])])
         return function
 
@@ -91,7 +106,7 @@ class _Payload:
         self._annotation = payload_annotation(function)
         self._read = job_reader(self._annotation)
         self._is_optional = is_optional
-        *_, parameter = list(inspect.signature(function).parameters.values())[:2]
+        *_, parameter = list(signature_of(function).parameters.values())[:2]
         self.is_ambiguous = is_optional and parameter.annotation is parameter.empty
         """Whether it may be a dependency or a flag instead, as in `lambda job, db=db`."""
 
@@ -99,7 +114,7 @@ class _Payload:
     def of(cls, function: Callable[..., object]) -> _Payload | None:
         """Returns None for a handler that takes only the job."""
         try:
-            signature = inspect.signature(function)
+            signature = signature_of(function)
         except ValueError:  # A built-in function may have none.
             return None
         takes_job_alone = _binds(signature, None)

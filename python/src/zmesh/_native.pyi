@@ -362,7 +362,7 @@ class TopicJobs:
     @staticmethod
     def worker(
         log: Log,
-        lanes: list[tuple[TopicJobs, str | None, Duration | None]],
+        lanes: list[tuple[TopicJobs, str | None, Duration | None, int]],
         name: str,
         concurrency: int,
         supervisor: Supervisor | None,
@@ -413,6 +413,8 @@ class Loan:
 
 @final
 class Supervisor:
+    @staticmethod
+    def parse_duration(text: str) -> float | None: ...
     def drain(self) -> None: ...
     def end_if_orphaned(self) -> None: ...
 

@@ -307,8 +307,8 @@ class Node:
     def worker(self, *handlers: Callable[..., object], concurrency: int = 1) -> Worker:
         """Returns a context manager that runs jobs inside this program. Leaving the block drains it.
 
-        The handlers are marked with :func:`zmesh.handler`. A job starts only while the queues of the
-        earlier handlers have none waiting. A handler that does not end at its time limit stops the worker;
+        The handlers are marked with :func:`zmesh.handler`. Their queues take turns, unless they
+        have a ``priority``. A handler that does not end at its time limit stops the worker;
         the command `zmesh-worker` has processes of its own, and replaces such a process.
 
         >>> @zmesh.handler("sums")

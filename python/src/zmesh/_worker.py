@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import logging
 import os
 import re
 import secrets
 import socket
+import time
 from typing import Callable
 
 from . import _native, txn
-from ._failures import stack_text
+from ._django import fresh_connections
+from ._failures import described, stack_text, traceback_of
 from ._group import Delivery
 from ._interrupts import Interruptible
-from ._jobs import encode_job
+from ._jobs import IS_IN_HANDLER, EndlessWaitError, encode_job
 from ._lanes import Lane
 from ._log_base import LogBase
 from ._tracing import continued
@@ -51,7 +54,10 @@ class Worker:
         """Gives a job the class that the handler expects."""
         self._name = ""
         self._supervisor: _native.Supervisor | None = None
-        """`zmesh-worker` sets both."""
+        self._observe: Callable[[str], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
+        """Surrounds each job, and gets its description."""
+        self._own_servers = concurrency
+        """`zmesh-worker` sets these four, and runs the remaining server on its main thread."""
         self._servers: list[object] = []
         """The threads or tasks, which an event loop references only weakly."""
         self._loans: dict[int, tuple[_native.Loan, Interruptible, Lane]] = {}
@@ -65,7 +71,9 @@ class Worker:
         self._place = self._log._claim_name(*self._place[:2], self, name)
         try:
             self._jobs = [self._log._jobs(it.topic, is_queue=it.is_queue) for it in self._lanes]
-            lanes = [(jobs, it.group, it.time_limit) for jobs, it in zip(self._jobs, self._lanes)]
+            lanes = [
+                (jobs, it.group, it.time_limit, it.priority) for jobs, it in zip(self._jobs, self._lanes)
+            ]
             log, name = self._log._native, self._place[2]
             started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor)
             native = await self._runtime.wait(started)
@@ -73,7 +81,7 @@ class Worker:
             self._log._free_name(self._place)
             raise
         self._native = native
-        self._servers = [self._runtime.spawn(self._serve(native)) for _ in range(self._concurrency)]
+        self._servers = [self._runtime.spawn(self._serve(native)) for _ in range(self._own_servers)]
         is_limited = any(it.time_limit for it in self._lanes)
         self._watcher = is_limited and self._runtime.spawn(self._watch(native))
         return self
@@ -139,6 +147,18 @@ class Worker:
             raise TypeError("the handler of a worker must not be a generator, whose body would not run")
         return result
 
+    async def _run(self, job: Delivery, name: str, lane: Lane, block: Interruptible) -> object:
+        """Calls the handler in its surroundings, and buries the job after a fatal error."""
+        IS_IN_HANDLER.set(True)  # Each job has a context of its own.
+        try:
+            async with fresh_connections(self._runtime.is_async):
+                with self._observe(name), continued(job.record.headers), block:
+                    return await self._call(job, lane)
+        except BaseException as error:
+            if isinstance(error, (EndlessWaitError, lane.fatal)) and not job._settled:
+                await job._settle(job._native.fail(described(error), traceback_of(error), True))
+            raise
+
     async def _complete(self, job: Delivery, jobs: _native.TopicJobs, result: object) -> None:
         """Stores the result, if the producer wants it and the handler has not rejected the job."""
         if not (wanted := job._native.result_key()) or (job._has_verdict and not job._is_acknowledged):
@@ -160,19 +180,20 @@ class Worker:
         """Runs the handler. Whatever it raises fails only this job."""
         caller = job._receiver = self._runtime.caller()
         has_run = False
+        name = f"job {job.id} of {self._lanes[lane].topic}"
+        began = time.perf_counter()
         self._handling.add(caller)
         try:
             async with job:
-                with continued(job.record.headers), block:
-                    result = await self._call(job, self._lanes[lane])
+                result = await self._run(job, name, self._lanes[lane], block)
                 has_run = True
                 await self._complete(job, self._jobs[lane], result)
+            _LOG.info("%s ran for %.3f s in attempt %d", name, time.perf_counter() - began, job.tries)
         except BaseException as error:
             if self._runtime.is_async and isinstance(error, (KeyboardInterrupt, GeneratorExit)):
                 raise  # It is meant for the event loop.
-            name = f"job {job.id} of {self._lanes[lane].topic}"
             if has_run and isinstance(error, Error):
-                _LOG.warning("%s was not acknowledged, and may be repeated: %s", name, error)
+                _LOG.warning("%s has run, but its result or acknowledgement may be lost: %s", name, error)
             else:
                 _LOG.exception("%s failed in attempt %d", name, job.tries)
         finally:

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import argparse
 import logging
-import math
 import sys
 
-from . import _supervised
+from . import _health, _native, _supervised
 from ._supervisor import Supervisor
 
+_LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 _EPILOG = """\
-A handler is a function that is marked with @zmesh.handler("QUEUE"). The order of their definitions is
-the priority of their queues.
+A handler is a function that is marked with @zmesh.handler("QUEUE"). The queues take turns, unless
+their handlers or --priority give them an order.
 
 SIGTERM or Ctrl-C lets the running jobs finish. A second signal or the end of --grace interrupts them:
 they keep their attempts, and other workers get them immediately. A process that dies, or whose handler
@@ -26,9 +26,16 @@ def main() -> None:
     arguments = _parser().parse_args()
     if arguments.supervised:
         sys.exit(_supervised.run(arguments))
-    logging.basicConfig(level=logging.INFO, format=_supervised.LOG_FORMAT)
+    logging.basicConfig(level=arguments.log_level, format=_supervised.LOG_FORMAT)
     command = [sys.executable, "-m", "zmesh.worker", *sys.argv[1:], "--supervised"]
-    sys.exit(Supervisor(command, arguments.processes, arguments.grace).run())
+    supervisor = Supervisor(command, arguments.processes, arguments.concurrency, arguments.grace)
+    if arguments.health:
+        host, port = arguments.health
+        try:
+            _health.serve(host, port, supervisor.is_healthy)
+        except OSError as error:
+            sys.exit(f"zmesh-worker: cannot serve the health probe at {host}:{port}: {error}")
+    sys.exit(supervisor.run())
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -42,11 +49,15 @@ def _parser() -> argparse.ArgumentParser:
     add("modules", nargs="+", metavar="MODULE", help="a module with handlers, such as myapp.tasks")
     add("--processes", type=_count, default=1, metavar="N", help="number of processes [default: 1]")
     add("--concurrency", type=_count, default=1, metavar="N", help="jobs per process at a time [default: 1]")
-    add("--queues", type=_names, metavar="A,B", help="serve only these queues, in this order of priority")
+    add("--queues", type=_names, default=[], metavar="A,B", help="serve only these queues")
+    add("--priority", type=_names, default=[], metavar="A,B", help="queues that come first, in this order")
+    add("--max-jobs", type=_count, metavar="N", help="replace a process after N jobs [default: never]")
+    add("--health", type=_address, metavar="HOST:PORT", help="answer health probes over HTTP")
+    add("--log-level", type=str.upper, choices=_LEVELS, default="INFO", help="INFO, the default, shows jobs")
     add("--time-limit", type=_seconds, metavar="DURATION", help="for handlers without one [default: none]")
     add("--grace", type=_seconds, metavar="DURATION", help="how long a shutdown waits [default: no limit]")
     add("--connect", metavar="ADDRESS", help="nodes to connect to [default: ZMESH_CONNECT, or localhost]")
-    add("--supervised", help=argparse.SUPPRESS)
+    add("--supervised", nargs=2, help=argparse.SUPPRESS)
     return parser
 
 
@@ -60,15 +71,22 @@ def _names(text: str) -> list[str]:
     return [*dict.fromkeys(it.strip() for it in text.split(",") if it.strip())]
 
 
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.rpartition(":")
+    if not host or not port.isdecimal() or not 0 < int(port) < 1 << 16:
+        raise argparse.ArgumentTypeError(f"{text!r} is no address such as 127.0.0.1:8080 or 0.0.0.0:8080")
+    return host, int(port)
+
+
 def _seconds(text: str) -> float:
-    """Also takes the units that `zmesh` takes, as in `30s` or `5m`."""
-    number = text.strip().rstrip("smh")
+    """Takes a number of seconds, or the units that `zmesh` takes."""
+    value: float | None
     try:
-        value = float(number) * {"": 1, "ms": 0.001, "s": 1, "m": 60, "h": 3_600}[text.strip()[len(number) :]]
-    except (KeyError, ValueError):
-        value = math.nan
-    if not value >= 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is no duration such as 30, 30s or 5m")
+        value = float(text)
+    except ValueError:
+        value = _native.Supervisor.parse_duration(text)
+    if value is None or not value >= 0:
+        raise argparse.ArgumentTypeError(f"{text!r} is no duration such as 30, 30s, 5m or 1h30m")
     return value
 
 

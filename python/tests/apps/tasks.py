@@ -1,11 +1,34 @@
 """The handlers that `test_workers.py` runs with `zmesh-worker`."""
 
+import multiprocessing
 import os
 import re
 import signal
+import sys
 import time
 
 import zmesh
+
+
+@zmesh.on_worker_start
+def announce_start(node: zmesh.Node) -> None:
+    print("hook: start", file=sys.stderr)
+
+
+@zmesh.on_worker_stop
+def announce_stop(node: zmesh.Node) -> None:
+    print("hook: stop", file=sys.stderr)
+
+
+@zmesh.handler("scripts")
+def act_as_a_script(job: zmesh.Delivery) -> int:
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)  # Only the main thread may.
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
+    child.start()
+    time.sleep(0.05)
+    child.terminate()
+    child.join()
+    return os.getpid()
 
 
 @zmesh.handler("backtracks", time_limit=0.5)

@@ -256,9 +256,9 @@ async fn job_runs_once_although_its_result_is_refused() {
     let _worker = world.jobs.work(large).start().await.unwrap();
     let job = world.jobs.enqueue(&()).await.unwrap();
     let error = job.result_bytes(MINUTE).await.unwrap_err();
-    assert!(error.to_string().contains("the job has run, but"), "{error}");
-    world.jobs.topic().delete().await.unwrap();
-    assert_eq!(job.result_bytes(MINUTE).await, Err(Error::NoResult));
+    assert!(matches!(error, Error::Unstored(_)), "{error}");
+    let status = job.status().await.unwrap();
+    assert_eq!((status.state.name(), status.tries), ("done", 1));
 }
 
 #[tokio::test(start_paused = true)]

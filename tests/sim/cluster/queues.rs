@@ -12,7 +12,7 @@ use zmesh::dump::{Export, Import, Reader};
 use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs, StopReason, decode, encode};
 use zmesh::kv::Kv;
 use zmesh::log::groups::{GroupOptions, Job, JobError, Start, Worker};
-use zmesh::log::{Log, Record};
+use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror};
 use zmesh_base::Wall;
 use zmesh_testkit::plan::ms;
@@ -213,6 +213,63 @@ async fn queue_is_served_only_while_those_before_it_are_empty() {
     urgent.enqueue(&'W').await.unwrap().result::<()>(SECOND * 2).await.unwrap();
     bulk.enqueue(&'c').await.unwrap().result::<()>(SECOND * 2).await.unwrap();
     assert_eq!(*order.lock(), "UUUbVbbWc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn queues_take_turns_although_the_first_keeps_failing() {
+    let world = QueueWorld::start(0).await;
+    let [failing, mails] = ["failing", "mails"].map(|name| world.queue(name));
+    failing.enqueue_many(0..40).await.unwrap();
+    let time_out = async |_, _: u8| {
+        sleep(SECOND).await;
+        Err::<(), JobError>("no answer".into())
+    };
+    let _worker =
+        failing.work(time_out).and(&mails, async |_, (): ()| Ok(())).start().await.unwrap();
+    for _ in 0..3 {
+        sleep(SECOND * 10).await;
+        mails.enqueue(&()).await.unwrap().result::<()>(SECOND * 3).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_store_neither_kills_nor_repeats_a_job_that_has_run() {
+    let world = QueueWorld::start(0).await;
+    let kv = Kv::new(&world.node).with_timeout(MINUTE);
+    let mut limits = kv.state().await.unwrap().limits;
+    limits.bytes_max = 1 << 20;
+    kv.limits(limits).await.unwrap();
+    for bytes in [100_000, 1_000, 1] {
+        for number in 0.. {
+            if kv.set(format!("{bytes}/{number}"), vec![0; bytes]).await.is_err() {
+                break;
+            }
+        }
+    }
+    let queue = world.queue("jobs");
+    let fill = async |_, bytes: usize| Ok("x".repeat(bytes));
+    let _worker = queue.work(fill).start().await.unwrap();
+    let small = queue.enqueue(&2).await.unwrap();
+    let large = queue.enqueue(&10_000).await.unwrap();
+    assert_eq!(small.result::<String>(MINUTE).await.unwrap(), "xx");
+    assert!(matches!(large.result::<String>(MINUTE).await, Err(Error::Unstored(_))));
+    for job in [small, large] {
+        let status = job.status().await.unwrap();
+        assert_eq!((status.state, status.tries), (JobState::Done, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_that_would_drop_a_job_accepts_none() {
+    let world = QueueWorld::start(0).await;
+    let queue = world.queue("jobs");
+    let topic = Log::new(&world.node).topic("jobs");
+    topic.create(TopicOptions { records: Some(20), ..TopicOptions::default() }).await.unwrap();
+    for _ in 0..2 {
+        assert!(matches!(queue.enqueue(&()).await, Err(Error::Invalid(_))));
+    }
+    topic.configure_queue(QueueOptions::JOBS).await.unwrap();
+    queue.enqueue(&()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,10 +19,10 @@ use super::{Error, JobHandle, Jobs, encode};
 use crate::log::{self, Scheduling, Topic};
 
 const KEEP_RESULT: Duration = Duration::from_secs(3_600);
-/// Further queues of one node are not checked.
+/// Beyond this number, a node forgets which queues it has checked.
 const CHECKED_QUEUES_MAX: usize = 1_024;
 
-/// The queues whose options a node has looked at, so that it warns of each once.
+/// The queues whose options a node has accepted, so that it looks at each once.
 #[derive(Debug, Default)]
 pub struct CheckedQueues(Mutex<BTreeSet<String>>);
 
@@ -45,6 +45,7 @@ impl Jobs {
     ///
     /// # Errors
     ///
+    /// [`Error::Invalid`] if the queue is a plain topic with a retention limit. Otherwise
     /// [`Error::Payload`], or as [`Topic::append`](crate::log::Topic::append).
     pub fn enqueue<T: Serialize + ?Sized>(&self, payload: &T) -> Enqueue {
         self.enqueue_encoded(record_of(payload).map(|record| vec![record]))
@@ -113,10 +114,16 @@ impl<Handles> Enqueue<Handles> {
 }
 
 impl CheckedQueues {
-    /// Returns whether the queue is new.
-    fn insert(&self, name: &str) -> bool {
+    fn contains(&self, name: &str) -> bool {
+        self.0.lock().contains(name)
+    }
+
+    fn insert(&self, name: &str) {
         let mut names = self.0.lock();
-        names.len() < CHECKED_QUEUES_MAX && !names.contains(name) && names.insert(name.to_owned())
+        if names.len() == CHECKED_QUEUES_MAX {
+            names.clear();
+        }
+        names.insert(name.to_owned());
     }
 }
 
@@ -193,12 +200,9 @@ async fn put_in_queue(
     due: Option<Due>,
 ) -> Result<JobPlace, Error> {
     let checked = jobs.topic.log().node.attached::<CheckedQueues>();
-    if checked.is_some_and(|it| it.insert(jobs.topic.name())) {
-        match jobs.topic.queue_status().await {
-            Ok(status) => jobs.warn_if_plain(&status),
-            Err(error) if error.is_retryable() => return Err(error.into()),
-            Err(_) => {}
-        }
+    if let Some(checked) = checked.filter(|it| !it.contains(jobs.topic.name())) {
+        check_retention(jobs).await?;
+        checked.insert(jobs.topic.name());
     }
     // An idempotency key would remember that the topic was missing.
     if once.is_none() {
@@ -211,6 +215,29 @@ async fn put_in_queue(
         jobs.open().await?;
     }
     Ok(put(&jobs.topic, records, once, due).await?)
+}
+
+/// Fails if the topic could drop a job that has not run.
+async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
+    let status = match jobs.topic.queue_status().await {
+        Ok(status) => status,
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        // The append creates a missing queue, and reports any other cause.
+        Err(_) => return Ok(()),
+    };
+    if status.options.rejects_when_full {
+        return Ok(());
+    }
+    let limits = jobs.topic.view().await?.options;
+    if limits.age.is_some() || limits.bytes.is_some() || limits.records.is_some() {
+        let queue = jobs.topic.name();
+        return Err(Error::Invalid(format!(
+            "the topic {queue} drops records at its limit, even jobs that have not run: make it a \
+             queue with `zmesh log queue enable {queue}`"
+        )));
+    }
+    jobs.warn_if_plain(&status);
+    Ok(())
 }
 
 /// It begins with the time, so that the results of a queue are listed in the order of their jobs.

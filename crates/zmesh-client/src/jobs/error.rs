@@ -45,6 +45,9 @@ pub enum Error {
     /// Neither the queue nor the store has the job.
     #[error("there is no such job: the id is wrong, its result has expired, or it was discarded")]
     Unknown,
+    /// The job is done, but the store has refused its result for this reason.
+    #[error("the job has run, but its result was not stored: {0}")]
+    Unstored(String),
 }
 
 impl Error {
@@ -54,7 +57,9 @@ impl Error {
             Self::Failed(_) => ErrorCode::HandlerError,
             Self::Invalid(_) | Self::Payload(_) => ErrorCode::InvalidPayload,
             Self::Log(error) => error.code(),
-            Self::Cancelled | Self::NoResult | Self::Unknown => ErrorCode::NotFound,
+            Self::Cancelled | Self::NoResult | Self::Unknown | Self::Unstored(_) => {
+                ErrorCode::NotFound
+            }
             Self::Store(error) => error.code(),
             Self::Timeout(_) => ErrorCode::RequestTimeout,
         }
@@ -63,9 +68,11 @@ impl Error {
     /// Whether the operation, or the job that it has waited for, may have taken effect.
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Cancelled | Self::Failed(_) | Self::NoResult | Self::Timeout(_) => {
-                Effect::Unknown
-            }
+            Self::Cancelled
+            | Self::Failed(_)
+            | Self::NoResult
+            | Self::Timeout(_)
+            | Self::Unstored(_) => Effect::Unknown,
             Self::Invalid(_) | Self::Payload(_) | Self::Unknown => Effect::None,
             Self::Log(error) => error.effect(),
             Self::Store(error) => error.effect(),
@@ -80,7 +87,8 @@ impl Error {
             | Self::Invalid(_)
             | Self::NoResult
             | Self::Payload(_)
-            | Self::Unknown => false,
+            | Self::Unknown
+            | Self::Unstored(_) => false,
             Self::Log(error) => error.is_retryable(),
             Self::Store(error) => error.is_retryable(),
             Self::Timeout(_) => true,

@@ -7,9 +7,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::{Effect, erased};
 use zmesh_commands::kv::{Condition, Operation};
+use zmesh_commands::log::jobs::SMALL_RESULT_BYTES;
 use zmesh_mesh::internals::*;
 
-use super::results::{is_empty_result, tries_key};
+use super::results::{is_empty_result, refusal_key, tries_key};
 use super::{Error, Jobs, ResultKey, encode};
 use crate::kv::OutboxTxn;
 use crate::log::JobHandler;
@@ -50,8 +51,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// As [`OutboxTxn`]. Unless the error is retryable, the job becomes a dead letter immediately,
-    /// because further attempts would only repeat its effects.
+    /// As [`OutboxTxn`]. If the store refuses the result, the job is acknowledged without it,
+    /// because a further attempt would only repeat its effects.
     ///
     /// # Cancel safety
     ///
@@ -59,14 +60,23 @@ impl Jobs {
     #[erased]
     pub async fn complete(&self, delivery: Delivery, result: Bytes) -> Result<(), Error> {
         let Some(wanted) = result_key(&delivery) else { return Ok(delivery.ack().await?) };
-        let Err(error) = self.store(&delivery, wanted, result).await else {
+        let Err(error) = self.store(&delivery, wanted.clone(), result).await else {
             return Ok(delivery.ack().await?);
         };
-        let _retried_anyway = if error.is_retryable() || error.effect() == Effect::Unknown {
-            delivery.fail(unstored(&error)).await
-        } else {
-            delivery.bury_with(unstored(&error)).await
-        };
+        if error.is_retryable() || error.effect() == Effect::Unknown {
+            let _retried_anyway = delivery.fail(unstored(&error)).await;
+            return Err(error);
+        }
+        let mut reason = error.to_string();
+        while reason.len() > SMALL_RESULT_BYTES {
+            reason.pop();
+        }
+        let note = ResultKey { key: refusal_key(&wanted.key), ..wanted };
+        let txn = OutboxTxn::from(self.kv.txn());
+        let txn = if delivery.is_processed() { txn } else { txn.then_ack(&delivery) };
+        // Without room for the note either, the job is done and unknown, as after its expiry.
+        let _optional = txn.then_store(note, reason.into(), delivery.tries).await;
+        delivery.ack().await?;
         Err(error)
     }
 

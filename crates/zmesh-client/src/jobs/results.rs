@@ -79,6 +79,7 @@ impl JobHandle {
     /// - [`Error::Cancelled`]: it was cancelled.
     /// - [`Error::Timeout`]: it is unfinished.
     /// - [`Error::NoResult`]: it is finished, but the store has no result.
+    /// - [`Error::Unstored`]: it is done, but the store had no room for its result.
     /// - [`Error::Payload`]: the result is not a `T`.
     ///
     /// # Cancel safety
@@ -134,6 +135,13 @@ impl JobHandle {
     pub(super) async fn stored_now(&self) -> Result<Option<Bytes>, Error> {
         let Some(key) = self.key() else { return Ok(None) };
         Ok(self.jobs.kv.get(key).await?.map(|it| it.value))
+    }
+
+    /// Why the store has refused the result, if it has.
+    pub(super) async fn refusal(&self) -> Result<Option<String>, Error> {
+        let Some(key) = self.key() else { return Ok(None) };
+        let found = self.jobs.kv.get(refusal_key(&key)).await?;
+        Ok(found.map(|it| String::from_utf8_lossy(&it.value).into_owned()))
     }
 
     /// Waits until the store has the result.
@@ -209,6 +217,9 @@ impl JobHandle {
         match (state?, result) {
             ((RecordState::Dead(failure), _), _) => Err(Error::Failed(failure)),
             ((RecordState::Finished, _), None) => {
+                if let Some(reason) = self.refusal().await? {
+                    return Err(Error::Unstored(reason));
+                }
                 sleep(RESULT_LAG).await;
                 self.stored_now().await?.ok_or(Error::NoResult).map(JobOutlook::Result)
             }
@@ -273,6 +284,11 @@ impl ResultKey {
 
 pub(super) fn key_of(topic: &str, token: u128) -> String {
     format!("{RESULT_PREFIX}{topic}/{token:032x}")
+}
+
+/// The key that stands in for a result that the store has refused, and has the reason.
+pub(super) fn refusal_key(result_key: &str) -> String {
+    format!("{result_key}.refused")
 }
 
 /// The key that has the number of attempts beside a result, if there were several.

@@ -15,7 +15,7 @@ use zmesh_protocol::json;
 use zmesh_protocol::payload::Format;
 
 use super::id::JobId;
-use super::results::tries_key;
+use super::results::{refusal_key, tries_key};
 use super::{Error, JobHandle, JobState};
 use crate::log::groups::Delivery;
 use crate::log::{self, request};
@@ -63,13 +63,17 @@ impl JobHandle {
         let found = report
             .map(JobStatus::of)
             .filter(|it| it.state != JobState::Done || it.record.is_some());
-        let found = found.or_else(|| result.as_ref().map(|_| JobStatus::done()));
+        let may_be_done = found.as_ref().is_none_or(|it| it.state == JobState::Done);
+        let is_refused = result.is_none() && may_be_done && self.refusal().await?.is_some();
+        let has_ended = result.is_some() || is_refused;
+        let found = found.or_else(|| has_ended.then(JobStatus::done));
         let status = JobStatus { id: self.id(), result, ..found.ok_or(Error::Unknown)? };
         let is_decided =
             status.state == JobState::Cancelled || is_shared && status.state != JobState::Done;
-        let Some(key) = self.key().filter(|_| status.result.is_some() && !is_decided) else {
+        let Some(key) = self.key().filter(|_| has_ended && !is_decided) else {
             return Ok(status);
         };
+        let key = if is_refused { refusal_key(&key) } else { key };
         let tries = tries_of(self.jobs.kv.get(tries_key(&key)).await?.map(|it| it.value));
         let JobStatus { id, record, result, .. } = status;
         Ok(JobStatus { id, tries, record, result, ..JobStatus::done() })

@@ -32,7 +32,7 @@ const GROUP: &str = "workers";
 ///
 /// let worker = Jobs::queue(&node, "mails")
 ///     .work(async |_job, address: String| Ok(println!("writing to {address}")))
-///     .then(&Jobs::queue(&node, "reports"), async |_job, month: u8| Ok(month))
+///     .and(&Jobs::queue(&node, "reports"), async |_job, month: u8| Ok(month))
 ///     .time_limit(Duration::from_secs(60))
 ///     .concurrency(8)
 ///     .start()
@@ -44,7 +44,7 @@ const GROUP: &str = "workers";
 #[derive(Clone)]
 #[must_use = "the worker does not run until `start` is called"]
 pub struct QueueWorker {
-    /// In order of priority, and at least one.
+    /// There is at least one.
     queues: Vec<ServedQueue>,
     name: String,
     concurrency: usize,
@@ -54,6 +54,7 @@ pub struct QueueWorker {
 struct ServedQueue {
     jobs: Jobs,
     handler: JobHandler,
+    priority: i32,
     group: Option<String>,
     time_limit: Option<Duration>,
 }
@@ -68,26 +69,38 @@ impl Jobs {
         R: Serialize,
     {
         let name = self.topic.log().node.id().to_string();
-        QueueWorker { queues: Vec::new(), name, concurrency: 1 }.then(self, handler)
+        QueueWorker { queues: Vec::new(), name, concurrency: 1 }.and(self, handler)
     }
 }
 
 impl QueueWorker {
-    /// Adds a queue, whose jobs start only while the earlier queues have none waiting.
-    pub fn then<H, F, T, R>(mut self, queue: &Jobs, handler: H) -> Self
+    /// Adds a queue that takes turns with the previous one.
+    pub fn and<H, F, T, R>(self, queue: &Jobs, handler: H) -> Self
     where
         H: Fn(Job, T) -> F + Send + Sync + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
         T: DeserializeOwned + Send,
         R: Serialize,
     {
-        let handler = typed(queue.clone(), handler);
-        self.queues.push(ServedQueue {
-            jobs: queue.clone(),
-            handler,
-            group: None,
-            time_limit: None,
-        });
+        self.with(queue, typed(queue.clone(), handler), 0)
+    }
+
+    /// Adds a queue of lower priority: its jobs start only while the earlier queues have none
+    /// waiting. If those keep failing, its jobs wait until they are dead.
+    pub fn then<H, F, T, R>(self, queue: &Jobs, handler: H) -> Self
+    where
+        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+        T: DeserializeOwned + Send,
+        R: Serialize,
+    {
+        self.with(queue, typed(queue.clone(), handler), 1)
+    }
+
+    fn with(mut self, queue: &Jobs, handler: JobHandler, lower_by: i32) -> Self {
+        let priority = self.queues.last().map_or(0, |last| last.priority) - lower_by;
+        let jobs = queue.clone();
+        self.queues.push(ServedQueue { jobs, handler, priority, group: None, time_limit: None });
         self
     }
 
@@ -133,7 +146,7 @@ impl QueueWorker {
     #[erased]
     pub async fn start(self) -> Result<Worker, Error> {
         let mut lanes = Vec::<WorkerLane>::new();
-        for ServedQueue { jobs, handler, group, time_limit } in self.queues {
+        for ServedQueue { jobs, handler, priority, group, time_limit } in self.queues {
             if lanes.iter().any(|it| it.group.topic().name() == jobs.topic.name()) {
                 return Err(Error::Invalid(format!(
                     "the queue {} has two handlers",
@@ -141,7 +154,7 @@ impl QueueWorker {
                 )));
             }
             let group = workers_of(&jobs, group.as_deref()).await?;
-            lanes.push(WorkerLane { group, handler, time_limit, is_cancelled: true });
+            lanes.push(WorkerLane { group, handler, priority, time_limit, is_cancelled: true });
         }
         Ok(start_worker(self.name, self.concurrency, lanes).await?)
     }

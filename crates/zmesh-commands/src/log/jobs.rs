@@ -19,6 +19,8 @@ pub const RESULT_HEADER: &str = "zmesh-result";
 pub const KEEP_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// The keys of results start with this, the name of the topic and a slash.
 pub const RESULT_PREFIX: &str = "_result/";
+/// A result of up to this size may use the reserve of a full store.
+pub const SMALL_RESULT_BYTES: usize = 256;
 
 /// Where a job was put.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]

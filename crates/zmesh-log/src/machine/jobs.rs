@@ -31,6 +31,7 @@ use crate::position::hash;
 use crate::replica::{AppliedLog, Effects};
 use crate::schedule::payloads::{self, ScheduledPayloads};
 use crate::topic::TopicState;
+use crate::topic::indexed::record_spans;
 
 /// The size at which a page of jobs or notes ends.
 const PAGE_BYTES: usize = 1 << 20;
@@ -348,7 +349,14 @@ fn read(
 ) -> Result<VecDeque<JobRecord>, Refusal> {
     let read = Read { topic: Bytes::new(), id: 0, from, bytes_max: 64 << 10, records_max: count };
     let batches = scan::read(topic, &read, past)?.batches;
-    Ok(records_of(&batches).filter(|it| it.0 >= from).take(count as usize).collect())
+    // A batch may have tens of thousands of records, so the others are skipped by their lengths.
+    let wanted = batches.iter().flat_map(|batch| {
+        let spans = (batch.base..).zip(record_spans(&batch.records));
+        spans.skip_while(move |(offset, _)| *offset < from).map_while(move |(offset, span)| {
+            Some((offset, batch.timestamp, record::first(&batch.records.slice(span)).ok()?))
+        })
+    });
+    Ok(wanted.take(count as usize).collect())
 }
 
 fn records_of(batches: &[Batch]) -> impl Iterator<Item = JobRecord> {

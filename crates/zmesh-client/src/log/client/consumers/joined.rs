@@ -30,7 +30,7 @@ pub(super) struct JoinedConsumer {
     pub(super) changed: Notify,
     /// Notified when the consumer group no longer knows this consumer.
     pub(super) lost: Notify,
-    /// Present if a worker takes records of lower priority only while this consumer has none.
+    /// Present if its worker has other consumers, which wait for this one's turn to end.
     pub(super) priority: Option<QueuePriority>,
     /// What keeps it from taking records, and notified when that changes.
     pub(super) stop: Mutex<Option<StopReason>>,

@@ -137,12 +137,12 @@ impl WorkerBuilder {
 
     pub(crate) async fn start_with(self, handler: JobHandler) -> Result<Worker, GroupError> {
         let Self { group, name, limits, time_limit } = self;
-        start(name, limits, vec![WorkerLane { group, handler, time_limit, is_cancelled: true }])
-            .await
+        let lane = WorkerLane { group, handler, priority: 0, time_limit, is_cancelled: true };
+        start(name, limits, vec![lane]).await
     }
 }
 
-/// Starts a worker for one or more consumer groups, of which an earlier one has priority.
+/// Starts a worker for one or more consumer groups.
 ///
 /// # Errors
 ///
@@ -164,11 +164,11 @@ async fn start(
     let node = lanes.first().ok_or(GroupError::Left)?.group.topic().log().node.clone();
     let priorities = Arc::new(Notify::new());
     let mut members = Vec::new();
-    let last = lanes.len() - 1;
-    for (rank, lane) in lanes.iter_mut().enumerate() {
+    let has_several = lanes.len() > 1;
+    for lane in &mut lanes {
         lane.group = lane.group.pinned().await?;
         let mut consumer = lane.group.consumer(name.clone());
-        consumer.worker = (rank < last).then(|| Arc::clone(&priorities));
+        consumer.worker = has_several.then(|| Arc::clone(&priorities));
         let member = consumer.join().await?;
         let concurrency = limits.concurrency;
         let limit = member.options().member_pending_max;

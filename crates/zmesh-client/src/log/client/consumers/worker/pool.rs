@@ -3,7 +3,8 @@
 //!
 //! A handler's slot is free as soon as it returns, so fetches and acknowledgements overlap with the
 //! next handlers, and each is one log entry for a whole batch. Of several consumer groups, one is
-//! asked for records only while all before it have none.
+//! asked for records only while all before it have none. One that has got records then goes behind
+//! the others of its priority.
 //!
 //! Invariant: the consumer stays in its consumer group until every handler has ended.
 
@@ -83,7 +84,7 @@ impl WorkerPool {
         Self {
             node,
             clock,
-            queue: Arc::new(Mutex::new(JobQueue::new(clock, limits, lanes.len()))),
+            queue: Arc::new(Mutex::new(JobQueue::new(clock, limits, &lanes))),
             lanes: lanes.into(),
             priorities,
             tasks: JoinSet::new(),
@@ -157,8 +158,10 @@ impl WorkerPool {
     /// Asks for records, down to the first consumer group that may have some.
     fn ask(&self, members: &mut [Consumer]) {
         let mut is_reached = true;
-        for (lane, member) in members.iter_mut().enumerate() {
-            let demand = if is_reached { self.queue.lock().demand(lane) } else { 0 };
+        let queue = self.queue.lock();
+        for &lane in &queue.turns {
+            let member = &mut members[lane];
+            let demand = if is_reached { queue.demand(lane) } else { 0 };
             member.want(demand);
             let priority = member.consumer.priority.as_ref();
             is_reached &= priority.is_some_and(|it| it.is_empty.load(Ordering::Relaxed));

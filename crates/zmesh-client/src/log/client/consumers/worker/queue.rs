@@ -3,6 +3,7 @@
 //!
 //! A task costs more than a short job does, so one task runs jobs in sequence for up to a [`TURN`].
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub struct WorkerLane {
     pub group: Group,
     /// The handler of its jobs.
     pub handler: JobHandler,
+    /// Its jobs start only while no lane of a higher priority has any. Equal lanes take turns.
+    pub priority: i32,
     /// How long a handler may run.
     pub time_limit: Option<Duration>,
     /// Whether a handler is cancelled then. That of another language must end by itself.
@@ -55,8 +58,9 @@ pub(super) struct JobLimits {
 pub(super) struct JobQueue {
     clock: Clock,
     limits: JobLimits,
-    /// In order of priority.
     pub(super) lanes: Vec<LaneQueue>,
+    /// The numbers of the lanes by priority, and then by how long ago each has got records.
+    pub(super) turns: Vec<usize>,
     pub(super) running: BTreeMap<task::Id, RunningJob>,
     /// Whether a handler has outlasted its time limit. No job starts meanwhile.
     pub(super) is_stuck: bool,
@@ -67,6 +71,7 @@ pub(super) struct JobQueue {
 #[derive(Default)]
 pub(super) struct LaneQueue {
     pub(super) options: GroupOptions,
+    priority: i32,
     prefetch: Prefetch,
     /// The deliveries that wait for a handler, with the time at which each is released.
     waiting: VecDeque<(Time, Delivery)>,
@@ -98,18 +103,25 @@ impl LaneQueue {
 }
 
 impl JobQueue {
-    pub(super) fn new(clock: Clock, limits: JobLimits, lanes: usize) -> Self {
+    pub(super) fn new(clock: Clock, limits: JobLimits, lanes: &[WorkerLane]) -> Self {
+        let mut turns = Vec::from_iter(0..lanes.len());
+        turns.sort_by_key(|lane| Reverse(lanes[*lane].priority));
+        let queue =
+            |lane: &WorkerLane| LaneQueue { priority: lane.priority, ..LaneQueue::default() };
         Self {
             clock,
             limits,
-            lanes: (0..lanes).map(|_| LaneQueue::default()).collect(),
+            lanes: lanes.iter().map(queue).collect(),
+            turns,
             running: BTreeMap::new(),
             is_stuck: false,
             acks: Vec::new(),
         }
     }
 
+    /// Adds the records of a lane, which ends its turn.
     pub(super) fn extend(&mut self, lane: usize, deliveries: Vec<Delivery>) {
+        self.turns.sort_by_key(|other| (Reverse(self.lanes[*other].priority), *other == lane));
         let now = self.clock.now();
         let lane = &mut self.lanes[lane];
         // If the process was paused for the session timeout, the job may have been cancelled since.
@@ -127,7 +139,7 @@ impl JobQueue {
         self.limits.jobs == 0
     }
 
-    /// The number of records to fetch for a lane. Those of later lanes wait behind them.
+    /// The number of records to fetch for a lane. Those of a lower priority wait behind them.
     pub(super) fn demand(&self, lane: usize) -> usize {
         let JobLimits { concurrency, prefetch, jobs } = self.limits;
         let own = &self.lanes[lane];
@@ -136,7 +148,8 @@ impl JobQueue {
         let ahead = own.prefetch.records(concurrency).min(prefetch);
         let wanted = (concurrency - self.running.len()).saturating_add(ahead);
         let most = if self.is_stuck { 0 } else { usize::try_from(jobs).unwrap_or(usize::MAX) };
-        wanted.min(most).saturating_sub(waiting(&self.lanes[..=lane]))
+        let before = self.lanes.iter().filter(|other| other.priority >= own.priority);
+        wanted.min(most).saturating_sub(waiting(before))
     }
 
     /// The number of tasks to add to the `tasks` that exist.
@@ -170,7 +183,8 @@ impl JobQueue {
     /// Assigns the next delivery to this task, and returns it with its lane.
     fn start(&mut self, task: task::Id, now: Time) -> Option<(usize, Delivery, Arc<JobLease>)> {
         self.release_overdue(now)?;
-        let lane = self.lanes.iter().position(|it| !it.waiting.is_empty())?;
+        let mut turns = self.turns.iter().copied();
+        let lane = turns.find(|lane| !self.lanes[*lane].waiting.is_empty())?;
         let (_, delivery) = self.lanes[lane].waiting.pop_front()?;
         self.limits.jobs -= 1;
         let expires = delivery.expires().min(now + self.lanes[lane].lease());
@@ -188,8 +202,8 @@ impl JobQueue {
     }
 }
 
-fn waiting(lanes: &[LaneQueue]) -> usize {
-    lanes.iter().map(|lane| lane.waiting.len()).sum()
+fn waiting<'a>(lanes: impl IntoIterator<Item = &'a LaneQueue>) -> usize {
+    lanes.into_iter().map(|lane| lane.waiting.len()).sum()
 }
 
 /// The task that runs jobs until its turn is over or none is waiting.
