@@ -113,11 +113,11 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         | Data::ExpiringSortedSet
         | Data::Stream
         | Data::ExpiringStream
-        | Data::JobResult
         | Data::Document => match operation {
             Dump | PrefixDump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             FullStore => Refused,
         },
+        Data::JobResult => Kept,
         Data::DatabaseKey => match operation {
             Dump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             PrefixDump => NotApplicable("A prefix selects keys of database 0."),

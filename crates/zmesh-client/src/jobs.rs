@@ -14,7 +14,7 @@ mod retry;
 mod status;
 mod worker;
 
-pub use enqueue::{CheckedQueues, Enqueue};
+pub use enqueue::Enqueue;
 pub use error::Error;
 pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};

@@ -78,8 +78,9 @@ fn meaning(operation: Operation) -> &'static str {
         }
         Operation::FullStore => {
             "New data is written to a store that is at its [limit](../operating/size.md), with \
-             eviction off. Existing data of every kind is kept. Small leased keys, locks and the \
-             consumers of a stream use a reserve, and topics do not count toward the limit."
+             eviction off. Existing data of every kind is kept. Small leased keys, locks, small \
+             results of jobs and the consumers of a stream use a reserve, and topics do not count \
+             toward the limit."
         }
     }
 }

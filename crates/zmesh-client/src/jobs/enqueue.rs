@@ -24,7 +24,7 @@ const CHECKED_QUEUES_MAX: usize = 1_024;
 
 /// The queues whose options a node has accepted, so that it looks at each once.
 #[derive(Debug, Default)]
-pub struct CheckedQueues(Mutex<BTreeSet<String>>);
+struct CheckedQueues(Mutex<BTreeSet<String>>);
 
 /// Jobs that are appended when this is awaited. See [`Jobs::enqueue`] and [`Jobs::enqueue_many`].
 #[derive(Debug)]
@@ -199,8 +199,8 @@ async fn put_in_queue(
     once: Option<IdempotencyKey>,
     due: Option<Due>,
 ) -> Result<JobPlace, Error> {
-    let checked = jobs.topic.log().node.attached::<CheckedQueues>();
-    if let Some(checked) = checked.filter(|it| !it.contains(jobs.topic.name())) {
+    let checked = jobs.topic.log().node.attached_or_default::<CheckedQueues>();
+    if !checked.contains(jobs.topic.name()) {
         check_retention(jobs).await?;
         checked.insert(jobs.topic.name());
     }
