@@ -244,5 +244,10 @@ async fn full_store() -> Evidence {
     let drain = "XREADGROUP GROUP g d STREAMS KEY >; XACK KEY g 2-1 3-1";
     let drained = site.clients.redis(&Data::Stream.name(OLD), drain).await.unwrap();
     assert!(drained.ends_with("; :2"), "{drained}");
-    Evidence { after: read_all(&site.clients, NEW).await, ..evidence }
+    let mut after = read_all(&site.clients, NEW).await;
+    // The new result was stored later, and so expires later.
+    if let Some(result) = after.get_mut(&Data::JobResult) {
+        result.lifetime = evidence.before[&Data::JobResult].lifetime;
+    }
+    Evidence { after, ..evidence }
 }
