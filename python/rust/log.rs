@@ -4,10 +4,10 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
-use zmesh::log::groups::{Group, GroupError, GroupPolicy, Outcome};
+use zmesh::log::groups::{GroupError, GroupPolicy, Outcome};
 use zmesh::log::subjects::SubjectFilter;
 use zmesh::log::{self, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;

@@ -1,7 +1,7 @@
 //! The envelope: a fixed header, a subject and a payload. A [frame](super::frame) contains one or
 //! more.
 //!
-//! Every message between two nodes is in an envelope, alone or in a [batch]. The header is parsed
+//! Every message between two nodes is in an envelope, alone or in a batch. The header is parsed
 //! by hand because it is the first untrusted input: every field is checked before use, and invalid
 //! input causes an [`EnvelopeError`], never a panic or an allocation. `docs/internals/wire.md`
 //! documents the same layout for other implementations.
