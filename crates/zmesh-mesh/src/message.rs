@@ -170,6 +170,6 @@ pub(crate) struct OutgoingResponse<'a> {
 /// Returns `headers` without the reserved one, if an application has set it.
 #[inline]
 pub fn without_behalf(headers: &Headers) -> Option<Headers> {
-    let is_set = !headers.is_empty() && headers.get(BEHALF_HEADER).is_some();
+    let is_set = headers.iter_names().any(|name| name == BEHALF_HEADER.as_bytes());
     is_set.then(|| headers.without(BEHALF_HEADER))
 }

@@ -71,7 +71,10 @@ impl Headers {
     ///
     /// [`InvalidHeader`]: the name or value is malformed, or a limit is exceeded. The headers are unchanged.
     pub fn insert(&mut self, name: &str, value: &str) -> Result<(), InvalidHeader> {
-        check_name(name.as_bytes())?;
+        // The characters of the name are checked while they are copied.
+        if !(1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) {
+            return Err(invalid_name(name.as_bytes()));
+        }
         check_value(name.as_bytes(), value.as_bytes())?;
         let too_large = |_| InvalidHeader::TooLarge { bytes: value.len() };
         let name_bytes = u8::try_from(name.len()).map_err(too_large)?;
@@ -88,6 +91,9 @@ impl Headers {
         to_name[0] = name_bytes;
         for (to, from) in to_name[1..].iter_mut().zip(name.bytes()) {
             *to = NAME_BYTES[usize::from(from)];
+            if *to == 0 {
+                return Err(invalid_name(name.as_bytes()));
+            }
         }
         to_value[..2].copy_from_slice(&value_bytes.to_le_bytes());
         to_value[2..].copy_from_slice(value.as_bytes());
@@ -294,8 +300,13 @@ fn check_name(name: &[u8]) -> Result<(), InvalidHeader> {
     if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(is_name_byte) {
         Ok(())
     } else {
-        Err(InvalidHeader::Name { name: shown(name).chars().take(64).collect() })
+        Err(invalid_name(name))
     }
+}
+
+#[cold]
+fn invalid_name(name: &[u8]) -> InvalidHeader {
+    InvalidHeader::Name { name: shown(name).chars().take(64).collect() }
 }
 
 #[inline]
