@@ -1,5 +1,6 @@
 //! `tick_wait` while its handler changes speed. The network is simulated.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -58,4 +59,24 @@ async fn node_stays_responsive_when_a_tick_handler_begins_to_block() {
     // This task runs between two turns.
     let in_one_turn = *slow.wait_for(|count| *count > 0).await.unwrap();
     assert!(in_one_turn < 40, "{in_one_turn}");
+}
+
+/// The ticks arrive in one batch, whose handlers are looked up once.
+#[tokio::test(start_paused = true)]
+async fn handler_that_removes_itself_gets_no_further_tick_of_its_batch() {
+    let (sender, hub) = pair().await;
+    let id = Arc::new(OnceLock::new());
+    let own_id = Arc::clone(&id);
+    let (seen, numbers) = std::sync::mpsc::channel();
+    let handle = move |peer: Peer, number: u32| {
+        peer.node::<Node>().remove_handler(*own_id.get().unwrap());
+        seen.send(number).unwrap();
+        async {}
+    };
+    id.set(hub.on_tick("n", handle).unwrap()).unwrap();
+    for number in 0..10_u32 {
+        sender.tick("hub", "n", &number).unwrap();
+    }
+    sleep(SECOND).await;
+    assert_eq!(Vec::from_iter(numbers.try_iter()), [0]);
 }

@@ -61,8 +61,18 @@ pub(crate) struct Dispatcher {
     allowed: CheckCache<Principal>,
     /// The handlers of the last message of this turn, which the next one probably has too.
     found: Vec<Found>,
+    /// The look-up that has found them, unless the policy has a say in its result.
+    looked_up: Option<LookUp>,
     /// Reused for the handlers that differ from those.
     fresh: Vec<Found>,
+}
+
+/// A look-up of handlers, and the highest role that one of them needs.
+struct LookUp {
+    revision: u64,
+    verb: Verb,
+    subject: Subject,
+    needs: Option<Role>,
 }
 
 /// A handler of a message.
@@ -86,6 +96,7 @@ impl Dispatcher {
             policy: Arc::default(),
             allowed: CheckCache::default(),
             found: Vec::new(),
+            looked_up: None,
             fresh: Vec::new(),
         }
     }
@@ -106,6 +117,7 @@ impl Dispatcher {
     pub(crate) fn hand_off(&mut self) {
         self.starter.hand_off();
         self.found.clear();
+        self.looked_up = None;
     }
 
     /// Runs the handlers of one message.
@@ -159,7 +171,7 @@ impl Dispatcher {
             self.refuse(delivery, error);
             return false;
         }
-        if self.look_up(verb, subject.as_str()).is_some_and(|needs| needs > sender.role()) {
+        if self.look_up(verb, subject).is_some_and(|needs| needs > sender.role()) {
             self.refuse(delivery, self.role_error(delivery));
             return false;
         }
@@ -231,18 +243,26 @@ impl Dispatcher {
     }
 
     /// Puts the handlers of a subject into `found`, and returns the highest role that one needs.
-    fn look_up(&mut self, verb: Verb, subject: &str) -> Option<Role> {
+    fn look_up(&mut self, verb: Verb, subject: &Subject) -> Option<Role> {
         let registry = self.shared.registry.read();
+        let revision = registry.revision;
+        if let Some(last) = &self.looked_up
+            && (last.revision, last.verb, &last.subject) == (revision, verb, subject)
+        {
+            return last.needs;
+        }
         // Application middleware must not delay or reorder system handlers.
-        let (table, middleware) = if subject.starts_with('_') {
+        let (table, middleware) = if subject.is_system() {
             (&registry.system, None)
         } else {
             (&registry.handlers, Some(&registry.middleware).filter(|all| !all.is_empty()))
         };
         let mut needs = None;
         let mut same = 0;
-        table.for_each_match(verb, subject, |id, handler| {
-            if !may_serve(&self.shared, &self.policy, handler, subject) {
+        let mut is_lasting = true;
+        table.for_each_match(verb, subject.as_str(), |id, handler| {
+            is_lasting &= handler.behalf.is_none();
+            if !may_serve(&self.shared, &self.policy, handler, subject.as_str()) {
                 return;
             }
             needs = needs.max(Some(handler.needs));
@@ -261,6 +281,8 @@ impl Dispatcher {
             self.found.truncate(same);
             self.found.append(&mut self.fresh);
         }
+        self.looked_up =
+            is_lasting.then(|| LookUp { revision, verb, subject: subject.clone(), needs });
         needs
     }
 

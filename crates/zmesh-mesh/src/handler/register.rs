@@ -142,6 +142,7 @@ impl Mesh {
     /// Removes a handler; returns whether it was registered. Calls that have started continue.
     pub fn remove_handler(&self, id: HandlerId) -> bool {
         let mut registry = self.handle.shared.registry.write();
+        registry.revision += 1;
         let handler = registry.handlers.remove(id);
         let served = registry.announced.remove(&id);
         // The handler is dropped after the lock, since it may own offers.
@@ -159,6 +160,7 @@ impl Mesh {
     pub fn wrap(&self, middleware: impl Middleware) {
         let mut registry = self.handle.shared.registry.write();
         let added: Arc<dyn Middleware> = Arc::new(middleware);
+        registry.revision += 1;
         registry.middleware = registry.middleware.iter().cloned().chain([added]).collect();
     }
 }
@@ -348,6 +350,7 @@ impl On<'_> {
         let is_addressed = self.is_addressed;
         let (pattern, handler) = self.build(call)?;
         let mut registry = shared.registry.write();
+        registry.revision += 1;
         if system {
             return Ok(registry.system.insert(verb, pattern, handler)?);
         }

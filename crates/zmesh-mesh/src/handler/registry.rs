@@ -29,6 +29,8 @@ pub(crate) struct Registry {
     pub(crate) middleware: Arc<[Arc<dyn Middleware>]>,
     /// The number of dedicated queues assigned so far.
     pub(crate) queues: u64,
+    /// Grows with every change of the handlers or the middleware.
+    pub(crate) revision: u64,
 }
 
 impl Registry {
@@ -36,6 +38,7 @@ impl Registry {
     /// bypass the middleware, so one that refuses everything takes its place.
     pub(crate) fn close(&mut self) -> Self {
         let taken = std::mem::take(self);
+        self.revision = taken.revision + 1;
         if !taken.middleware.is_empty() {
             let stopped = || HandlerError::new(ErrorCode::ShuttingDown, "the node has stopped");
             let refuse = move |_: Call, _: Next| std::future::ready(Err(stopped()));

@@ -141,12 +141,17 @@ impl<T> Core<T> {
 
     #[inline]
     pub(crate) fn check(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
-        let subject = || message.subject.to_owned();
         if Subject::check(message.subject.as_bytes()).is_err() {
-            return Err(InvalidMessage::Subject(subject()));
+            return Err(InvalidMessage::Subject(message.subject.to_owned()));
         }
+        self.check_beside_syntax(message)
+    }
+
+    /// Like [`check`](Self::check), for a subject that is known to be well-formed.
+    #[inline]
+    pub(super) fn check_beside_syntax(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
         if message.subject.starts_with('_') && !message.system {
-            return Err(InvalidMessage::SystemSubject(subject()));
+            return Err(InvalidMessage::SystemSubject(message.subject.to_owned()));
         }
         let max = self.payload_bytes_max(message.system);
         if message.payload_bytes() > max {

@@ -54,14 +54,11 @@ impl<T> Core<T> {
         remote: Option<&NodeId>,
         headers: &mut Headers,
     ) -> Principal {
-        if headers.is_empty() {
+        if !headers.iter_names().any(|name| name == BEHALF_HEADER.as_bytes()) {
             return self.cached(route, remote, None);
         }
-        let behalf = headers.get(BEHALF_HEADER);
-        let sender = self.cached(route, remote, behalf);
-        if behalf.is_some() {
-            *headers = headers.without(BEHALF_HEADER);
-        }
+        let sender = self.cached(route, remote, headers.get(BEHALF_HEADER));
+        *headers = headers.without(BEHALF_HEADER);
         sender
     }
 

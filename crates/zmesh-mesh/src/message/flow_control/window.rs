@@ -38,8 +38,29 @@ const KIB_MAX: u64 = 1 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct TickWindows {
     links: SmallMap<Route, LinkWindows>,
-    /// The subject of the last flow-controlled tick, as it is sent.
+    last: LastSubject,
+}
+
+/// The subject of the last flow-controlled tick, which the next one probably has too.
+#[derive(Debug, Default)]
+struct LastSubject {
+    /// As it is sent. It is empty or valid.
     wrapped: String,
+    hash: u64,
+}
+
+impl LastSubject {
+    #[inline]
+    fn is(&self, subject: &str) -> bool {
+        self.wrapped.get(FLOW_CONTROL_PREFIX.len()..) == Some(subject)
+    }
+
+    fn set(&mut self, subject: &str) {
+        self.wrapped.clear();
+        self.wrapped.push_str(FLOW_CONTROL_PREFIX);
+        self.wrapped.push_str(subject);
+        self.hash = hash_of(subject);
+    }
 }
 
 #[derive(Debug)]
@@ -72,7 +93,12 @@ impl<T> Core<T> {
         if self.stopped {
             return Err(TickError::Stopped);
         }
-        self.check(message).map_err(TickError::Invalid)?;
+        if self.tick_windows.last.is(message.subject) {
+            self.check_beside_syntax(message).map_err(TickError::Invalid)?;
+        } else {
+            self.check(message).map_err(TickError::Invalid)?;
+            self.tick_windows.last.set(message.subject);
+        }
         let headers = self.admit(to, message).map_err(TickError::Invalid)?;
         let message = Message { headers: headers.as_ref().unwrap_or(message.headers), ..message };
         let found = if self.is_itself(to) {
@@ -96,7 +122,8 @@ impl<T> Core<T> {
         }
     }
 
-    /// Sends a tick for which the send queue has capacity, unless it has to wait for the peer.
+    /// Sends a tick of the last subject, unless it has to wait for the peer. The send queue has
+    /// capacity for it.
     #[inline]
     fn send_in_window(&mut self, now: Time, route: Route, tick: Message<'_>) -> bool {
         let Some(link) = self.tick_windows.links.get_mut(&route) else {
@@ -110,13 +137,11 @@ impl<T> Core<T> {
             self.push_untracked(now, route, RequestId::NONE, tick);
             return true;
         }
-        let Some(id) = link.take(tick.subject, tick.payload_bytes()) else { return false };
-        let mut wrapped = std::mem::take(&mut self.tick_windows.wrapped);
-        wrapped.clear();
-        wrapped.push_str(FLOW_CONTROL_PREFIX);
-        wrapped.push_str(tick.subject);
+        let hash = self.tick_windows.last.hash;
+        let Some(id) = link.take(hash, tick.payload_bytes()) else { return false };
+        let wrapped = std::mem::take(&mut self.tick_windows.last.wrapped);
         self.push_untracked(now, route, id, tick.wrapped(&wrapped, &[]));
-        self.tick_windows.wrapped = wrapped;
+        self.tick_windows.last.wrapped = wrapped;
         true
     }
 
@@ -168,8 +193,7 @@ impl TickWindows {
 impl LinkWindows {
     /// Adds a tick to its window, and returns its id; `None` if the window is full.
     #[inline]
-    fn take(&mut self, subject: &str, bytes: usize) -> Option<RequestId> {
-        let hash = hash_of(subject);
+    fn take(&mut self, hash: u64, bytes: usize) -> Option<RequestId> {
         let kib = bytes as u64 >> 10;
         let window = match self.windows.get_mut(&hash) {
             Some(window) => window,
