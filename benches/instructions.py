@@ -228,11 +228,14 @@ def dear_shapes(counts: dict[str, int]) -> Iterator[str]:
     for case, count in counts.items():
         shape, _, role = case.partition(": ")
         words = shape.split()
-        if role not in ("sender", "receiver") or "call" in words:
+        if role not in ("sender", "receiver"):
             continue
         encryption = ["encrypted"] if {"encrypted", "rules"} & set(words) else []
         runtime = ["multi-thread"] if "multi-thread" in words else []
-        plain = counts[f"{' '.join(['publication', *encryption, *runtime])}: {role}"]
+        # Each end of a call sends one message and receives one.
+        roles = ("sender", "receiver") if "call" in words else (role,)
+        baseline = " ".join(["publication", *encryption, *runtime])
+        plain = sum(counts[f"{baseline}: {it}"] for it in roles) / len(roles)
         if count > SHAPE_RATIO_MAX * plain:
             yield f"{case} takes {count / plain:.2f} plain publications"
 
