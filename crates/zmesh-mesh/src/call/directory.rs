@@ -6,13 +6,15 @@
 //!
 //! Pure: time enters as `now`.
 //!
-//! Invariant: `index` has exactly the servers of all nodes.
+//! Invariants: `index` has exactly the servers of all nodes. Whatever can change a rank clears
+//! `ranked_for`.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use smol_str::SmolStr;
 use zmesh_base::limit::KNOWN_SERVERS;
 use zmesh_base::{Incarnation, NodeId, SmallMap, Time};
 use zmesh_protocol::access::Verb;
@@ -41,6 +43,9 @@ pub(super) struct Directory {
     servers: usize,
     /// The number of choices so far.
     turns: u64,
+    /// The servers for the last call, and its subject if they suit the next call of that too.
+    candidates: Vec<Candidate>,
+    ranked_for: Option<SmolStr>,
 }
 
 #[derive(Debug)]
@@ -59,11 +64,15 @@ struct KnownServers {
 #[derive(Debug)]
 struct KnownServer {
     entry: Entry,
-    /// Each call in flight holds a clone.
-    load: Arc<()>,
-    /// When the server was last chosen.
-    turn: Cell<u64>,
+    load: Arc<Load>,
     shuffle: u64,
+}
+
+/// How much a server is used. Each call in flight holds a reference.
+#[derive(Debug, Default)]
+struct Load {
+    /// When the server was last chosen.
+    turn: AtomicU64,
 }
 
 /// What a call is looking for.
@@ -87,7 +96,7 @@ pub(super) struct Chosen {
     pub(super) may_only_listen: bool,
     /// Whether its node may not serve the subject.
     pub(super) is_denied: bool,
-    _load: Arc<()>,
+    _load: Arc<Load>,
 }
 
 /// A server that a call has been sent to.
@@ -111,17 +120,25 @@ struct Rank {
     may_only_listen: bool,
     is_doubtful: bool,
     distance: Distance,
-    in_flight: usize,
-    turn: u64,
-    shuffle: u64,
 }
 
 /// A server that may get a call.
-struct Candidate<'a> {
+#[derive(Debug)]
+struct Candidate {
     rank: Rank,
-    key: &'a (NodeId, u64),
-    known: &'a KnownServers,
-    server: &'a KnownServer,
+    node: NodeId,
+    incarnation: Incarnation,
+    offer: Option<u64>,
+    load: Arc<Load>,
+    shuffle: u64,
+}
+
+impl Candidate {
+    /// The lowest is chosen. Of equal ranks, that is the least loaded, and then the longest unused.
+    fn order(&self) -> (Rank, usize, u64, u64) {
+        let turn = self.load.turn.load(Ordering::Relaxed);
+        (self.rank, Arc::strong_count(&self.load), turn, self.shuffle)
+    }
 }
 
 /// Why an update was not applied.
@@ -137,18 +154,28 @@ pub(super) enum Unapplied {
 
 impl Directory {
     pub(super) fn new(own: NodeId, seed: u64) -> Self {
-        let nodes = BTreeMap::new();
-        let restricted = SmallMap::new();
-        Self { own, seed, nodes, restricted, index: Index::default(), servers: 0, turns: 0 }
+        Self {
+            own,
+            seed,
+            nodes: BTreeMap::new(),
+            restricted: SmallMap::new(),
+            index: Index::default(),
+            servers: 0,
+            turns: 0,
+            candidates: Vec::new(),
+            ranked_for: None,
+        }
     }
 
     /// Sets the nodes that the access policy limits.
     pub(super) fn restrict(&mut self, restricted: SmallMap<NodeId, Principal>) {
+        self.ranked_for = None;
         self.restricted = restricted;
     }
 
     /// Updates the set of reachable nodes, which includes this one.
     pub(super) fn reachable(&mut self, now: Time, all: &SmallMap<NodeId, Reach>) {
+        self.ranked_for = None;
         let gone = self.nodes.iter().filter(|(node, known)| {
             all.get(*node).is_none_or(|reach| reach.incarnation != known.reach.incarnation)
         });
@@ -183,6 +210,7 @@ impl Directory {
 
     /// Records that a node did not answer a call.
     pub(super) fn suspect(&mut self, node: &NodeId) {
+        self.ranked_for = None;
         if let Some(known) = self.nodes.get_mut(node).filter(|_| *node != self.own) {
             known.is_suspect = true;
             known.is_stale = true;
@@ -212,6 +240,7 @@ impl Directory {
 
     /// Records whether asking a node has succeeded.
     pub(super) fn answered(&mut self, now: Time, node: &NodeId, of: Incarnation, is_ok: bool) {
+        self.ranked_for = None;
         let known = self.nodes.get_mut(node).filter(|known| known.reach.incarnation == of);
         let Some(known) = known else { return };
         known.asking.end(now, is_ok);
@@ -229,6 +258,7 @@ impl Directory {
 
     /// Applies a node's changes, unless they are already known.
     pub(super) fn apply(&mut self, node: &NodeId, update: ServerUpdate) -> Result<(), Unapplied> {
+        self.ranked_for = None;
         let known = self.nodes.get(node).filter(|known| known.reach.incarnation == update.origin);
         let known = known.ok_or(Unapplied::Origin)?;
         if update.revision <= known.revision {
@@ -266,52 +296,52 @@ impl Directory {
             .any(|known| known.awaited.is_some() && known.asking.is_first_in_flight())
     }
 
-    pub(super) fn is_served(&self, query: Query<'_>) -> bool {
+    pub(super) fn is_served(&mut self, query: Query<'_>) -> bool {
         self.best(query).is_some_and(|best| !best.rank.is_denied)
     }
 
     /// Chooses the server for the next attempt of a call.
     pub(super) fn choose(&mut self, query: Query<'_>) -> Option<Chosen> {
         self.turns += 1;
+        let turn = self.turns;
         let best = self.best(query).filter(|best| !best.rank.is_tried)?;
-        let Candidate { rank, key: (node, id), known, server } = best;
-        server.turn.set(self.turns);
+        best.load.turn.store(turn, Ordering::Relaxed);
         Some(Chosen {
-            node: node.clone(),
-            incarnation: known.reach.incarnation,
-            offer: server.entry.is_addressed.then_some(*id),
-            is_fallback: rank.is_fallback,
-            may_only_listen: rank.may_only_listen,
-            is_denied: rank.is_denied,
-            _load: Arc::clone(&server.load),
+            node: best.node.clone(),
+            incarnation: best.incarnation,
+            offer: best.offer,
+            is_fallback: best.rank.is_fallback,
+            may_only_listen: best.rank.may_only_listen,
+            is_denied: best.rank.is_denied,
+            _load: Arc::clone(&best.load),
         })
     }
 
     #[inline]
-    fn best(&self, query: Query<'_>) -> Option<Candidate<'_>> {
-        let mut best: Option<Candidate<'_>> = None;
-        for (generality, keys) in self.index.by_pattern(query.subject).enumerate() {
-            for next in keys.iter().filter_map(|key| self.rank(query, generality, key)) {
-                if best.as_ref().is_none_or(|best| next.rank < best.rank) {
-                    best = Some(next);
-                }
-            }
+    fn best(&mut self, query: Query<'_>) -> Option<&Candidate> {
+        let is_plain = query.except.is_none() && query.tried.is_empty() && !query.needs_handler;
+        if !is_plain || self.ranked_for.as_deref() != Some(query.subject) {
+            self.rank_all(query);
+            self.ranked_for = is_plain.then(|| query.subject.into());
         }
-        best
+        self.candidates.iter().min_by(|one, other| one.order().cmp(&other.order()))
+    }
+
+    fn rank_all(&mut self, query: Query<'_>) {
+        let mut candidates = std::mem::take(&mut self.candidates);
+        candidates.clear();
+        for (generality, keys) in self.index.by_pattern(query.subject).enumerate() {
+            candidates.extend(keys.iter().filter_map(|key| self.rank(query, generality, key)));
+        }
+        self.candidates = candidates;
     }
 
     /// Ranks a server whose pattern matches; `None` if the call must not get there.
     #[inline]
-    fn rank<'a>(
-        &'a self,
-        query: Query<'_>,
-        generality: usize,
-        key: &'a (NodeId, u64),
-    ) -> Option<Candidate<'a>> {
+    fn rank(&self, query: Query<'_>, generality: usize, key: &(NodeId, u64)) -> Option<Candidate> {
         let &(ref node, id) = key;
         let known = self.nodes.get(node)?;
-        let server = known.servers.get(&id)?;
-        let KnownServer { entry, load, turn, shuffle } = server;
+        let KnownServer { entry, load, shuffle } = known.servers.get(&id)?;
         let offer = entry.is_addressed.then_some(id);
         let tried = query.tried.iter().find(|tried| tried.offer == offer && tried.node == *node);
         let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag)
@@ -336,11 +366,15 @@ impl Directory {
             may_only_listen: entry.terms.may_only_listen,
             is_doubtful: known.is_suspect || known.reach.is_draining,
             distance: known.reach.distance,
-            in_flight: Arc::strong_count(load),
-            turn: turn.get(),
-            shuffle: *shuffle,
         };
-        Some(Candidate { rank, key, known, server })
+        Some(Candidate {
+            rank,
+            node: node.clone(),
+            incarnation: known.reach.incarnation,
+            offer,
+            load: Arc::clone(load),
+            shuffle: *shuffle,
+        })
     }
 
     fn insert(&mut self, node: &NodeId, id: u64, entry: Entry) {
@@ -350,9 +384,7 @@ impl Directory {
             return;
         };
         let shuffle = sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
-        known
-            .servers
-            .insert(id, KnownServer { entry, load: Arc::default(), turn: Cell::new(0), shuffle });
+        known.servers.insert(id, KnownServer { entry, load: Arc::default(), shuffle });
         self.index.insert(pattern, (node.clone(), id));
         self.servers += 1;
     }

@@ -50,8 +50,8 @@ pub(super) struct Attempts {
     began: Time,
     /// The time for finding a server and getting its first reply.
     pub(super) timeout: Duration,
-    /// The deadline that servers are given.
-    deadline: Time,
+    /// When the deadline that servers are given ends, counted from `began`.
+    limit: Duration,
     tried: Vec<Tried>,
     /// Whether the call has found a server absent since it last waited, and has given it a second
     /// chance.
@@ -94,7 +94,7 @@ impl Attempts {
         let timeout = options.timeout.or(inherited).unwrap_or_else(|| node.request_timeout());
         let timeout = timeout.min(limit);
         let began = node.clock().now();
-        let deadline = began + if options.is_stream { limit } else { timeout };
+        let limit = if options.is_stream { limit } else { timeout };
         Ok(Self {
             node,
             options,
@@ -102,7 +102,7 @@ impl Attempts {
             span,
             began,
             timeout,
-            deadline,
+            limit,
             tried: Vec::new(),
             has_rerouted: false,
             error: None,
@@ -116,14 +116,17 @@ impl Attempts {
     }
 
     /// Sends the call to the best server that has not been tried.
+    #[inline(always)]
     fn try_send(
         &mut self,
         mut now: Time,
         needs_handler: bool,
     ) -> Result<SendAttempt, RequestError> {
-        let end = self.began + self.timeout;
         loop {
-            if now >= end && !self.tried.is_empty() {
+            // The first attempt needs no arithmetic.
+            let elapsed = if now == self.began { Duration::ZERO } else { now - self.began };
+            let is_over = elapsed >= self.timeout;
+            if is_over && !self.tried.is_empty() {
                 return Err(self.exhausted());
             }
             let Options { subject, except, .. } = &self.options;
@@ -131,14 +134,14 @@ impl Attempts {
             let tried = &self.tried;
             let query = Query { subject, except, tried, needs_handler };
             // Half of the time is left for the server.
-            let may_wait = (now - self.began).saturating_mul(2) < self.timeout;
+            let may_wait = !is_over && (elapsed.is_zero() || elapsed < self.timeout - elapsed);
             let service = Service::on(&self.node);
             let server = match service.find(&self.node, now, query, may_wait) {
                 FoundServer::Server(server) => server,
-                FoundServer::Later(until) if now < end => {
+                FoundServer::Later(until) if !is_over => {
                     self.check()?;
                     self.has_rerouted = false;
-                    let limit = if may_wait { self.began + self.timeout / 2 } else { end };
+                    let limit = self.began + if may_wait { self.timeout / 2 } else { self.timeout };
                     return Ok(SendAttempt::Later(until.min(limit)));
                 }
                 FoundServer::Later(_) | FoundServer::Nobody => return Err(self.exhausted()),
@@ -152,7 +155,7 @@ impl Attempts {
                 stream: inbox.as_ref().map_or(0, |inbox| inbox.id()),
             });
             let to = &server.node;
-            let left = self.deadline - now;
+            let left = self.limit.saturating_sub(elapsed);
             match self.node.attempt(now, to, addressee, &self.options.subject, &self.body, left) {
                 Ok(request) => return Ok(SendAttempt::Now(Flight { server, request, inbox })),
                 Err(error) => self.failed(&server, error)?,

@@ -53,8 +53,8 @@ struct State {
     reachable: SmallMap<NodeId, Reach>,
     /// The revision of the node's peer table from which `reachable` was read.
     seen: Option<u64>,
-    /// Since when this node follows the servers of others.
-    follows_since: Option<Time>,
+    /// Set once this node follows the servers of others: until when calls await the first lists.
+    first_lists_until: Option<Time>,
     /// The revision of this node's own servers in the directory.
     own_revision: u64,
     has_task: bool,
@@ -113,7 +113,7 @@ impl Service {
             watchers: ServerWatchers::default(),
             reachable: SmallMap::new(),
             seen: None,
-            follows_since: None,
+            first_lists_until: None,
             own_revision: 0,
             has_task: false,
         };
@@ -136,6 +136,7 @@ impl Service {
 
     /// Looks for the server of a call. If `may_wait`, a server is not used while a better one may
     /// be about to become known.
+    #[inline]
     pub(super) fn find(
         &self,
         node: &Mesh,
@@ -144,8 +145,7 @@ impl Service {
         may_wait: bool,
     ) -> FoundServer {
         let mut state = self.following(node);
-        let first_lists = state.follows_since.map(|since| since + FIRST_LISTS_WAIT);
-        if let Some(until) = first_lists.filter(|until| may_wait && now < *until) {
+        if let Some(until) = state.first_lists_until.filter(|until| may_wait && now < *until) {
             if node.awaits_relay().is_some() {
                 return FoundServer::Later(until.min(now + LINKS_POLL_INTERVAL));
             }
@@ -208,9 +208,9 @@ impl Service {
     /// Locks the state of a node that calls, with its own servers up to date.
     fn following(&self, node: &Mesh) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        if state.follows_since.is_none() {
+        if state.first_lists_until.is_none() {
             let now = node.clock().now();
-            state.follows_since = Some(now);
+            state.first_lists_until = Some(now + FIRST_LISTS_WAIT);
             state.seen = None;
             self.wake(node, &mut state);
             state.refresh(node, now);
@@ -393,7 +393,7 @@ impl State {
         }));
         self.reachable = reachable.into_iter().collect();
         self.directory.restrict(restricted.into_iter().collect());
-        if self.follows_since.is_some() {
+        if self.first_lists_until.is_some() {
             self.directory.reachable(now, &self.reachable);
         }
     }

@@ -55,7 +55,7 @@ impl<T> RequestTable<T> {
     }
 
     /// Adds a request that is about to be sent on `route`, or returns it if the table is full.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn start(
         &mut self,
         now: Time,
@@ -118,7 +118,7 @@ impl<T> RequestTable<T> {
         all.into_iter().map(|(_, request)| self.ended(request, peers)).collect()
     }
 
-    #[inline]
+    #[inline(always)]
     fn ended(&mut self, request: OpenRequest<T>, peers: &mut Peers) -> OpenRequest<T> {
         if request.peer == self.own {
             debug_assert!(self.loopback_count > 0, "the request was counted when it started");

@@ -17,6 +17,7 @@ use crate::wire::system::{Ping, System};
 
 impl<T> Core<T> {
     /// Sends a request to the peer `to`.
+    #[inline]
     pub(crate) fn request(
         &mut self,
         now: Time,
@@ -44,7 +45,7 @@ impl<T> Core<T> {
     }
 
     /// Adds a local caller's request to the table, or returns its ticket.
-    #[inline]
+    #[inline(always)]
     pub(super) fn start_request(
         &mut self,
         now: Time,
@@ -69,6 +70,7 @@ impl<T> Core<T> {
     }
 
     /// The recipient of a request and its send queue, if the request can be sent now.
+    #[inline(always)]
     fn route_request(
         &mut self,
         now: Time,
@@ -139,7 +141,7 @@ impl<T> Core<T> {
         self.drop_log.note(now, route, error);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn check(&self, message: Message<'_>) -> Result<(), InvalidMessage> {
         if Subject::check(message.subject.as_bytes()).is_err() {
             return Err(InvalidMessage::Subject(message.subject.to_owned()));

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use zmesh_base::{NodeId, Time};
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 use zmesh_protocol::headers::Headers;
-use zmesh_protocol::internals::*;
 use zmesh_transport::keys::{PublicKey, Role};
 use zmesh_transport::transport::Route;
 
@@ -54,11 +53,9 @@ impl<T> Core<T> {
         remote: Option<&NodeId>,
         headers: &mut Headers,
     ) -> Principal {
-        if !headers.iter_names().any(|name| name == BEHALF_HEADER.as_bytes()) {
-            return self.cached(route, remote, None);
-        }
+        let Some(others) = without_behalf(headers) else { return self.cached(route, remote, None) };
         let sender = self.cached(route, remote, headers.get(BEHALF_HEADER));
-        *headers = headers.without(BEHALF_HEADER);
+        *headers = others;
         sender
     }
 

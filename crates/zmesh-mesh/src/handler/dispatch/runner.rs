@@ -48,6 +48,8 @@ const RUN_MAX: Duration = Duration::from_millis(4);
 const RUN_HANDLERS_MAX: u32 = UNACKNOWLEDGED_TICKS_MAX / 4;
 /// A reply that has waited this long is sent without waiting for the next handler.
 const LINGER: Duration = Duration::from_micros(100);
+/// A reply costs more than a quick handler, so this many wait for each other in any case.
+const QUICK_REPLIES: usize = 32;
 /// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
 /// them. A thread that the system has preempted looks like a blocked handler, but resumes soon.
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
@@ -292,7 +294,8 @@ impl HandlerRunner {
             let continues =
                 began < until && handlers_left > 0 && tokio::task::coop::has_budget_remaining();
             let oldest = state.replies.first().or(reply.as_ref());
-            let is_due = oldest.is_some_and(|oldest| began - oldest.began > LINGER);
+            let may_be_due = state.average >= QUICK || state.replies.len() >= QUICK_REPLIES;
+            let is_due = may_be_due && oldest.is_some_and(|oldest| began - oldest.began > LINGER);
             // No message waits in the queue while the runner's task holds a slot that it found free.
             let keeps_slot = continues && !is_due && generation == Some(state.generation);
             if keeps_slot && let Some(next) = state.begin_next() {

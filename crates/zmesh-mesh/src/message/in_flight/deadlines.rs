@@ -85,6 +85,7 @@ impl<T> Requests<T> {
     /// Returns `None` if the request is not in flight, or if it was sent on another route, because
     /// one peer may not reply for another. A misrouted request stays in flight. Both cases are
     /// counted.
+    #[inline(always)]
     pub fn complete(&mut self, id: RequestId, route: Route) -> Option<T> {
         match self.pending(id) {
             None => {
@@ -180,7 +181,7 @@ impl<T> Requests<T> {
         if slot.generation == generation { slot.pending.as_ref() } else { None }
     }
 
-    #[inline]
+    #[inline(always)]
     fn remove(&mut self, id: RequestId) -> Option<T> {
         let (generation, index) = parts(id);
         let slot = self.slots.get_mut(index as usize)?;
