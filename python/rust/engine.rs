@@ -65,8 +65,11 @@ impl Engine {
             return Ok(engine);
         }
         crate::warnings::collect(py);
+        // The tasks that Python wakes are in the global queue. Unless all of them run before the
+        // driver that the first one wakes, each reply takes a write of its own.
+        let runtime = Builder::new_current_thread().global_queue_interval(1).enable_all().build()?;
         let engine: &Self = Box::leak(Box::new(Self {
-            runtime: Builder::new_current_thread().enable_all().build()?,
+            runtime,
             thread: OnceLock::new(),
             wanted: Notify::new(),
             is_standing_by: AtomicBool::new(false),

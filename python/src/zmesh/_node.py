@@ -571,7 +571,9 @@ class Node:
         self, subject: str, payload: Any, headers: Mapping[str, str] | None, timeout: Duration | None
     ) -> int | Operation[int]:
         """Returns the number of subscribers or, if the message has to wait, its operation."""
-        connection = self._connection
+        connection = self._latest
+        if not connection.node.is_own():  # The property would cost a tenth of a publication.
+            connection = self._connection
         starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
         if timeout is None:
             # A subscriber that hangs is given up after the ghost timeout, and must not fail the call.

@@ -36,7 +36,7 @@ def trace_headers() -> dict[str, str]:
 
 def traced(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
     """Adds the current trace context, unless the headers have their own, or no space for it."""
-    if not may_have_trace():
+    if "opentelemetry.trace" not in sys.modules and not _incoming.get():  # `may_have_trace`, without a call
         return headers
     trace = trace_headers()
     if not trace or any(str(name).lower() in trace for name in headers or ()):
