@@ -320,6 +320,21 @@ tests:
               next: "Start a worker. A consumer group that should wait can be paused: zmesh log groups."
   - interval: 1m
     input_series:
+      - {series: 'zmesh_group_oldest_waiting_seconds{job="zmesh", topic="mails", group="g"}', values: '0+60x20'}
+      - {series: 'zmesh_group_members{job="zmesh", topic="mails", group="g"}', values: '1x20'}
+      - {series: 'zmesh_group_oldest_waiting_seconds{job="zmesh", topic="idle", group="g"}', values: '0+60x20'}
+      - {series: 'zmesh_group_members{job="zmesh", topic="idle", group="g"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 16m, alertname: ZmeshJobsWaiting, exp_alerts: []}
+      - eval_time: 18m
+        alertname: ZmeshJobsWaiting
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, topic: mails, group: g}
+            exp_annotations:
+              summary: "Jobs of mails wait long for their workers"
+              next: "Add workers, or find the queue that occupies them: zmesh job list."
+  - interval: 1m
+    input_series:
       - {series: 'zmesh_queue_stopped{job="zmesh", topic="mails", reason="stuck"}', values: '_x2 1x4'}
     alert_rule_test:
       - {eval_time: 2m, alertname: ZmeshQueueStopped, exp_alerts: []}

@@ -171,6 +171,13 @@ groups:
         annotations:
           summary: "Jobs of {{ $labels.topic }} wait without a consumer"
           next: "Start a worker. A consumer group that should wait can be paused: zmesh log groups."
+      - alert: ZmeshJobsWaiting
+        expr: zmesh_group_oldest_waiting_seconds > 60 and zmesh_group_members > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of {{ $labels.topic }} wait long for their workers"
+          next: "Add workers, or find the queue that occupies them: zmesh job list."
       - alert: ZmeshQueueStopped
         expr: zmesh_queue_stopped == 1
         for: 1m

@@ -67,7 +67,8 @@ impl Engine {
         crate::warnings::collect(py);
         // The tasks that Python wakes are in the global queue. Unless all of them run before the
         // driver that the first one wakes, each reply takes a write of its own.
-        let runtime = Builder::new_current_thread().global_queue_interval(1).enable_all().build()?;
+        let runtime =
+            Builder::new_current_thread().global_queue_interval(1).enable_all().build()?;
         let engine: &Self = Box::leak(Box::new(Self {
             runtime,
             thread: OnceLock::new(),

@@ -6,14 +6,15 @@ use pyo3::prelude::*;
 use zmesh::ErrorCode;
 use zmesh::jobs::{self, JobStatus, PeriodicStatus, Timing};
 use zmesh::log::groups::Group;
+use zmesh_client::internals::*;
+use zmesh_client::jobs::{RetryPolicy, workers_of};
 use zmesh_commands::log::typed::split as split_job_payload;
-use zmesh_node::__private::workers_of;
 
 use crate::convert::{Once, Seconds, seconds};
 use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
-use crate::log::{Delivery, Log, NewRecord, ServedGroup, Supervisor, within};
+use crate::log::{Backoff, Delivery, Log, NewRecord, ServedGroup, Supervisor, within};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
@@ -25,8 +26,10 @@ pub(crate) struct TopicJobs {
     is_queue: bool,
 }
 
-/// One of the queues of a worker, with its consumer group, its time limit and its priority.
-type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>, i32);
+/// One of the queues of a worker, with its consumer group, its time limit, its priority, its attempts
+/// and its backoff.
+type LaneRow =
+    (Py<TopicJobs>, Option<String>, Option<Seconds>, i32, Option<Unsigned<u32>>, Option<Backoff>);
 
 /// The fields of a `zmesh.JobStatus`, with the payload and the result encoded.
 type JobRow = (
@@ -55,12 +58,12 @@ impl TopicJobs {
     }
 
     /// The consumer group of its workers. That of a queue needs no name.
-    async fn workers(&self, name: Option<String>) -> Result<Group, Failure> {
+    async fn workers(&self, name: Option<String>, retries: RetryPolicy) -> Result<Group, Failure> {
         let stopped = |_| Failure::new(ErrorCode::ShuttingDown, "the node is closed");
         let jobs = self.jobs.get().map_err(stopped)?.clone();
         match name {
             Some(name) if !self.is_queue => Ok(jobs.topic().group(name)),
-            name => Ok(workers_of(&jobs, name.as_deref()).await?),
+            name => Ok(workers_of(&jobs, name.as_deref(), retries).await?),
         }
     }
 }
@@ -78,8 +81,10 @@ impl TopicJobs {
     ) -> PyResult<Operation> {
         let groups = async move {
             let mut groups = Vec::new();
-            for (jobs, group, time_limit, priority) in lanes {
-                let group = jobs.get().workers(group).await?;
+            for (jobs, group, time_limit, priority, tries, backoff) in lanes {
+                let retries =
+                    RetryPolicy { tries: tries.map(|it| it.0), backoff: backoff.map(|it| it.0) };
+                let group = jobs.get().workers(group, retries).await?;
                 groups.push(ServedGroup { group, time_limit: time_limit.map(|it| it.0), priority });
             }
             Ok(groups)
@@ -139,6 +144,10 @@ impl TopicJobs {
 
     fn cancel(&self, id: String) -> PyResult<Operation> {
         self.run(|jobs| async move { Ok(jobs.job(&id)?.cancel().await?) })
+    }
+
+    fn is_cancelled(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { Ok(jobs.job(&id)?.is_cancelled().await?) })
     }
 
     fn requeue(&self, id: String) -> PyResult<Operation> {

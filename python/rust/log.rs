@@ -31,8 +31,8 @@ mod worker;
 
 use consumer::Consumer;
 pub(crate) use job::{Delivery, Job};
-use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
-pub(crate) use rows::{NewRecord, content};
+pub(crate) use rows::{Backoff, NewRecord, content};
+use rows::{GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
 pub(crate) use supervisor::Supervisor;
 pub(crate) use worker::ServedGroup;
 use worker::Worker;

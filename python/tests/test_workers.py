@@ -164,6 +164,17 @@ def test_hopeless_job_is_not_retried(node: zmesh.Node) -> None:
             assert (job.status().state, job.status().tries) == ("dead", 1)
 
 
+def test_retries_stand_beside_the_handler(node: zmesh.Node) -> None:
+    for tries in (3, 2):
+        job = node.queue("retried").enqueue()
+        failing = zmesh.handler("retried", tries=tries, backoff=zmesh.Backoff(0.01))(lambda job: [][0])
+        with node.worker(failing), pytest.raises(zmesh.Error, match="IndexError"):
+            job.result(30)
+        assert job.status().tries == tries
+    with pytest.raises(ValueError, match="whole number"):
+        zmesh.handler("retried", tries=0)
+
+
 def test_django_renews_its_connections_around_a_job(
     node: zmesh.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

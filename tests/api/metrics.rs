@@ -36,6 +36,7 @@ async fn metrics_reference_is_current() {
     topic.group("workers").create(Start::First, GroupOptions::default()).await.unwrap();
     // A queue that has stopped, because its only consumer group skips its job.
     let skipped = Jobs::of(&kv, &log.topic("skipped")).into_queue();
+    log.topic("skipped").configure_queue(zmesh::log::QueueOptions::JOBS).await.unwrap();
     skipped.enqueue(&()).await.unwrap();
     skipped.topic().group("late").create(Start::End, GroupOptions::default()).await.unwrap();
     cluster.node(0).set_system_label("_backup", Some("idle 1000 0 0".to_owned()));

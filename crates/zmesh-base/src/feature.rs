@@ -138,6 +138,10 @@ features! {
     WholeRanges = 8,
     /// Small results of jobs that may use the reserve of a full store.
     ResultReserve = 8,
+    /// Cancellations that the store can tell from commits, and that a commit can withdraw.
+    FinalCancellations = 8,
+    /// New queues that keep their jobs for their first worker.
+    ReservedQueues = 8,
 }
 
 impl Feature {

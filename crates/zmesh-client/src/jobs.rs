@@ -2,6 +2,7 @@
 //!
 //! The page of `zmesh::jobs` describes it for users.
 
+pub(crate) mod cancel;
 mod enqueue;
 mod error;
 mod handler;
@@ -10,17 +11,17 @@ mod listing;
 mod moving;
 mod periodic;
 mod results;
-mod retry;
 mod status;
 mod worker;
 
+pub use cancel::serve_cancellations;
 pub use enqueue::Enqueue;
 pub use error::Error;
 pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
 pub use results::{JobHandle, ResultKey};
 pub use status::{JobStatus, payload_to_json};
-pub use worker::{QueueWorker, workers_of};
+pub use worker::{QueueWorker, RetryPolicy, workers_of};
 use zmesh_base::erased;
 pub use zmesh_commands::kv::command::schedules::{
     DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing,

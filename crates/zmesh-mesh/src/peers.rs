@@ -375,7 +375,7 @@ impl Peers {
     }
 
     /// Like [`route`](Self::route), unless new messages avoid the link.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn direct(&self, node: &str) -> Option<(&NodeId, Route)> {
         let (node, peer) = self.peers.get_key_value(node)?;
         Some((node, self.used_link(peer)?))
@@ -527,12 +527,14 @@ impl Peers {
         self.peers.keys().filter_map(|node| Some(self.route(node.as_str())?.1)).collect()
     }
 
+    #[inline(always)]
     pub(crate) fn request_started(&mut self, node: &NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.in_flight += 1;
         }
     }
 
+    #[inline(always)]
     pub(crate) fn request_ended(&mut self, node: &NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.in_flight = peer.in_flight.saturating_sub(1);

@@ -334,7 +334,9 @@ pub(crate) struct InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         // Cancel only an unresolved request. If it resolves concurrently, the core ignores its id.
-        if matches!(self.receiver.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
+        if !self.receiver.is_terminated()
+            && matches!(self.receiver.try_recv(), Err(oneshot::error::TryRecvError::Empty))
+        {
             self.shared.with(|core, now| core.cancel(now, self.request));
         }
     }

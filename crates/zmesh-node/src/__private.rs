@@ -87,18 +87,6 @@ pub async fn fail_job(
     delivery.start_failure(&error, traceback, buries).await
 }
 
-/// Creates a queue and the consumer group of its workers, as far as they are missing.
-///
-/// # Errors
-///
-/// As [`QueueWorker::start`](zmesh_client::jobs::QueueWorker::start).
-pub async fn workers_of(
-    jobs: &zmesh_client::jobs::Jobs,
-    name: Option<&str>,
-) -> Result<Group, zmesh_client::jobs::Error> {
-    zmesh_client::jobs::workers_of(jobs, name).await
-}
-
 /// The account of a node's replicated state.
 pub fn state_account(node: &crate::Node) -> &zmesh_base::account::StateAccount {
     &node.memory().state

@@ -251,6 +251,7 @@ impl Host {
         };
         let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
         zmesh_node::join::serve(node, log_groups)?;
+        zmesh_client::jobs::serve_cancellations(node)?;
         spawn_leader_task(&replicas[0], HistoryCutter::default);
         crate::scheduler::start(node, &replicas[0]);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));

@@ -111,7 +111,7 @@ impl<'py> FromPyObject<'_, 'py> for GroupOptions {
 }
 
 /// A `zmesh.Backoff`. Times are rounded down to milliseconds.
-pub(super) struct Backoff(pub(super) groups::Backoff);
+pub(crate) struct Backoff(pub(crate) groups::Backoff);
 
 impl<'py> FromPyObject<'_, 'py> for Backoff {
     type Error = PyErr;

@@ -126,7 +126,7 @@ class Job:
         return status_of(await self._log._runtime.wait(self._log._jobs(self._topic, timeout).status(self.id)))
 
     async def cancel(self, *, timeout: Duration | None = None) -> bool:
-        """Cancels the job, unless it is running or done. Returns whether no further attempt starts.
+        """Cancels the job, unless it is running or done. Returns whether no attempt starts or commits.
 
         >>> job = await node.queue("mails").enqueue("ada@example.com", after=60)
         >>> await job.cancel()

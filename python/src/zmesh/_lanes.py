@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Callable, TypeVar, Union
 
 from ._annotations import payload_annotation, signature_of
+from ._group import Backoff
 from ._hints import bare
 from ._jobs import job_reader
 from ._records import Record
@@ -31,6 +32,8 @@ class Lane:
     time_limit: Duration | None
     priority: int = 0
     fatal: Errors = ()
+    tries: int | None = None
+    backoff: Backoff | None = None
     is_queue: bool = True
     _payload: _Payload | None = field(init=False)
 
@@ -53,6 +56,8 @@ class Lane:
 def handler(
     *queues: str,
     time_limit: Duration | None = None,
+    tries: int | None = None,
+    backoff: Backoff | None = None,
     fatal: Errors = (),
     priority: int = 0,
     group: str | None = None,
@@ -64,6 +69,9 @@ def handler(
 
     :param queues: the names of the queues
     :param time_limit: end the handler after this many seconds, which fails its attempt
+    :param tries: how many attempts a job gets, 100 by default. The cluster keeps this for all workers
+        of the queue, until one starts with another number
+    :param backoff: like ``tries``, for the delays between attempts: by default from 1 s to 3 minutes
     :param fatal: the exceptions after which the job is dead immediately, because a retry cannot help
     :param priority: a worker starts a job only while no queue of a higher priority has any waiting.
         Queues of the same priority take turns
@@ -75,12 +83,16 @@ def handler(
     """
     if not queues or not all(isinstance(it, str) for it in queues):
         raise TypeError('name the queue: `@zmesh.handler("mails")`')
+    if tries is not None and not (isinstance(tries, int) and tries >= 1):
+        raise ValueError(f"`tries` must be a whole number from 1, not {tries!r}")
+    if not isinstance(backoff, (Backoff, type(None))):
+        raise TypeError(f"`backoff` must be a zmesh.Backoff, not {backoff!r}")
     kinds = fatal if isinstance(fatal, tuple) else (fatal,)
     if not all(isinstance(it, type) and issubclass(it, BaseException) for it in kinds):
         raise TypeError(f"`fatal` must be a class of exceptions or a tuple of those, not {fatal!r}")
 
     def mark(function: H) -> H:
-        marks = [(queue, group, time_limit, priority, fatal) for queue in queues]
+        marks = [(queue, group, time_limit, priority, fatal, tries, backoff) for queue in queues]
         setattr(function, _ATTRIBUTE, [*marks, *getattr(function, _ATTRIBUTE, [])])
         return function
 

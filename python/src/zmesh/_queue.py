@@ -15,7 +15,7 @@ from ._tracing import traced
 class Queue:
     """A queue of jobs, which the first job or worker creates; see :meth:`Node.queue`.
 
-    A job that fails gets 100 attempts within five hours, and is then dead until it is requeued.
+    A job that fails gets the attempts of its :func:`zmesh.handler`, and is then dead until it is requeued.
     """
 
     def __init__(self, log: Log, name: str) -> None:

@@ -72,7 +72,8 @@ class Worker:
         try:
             self._jobs = [self._log._jobs(it.topic, is_queue=it.is_queue) for it in self._lanes]
             lanes = [
-                (jobs, it.group, it.time_limit, it.priority) for jobs, it in zip(self._jobs, self._lanes)
+                (jobs, it.group, it.time_limit, it.priority, it.tries, it.backoff)
+                for jobs, it in zip(self._jobs, self._lanes)
             ]
             log, name = self._log._native, self._place[2]
             started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor)
@@ -170,7 +171,8 @@ class Worker:
                 await job.bury(f"the job has run, but its result cannot be stored: {error}")
                 raise
             await job._settle(jobs.complete(job._native, encoded))
-        elif not job._has_result:
+        # A transaction also finds a cancelled job processed.
+        elif not job._has_result and not await self._runtime.wait(jobs.is_cancelled(job.id)):
             key, ttl = wanted
             await self._log._node.kv.transact(
                 [txn.set(key, encode_job(result), ttl=ttl)], when=[txn.absent(key)] if result is None else []

@@ -143,3 +143,17 @@ async fn rights_on_a_queue_cover_its_results() {
     denied(site.kv("append").set("_result/jobs/1", "forged").await);
     denied(site.kv("consume").get("_result/other/1").await);
 }
+
+#[tokio::test]
+async fn producer_keeps_a_cancelled_job_from_committing() {
+    let site = Site::start(RULES).await;
+    let queue = |name| Jobs::of(&site.kv(name), &site.log(name).topic("jobs")).into_queue();
+    let job = queue("append").enqueue(&()).await.unwrap();
+    let group = queue("consume").topic().group("workers");
+    let mut consumer = group.consumer("late").join().await.unwrap();
+    let late = consumer.next().await.unwrap();
+    // Joining under the same name takes the job from the first consumer.
+    let _successor = group.consumer("late").join().await.unwrap();
+    assert!(job.cancel().await.unwrap());
+    assert!(site.kv("consume").txn().then_ack(&late).await.unwrap().was_processed);
+}

@@ -352,6 +352,20 @@ def slow_consumer(lab: Lab) -> None:
     prometheus.ends("ZmeshGroupBehind")
 
 
+def busy_worker(lab: Lab) -> None:
+    member = lab.single()
+    prometheus = Prometheus(lab, member)
+    member.zmesh("log groups create mails workers --ack-timeout 10m --session-timeout 10m")
+    member.zmesh("log append mails -", "first\nsecond")
+    deliveries = "/v1/topics/mails/groups/workers/deliveries?member=busy"
+    [held] = json.loads(member.request("POST", deliveries))["records"]
+    prometheus.fires("ZmeshJobsWaiting", within=MINUTE + DEADLINE, topic="mails", group="workers")
+    member.request("POST", held["delivery"])
+    [waited] = json.loads(member.request("POST", deliveries))["records"]
+    assert waited["value"] == "second"
+    prometheus.ends("ZmeshJobsWaiting")
+
+
 def dead_jetstream_worker(lab: Lab) -> None:
     member = lab.single()
     prometheus = Prometheus(lab, member)
@@ -503,6 +517,7 @@ SCENARIOS: dict[str, Scenario] = {
     "ZmeshElections": pausing_leaders,
     "ZmeshEvictions": evicting_store,
     "ZmeshGroupBehind": slow_consumer,
+    "ZmeshJobsWaiting": busy_worker,
     "ZmeshLinkMissing": cut_link,
     "ZmeshLosses": unhandled_ticks,
     "ZmeshManyLeases": leaked_leases,

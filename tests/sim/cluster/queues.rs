@@ -9,9 +9,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use zmesh::Node;
 use zmesh::dump::{Export, Import, Reader};
-use zmesh::jobs::{Error, JobHandle, JobState, JobStatus, Jobs, StopReason, decode, encode};
-use zmesh::kv::Kv;
-use zmesh::log::groups::{GroupOptions, Job, JobError, Start, Worker};
+use zmesh::jobs::{
+    Error, JobHandle, JobState, JobStatus, Jobs, StopReason, Timing, decode, encode,
+};
+use zmesh::kv::{Kv, Operation};
+use zmesh::log::groups::{
+    Backoff, Delivery, GroupOptions, GroupPolicy, Job, JobError, Start, Worker,
+};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror};
 use zmesh_base::Wall;
@@ -268,6 +272,10 @@ async fn topic_that_would_drop_a_job_accepts_none() {
     for _ in 0..2 {
         assert!(matches!(queue.enqueue(&()).await, Err(Error::Invalid(_))));
     }
+    let plain = Jobs::of(&Kv::new(&world.node), &topic);
+    assert!(matches!(plain.enqueue(&()).await, Err(Error::Invalid(_))));
+    let periodic = queue.periodic("hourly", Timing::every(HOUR), &());
+    assert!(matches!(periodic.await, Err(Error::Invalid(_))));
     topic.configure_queue(QueueOptions::JOBS).await.unwrap();
     queue.enqueue(&()).await.unwrap();
 }
@@ -312,10 +320,110 @@ async fn job_outlasts_a_dependency_that_is_down_for_ten_minutes() {
     assert!(back.elapsed() <= MINUTE * 3 + SECOND && job.status().await.unwrap().tries < 13);
 }
 
+/// Takes the next job of a queue, and lets its ack timeout pass.
+async fn lose_job(queue: &Jobs) -> Delivery {
+    let mut consumer = queue.topic().group("workers").consumer("late").join().await.unwrap();
+    let delivery = consumer.next().await.unwrap();
+    sleep(SECOND * 2).await;
+    delivery
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_of_a_cancellation_and_a_late_commit_decides() {
+    let mut world = QueueWorld::start(0).await;
+    let kv = Kv::new(&world.node).with_timeout(MINUTE);
+    let options = GroupOptions { ack_timeout: SECOND, ..GroupOptions::default() };
+    let policy = GroupPolicy::default().backoff(Backoff::new(HOUR));
+    let queue = world.queue("jobs");
+    queue.enqueue(&()).after(HOUR * 9).await.unwrap();
+    queue.topic().group("workers").create_with(Start::First, options, policy).await.unwrap();
+    let mut outcomes = BTreeMap::<bool, u32>::new();
+    for number in 0..scale(60, 600) {
+        let job = queue.enqueue(&()).await.unwrap();
+        let late = lose_job(&queue).await;
+        // Its acknowledgement has the relay report the settled offsets around it.
+        queue.enqueue(&()).await.unwrap();
+        let neighbour = lose_job(&queue).await;
+        let key = format!("booked/{number}");
+        let delays = [(); 3].map(|()| ms(world.rng.u64(..60)));
+        let cancel = async |delay| {
+            sleep(delay).await;
+            job.cancel().await.unwrap()
+        };
+        let commit = async {
+            sleep(delays[2]).await;
+            kv.txn().then_ack(&neighbour).await.unwrap();
+            let txn = kv.txn().then(Operation::set(key.clone(), "")).then_ack(&late);
+            let has_committed = !txn.await.unwrap().was_processed;
+            drop(queue.complete(late, encode(&number).unwrap()).await);
+            has_committed
+        };
+        let (first, second, has_committed) =
+            tokio::join!(cancel(delays[0]), cancel(delays[1]), commit);
+        sleep(SECOND).await;
+        let status = job.status().await.unwrap();
+        let is_booked = kv.get(key).await.unwrap().is_some();
+        let listed = queue.list(JobState::Cancelled, None, 1_000).await.unwrap().jobs.len();
+        *outcomes.entry(has_committed).or_default() += 1;
+        let state = if has_committed { JobState::Done } else { JobState::Cancelled };
+        assert_eq!(
+            (!first, !second, is_booked, status.result.is_some(), status.state),
+            (has_committed, has_committed, has_committed, has_committed, state),
+            "job {number}"
+        );
+        assert!(listed <= outcomes.get(&false).map_or(0, |it| *it as usize), "job {number}");
+    }
+    assert_eq!(outcomes.len(), 2, "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_that_starts_first_takes_no_job_from_the_workers() {
+    let world = QueueWorld::start(0).await;
+    let queue = world.queue("jobs");
+    let job = queue.enqueue(&20).await.unwrap();
+    let mut reader = queue.topic().group("debug").consumer("ada").join().await.unwrap();
+    reader.next().await.unwrap().ack().await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(job.status().await.unwrap().state, JobState::Waiting);
+    let _worker = queue.work(async |_, it: u8| Ok(it + 1)).start().await.unwrap();
+    assert_eq!(job.result::<u8>(MINUTE).await, Ok(21));
+
+    let named = world.queue("named");
+    let job = named.enqueue(&1).await.unwrap();
+    let _worker = named.work(async |_, it: u8| Ok(it)).group("own").start().await.unwrap();
+    job.result::<u8>(MINUTE).await.unwrap();
+    sleep(SECOND).await;
+    for queue in [queue, named] {
+        let view = queue.topic().view().await.unwrap();
+        assert_eq!((view.first, view.cursors), (1, 0), "{}", queue.topic().name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_follow_the_worker_that_has_started_last() {
+    let world = QueueWorld::start(0).await;
+    let queue = world.queue("jobs");
+    let failing = || queue.work(async |_, (): ()| Err::<(), _>(JobError::from("down")));
+    let backoff = Backoff::new(SECOND * 10).factor(1.0).jitter(0.0);
+    for (worker, tries) in
+        [(failing().tries(3).backoff(backoff), 3), (failing().tries(2), 2), (failing(), 2)]
+    {
+        let job = queue.enqueue(&()).await.unwrap();
+        let began = Instant::now();
+        let worker = worker.start().await.unwrap();
+        assert!(matches!(job.result::<()>(HOUR).await, Err(Error::Failed(_))));
+        assert_eq!(job.status().await.unwrap().tries, tries);
+        assert_eq!(began.elapsed().as_secs() / 10, u64::from(tries) - 1);
+        worker.drain().await.unwrap();
+    }
+    assert!(failing().tries(0).start().await.is_err());
+}
+
 #[tokio::test(start_paused = true)]
 async fn stopped_queue_says_why() {
     let world = QueueWorld::start(0).await;
     let [serial, skipped] = ["serial", "skipped"].map(|name| world.queue(name));
+    Log::new(&world.node).topic("skipped").configure_queue(QueueOptions::JOBS).await.unwrap();
     for queue in [&serial, &serial, &skipped] {
         queue.enqueue(&()).await.unwrap();
     }

@@ -175,6 +175,11 @@ async fn append(
     // An older handle may still be bound to a topic that has been recreated.
     let topic = jobs.topic.log().topic(jobs.topic.name());
     let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
+    let checked = jobs.topic.log().node.attached_or_default::<CheckedQueues>();
+    if !checked.contains(jobs.topic.name()) {
+        check_retention(jobs).await?;
+        checked.insert(jobs.topic.name());
+    }
     let first = if jobs.is_queue {
         put_in_queue(jobs, records, once, due).await?
     } else {
@@ -199,11 +204,6 @@ async fn put_in_queue(
     once: Option<IdempotencyKey>,
     due: Option<Due>,
 ) -> Result<JobPlace, Error> {
-    let checked = jobs.topic.log().node.attached_or_default::<CheckedQueues>();
-    if !checked.contains(jobs.topic.name()) {
-        check_retention(jobs).await?;
-        checked.insert(jobs.topic.name());
-    }
     // An idempotency key would remember that the topic was missing.
     if once.is_none() {
         match put(&jobs.topic, records.clone(), None, due).await {
@@ -218,8 +218,10 @@ async fn put_in_queue(
 }
 
 /// Fails if the topic could drop a job that has not run.
-async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
-    let status = match jobs.topic.queue_status().await {
+pub(super) async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
+    // An older handle may still be bound to a topic that has been recreated.
+    let topic = jobs.topic.log().topic(jobs.topic.name());
+    let status = match topic.queue_status().await {
         Ok(status) => status,
         Err(error) if error.is_retryable() => return Err(error.into()),
         // The append creates a missing queue, and reports any other cause.
@@ -228,7 +230,7 @@ async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
     if status.options.rejects_when_full {
         return Ok(());
     }
-    let limits = jobs.topic.view().await?.options;
+    let limits = topic.view().await?.options;
     if limits.age.is_some() || limits.bytes.is_some() || limits.records.is_some() {
         let queue = jobs.topic.name();
         return Err(Error::Invalid(format!(
@@ -236,7 +238,9 @@ async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
              queue with `zmesh log queue enable {queue}`"
         )));
     }
-    jobs.warn_if_plain(&status);
+    if jobs.is_queue {
+        jobs.warn_if_plain(&status);
+    }
     Ok(())
 }
 

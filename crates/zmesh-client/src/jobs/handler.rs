@@ -98,6 +98,10 @@ impl Jobs {
         wanted: ResultKey,
         result: Bytes,
     ) -> Result<(), Error> {
+        // A transaction also finds a cancelled job processed.
+        if delivery.is_processed() && self.job(&delivery.job_id())?.is_cancelled().await? {
+            return Ok(());
+        }
         let absent = Condition::absent(wanted.key.clone());
         let mut condition = absent.clone();
         loop {

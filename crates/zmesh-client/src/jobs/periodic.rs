@@ -13,6 +13,7 @@ use zmesh_commands::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, Li
 use zmesh_commands::log::{Record, WithHeaders, is_name, record};
 use zmesh_mesh::internals::*;
 
+use super::enqueue::check_retention;
 use super::{Error, Jobs, Timing, encode};
 use crate::kv::{self, Kv};
 use crate::log;
@@ -160,6 +161,7 @@ impl Periodic {
         }
         doubts(&timing).for_each(|doubt| tracing::warn!(topic = id.topic, name, "{doubt}"));
         if *is_queue {
+            check_retention(&jobs).await?;
             jobs.open().await?;
         }
         let record = record::encode(&[record]).map_err(log::Error::from)?;

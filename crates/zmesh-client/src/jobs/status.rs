@@ -1,4 +1,4 @@
-//! Shell: Describes, cancels and requeues a job.
+//! Shell: Describes and requeues a job.
 //!
 //! The log knows a job until it is finished, and the store has its result from just before that. So
 //! the log is read first, and a result then decides.
@@ -9,7 +9,7 @@ use zmesh_base::erased;
 use zmesh_commands::log::consumers::{Outcome, Refusal as GroupRefusal};
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_commands::log::jobs::{JobPlace, JobReport};
-use zmesh_commands::log::table::{CancelJob, GetJob};
+use zmesh_commands::log::table::GetJob;
 use zmesh_commands::log::{Refusal, WithHeaders, typed};
 use zmesh_protocol::json;
 use zmesh_protocol::payload::Format;
@@ -77,32 +77,6 @@ impl JobHandle {
         let tries = tries_of(self.jobs.kv.get(tries_key(&key)).await?.map(|it| it.value));
         let JobStatus { id, record, result, .. } = status;
         Ok(JobStatus { id, tries, record, result, ..JobStatus::done() })
-    }
-
-    /// Cancels the job, unless it is running or done. Returns whether it is cancelled: no further
-    /// attempt starts then. This also discards a dead job.
-    ///
-    /// # Errors
-    ///
-    /// As [`status`](Self::status). A call whose [effect](Error::effect) is unknown can be repeated.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the operation, which may still take effect.
-    #[erased]
-    pub async fn cancel(&self) -> Result<bool, Error> {
-        let report = self.report(false).await?;
-        let has_result = self.stored_now().await?.is_some();
-        let Some(JobReport { state, topic_id: id, place, key_hash, keep_ms, .. }) = report else {
-            return if has_result { Ok(false) } else { Err(Error::Unknown) };
-        };
-        if has_result || state == JobState::Cancelled {
-            return Ok(state == JobState::Cancelled);
-        }
-        let client = self.jobs.topic.client().await?;
-        let topic = self.jobs.topic.valid_name().map_err(log::Error::from)?;
-        let cancel = CancelJob { topic, id, place, key_hash, keep_ms, is_producer: false };
-        Ok(request::command(&client, cancel).await?)
     }
 
     /// Has a dead job run again, with all its attempts. Returns false if it is not dead.

@@ -7,21 +7,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
 use zmesh_commands::log::Start;
-use zmesh_commands::log::consumers::Refusal;
+use zmesh_commands::log::consumers::{Backoff, GroupOptions, GroupPolicy, Refusal};
+use zmesh_commands::log::jobs::{RESERVATION, WORKERS, worker_defaults};
 
 use super::handler::typed;
-use super::{Error, Jobs, retry};
+use super::{Error, Jobs};
 use crate::log::groups::{Group, GroupError, Job, JobError, Worker};
 use crate::log::{JobHandler, WorkerLane, start_worker};
-
-/// The consumer group of a queue's workers.
-const GROUP: &str = "workers";
 
 /// Options for the [`Worker`] of one or more queues, created by [`Jobs::work`].
 ///
 /// A job is done when its handler returns `Ok`, and that value is its result. After an error or a
-/// panic it is retried, for 100 attempts within five hours, and then it is dead. `zmesh log groups configure`
-/// changes that for the queue's consumer group, `workers`.
+/// panic it is retried, for 100 attempts within five hours, and then it is dead.
+/// [`tries`](Self::tries) and [`backoff`](Self::backoff) change that.
 ///
 /// # Examples
 ///
@@ -57,6 +55,26 @@ struct ServedQueue {
     priority: i32,
     group: Option<String>,
     time_limit: Option<Duration>,
+    retries: RetryPolicy,
+}
+
+/// What a worker sets for the failed jobs of its queue. The rest stays as it is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RetryPolicy {
+    /// The number of attempts of a job.
+    pub tries: Option<u32>,
+    /// The delays between them.
+    pub backoff: Option<Backoff>,
+}
+
+impl RetryPolicy {
+    fn applied_to(self, options: GroupOptions, policy: GroupPolicy) -> (GroupOptions, GroupPolicy) {
+        let tries_max = self.tries.unwrap_or(options.tries_max);
+        (
+            GroupOptions { tries_max, ..options },
+            self.backoff.map_or(policy, |it| policy.backoff(it)),
+        )
+    }
 }
 
 impl Jobs {
@@ -100,7 +118,8 @@ impl QueueWorker {
     fn with(mut self, queue: &Jobs, handler: JobHandler, lower_by: i32) -> Self {
         let priority = self.queues.last().map_or(0, |last| last.priority) - lower_by;
         let jobs = queue.clone();
-        self.queues.push(ServedQueue { jobs, handler, priority, group: None, time_limit: None });
+        let (group, time_limit, retries) = Default::default();
+        self.queues.push(ServedQueue { jobs, handler, priority, group, time_limit, retries });
         self
     }
 
@@ -108,6 +127,20 @@ impl QueueWorker {
     /// that have none [default: no limit].
     pub fn time_limit(mut self, limit: Duration) -> Self {
         self.queues.iter_mut().for_each(|it| it.time_limit = it.time_limit.or(Some(limit)));
+        self
+    }
+
+    /// Sets how many attempts a job of the last queue gets [default: 100; at least 1].
+    ///
+    /// The cluster keeps this for all workers of the queue, until one starts with another number.
+    pub fn tries(mut self, tries: u32) -> Self {
+        self.queues.last_mut().into_iter().for_each(|it| it.retries.tries = Some(tries));
+        self
+    }
+
+    /// Like [`tries`](Self::tries), for the delays between attempts [default: from 1 s to 3 minutes].
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.queues.last_mut().into_iter().for_each(|it| it.retries.backoff = Some(backoff));
         self
     }
 
@@ -146,14 +179,14 @@ impl QueueWorker {
     #[erased]
     pub async fn start(self) -> Result<Worker, Error> {
         let mut lanes = Vec::<WorkerLane>::new();
-        for ServedQueue { jobs, handler, priority, group, time_limit } in self.queues {
+        for ServedQueue { jobs, handler, priority, group, time_limit, retries } in self.queues {
             if lanes.iter().any(|it| it.group.topic().name() == jobs.topic.name()) {
                 return Err(Error::Invalid(format!(
                     "the queue {} has two handlers",
                     jobs.topic.name()
                 )));
             }
-            let group = workers_of(&jobs, group.as_deref()).await?;
+            let group = workers_of(&jobs, group.as_deref(), retries).await?;
             lanes.push(WorkerLane { group, handler, priority, time_limit, is_cancelled: true });
         }
         Ok(start_worker(self.name, self.concurrency, lanes).await?)
@@ -166,25 +199,44 @@ impl fmt::Debug for QueueWorker {
     }
 }
 
-/// Creates a queue and the consumer group of its workers, as far as they are missing.
+/// Creates a queue and the consumer group of its workers, as far as they are missing, and sets how it retries.
 #[erased]
-pub async fn workers_of(jobs: &Jobs, name: Option<&str>) -> Result<Group, Error> {
+pub async fn workers_of(
+    jobs: &Jobs,
+    name: Option<&str>,
+    retries: RetryPolicy,
+) -> Result<Group, Error> {
     let queue = jobs.topic.name();
     jobs.warn_if_plain(&jobs.open().await?);
-    let group = jobs.topic.group(name.unwrap_or(GROUP));
+    let group = jobs.topic.group(name.unwrap_or(WORKERS));
+    // In this order, because another worker may create the consumer group meanwhile.
+    let is_reserved = jobs.topic.is_reserved().await?;
     let others = Vec::from_iter(jobs.topic.groups().await?.into_iter().map(|it| it.name));
-    if others.iter().any(|it| it == group.name()) {
-        return Ok(group);
+    if !others.iter().any(|it| it == group.name()) {
+        if name.is_none() && !others.is_empty() && !is_reserved {
+            return Err(Error::Invalid(format!(
+                "the jobs of {queue} would run again, because it has the consumer groups {}: name \
+                 the consumer group of this worker",
+                others.join(", ")
+            )));
+        }
+        if is_reserved && group.name() != WORKERS {
+            jobs.topic.log().topic(queue).cursor(RESERVATION).clear().await?;
+        }
+        let (options, policy) = worker_defaults();
+        let (options, policy) = retries.applied_to(options, policy);
+        match group.create_with(Start::First, options, policy).await {
+            Ok(()) => return Ok(group),
+            Err(GroupError::Refused(Refusal::Differs)) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    if name.is_none() && !others.is_empty() {
-        return Err(Error::Invalid(format!(
-            "the jobs of {queue} would run again, because it has the consumer groups {}: name the \
-             consumer group of this worker",
-            others.join(", ")
-        )));
+    if retries.tries.is_some() || retries.backoff.is_some() {
+        let current = (group.status().await?.options, group.policy_status().await?.policy);
+        let (options, policy) = retries.applied_to(current.0, current.1);
+        if (options, policy) != current {
+            group.configure(options, policy).await?;
+        }
     }
-    match group.create_with(Start::First, retry::options(), retry::policy()).await {
-        Ok(()) | Err(GroupError::Refused(Refusal::Differs)) => Ok(group),
-        Err(error) => Err(error.into()),
-    }
+    Ok(group)
 }

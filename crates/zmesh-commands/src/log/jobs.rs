@@ -3,14 +3,17 @@
 //! Times are milliseconds since the Unix epoch. Pure; decoding never panics.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use zmesh_base::limit::JOB_ATTEMPTS;
 use zmesh_protocol::headers::Headers;
 
 use super::batch::Batch;
 use super::consumers::failure::JobFailure;
 pub use super::consumers::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::consumers::fields::GroupText;
+use super::consumers::{Backoff, GroupOptions, GroupPolicy};
 use crate::codec::{Key, Name, Wire};
 
 /// Holds a token in hexadecimal, a space, and the milliseconds for which the result is kept.
@@ -21,6 +24,16 @@ pub const KEEP_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 pub const RESULT_PREFIX: &str = "_result/";
 /// A result of up to this size may use the reserve of a full store.
 pub const SMALL_RESULT_BYTES: usize = 256;
+/// The consumer group of a queue's workers, unless they name another.
+pub const WORKERS: &str = "workers";
+/// The cursor that keeps the jobs of a new queue, until it has a consumer group of workers.
+pub const RESERVATION: &str = "_workers";
+/// The delay after the first attempt of a job. It doubles with each further one.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+/// All jobs run within three minutes after an outage.
+const BACKOFF_MAX: Duration = Duration::from_secs(180);
+/// Jobs that have failed together, as in a crash of their process, soon run at different times.
+const JITTER: f64 = 1.0;
 
 /// Where a job was put.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
@@ -125,7 +138,7 @@ pub struct JobNote {
     /// Whether it was cancelled while it was scheduled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scheduled: bool,
-    /// Never running or done.
+    /// Never running. Done only in order to withdraw a cancellation.
     pub state: JobState,
     /// The number of attempts so far.
     pub tries: u32,
@@ -348,6 +361,13 @@ impl fmt::Display for DiscardedJobs {
         write!(f, "{}{}", if self.is_bound { "up to " } else { "" }, parts.join(" and "))?;
         if self.group.is_empty() { Ok(()) } else { write!(f, " of consumer group {}", self.group) }
     }
+}
+
+/// How often, and after which delays, the workers of a queue run a failed job again by default.
+pub fn worker_defaults() -> (GroupOptions, GroupPolicy) {
+    let options = GroupOptions { tries_max: JOB_ATTEMPTS, ..GroupOptions::default() };
+    let backoff = Backoff::new(BACKOFF_FIRST).maximum(BACKOFF_MAX).jitter(JITTER);
+    (options, GroupPolicy::default().backoff(backoff))
 }
 
 /// The token of a job whose producer wants a result, and the milliseconds for which that is kept.

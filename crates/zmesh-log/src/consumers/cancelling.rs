@@ -34,6 +34,18 @@ impl Groups {
         });
     }
 
+    /// Forgets a cancellation that a commit has preceded.
+    pub(crate) fn withdraw_cancellation(&mut self, offset: u64) {
+        let Cancellations { jobs, offsets, sweep } = &mut self.cancellations;
+        jobs.remove(&key_of(JobPlace::Offset(offset)));
+        sweep.take_if(|_| jobs.len() + offsets.len() == 0);
+    }
+
+    /// Whether a consumer has had a record that is not done.
+    pub(crate) fn was_delivered(&self, offset: u64) -> bool {
+        self.groups.values().any(|group| group.last_delivery(offset).is_some_and(|it| it > 0))
+    }
+
     /// Notes the offset at which a delayed job was appended.
     pub(crate) fn note_offset(&mut self, id: u64, offset: u64, now: u64) {
         self.cancellations.offsets.insert(id, offset);

@@ -41,12 +41,14 @@ impl Groups {
     /// The longest ranges around these offsets in which no record can be delivered again. A dead
     /// letter can, so it ends a range.
     ///
-    /// Unless it `is_exact`, no range goes beyond the first record that waits for its key.
+    /// Unless it `is_exact`, no range goes beyond the first record that waits for its key. If it
+    /// `omits_cancelled`, the store does not mistake a cancelled job for one that has committed.
     pub(crate) fn settled_around(
         &self,
         name: &str,
         offsets: &[u64],
         is_exact: bool,
+        omits_cancelled: bool,
     ) -> Vec<Range<u64>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let (Some(low), Some(high)) = (offsets.iter().min(), offsets.iter().max()) else {
@@ -63,14 +65,19 @@ impl Groups {
         // Each range then ends no earlier than those before it.
         (1..undelivered.len())
             .for_each(|at| undelivered[at].end = undelivered[at].end.max(undelivered[at - 1].end));
+        let unsettled = |range: Range<u64>| {
+            let cancelled = ends(self.cancellations.jobs.range(range.clone()));
+            group
+                .unsettled(range)
+                .chain(cancelled.into_iter().flatten().filter(|_| omits_cancelled))
+        };
         let around = |&offset: &u64| {
             let (before, after) =
                 undelivered.split_at(undelivered.partition_point(|it| it.start <= offset));
-            let start = group
-                .unsettled(0..offset)
+            let start = unsettled(0..offset)
                 .map(|it| it + 1)
                 .fold(before.last().map_or(0, |it| it.end), u64::max);
-            let end = group.unsettled(offset..u64::MAX).fold(after.first()?.start, u64::min);
+            let end = unsettled(offset..u64::MAX).fold(after.first()?.start, u64::min);
             (start..end).contains(&offset).then_some(start..end)
         };
         let mut ranges = Vec::from_iter(offsets.iter().filter_map(around));
@@ -95,11 +102,6 @@ impl GroupState {
 
     /// Some offsets in the range that may still be delivered, including the lowest and the highest.
     fn unsettled(&self, range: Range<u64>) -> impl Iterator<Item = u64> {
-        fn ends<'a, T: 'a>(
-            mut records: impl DoubleEndedIterator<Item = (&'a u64, &'a T)>,
-        ) -> [Option<u64>; 2] {
-            [records.next(), records.next_back()].map(|record| record.map(|it| *it.0))
-        }
         let ends = [
             ends(self.in_flight.range(range.clone())),
             ends(self.available.range(range.clone())),
@@ -108,4 +110,11 @@ impl GroupState {
         ];
         ends.into_iter().flatten().flatten()
     }
+}
+
+/// The first and the last offset of some records.
+fn ends<'a, T: 'a>(
+    mut records: impl DoubleEndedIterator<Item = (&'a u64, &'a T)>,
+) -> [Option<u64>; 2] {
+    [records.next(), records.next_back()].map(|record| record.map(|it| *it.0))
 }

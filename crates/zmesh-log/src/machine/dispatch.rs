@@ -123,7 +123,9 @@ impl LogMachine {
             LogCommand::RestoreDetail(it) => it.answer(|it| self.restore_detail(it)),
             LogCommand::CancelJob(it) => it.answer(|it| self.cancel_job(it, effects)),
             LogCommand::OpenQueue(it) => it.answer(|it| self.open_queue(index, it.topic, effects)),
-            LogCommand::RestoreJobNotes(it) => it.answer(|it| self.restore_job_notes(&it)),
+            LogCommand::RestoreJobNotes(it) => {
+                it.answer(|it| self.restore_job_notes(&it, effects.level()))
+            }
             LogCommand::SetAncestors(it) => it.answer(|it| {
                 self.identified(&it.topic, it.id)?;
                 self.with(&it.topic, |topic| topic.groups.ancestors = it.ancestors)

@@ -17,6 +17,7 @@ use crate::consumers::GroupContext;
 use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
 use crate::log::QueueOptions;
 use crate::log::command::refusal::Refusal;
+use crate::log::jobs::{RESERVATION, WORKERS};
 use crate::log::options::TopicOptions;
 use crate::log::subjects::SubjectRetention;
 use crate::position::{AsPosition, HOLD, IN_USE, RESTORED};
@@ -87,6 +88,10 @@ impl LogMachine {
         if makes_local(&command) && response.is_ok() {
             topic.copied.groups.remove(command.group());
         }
+        let has_workers = begins && command.group() == WORKERS && response.is_ok();
+        if has_workers && Feature::ReservedQueues.is_enabled_at(effects.level()) {
+            topic.cursors.remove(RESERVATION.as_bytes());
+        }
         if is_new && response.is_err() {
             self.topics.remove(name);
         }
@@ -112,7 +117,8 @@ impl LogMachine {
             group.unattended = if is_copy { 0 } else { group.unattended };
         }
         let is_queue = topic.queue.options != QueueOptions::default();
-        if is_queue && !is_copy && topic.groups.is_empty() && topic.cursors.is_empty() {
+        let has_reader = topic.cursors.keys().any(|name| name != RESERVATION);
+        if is_queue && !is_copy && topic.groups.is_empty() && !has_reader {
             health.unclaimed = topic.groups.unclaimed_below(bounds.next, bounds);
         }
         Ok(health)

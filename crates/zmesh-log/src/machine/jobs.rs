@@ -18,7 +18,7 @@ use crate::consumers::keys::NO_KEY;
 use crate::log::batch::Batch;
 use crate::log::jobs::{
     JobNotes, JobPlace, JobReport, JobReports, JobState, KEEP_RANGE, QueueStop, QueueSummary,
-    StopReason, wanted_result,
+    RESERVATION, StopReason, wanted_result,
 };
 use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::{IDS_MAX, NUMBER_MAX};
@@ -54,7 +54,11 @@ impl LogMachine {
             return self.queue_status(&topic);
         }
         let create = ConfigureQueue { topic, must_exist: false, options: QueueOptions::JOBS };
-        self.configure_queue(index, &create, effects)
+        let status = self.configure_queue(index, &create, effects)?;
+        if Feature::ReservedQueues.is_enabled_at(effects.level()) {
+            self.with(&create.topic, |topic| topic.cursors.insert(RESERVATION.into(), 0))?;
+        }
+        Ok(status)
     }
 
     pub(super) fn cancel_job(
@@ -78,12 +82,16 @@ impl LogMachine {
         {
             return Ok(report.state == JobState::Cancelled);
         }
+        // An attempt that was interrupted does not count, but its handler may still commit.
+        let may_commit = Feature::FinalCancellations.is_enabled_at(effects.level())
+            && report.offset.is_some_and(|offset| topic.groups.was_delivered(offset));
+        let tries = report.tries.max(may_commit.into());
         if let (None, JobPlace::Scheduled(id)) = (report.offset, place) {
             self.cancel(&CancelScheduled { topic: name.clone(), mirror: 0, ids: vec![id] })?;
         }
         let keep = if KEEP_RANGE.contains(&keep_ms) { keep_ms } else { KEEP_CANCELLED };
         let time = self.wall();
-        let cancellation = Cancellation { tries: report.tries, time, until: time + keep };
+        let cancellation = Cancellation { tries, time, until: time + keep };
         let place = report.offset.map_or(place, JobPlace::Offset);
         let now = self.time.time;
         self.with(&name, |topic| topic.groups.cancel(place, cancellation, now))?;
@@ -92,7 +100,11 @@ impl LogMachine {
         Ok(true)
     }
 
-    pub(super) fn restore_job_notes(&mut self, command: &RestoreJobNotes) -> Result<(), Refusal> {
+    pub(super) fn restore_job_notes(
+        &mut self,
+        command: &RestoreJobNotes,
+        level: u32,
+    ) -> Result<(), Refusal> {
         let RestoreJobNotes { topic: name, id, group, start, notes } = command;
         let bounds = self.identified(name, *id)?.bounds();
         let now = self.time;
@@ -105,6 +117,11 @@ impl LogMachine {
                 return topic.groups.restore_notes(&group, *start, &notes, now);
             }
             for note in notes {
+                if note.state == JobState::Done && Feature::FinalCancellations.is_enabled_at(level)
+                {
+                    topic.groups.withdraw_cancellation(note.offset);
+                    continue;
+                }
                 let place = if note.is_scheduled { JobPlace::Scheduled } else { JobPlace::Offset };
                 let cancellation =
                     Cancellation { tries: note.tries, time: note.time, until: note.until };

@@ -197,6 +197,7 @@ impl LogMachine {
             group,
             offsets,
             self.has(Feature::JobTransactions, effects),
+            Feature::FinalCancellations.is_enabled_at(effects.level()),
         );
         Ok(ranges.into_iter().flat_map(|range| lineage.runs(range)).collect())
     }

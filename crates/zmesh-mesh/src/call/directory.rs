@@ -301,6 +301,7 @@ impl Directory {
     }
 
     /// Chooses the server for the next attempt of a call.
+    #[inline(always)]
     pub(super) fn choose(&mut self, query: Query<'_>) -> Option<Chosen> {
         self.turns += 1;
         let turn = self.turns;
@@ -317,7 +318,7 @@ impl Directory {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn best(&mut self, query: Query<'_>) -> Option<&Candidate> {
         let is_plain = query.except.is_none() && query.tried.is_empty() && !query.needs_handler;
         if !is_plain || self.ranked_for.as_deref() != Some(query.subject) {

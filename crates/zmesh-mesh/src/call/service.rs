@@ -206,6 +206,7 @@ impl Service {
     }
 
     /// Locks the state of a node that calls, with its own servers up to date.
+    #[inline(always)]
     fn following(&self, node: &Mesh) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         if state.first_lists_until.is_none() {

@@ -201,7 +201,7 @@ impl<T> Core<T> {
     }
 
     /// Passes the result of a request that has left the table to its caller.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn resolve(
         &mut self,
         caller: RequestOrigin<T>,

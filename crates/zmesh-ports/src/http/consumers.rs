@@ -42,7 +42,6 @@ pub(super) struct Consumers {
     pub(super) ages: Vec<(String, String, [Option<u64>; 2])>,
     /// The wall clock in milliseconds since the Unix epoch.
     pub(super) now: u64,
-    pub(super) has_ages: bool,
     /// See [`AGES_BYTES_MAX`].
     pub(super) bytes_read: usize,
     /// Whether any topic, consumer group or cursor was omitted because of [`REPORTED_ROWS`].
@@ -90,8 +89,8 @@ impl GroupSource {
 impl Consumers {
     /// Queries the given Raft groups of the log, and skips those that do not respond.
     #[erased]
-    pub(super) async fn of(sources: &[GroupSource], now: u64, has_ages: bool) -> Self {
-        let mut all = Self { now, has_ages, ..Self::default() };
+    pub(super) async fn of(sources: &[GroupSource], now: u64) -> Self {
+        let mut all = Self { now, ..Self::default() };
         for source in sources {
             all.add_topics(source).await;
             all.add_scheduled(source).await;
@@ -151,7 +150,7 @@ impl Consumers {
         if unclaimed > 0 {
             self.unattended.push((text(topic), String::new(), unclaimed));
         }
-        if self.has_ages && !groups.is_empty() {
+        if !groups.is_empty() {
             self.add_ages(source, topic, &groups).await;
         }
         for GroupHealth { status, unattended, lost } in groups {

@@ -69,7 +69,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
             }
         }
     }
-    let consumers = Consumers::of(&log_leaders, mesh.node.wall().unix_ms(), true).await;
+    let consumers = Consumers::of(&log_leaders, mesh.node.wall().unix_ms()).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
     let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     numbers.restrict(&rights_of(&mesh.node));

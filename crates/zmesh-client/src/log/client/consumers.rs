@@ -13,6 +13,7 @@ mod joined;
 pub(crate) mod policy;
 pub(crate) mod receipt;
 mod recent;
+mod reservation;
 pub(crate) mod worker;
 
 use zmesh_commands::log::consumers::failure::shortened;

@@ -245,7 +245,8 @@ fn records_that_wait_behind_their_key_are_not_settled() {
     queue.append(&[[1, 2, 3].as_slice(), &[2; 1_100], &[4]].concat());
     let all = Vec::from_iter(0..queue.keys.len() as u64);
     let settled = |queue: &Queue| {
-        let ranges = queue.world.machine.topics[&name("t")].groups.settled_around("g", &all, true);
+        let ranges =
+            queue.world.machine.topics[&name("t")].groups.settled_around("g", &all, true, true);
         Vec::from_iter(ranges.into_iter().flatten())
     };
     assert!(settled(&queue).is_empty(), "ready, but never delivered");

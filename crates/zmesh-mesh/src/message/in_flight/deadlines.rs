@@ -57,7 +57,7 @@ impl<T> Requests<T> {
     /// # Errors
     ///
     /// [`Full`] returns the ticket if the in-flight limit is reached.
-    #[inline]
+    #[inline(always)]
     pub fn insert(
         &mut self,
         deadline: Time,
@@ -196,6 +196,7 @@ impl<T> Requests<T> {
         Some(pending.ticket)
     }
 
+    #[inline(always)]
     fn sweep_deadlines(&mut self) {
         let is_live = |id| is_in_flight(&self.slots, id);
         if self.deadlines.len() > 3 * self.len() + STALE_MIN {

@@ -215,6 +215,7 @@ impl Tunnels {
     }
 
     /// The dialed tunnel to a node, while a path leads there.
+    #[inline(always)]
     pub(crate) fn route(&self, to: &str) -> Option<(&NodeId, Route)> {
         let tunnel = self.all.get(self.dialed.get(to)?)?;
         if tunnel.paths.is_empty() {

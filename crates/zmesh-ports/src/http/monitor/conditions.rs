@@ -274,6 +274,18 @@ pub(super) fn no_consumer(facts: &Facts<'_>) -> Vec<Finding> {
     found.collect()
 }
 
+pub(super) fn jobs_waiting(facts: &Facts<'_>) -> Vec<Finding> {
+    let attended = facts.lags.groups().filter(|(_, group)| group.status.members > 0);
+    let attended =
+        SmallSet::from_iter(attended.map(|(topic, it)| (topic, it.status.name.as_str())));
+    let found = facts.lags.ages.iter().filter_map(|(topic, group, [waiting, _])| {
+        let seconds = waiting.filter(|it| *it > 60 && attended.contains(&(&**topic, &**group)))?;
+        let detail = format!("the oldest has waited for {seconds} s");
+        Some(Finding::new(&[("topic", topic), ("group", group)], detail))
+    });
+    found.collect()
+}
+
 pub(super) fn queue_stopped(facts: &Facts<'_>) -> Vec<Finding> {
     let stops = facts.lags.stops.iter();
     stops

@@ -18,6 +18,8 @@ pub(in crate::http) struct Lags {
     topics: BTreeMap<String, TopicLags>,
     /// See [`Consumers::unattended`].
     pub(super) unattended: Vec<(String, String, u64)>,
+    /// See [`Consumers::ages`].
+    pub(super) ages: Vec<(String, String, [Option<u64>; 2])>,
     /// See [`Consumers::stops`].
     pub(super) stops: Vec<(String, QueueStop)>,
     /// Whether some topics or consumer groups are omitted.
@@ -58,6 +60,7 @@ impl Lags {
         self.is_cut = found.is_cut;
         self.surveyed = now;
         self.unattended = found.unattended;
+        self.ages = found.ages;
         self.stops = found.stops;
         self.counts.clear();
         self.topics.clear();

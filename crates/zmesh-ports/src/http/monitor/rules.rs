@@ -268,6 +268,15 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::no_consumer,
     },
     AlertRule {
+        alert: "ZmeshJobsWaiting",
+        expr: "zmesh_group_oldest_waiting_seconds > 60 and zmesh_group_members > 0",
+        for_seconds: 900,
+        severity: "warning",
+        summary: "Jobs of {{ $labels.topic }} wait long for their workers",
+        next: "Add workers, or find the queue that occupies them: zmesh job list.",
+        check: conditions::jobs_waiting,
+    },
+    AlertRule {
         alert: "ZmeshQueueStopped",
         expr: "zmesh_queue_stopped == 1",
         for_seconds: 60,

@@ -104,7 +104,7 @@ impl Surveyor {
             });
             sources.extend(clients.map(Box::new).map(GroupSource::Remote));
         }
-        Consumers::of(&sources, self.node.wall().unix_ms(), false).await
+        Consumers::of(&sources, self.node.wall().unix_ms()).await
     }
 }
 

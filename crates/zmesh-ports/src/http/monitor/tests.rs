@@ -17,6 +17,7 @@ struct World {
     dead: u64,
     skipped: u64,
     unattended: u64,
+    seconds_waited: u64,
     stop: Option<StopReason>,
     has_mirror_stopped: bool,
     seconds_behind: u64,
@@ -49,6 +50,7 @@ fn healthy(step: u64) -> World {
         dead: 3,
         skipped: 2,
         unattended: 0,
+        seconds_waited: 60,
         stop: None,
         has_mirror_stopped: false,
         seconds_behind: 60,
@@ -63,7 +65,7 @@ fn sighting(status: &Value) -> Sighting {
 }
 
 fn consumers(
-    World { lag, dead, skipped, unattended, stop, .. }: &World,
+    World { lag, dead, skipped, unattended, seconds_waited, stop, .. }: &World,
 ) -> crate::http::consumers::Consumers {
     let options = TopicOptions::default();
     let view = TopicView { id: 1, options, first: 0, next: 0, bytes: 0, timestamp: 0, cursors: 0 };
@@ -77,7 +79,7 @@ fn consumers(
         available: 0,
         delayed: 0,
         dead: *dead,
-        members: 0,
+        members: 1,
         counts: Counts::default(),
     };
     let topics = vec![("t".to_owned(), view)];
@@ -90,6 +92,7 @@ fn consumers(
         topics,
         groups,
         unattended,
+        ages: vec![("t".to_owned(), "g".to_owned(), [Some(*seconds_waited), None])],
         lost,
         stops,
         ..Default::default()
@@ -154,6 +157,7 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("Losses", |it, step| it.status["drops"]["expired"] = json!(11 * step)),
         ("GroupBehind", |it, _| it.lag = 10_001),
         ("NoConsumer", |it, _| it.unattended = 1),
+        ("JobsWaiting", |it, _| it.seconds_waited = 61),
         ("QueueStopped", |it, _| it.stop = Some(StopReason::Memory)),
         ("DeadLetters", |it, step| it.dead += step.min(1)),
         ("RecordsSkipped", |it, step| it.skipped += step.min(1)),

@@ -21,6 +21,8 @@ use crate::cli::output::failure::Failure;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many topics it queries concurrently.
 const SEARCH_TOPICS: usize = 32;
+/// A job that has waited this long for the workers of its queue is worth a warning.
+const LONG_WAIT: Duration = Duration::from_secs(15 * 60);
 /// More would push the rest of the status off the screen. The last remark names the full list.
 const REMARKS_MAX: usize = 10;
 
@@ -71,7 +73,7 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Returns the warnings of `zmesh status` about queues that have stopped, and about jobs that wait
-/// without a consumer. Like the metrics, it covers one page of topics.
+/// long, or without a consumer. Like the metrics, it covers one page of topics.
 pub(crate) async fn unattended_remarks(log: &Log) -> Vec<String> {
     let queues = timeout(SEARCH_TIMEOUT, log.queues()).await;
     let queues = queues.ok().and_then(Result::ok).unwrap_or_default();
@@ -107,6 +109,20 @@ async fn unattended(topic: Topic) -> Vec<String> {
         let jobs = counted(health.unattended, "job");
         remarks
             .push(format!("warning: consumer group {group} of {name} has {jobs} and no consumer"));
+    }
+    let busy = health.groups.iter().map(|it| &it.status).filter(|it| it.members > 0 && it.lag > 0);
+    let busy = Vec::from_iter(busy.map(|it| &it.name));
+    if !busy.is_empty() {
+        for ages in topic.group_ages().await.unwrap_or_default() {
+            let group = &ages.group;
+            if let Some(wait) = ages.waiting.filter(|it| *it >= LONG_WAIT && busy.contains(&group))
+            {
+                let minutes = wait.as_secs() / 60;
+                remarks.push(format!(
+                    "warning: a job of {name} has waited {minutes} minutes for consumer group {group}"
+                ));
+            }
+        }
     }
     remarks
 }

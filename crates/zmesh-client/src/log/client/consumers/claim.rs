@@ -34,6 +34,12 @@ pub(super) enum Claimed {
 }
 
 impl Claim {
+    /// Claims a record for the consumer group that has this name now, on behalf of no consumer.
+    pub(crate) fn of_offset(group: Group, offset: u64) -> Self {
+        let record = Claimed::Delivered { offset, revocations: None, is_processed: Arc::default() };
+        Self { group: Arc::new(group), member: u64::MAX, delivery: 0, record }
+    }
+
     /// Identifies the job. Without `may_be_cached`, this proves that its consumer group exists.
     pub(crate) async fn job(&self, may_be_cached: bool) -> Result<ClaimedJob, GroupError> {
         let (topic, offset) = match self.record {

@@ -1,0 +1,190 @@
+//! Shell: Cancels a job, so that no attempt starts and none commits.
+//!
+//! The log decides which attempts start, and the store which one commits. A worker that has lost a job
+//! may still run it, so a job that has had an attempt is cancelled in both:
+//!
+//! 1. The caller cancels it in the log.
+//! 2. A member marks it as processed in the store, as a commit would. The same transaction sets a key,
+//!    which tells this from a commit. A producer lacks the right to do that itself.
+//! 3. If a commit came first, the member withdraws the cancellation from the log.
+//!
+//! Invariant: the relay reports no cancelled job as settled, so only a transaction has processed one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_base::error::ErrorCode;
+use zmesh_base::feature::Feature;
+use zmesh_base::{erased, internals};
+use zmesh_commands::kv::command::outbox::OUTPUTS_MAX;
+use zmesh_commands::kv::{Condition, Operation};
+use zmesh_commands::log::NamePrefix;
+use zmesh_commands::log::jobs::{JobNote, JobPlace, JobReport, RESULT_PREFIX};
+use zmesh_commands::log::table::{CancelJob, GetJob, RestoreJobNotes};
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{HandlerError, Mesh, RegisterError};
+use zmesh_protocol::access::Verb;
+use zmesh_transport::keys::Role;
+
+use super::{Error, JobHandle, JobState, Jobs};
+use crate::kv::OutboxTxn;
+use crate::log::{self, Claim, request};
+use crate::replica::ClientError;
+
+/// Its payload is an offset, a space and a topic. The reply is 1 if that job stays cancelled, or 0.
+const SUBJECT: &str = "_jobs.cancel";
+/// The most requests that a member answers at a time.
+const CONCURRENT_MAX: usize = 256;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long the store keeps the key of a cancellation. After that, it is too late to withdraw one.
+const KEY_TTL: Duration = Duration::from_secs(3_600);
+
+#[internals]
+impl JobHandle {
+    /// Cancels the job, unless it is running or done. Returns whether it is cancelled: no further
+    /// attempt starts then, and none that a worker has lost commits. This also discards a dead job.
+    ///
+    /// # Errors
+    ///
+    /// As [`status`](Self::status). Repeat a call whose [effect](Error::effect) is unknown.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    #[erased]
+    pub async fn cancel(&self) -> Result<bool, Error> {
+        let report = self.report(false).await?;
+        let has_result = self.stored_now().await?.is_some();
+        let Some(JobReport { state, topic_id: id, place, key_hash, keep_ms, .. }) = report else {
+            return if has_result { Ok(false) } else { Err(Error::Unknown) };
+        };
+        if has_result && state != JobState::Cancelled {
+            return Ok(false);
+        }
+        let client = self.jobs.topic.client().await?;
+        let topic = self.jobs.topic.valid_name().map_err(log::Error::from)?;
+        let cancel = CancelJob { topic, id, place, key_hash, keep_ms, is_producer: false };
+        if state != JobState::Cancelled && !request::command(&client, cancel).await? {
+            return Ok(false);
+        }
+        if !Feature::FinalCancellations.is_enabled_at(client.agreed_level()) {
+            return Ok(true);
+        }
+        let mut last_error = None;
+        let attempts = async {
+            loop {
+                match self.cancel_commits().await {
+                    Ok(is_cancelled) => return is_cancelled,
+                    Err(error) => last_error = Some(error),
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        let outcome = tokio::time::timeout(self.jobs.topic.log().timeout, attempts).await;
+        outcome.map_err(|_| half_cancelled(last_error))
+    }
+
+    /// Whether the log has it as cancelled.
+    #[internal]
+    pub(crate) async fn is_cancelled(&self) -> Result<bool, Error> {
+        Ok(self.report(false).await?.is_some_and(|it| it.state == JobState::Cancelled))
+    }
+
+    /// Has a member decide between the cancellation and the attempts so far, if there were any.
+    #[erased]
+    async fn cancel_commits(&self) -> Result<bool, HandlerError> {
+        let Some(report) = self.report(false).await? else { return Ok(true) };
+        let (JobState::Cancelled, Some(offset), 1..) = (report.state, report.offset, report.tries)
+        else {
+            // Another call may have withdrawn the cancellation.
+            return Ok(report.state == JobState::Cancelled);
+        };
+        let topic = &self.jobs.topic;
+        let node = &topic.log().node;
+        let members = topic.client().await?.replicas();
+        let member =
+            usize::try_from(node.unique_id() >> 32).unwrap_or(0).checked_rem(members.len());
+        let member = member.ok_or_else(|| HandlerError::failed("no member is connected"))?;
+        let payload = Bytes::from(format!("{offset} {}", topic.name()));
+        let reply = node.system_request(&members[member], SUBJECT, payload).await?;
+        Ok(reply[..] == [1])
+    }
+}
+
+/// Answers the requests of [`JobHandle::cancel`] on a member.
+///
+/// # Errors
+///
+/// [`RegisterError`]: the node already does.
+pub fn serve_cancellations(node: &Mesh) -> Result<(), RegisterError> {
+    let on = node.on_system(SUBJECT, Role::Client).concurrent(CONCURRENT_MAX);
+    let member = node.weak();
+    let registered = on.request_raw(move |call| {
+        let member = member.clone();
+        async move {
+            let job = str::from_utf8(&call.payload).ok().and_then(|it| it.split_once(' '));
+            let job = job.and_then(|(offset, topic)| Some((offset.parse().ok()?, topic)));
+            let (offset, topic) = job.ok_or_else(|| Error::invalid("the request names no job"))?;
+            let rights = call.peer.rights();
+            if ![Verb::Append, Verb::Consume].iter().any(|it| rights.allows(*it, topic)) {
+                return Err(HandlerError::new(ErrorCode::Refused, "the caller has no such job"));
+            }
+            let is_cancelled = Jobs::queue(&member, topic).decide_cancellation(offset).await?;
+            Ok(Bytes::from(vec![u8::from(is_cancelled)]))
+        }
+    });
+    registered.map(drop)
+}
+
+impl Jobs {
+    /// Returns whether a job stays cancelled. It only enforces what the log says, so it can be repeated.
+    #[erased]
+    async fn decide_cancellation(&self, offset: u64) -> Result<bool, Error> {
+        let client = self.topic.client().await?;
+        let topic = self.topic.valid_name().map_err(log::Error::from)?;
+        let place = JobPlace::Offset(offset);
+        let query = GetJob { topic: topic.clone(), place, token: None, with_record: false };
+        let report = request::query(&client, query).await?;
+        let Some(report) = report.filter(|it| it.state == JobState::Cancelled) else {
+            return Ok(false);
+        };
+        let age = self.topic.unix_ms().saturating_sub(report.time.unwrap_or(0));
+        if Duration::from_millis(age) > KEY_TTL / 2 {
+            return Ok(true);
+        }
+        let id = report.topic_id;
+        let key = format!("{RESULT_PREFIX}{}/{offset}.cancelled", self.topic.name());
+        let txn = OutboxTxn::from(self.kv.txn())
+            .then(Operation::set(key.clone(), id.to_string()))
+            .then_expire(key.clone(), Some(KEY_TTL));
+        let groups = self.topic.groups().await?.into_iter().take(OUTPUTS_MAX);
+        let claims = groups.map(|it| Claim::of_offset(self.topic.group(it.name), offset));
+        if !claims.fold(txn, OutboxTxn::then_claim).await?.was_processed
+            || self.kv.get(key).await?.is_some_and(|it| it.value == id.to_string())
+        {
+            return Ok(true);
+        }
+        let state = JobState::Done;
+        let done = JobNote {
+            offset,
+            is_scheduled: false,
+            state,
+            tries: 0,
+            time: 0,
+            until: 0,
+            attempt: None,
+        };
+        let group = NamePrefix::EMPTY;
+        let withdraw = RestoreJobNotes { topic, id, group, start: 0, notes: vec![done] };
+        request::command(&client, withdraw).await?;
+        Ok(false)
+    }
+}
+
+fn half_cancelled(cause: Option<HandlerError>) -> Error {
+    let code = cause.as_ref().map_or(ErrorCode::RequestTimeout, |it| it.code);
+    let cause = cause.map_or_else(|| "no member has answered".to_owned(), |it| it.message);
+    let message =
+        format!("no further attempt starts, but a late one may commit; cancel it again: {cause}");
+    log::Error::from(ClientError::Unknown { code, message, command: None }).into()
+}
