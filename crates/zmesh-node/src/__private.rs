@@ -2,7 +2,7 @@
 
 use zmesh_base::erased;
 use zmesh_client::internals::*;
-use zmesh_client::log::groups::{Delivery, Group, GroupError, Job};
+use zmesh_client::log::groups::{Delivery, GroupError, Job};
 use zmesh_commands::log::TopicHealth;
 #[cfg(feature = "replica")]
 use zmesh_member::internals::*;

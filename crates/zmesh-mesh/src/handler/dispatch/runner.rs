@@ -299,9 +299,7 @@ impl HandlerRunner {
             // No message waits in the queue while the runner's task holds a slot that it found free.
             let keeps_slot = continues && !is_due && generation == Some(state.generation);
             if keeps_slot && let Some(next) = state.begin_next() {
-                if let Some(reply) = reply {
-                    state.replies.push(reply);
-                }
+                reply.into_iter().for_each(|reply| state.replies.push(reply));
                 message = next;
                 continue;
             }
