@@ -172,7 +172,7 @@ impl<T> Core<T> {
             unreached: Unreached::default(),
             tunnels: Tunnels::default(),
             peers: Peers::default(),
-            requests: RequestTable::new(identity.node.clone(), settings.in_flight_max, rng.u32(..)),
+            requests: RequestTable::new(settings.in_flight_max, rng.u32(..)),
             tick_windows: TickWindows::default(),
             outputs: OutputQueue::new(),
             authority: Authority::new(trust),
@@ -249,7 +249,7 @@ impl<T> Core<T> {
         }
         // Fail the requests before the peers leave, so that the error is `Stopped` and not
         // `PeerLost`.
-        for request in self.requests.drain(&mut self.peers) {
+        for request in self.requests.drain() {
             self.resolve(request.caller, Err(RequestError::Stopped));
         }
         self.close_tunnels(now);

@@ -117,8 +117,18 @@ struct PeerEntry {
     labels: Labels,
     /// The incarnation that announced the labels.
     labels_of: Incarnation,
-    in_flight: usize,
+    load: PeerLoad,
     remote: Option<Remote>,
+}
+
+/// Counts the requests in flight to a node. Each holds a clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerLoad(Arc<()>);
+
+impl PeerLoad {
+    pub(crate) fn requests(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
 }
 
 /// A remote node: it has no link to this node, and is reached through another.
@@ -381,6 +391,13 @@ impl Peers {
         Some((node, self.used_link(peer)?))
     }
 
+    /// Like [`direct`](Self::direct), and with the same lookup the load that a request adds to.
+    #[inline(always)]
+    pub(crate) fn for_request(&self, node: &str) -> (Option<(NodeId, Route)>, PeerLoad) {
+        let Some((node, peer)) = self.peers.get_key_value(node) else { return Default::default() };
+        (self.used_link(peer).map(|route| (node.clone(), route)), peer.load.clone())
+    }
+
     /// A link to another site that has not replaced the route there is surplus, and will be closed.
     #[inline]
     fn used_link(&self, peer: &PeerEntry) -> Option<Route> {
@@ -449,7 +466,7 @@ impl Peers {
                 hops: remote.hops,
                 labels: remote.labels.clone(),
                 reason: RelayReason::of(&remote.labels),
-                in_flight: peer.in_flight,
+                in_flight: peer.load.requests(),
             })
         })
     }
@@ -517,7 +534,7 @@ impl Peers {
             labels: &peer.labels,
             up: peer.upstream.is_some(),
             down: peer.downstream.is_some(),
-            in_flight: peer.in_flight,
+            in_flight: peer.load.requests(),
         });
         candidates.filter(|candidate| filter.accepts(candidate))
     }
@@ -525,20 +542,6 @@ impl Peers {
     /// One route to every joined peer.
     pub(crate) fn routes(&self) -> Vec<Route> {
         self.peers.keys().filter_map(|node| Some(self.route(node.as_str())?.1)).collect()
-    }
-
-    #[inline(always)]
-    pub(crate) fn request_started(&mut self, node: &NodeId) {
-        if let Some(peer) = self.peers.get_mut(node) {
-            peer.in_flight += 1;
-        }
-    }
-
-    #[inline(always)]
-    pub(crate) fn request_ended(&mut self, node: &NodeId) {
-        if let Some(peer) = self.peers.get_mut(node) {
-            peer.in_flight = peer.in_flight.saturating_sub(1);
-        }
     }
 
     /// The routes on which `node` has joined.
@@ -594,7 +597,7 @@ impl PeerEntry {
             address: None,
             labels: Labels::new(),
             labels_of,
-            in_flight: 0,
+            load: PeerLoad::default(),
             remote: None,
         }
     }
@@ -636,7 +639,7 @@ impl PeerEntry {
             address: self.address.clone(),
             directions: links.iter().map(|link| link.0).collect(),
             labels: self.labels.clone(),
-            in_flight: self.in_flight,
+            in_flight: self.load.requests(),
             queued: links.iter().map(|link| queued(link.1)).sum(),
         }
     }

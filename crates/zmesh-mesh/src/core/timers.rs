@@ -90,7 +90,7 @@ impl<T> Core<T> {
     fn fire(&mut self, now: Time, timer: Timer) {
         match timer {
             Timer::Request => {
-                while let Some(request) = self.requests.poll_expired(now, &mut self.peers) {
+                while let Some(request) = self.requests.poll_expired(now) {
                     let error =
                         RequestError::Timeout { peer: request.peer, after: request.timeout };
                     self.resolve(request.caller, Err(error));

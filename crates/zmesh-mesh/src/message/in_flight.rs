@@ -1,7 +1,6 @@
 //! The requests that a node has in flight: its own, and those that it forwards for others.
 //!
-//! Pure. Invariant: a request counts towards its peer's load, and towards the limits of forwarding,
-//! exactly while it is in the table.
+//! Pure. Invariant: a request counts towards the limits of forwarding exactly while it is in the table.
 
 pub mod deadlines;
 
@@ -13,19 +12,17 @@ use zmesh_base::{NodeId, RequestId, SmallSet, Time};
 use zmesh_transport::transport::Route;
 
 use self::deadlines::{Counters, Requests};
-use super::{LOOPBACK, ReplyTo};
-use crate::peers::Peers;
+use super::ReplyTo;
+use crate::peers::PeerLoad;
 
 /// The requests in flight. `T` identifies a local caller.
 pub(crate) struct RequestTable<T> {
-    /// This node's name.
-    own: NodeId,
     requests: Requests<OpenRequest<T>>,
     /// Maps the inbound route and id of each forwarded request to its id in this table.
     forwarded: BTreeMap<Route, BTreeMap<RequestId, RequestId>>,
     forwarded_count: usize,
     /// The load of this node itself, which is not in the peer table.
-    loopback_count: usize,
+    pub(crate) own_load: PeerLoad,
 }
 
 /// A caller that waits for a reply, and the details needed to report an error.
@@ -33,6 +30,7 @@ pub(crate) struct OpenRequest<T> {
     pub(crate) caller: RequestOrigin<T>,
     pub(crate) peer: NodeId,
     pub(crate) timeout: Duration,
+    pub(crate) _load: PeerLoad,
 }
 
 /// Who waits for the reply to a request.
@@ -44,13 +42,12 @@ pub(crate) enum RequestOrigin<T> {
 }
 
 impl<T> RequestTable<T> {
-    pub(crate) fn new(own: NodeId, in_flight_max: usize, first_generation: u32) -> Self {
+    pub(crate) fn new(in_flight_max: usize, first_generation: u32) -> Self {
         Self {
-            own,
             requests: Requests::new(in_flight_max, first_generation),
             forwarded: BTreeMap::new(),
             forwarded_count: 0,
-            loopback_count: 0,
+            own_load: PeerLoad::default(),
         }
     }
 
@@ -61,19 +58,13 @@ impl<T> RequestTable<T> {
         now: Time,
         route: Route,
         request: OpenRequest<T>,
-        peers: &mut Peers,
     ) -> Result<RequestId, OpenRequest<T>> {
-        if route == LOOPBACK {
-            self.loopback_count += 1;
-        } else {
-            peers.request_started(&request.peer);
-        }
         let reply_to = match request.caller {
             RequestOrigin::Local(_) => None,
             RequestOrigin::Remote(to) => Some(to),
         };
         let inserted = self.requests.insert(now + request.timeout, route, request);
-        let id = inserted.map_err(|full| self.ended(full.ticket, peers))?;
+        let id = inserted.map_err(|full| self.ended(full.ticket))?;
         if let Some(to) = reply_to {
             let former = self.forwarded.entry(to.route).or_default().insert(to.request, id);
             // The sender chooses the id, and may repeat one.
@@ -84,48 +75,37 @@ impl<T> RequestTable<T> {
 
     /// Removes the request that a reply on `route` answers.
     #[inline]
-    pub(crate) fn complete(
-        &mut self,
-        id: RequestId,
-        route: Route,
-        peers: &mut Peers,
-    ) -> Option<OpenRequest<T>> {
+    pub(crate) fn complete(&mut self, id: RequestId, route: Route) -> Option<OpenRequest<T>> {
         let request = self.requests.complete(id, route)?;
-        Some(self.ended(request, peers))
+        Some(self.ended(request))
     }
 
     /// Removes a request; a reply to it counts as late.
-    pub(crate) fn cancel(&mut self, id: RequestId, peers: &mut Peers) -> Option<OpenRequest<T>> {
+    pub(crate) fn cancel(&mut self, id: RequestId) -> Option<OpenRequest<T>> {
         let request = self.requests.cancel(id)?;
-        Some(self.ended(request, peers))
+        Some(self.ended(request))
     }
 
     /// Removes the next request whose deadline has passed.
-    pub(crate) fn poll_expired(&mut self, now: Time, peers: &mut Peers) -> Option<OpenRequest<T>> {
+    pub(crate) fn poll_expired(&mut self, now: Time) -> Option<OpenRequest<T>> {
         let (_, request) = self.requests.poll_expired(now)?;
-        Some(self.ended(request, peers))
+        Some(self.ended(request))
     }
 
     /// Removes the requests that were sent on a lost route.
-    pub(crate) fn fail_route(&mut self, route: Route, peers: &mut Peers) -> Vec<OpenRequest<T>> {
+    pub(crate) fn fail_route(&mut self, route: Route) -> Vec<OpenRequest<T>> {
         let lost = self.requests.fail_route(route);
-        lost.into_iter().map(|(_, request)| self.ended(request, peers)).collect()
+        lost.into_iter().map(|(_, request)| self.ended(request)).collect()
     }
 
     /// Removes all requests.
-    pub(crate) fn drain(&mut self, peers: &mut Peers) -> Vec<OpenRequest<T>> {
+    pub(crate) fn drain(&mut self) -> Vec<OpenRequest<T>> {
         let all = self.requests.drain();
-        all.into_iter().map(|(_, request)| self.ended(request, peers)).collect()
+        all.into_iter().map(|(_, request)| self.ended(request)).collect()
     }
 
     #[inline(always)]
-    fn ended(&mut self, request: OpenRequest<T>, peers: &mut Peers) -> OpenRequest<T> {
-        if request.peer == self.own {
-            debug_assert!(self.loopback_count > 0, "the request was counted when it started");
-            self.loopback_count = self.loopback_count.saturating_sub(1);
-        } else {
-            peers.request_ended(&request.peer);
-        }
+    fn ended(&mut self, request: OpenRequest<T>) -> OpenRequest<T> {
         if let RequestOrigin::Remote(to) = request.caller
             && let Some(of_link) = self.forwarded.get_mut(&to.route)
             && of_link.remove(&to.request).is_some()
@@ -187,10 +167,6 @@ impl<T> RequestTable<T> {
 
     pub(crate) fn forwarded_count(&self) -> usize {
         self.forwarded_count
-    }
-
-    pub(crate) fn loopback_count(&self) -> usize {
-        self.loopback_count
     }
 
     pub(crate) fn counters(&self) -> Counters {

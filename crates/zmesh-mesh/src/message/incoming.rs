@@ -447,7 +447,7 @@ impl<T> Core<T> {
         if self.tick_windows.acknowledge(route, envelope.request, answer) {
             return;
         }
-        let request = self.requests.complete(envelope.request, route, &mut self.peers);
+        let request = self.requests.complete(envelope.request, route);
         let Some(OpenRequest { caller, peer, .. }) = request else { return };
         let result = if let Some(code) = error {
             let message = String::from_utf8_lossy(&envelope.payload).into_owned();

@@ -43,7 +43,8 @@ impl<T> Core<T> {
         if !self.outputs.has_loopback_capacity(message.payload_bytes(), self.settings.queue) {
             return Err((ticket, RequestError::Full { peer }));
         }
-        let request = self.start_request(now, LOOPBACK, peer, timeout, ticket)?;
+        let load = self.requests.own_load.clone();
+        let request = self.start_request(now, LOOPBACK, (peer, load), timeout, ticket)?;
         self.deliver_to_itself(request, Some(now + timeout), message);
         Ok(request)
     }
@@ -86,7 +87,7 @@ impl<T> Core<T> {
             // Only an output makes the driver wake the senders that wait.
             return self.outputs.push(Output::WindowOpened);
         }
-        let request = self.requests.complete(request, LOOPBACK, &mut self.peers);
+        let request = self.requests.complete(request, LOOPBACK);
         let Some(OpenRequest { caller, peer, .. }) = request else { return };
         let result = match error {
             Some(code) => Err(RequestError::Handler {

@@ -12,6 +12,7 @@ use super::{CANCEL_SUBJECT, LOOPBACK, Message, Reply};
 use crate::core::{Core, Output};
 use crate::error::{HandlerError, InvalidMessage, RequestError, TickError};
 use crate::link::send_queue::Queued;
+use crate::peers::PeerLoad;
 use crate::wire::envelope::Kind;
 use crate::wire::system::{Ping, System};
 
@@ -50,12 +51,12 @@ impl<T> Core<T> {
         &mut self,
         now: Time,
         route: Route,
-        peer: NodeId,
+        (peer, _load): (NodeId, PeerLoad),
         timeout: Duration,
         ticket: T,
     ) -> Result<RequestId, (T, RequestError)> {
-        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout };
-        let started = self.requests.start(now, route, request, &mut self.peers);
+        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout, _load };
+        let started = self.requests.start(now, route, request);
         started.map_err(|refused| match refused.caller {
             RequestOrigin::Local(ticket) => (ticket, RequestError::Full { peer: refused.peer }),
             RequestOrigin::Remote(_) => unreachable!("the caller is local"),
@@ -76,19 +77,21 @@ impl<T> Core<T> {
         now: Time,
         to: &str,
         message: Message<'_>,
-    ) -> Result<(NodeId, Route), RequestError> {
+    ) -> Result<((NodeId, PeerLoad), Route), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
         self.check(message).map_err(RequestError::Invalid)?;
-        let Some((peer, route)) = self.route_to(now, to, message.subject) else {
+        let (direct, load) = self.peers.for_request(to);
+        let found = direct.or_else(|| self.indirect_route_to(now, to, message.subject));
+        let Some((peer, route)) = found else {
             self.note_absence(now, message);
             return Err(RequestError::NoPeer { peer: to.to_owned() });
         };
         if !self.links.has_capacity(route, message) || !self.requests.has_capacity() {
             return Err(RequestError::Full { peer });
         }
-        Ok((peer, route))
+        Ok(((peer, load), route))
     }
 
     /// Sends a tick to the peer `to`.
@@ -123,7 +126,7 @@ impl<T> Core<T> {
     /// Cancels a request and notifies the node that handles it.
     pub(crate) fn cancel(&mut self, now: Time, request: RequestId) {
         let Some(route) = self.requests.route(request) else { return };
-        self.requests.cancel(request, &mut self.peers);
+        self.requests.cancel(request);
         let id = request.0.to_le_bytes();
         let message = Message::of_system(CANCEL_SUBJECT, &id);
         if route == LOOPBACK {
@@ -184,7 +187,7 @@ impl<T> Core<T> {
         }
         for id in queued.requests() {
             self.tick_windows.acknowledge(route, id, TickAnswer::Failed);
-            if let Some(request) = self.requests.cancel(id, &mut self.peers) {
+            if let Some(request) = self.requests.cancel(id) {
                 let error = RequestError::NotConnected { peer: request.peer };
                 self.resolve(request.caller, Err(error));
             }
@@ -194,7 +197,7 @@ impl<T> Core<T> {
     /// Fails the requests that were sent on a lost link. Their effect is unknown.
     pub(crate) fn fail_requests(&mut self, route: Route, peer: &NodeId) {
         self.counters.requests_lost += self.tick_windows.close(route);
-        for request in self.requests.fail_route(route, &mut self.peers) {
+        for request in self.requests.fail_route(route) {
             self.counters.requests_lost += 1;
             self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
         }
@@ -232,9 +235,7 @@ impl<T> Core<T> {
 
     /// Times out a request before its deadline.
     pub(crate) fn abandon(&mut self, now: Time, request: RequestId, sent: Time) {
-        if let Some(OpenRequest { caller, peer, .. }) =
-            self.requests.cancel(request, &mut self.peers)
-        {
+        if let Some(OpenRequest { caller, peer, .. }) = self.requests.cancel(request) {
             self.resolve(caller, Err(RequestError::Timeout { peer, after: now - sent }));
         }
     }

@@ -37,7 +37,7 @@ impl<T> Core<T> {
             labels: &identity.labels,
             up: false,
             down: false,
-            in_flight: self.requests.loopback_count(),
+            in_flight: self.requests.own_load.requests(),
         };
         let itself = Some(itself)
             .filter(|itself| with_self && !is_draining(itself.labels) && filter.accepts(itself));

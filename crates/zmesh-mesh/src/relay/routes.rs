@@ -84,6 +84,17 @@ impl<T> Core<T> {
         if let Some((peer, route)) = self.peers.direct(to) {
             return Some((peer.clone(), route));
         }
+        self.indirect_route_to(now, to, subject)
+    }
+
+    /// Like [`route_to`](Self::route_to), for a node without a direct link that is in use.
+    #[inline]
+    pub(crate) fn indirect_route_to(
+        &mut self,
+        now: Time,
+        to: &str,
+        subject: &str,
+    ) -> Option<(NodeId, Route)> {
         // The site protocol concerns the link itself, even if that is surplus.
         let is_for_link = subject.starts_with(SITE_PREFIX);
         let found = if is_for_link { self.peers.route(to) } else { self.tunnels.route(to) };

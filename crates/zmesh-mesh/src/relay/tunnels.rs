@@ -332,7 +332,7 @@ impl<T> Core<T> {
             }
         }
         for request in unsent {
-            let Some(request) = self.requests.cancel(request, &mut self.peers) else { continue };
+            let Some(request) = self.requests.cancel(request) else { continue };
             // The caller gets an error, so the request is not counted as dropped.
             dropped -= 1;
             let error = match ending {

@@ -144,8 +144,9 @@ impl<T> Core<T> {
             return Err((ErrorCode::Busy, message));
         }
         let timeout = deadline.map_or(FORWARD_TIMEOUT, |deadline| deadline.saturating_since(now));
-        let request = OpenRequest { caller: RequestOrigin::Remote(to), peer, timeout };
-        let started = self.requests.start(now, route, request, &mut self.peers);
+        let (_, _load) = self.peers.for_request(peer.as_str());
+        let request = OpenRequest { caller: RequestOrigin::Remote(to), peer, timeout, _load };
+        let started = self.requests.start(now, route, request);
         let busy = |peer| (ErrorCode::Busy, RequestError::Full { peer }.to_string());
         let request = started.map_err(|full| busy(full.peer))?;
         self.links.push_request(now, route, request, Some(timeout), message);
