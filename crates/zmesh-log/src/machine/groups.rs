@@ -88,12 +88,12 @@ impl LogMachine {
         if makes_local(&command) && response.is_ok() {
             topic.copied.groups.remove(command.group());
         }
-        let has_workers = begins && command.group() == WORKERS && response.is_ok();
-        if has_workers && Feature::ReservedQueues.is_enabled_at(effects.level()) {
-            topic.cursors.remove(RESERVATION.as_bytes());
-        }
         if is_new && response.is_err() {
             self.topics.remove(name);
+        }
+        let has_workers = begins && command.group() == WORKERS && response.is_ok();
+        if has_workers && Feature::ReservedQueues.is_enabled_at(effects.level()) {
+            self.clear_cursor(name, &RESERVATION.into())?;
         }
         apply_timer_changes(name, alarms, effects);
         self.update_timers(name);

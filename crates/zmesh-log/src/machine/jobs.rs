@@ -16,6 +16,7 @@ use crate::codec::Wire;
 use crate::consumers::Cancellation;
 use crate::consumers::keys::NO_KEY;
 use crate::log::batch::Batch;
+use crate::log::command::Expected;
 use crate::log::jobs::{
     JobNotes, JobPlace, JobReport, JobReports, JobState, KEEP_RANGE, QueueStop, QueueSummary,
     RESERVATION, StopReason, wanted_result,
@@ -56,7 +57,8 @@ impl LogMachine {
         let create = ConfigureQueue { topic, must_exist: false, options: QueueOptions::JOBS };
         let status = self.configure_queue(index, &create, effects)?;
         if Feature::ReservedQueues.is_enabled_at(effects.level()) {
-            self.with(&create.topic, |topic| topic.cursors.insert(RESERVATION.into(), 0))?;
+            // At the limit of cursors, the queue exists all the same.
+            self.set_cursor(&create.topic, &RESERVATION.into(), Expected::Any, 0).ok();
         }
         Ok(status)
     }
