@@ -76,7 +76,7 @@ impl Jobs {
         &self.topic
     }
 
-    /// Creates the queue, unless its topic exists.
+    /// Creates the queue, unless its topic is in use.
     #[erased]
     async fn open(&self) -> Result<QueueStatus, log::Error> {
         request::command(

@@ -379,23 +379,26 @@ async fn first_of_a_cancellation_and_a_late_commit_decides() {
 #[tokio::test(start_paused = true)]
 async fn reader_that_starts_first_takes_no_job_from_the_workers() {
     let world = QueueWorld::start(0).await;
-    let queue = world.queue("jobs");
-    let job = queue.enqueue(&20).await.unwrap();
-    let mut reader = queue.topic().group("debug").consumer("ada").join().await.unwrap();
-    reader.next().await.unwrap().ack().await.unwrap();
-    sleep(SECOND).await;
-    assert_eq!(job.status().await.unwrap().state, JobState::Waiting);
-    let _worker = queue.work(async |_, it: u8| Ok(it + 1)).start().await.unwrap();
-    assert_eq!(job.result::<u8>(MINUTE).await, Ok(21));
-
-    let named = world.queue("named");
-    let job = named.enqueue(&1).await.unwrap();
-    let _worker = named.work(async |_, it: u8| Ok(it)).group("own").start().await.unwrap();
-    job.result::<u8>(MINUTE).await.unwrap();
-    sleep(SECOND).await;
-    for queue in [queue, named] {
+    for (number, (reader_is_first, group)) in
+        [(false, None), (false, Some("own")), (true, None), (true, Some("own"))].iter().enumerate()
+    {
+        let queue = world.queue(&format!("jobs{number}"));
+        let audit = queue.topic().group("audit");
+        if *reader_is_first {
+            audit.consumer("ada").join().await.unwrap().leave().await.unwrap();
+        }
+        let job = queue.enqueue(&20).await.unwrap();
+        let mut reader = audit.consumer("ada").join().await.unwrap();
+        reader.next().await.unwrap().ack().await.unwrap();
+        sleep(SECOND).await;
+        let listed = queue.list(JobState::Waiting, None, 9).await.unwrap().jobs.len();
+        assert_eq!((job.status().await.unwrap().state, listed), (JobState::Waiting, 1), "{number}");
+        let worker = queue.work(async |_, it: u8| Ok(it + 1));
+        let _worker = group.iter().fold(worker, |it, name| it.group(*name)).start().await.unwrap();
+        assert_eq!(job.result::<u8>(MINUTE).await, Ok(21));
+        sleep(SECOND).await;
         let view = queue.topic().view().await.unwrap();
-        assert_eq!((view.first, view.cursors), (1, 0), "{}", queue.topic().name());
+        assert_eq!((view.first, view.cursors), (1, 0), "{number}");
     }
 }
 

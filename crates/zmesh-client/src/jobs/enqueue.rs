@@ -230,7 +230,8 @@ pub(super) async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
     if status.options.rejects_when_full {
         return Ok(());
     }
-    let limits = topic.view().await?.options;
+    let view = topic.view().await?;
+    let limits = view.options;
     if limits.age.is_some() || limits.bytes.is_some() || limits.records.is_some() {
         let queue = jobs.topic.name();
         return Err(Error::Invalid(format!(
@@ -239,7 +240,8 @@ pub(super) async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
         )));
     }
     if jobs.is_queue {
-        jobs.warn_if_plain(&status);
+        // A reader may have created the topic, which then still becomes a queue.
+        jobs.warn_if_plain(&if view.next == 0 { jobs.open().await? } else { status });
     }
     Ok(())
 }

@@ -68,8 +68,8 @@ impl JobHandle {
         let has_ended = result.is_some() || is_refused;
         let found = found.or_else(|| has_ended.then(JobStatus::done));
         let status = JobStatus { id: self.id(), result, ..found.ok_or(Error::Unknown)? };
-        let is_decided =
-            status.state == JobState::Cancelled || is_shared && status.state != JobState::Done;
+        // A cancellation that was interrupted may not have noticed the commit.
+        let is_decided = is_shared && !matches!(status.state, JobState::Cancelled | JobState::Done);
         let Some(key) = self.key().filter(|_| has_ended && !is_decided) else {
             return Ok(status);
         };

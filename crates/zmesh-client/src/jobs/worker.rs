@@ -207,10 +207,19 @@ pub async fn workers_of(
     retries: RetryPolicy,
 ) -> Result<Group, Error> {
     let queue = jobs.topic.name();
+    let (options, policy) = worker_defaults();
+    let (options, policy) = retries.applied_to(options, policy);
+    if options.check().and_then(|()| policy.check()).is_err() {
+        return Err(Error::Invalid(format!(
+            "the retries of {queue} are out of range: a job needs an attempt, and a backoff a factor \
+             from 1, a jitter from 0 to 1, and a maximum from its first delay to a day"
+        )));
+    }
     jobs.warn_if_plain(&jobs.open().await?);
     let group = jobs.topic.group(name.unwrap_or(WORKERS));
     // In this order, because another worker may create the consumer group meanwhile.
-    let is_reserved = jobs.topic.is_reserved().await?;
+    let reservation = jobs.topic.log().topic(queue).cursor(RESERVATION);
+    let is_reserved = reservation.load().await?.is_some();
     let others = Vec::from_iter(jobs.topic.groups().await?.into_iter().map(|it| it.name));
     if !others.iter().any(|it| it == group.name()) {
         if name.is_none() && !others.is_empty() && !is_reserved {
@@ -220,16 +229,13 @@ pub async fn workers_of(
                 others.join(", ")
             )));
         }
-        if is_reserved && group.name() != WORKERS {
-            jobs.topic.log().topic(queue).cursor(RESERVATION).clear().await?;
-        }
-        let (options, policy) = worker_defaults();
-        let (options, policy) = retries.applied_to(options, policy);
         match group.create_with(Start::First, options, policy).await {
-            Ok(()) => return Ok(group),
-            Err(GroupError::Refused(Refusal::Differs)) => {}
+            Ok(()) | Err(GroupError::Refused(Refusal::Differs)) => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    if is_reserved {
+        reservation.clear().await?;
     }
     if retries.tries.is_some() || retries.backoff.is_some() {
         let current = (group.status().await?.options, group.policy_status().await?.policy);

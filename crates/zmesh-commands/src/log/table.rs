@@ -193,7 +193,7 @@ zmesh_protocol::table! {
     /// Declares that no later entry has a record that was erased by a request up to the number `covers`.
     [33, 8] Subjects => PlaceBarrier { covers: u64 } -> () as AsSubjects;
 
-    /// Creates a topic as a job queue, unless a topic has that name.
+    /// Creates a topic as a job queue, unless one with that name is in use.
     [34, 0] JobQueues => OpenQueue { topic: ValidName } -> QueueStatus as AsJobs;
     /// Cancels a job that is neither running nor done, and responds whether it is cancelled. The other
     /// fields are from its [`JobReport`]. `is_producer` is set for a caller that may not consume.

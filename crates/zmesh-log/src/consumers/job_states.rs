@@ -119,6 +119,11 @@ impl Groups {
     /// The number of jobs below an offset that no consumer group will get.
     pub(crate) fn unclaimed_below(&self, before: u64, bounds: Bounds) -> u64 {
         let before = if self.is_empty() { before } else { before.min(self.claimed_from()) };
+        self.jobs_below(before, bounds)
+    }
+
+    /// The number of retained jobs below an offset that are not cancelled.
+    pub(crate) fn jobs_below(&self, before: u64, bounds: Bounds) -> u64 {
         before
             .saturating_sub(bounds.first)
             .saturating_sub(self.cancellations.count(bounds.first, before))

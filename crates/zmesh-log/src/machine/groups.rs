@@ -117,9 +117,9 @@ impl LogMachine {
             group.unattended = if is_copy { 0 } else { group.unattended };
         }
         let is_queue = topic.queue.options != QueueOptions::default();
-        let has_reader = topic.cursors.keys().any(|name| name != RESERVATION);
-        if is_queue && !is_copy && topic.groups.is_empty() && !has_reader {
-            health.unclaimed = topic.groups.unclaimed_below(bounds.next, bounds);
+        let is_unread = is_queue && topic.groups.is_empty() && topic.cursors.is_empty();
+        if !is_copy && (is_unread || topic.is_reserved()) {
+            health.unclaimed = topic.groups.jobs_below(bounds.next, bounds);
         }
         Ok(health)
     }

@@ -19,7 +19,7 @@ use crate::log::batch::Batch;
 use crate::log::command::Expected;
 use crate::log::jobs::{
     JobNotes, JobPlace, JobReport, JobReports, JobState, KEEP_RANGE, QueueStop, QueueSummary,
-    RESERVATION, StopReason, wanted_result,
+    RESERVATION, StopReason, WORKERS, wanted_result,
 };
 use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::{IDS_MAX, NUMBER_MAX};
@@ -51,12 +51,15 @@ impl LogMachine {
         topic: ValidName,
         effects: &mut Effects,
     ) -> Result<QueueStatus, Refusal> {
-        if self.topics.contains_key(&*topic) {
+        let reserves = Feature::ReservedQueues.is_enabled_at(effects.level());
+        let found = self.topics.get(&*topic);
+        if found.is_some_and(|it| !(reserves && it.has_only_groups())) {
             return self.queue_status(&topic);
         }
+        let has_workers = found.is_some_and(|it| it.groups.contains(WORKERS));
         let create = ConfigureQueue { topic, must_exist: false, options: QueueOptions::JOBS };
         let status = self.configure_queue(index, &create, effects)?;
-        if Feature::ReservedQueues.is_enabled_at(effects.level()) {
+        if reserves && !has_workers {
             // At the limit of cursors, the queue exists all the same.
             self.set_cursor(&create.topic, &RESERVATION.into(), Expected::Any, 0).ok();
         }
@@ -255,6 +258,9 @@ impl LogMachine {
             let mut summary = QueueSummary::new(String::from_utf8_lossy(name).into_owned());
             summary.delayed = topic.schedule.count();
             topic.groups.summarize(&mut summary, topic.bounds());
+            if topic.is_reserved() {
+                summary.waiting = topic.groups.jobs_below(topic.next, topic.bounds());
+            }
             let is_unclaimed = topic.queue.options.until_consumed && topic.has_unclaimed();
             let stops = [
                 (is_queue && topic.is_full(), StopReason::Full),
@@ -309,7 +315,7 @@ impl LogMachine {
             }
             (offset, _) => topic.groups.report(offset?, key_hash, topic.bounds(), ahead),
         };
-        Some(JobReport { topic_id: topic.id, place, ..report })
+        Some(JobReport { state, topic_id: topic.id, place, ..report })
     }
 
     fn report_with(
@@ -336,7 +342,9 @@ fn state_of(topic: &TopicState, place: JobPlace, key_hash: u64) -> Option<JobSta
         // A restored topic does not know the ids of the scheduled records that it has appended.
         (None, _) => Some(JobState::Done),
         (Some(offset), _) if offset < topic.end() => {
-            Some(topic.groups.state_of(offset, key_hash, topic.bounds()))
+            let state = topic.groups.state_of(offset, key_hash, topic.bounds());
+            let waits = state == JobState::Done && topic.is_reserved() && offset >= topic.first;
+            Some(if waits { JobState::Waiting } else { state })
         }
         (Some(_), _) => None,
     }
@@ -351,6 +359,10 @@ fn next_place(topic: &TopicState, state: JobState, from: JobPlace) -> Option<Job
     match (state, from) {
         (JobState::Done, _) => None,
         (JobState::Cancelled, _) => topic.groups.cancelled(from).next().map(|(place, _)| place),
+        (JobState::Waiting, JobPlace::Offset(from)) if topic.is_reserved() => {
+            let offset = Some(from.max(topic.first)).filter(|it| *it < topic.next);
+            offset.map(JobPlace::Offset).or_else(|| scheduled(0))
+        }
         (_, JobPlace::Offset(from)) => {
             let offset = topic.groups.next_candidate(state, from, topic.bounds());
             offset.map(JobPlace::Offset).or_else(|| scheduled(0))

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use super::TopicState;
 use crate::codec::{Name, Wire};
 use crate::control::MARK;
-use crate::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
+use crate::log::jobs::RESERVATION;
+use crate::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus, TopicOptions};
 use crate::subjects::SubjectIndex;
 
 /// A topic with a subject index is not compacted for less garbage than this.
@@ -58,6 +59,22 @@ pub struct PinnedQueue {
 }
 
 impl TopicState {
+    /// Whether it keeps its jobs for its first worker, whatever other consumer groups have read.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.cursors.contains_key(RESERVATION.as_bytes())
+    }
+
+    /// Whether it is nothing but what the creation of a consumer group has made.
+    pub(crate) fn has_only_groups(&self) -> bool {
+        !self.groups.is_empty()
+            && self.end() == 0
+            && self.options == TopicOptions::default()
+            && self.queue.options == QueueOptions::default()
+            && self.cursors.is_empty()
+            && self.subjects.is_none()
+            && self.origin.is_none()
+    }
+
     /// Whether the topic rejects appends.
     pub(crate) fn is_full(&self) -> bool {
         if let Some(index) = &self.subjects {

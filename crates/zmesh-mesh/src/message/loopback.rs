@@ -44,7 +44,7 @@ impl<T> Core<T> {
             return Err((ticket, RequestError::Full { peer }));
         }
         let load = self.requests.own_load.clone();
-        let request = self.start_request(now, LOOPBACK, (peer, load), timeout, ticket)?;
+        let request = self.start_request(now, LOOPBACK, peer, load, timeout, ticket)?;
         self.deliver_to_itself(request, Some(now + timeout), message);
         Ok(request)
     }

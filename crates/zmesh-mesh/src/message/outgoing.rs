@@ -35,11 +35,11 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return self.request_itself(now, message, timeout, ticket);
         }
-        let (peer, route) = match self.route_request(now, to, message) {
+        let (peer, load, route) = match self.route_request(now, to, message) {
             Ok(found) => found,
             Err(error) => return Err((ticket, error)),
         };
-        let request = self.start_request(now, route, peer, timeout, ticket)?;
+        let request = self.start_request(now, route, peer, load, timeout, ticket)?;
         self.links.push_request(now, route, request, Some(timeout), message);
         self.silence.sent(now);
         Ok(request)
@@ -51,11 +51,13 @@ impl<T> Core<T> {
         &mut self,
         now: Time,
         route: Route,
-        (peer, _load): (NodeId, PeerLoad),
+        peer: NodeId,
+        load: PeerLoad,
         timeout: Duration,
         ticket: T,
     ) -> Result<RequestId, (T, RequestError)> {
-        let request = OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout, _load };
+        let request =
+            OpenRequest { caller: RequestOrigin::Local(ticket), peer, timeout, _load: load };
         let started = self.requests.start(now, route, request);
         started.map_err(|refused| match refused.caller {
             RequestOrigin::Local(ticket) => (ticket, RequestError::Full { peer: refused.peer }),
@@ -77,7 +79,7 @@ impl<T> Core<T> {
         now: Time,
         to: &str,
         message: Message<'_>,
-    ) -> Result<((NodeId, PeerLoad), Route), RequestError> {
+    ) -> Result<(NodeId, PeerLoad, Route), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
@@ -91,7 +93,7 @@ impl<T> Core<T> {
         if !self.links.has_capacity(route, message) || !self.requests.has_capacity() {
             return Err(RequestError::Full { peer });
         }
-        Ok(((peer, load), route))
+        Ok((peer, load, route))
     }
 
     /// Sends a tick to the peer `to`.

@@ -13,7 +13,6 @@ mod joined;
 pub(crate) mod policy;
 pub(crate) mod receipt;
 mod recent;
-mod reservation;
 pub(crate) mod worker;
 
 use zmesh_commands::log::consumers::failure::shortened;

@@ -102,7 +102,7 @@ async fn unattended(topic: Topic) -> Vec<String> {
     let mut remarks = Vec::new();
     if health.unclaimed > 0 {
         let jobs = counted(health.unclaimed, "job");
-        remarks.push(format!("warning: queue {name} has {jobs} and no consumer group"));
+        remarks.push(format!("warning: queue {name} has {jobs} and no consumer group of workers"));
     }
     for health in health.groups.iter().filter(|it| it.unattended > 0) {
         let group = &health.status.name;

@@ -111,7 +111,6 @@ impl ConsumerBuilder {
         }
         // Consumer ids are valid in one cluster only; another cluster requires a new join.
         let group = group.pinned().await?;
-        group.let_workers_precede().await?;
         let (member, options) = join(&group, &name).await?;
         let (out, buffer) = mpsc::channel(BATCH_MAX);
         let (leaves, left) = watch::channel(None);

@@ -35,7 +35,6 @@ impl Group {
     ) -> Result<(), GroupError> {
         let group = self.name().to_owned();
         let options = options.normalized();
-        self.let_workers_precede().await?;
         if policy == GroupPolicy::default() {
             return self.command(CreateGroup { group, start, options }).await;
         }

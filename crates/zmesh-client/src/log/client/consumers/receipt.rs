@@ -148,7 +148,6 @@ impl Group {
     async fn join_unless_deleted(&self, name: &str) -> Result<u64, GroupError> {
         let group = self.name().to_owned();
         let name = name.to_owned();
-        self.let_workers_precede().await?;
         Ok(self.command(JoinUnlessDeleted { group, name }).await?.0)
     }
 
