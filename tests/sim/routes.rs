@@ -446,6 +446,44 @@ fn outage_of_two_seconds_fails_no_call() {
     }
 }
 
+/// Both paths to the server are suspended: the relay's link to it, and the caller's to the other service.
+#[test]
+fn outage_behind_a_relay_fails_no_call() {
+    for seed in 0..6 {
+        simulate(async {
+            let world = World::empty(seed, RouteKind::Direct);
+            world.start_relay(1);
+            let other = world.start("other", &[], |it| it.bind(address(10)).connect(address(1)));
+            let server = world.start("server", &[], |it| it.connect(address(1)));
+            let caller = world.start("caller", &[], |it| it.connect(address(1)));
+            let work = async |_: Peer, step: u32| {
+                sleep(SECOND / 5).await;
+                Ok::<_, HandlerError>(step)
+            };
+            server.serve("work", work).unwrap();
+            other.serve("other", work).unwrap();
+            sleep(SECOND * 5).await;
+            let outage = async {
+                sleep(SECOND).await;
+                world.machine("caller").stall(other.incarnation(), SECOND * 5);
+                world.machine("other").stall(caller.incarnation(), SECOND * 5);
+                sleep(SECOND * 3 / 2).await;
+                // The route through it then comes later than the withdrawal of the direct one.
+                world.machine("other").lag(Duration::from_millis(60 * seed));
+                world.machine("server").stall(world.node("n1").incarnation(), SECOND * 3);
+                world.machine("n1").stall(server.incarnation(), SECOND * 3);
+            };
+            let call = async |step| {
+                sleep(SECOND / 20 * step).await;
+                let subject = if step % 2 == 0 { "work" } else { "other" };
+                caller.call::<_, u32>(subject, &step).timeout(SECOND * 20).await.err()
+            };
+            let ((), errors) = tokio::join!(outage, join_all((0..200).map(call)));
+            assert_eq!(Vec::from_iter(errors.into_iter().flatten()), [], "seed {seed}");
+        });
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn outage_at_the_first_publication_loses_nothing() {
     let world = World::empty(0, RouteKind::Direct);

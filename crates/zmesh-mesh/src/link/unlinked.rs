@@ -4,6 +4,8 @@
 pub(crate) mod causes;
 pub(crate) mod isolation;
 
+use std::time::Duration;
+
 use zmesh_base::Time;
 use zmesh_transport::__private::KEY_NOT_ALLOWED;
 use zmesh_transport::transport::{Address, Report, Route};
@@ -14,6 +16,9 @@ use crate::core::Core;
 use crate::event::Event;
 use crate::event::unlinked::Unlinked;
 use crate::wire::handshake::RefuseReason;
+
+/// How soon a call notices that a node which has lost its route is gone.
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<T> Core<T> {
     /// Handles one transport report.
@@ -46,6 +51,9 @@ impl<T> Core<T> {
         let starting = self.isolation.linking_until(now, &self.discovery);
         if let Some(until) = starting.or_else(|| self.awaits_unreached(now)) {
             return Some(until);
+        }
+        if self.tunnels.awaits_route(now) {
+            return Some(now + ROUTE_CHECK_INTERVAL);
         }
         let (node, until) = self.unreached.rerouting(now)?;
         let is_missing = self.peers.first_hop(node.as_str()).is_none();

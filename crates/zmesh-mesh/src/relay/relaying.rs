@@ -165,7 +165,9 @@ impl<T> Core<T> {
         let is_last = next == to;
         let is_meant = |link| !is_last || self.joined_as(link) == Some(packet.to.incarnation);
         let Some((next, link)) = self.peers.route(next).filter(|(_, link)| is_meant(*link)) else {
-            let kind = if is_last { PacketKind::Gone } else { PacketKind::Broken };
+            // A suspended link may soon work again.
+            let is_gone = is_last && !self.links.suspended().any(is_meant);
+            let kind = if is_gone { PacketKind::Gone } else { PacketKind::Broken };
             return Err((kind, format!("{to} is not reachable from here")));
         };
         let may_speak = if packet.is_local {

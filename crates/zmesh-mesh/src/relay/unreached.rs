@@ -13,7 +13,7 @@ use crate::discovery::TARGETS_MAX;
 const DIAL_WAIT: Duration = Duration::from_millis(600);
 const DIAL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long it may take to get a route to a node whose link has gone silent.
-const REROUTE_WAIT: Duration = Duration::from_secs(3);
+pub(super) const REROUTE_WAIT: Duration = Duration::from_secs(3);
 /// A node that neither gossip nor a relay has named for this long is gone. Lists can be a minute apart.
 const GONE_AFTER: Duration = Duration::from_secs(90);
 

@@ -12,6 +12,7 @@ use zmesh_transport::transport::{LinkId, Route};
 use super::window::Window;
 use super::wire::{Endpoint, Packet, PacketKind, Path, WindowCounts};
 use crate::link::table::millis;
+use crate::relay::unreached::REROUTE_WAIT;
 use crate::rights::permissions::Behalf;
 
 /// Set in the id of a tunnel, and in that of no dialed link.
@@ -222,6 +223,14 @@ impl Tunnels {
             return None;
         }
         Some((&tunnel.peer, route_of(tunnel.own.id)))
+    }
+
+    /// Whether a node of this site has just lost its last route, and is not known to be gone.
+    pub(crate) fn awaits_route(&self, now: Time) -> bool {
+        self.all.values().any(|tunnel| {
+            let is_recent = tunnel.asked.is_none_or(|asked| now < asked + REROUTE_WAIT);
+            tunnel.is_dialed && tunnel.is_local && tunnel.paths.is_empty() && is_recent
+        })
     }
 
     /// The link on which messages to a node leave, and the number of their relays.
