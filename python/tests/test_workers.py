@@ -165,12 +165,13 @@ def test_hopeless_job_is_not_retried(node: zmesh.Node) -> None:
 
 
 def test_retries_stand_beside_the_handler(node: zmesh.Node) -> None:
-    def fail(job: zmesh.Delivery) -> None:
-        raise IndexError
-
     for tries in (3, 2):
+
+        @zmesh.handler("retried", tries=tries, backoff=zmesh.Backoff(0.01))
+        def failing(job: zmesh.Delivery) -> None:
+            raise IndexError
+
         job = node.queue("retried").enqueue()
-        failing = zmesh.handler("retried", tries=tries, backoff=zmesh.Backoff(0.01))(fail)
         with node.worker(failing), pytest.raises(zmesh.Error, match="IndexError"):
             job.result(30)
         assert job.status().tries == tries
