@@ -84,10 +84,13 @@ impl JobHandle {
         outcome.map_err(|_| half_cancelled(last_error))
     }
 
-    /// Whether the log has it as cancelled.
+    /// Whether it is cancelled for good. The log alone may have a cancellation that a commit has preceded.
     #[internal]
     pub(crate) async fn is_cancelled(&self) -> Result<bool, Error> {
-        Ok(self.report(false).await?.is_some_and(|it| it.state == JobState::Cancelled))
+        match self.report(false).await?.filter(|it| it.state == JobState::Cancelled) {
+            Some(report) => Ok(self.jobs.is_old(&report) || self.jobs.has_key(&report).await?),
+            None => Ok(false),
+        }
     }
 
     /// Has a member decide between the cancellation and the attempts so far, if there were any.
@@ -148,19 +151,18 @@ impl Jobs {
         let Some(report) = report.filter(|it| it.state == JobState::Cancelled) else {
             return Ok(false);
         };
-        let age = self.topic.unix_ms().saturating_sub(report.time.unwrap_or(0));
-        if Duration::from_millis(age) > KEY_TTL / 2 {
+        if self.is_old(&report) {
             return Ok(true);
         }
         let id = report.topic_id;
-        let key = format!("{RESULT_PREFIX}{}/{offset}.cancelled", self.topic.name());
+        let key = self.cancellation_key(offset);
         let txn = OutboxTxn::from(self.kv.txn())
             .then(Operation::set(key.clone(), id.to_string()))
-            .then_expire(key.clone(), Some(KEY_TTL));
+            .then_expire(key, Some(KEY_TTL));
         let groups = self.topic.groups().await?.into_iter().take(OUTPUTS_MAX);
         let claims = groups.map(|it| Claim::of_offset(self.topic.group(it.name), offset));
         if !claims.fold(txn, OutboxTxn::then_claim).await?.was_processed
-            || self.kv.get(key).await?.is_some_and(|it| it.value == id.to_string())
+            || self.has_key(&report).await?
         {
             return Ok(true);
         }
@@ -178,6 +180,23 @@ impl Jobs {
         let withdraw = RestoreJobNotes { topic, id, group, start: 0, notes: vec![done] };
         request::command(&client, withdraw).await?;
         Ok(false)
+    }
+
+    /// Whether it is too late to withdraw a cancellation, because its key may expire meanwhile.
+    fn is_old(&self, cancelled: &JobReport) -> bool {
+        let age = self.topic.unix_ms().saturating_sub(cancelled.time.unwrap_or(0));
+        Duration::from_millis(age) > KEY_TTL / 2
+    }
+
+    /// Whether the store has decided for a cancellation. A recreated topic has another id.
+    async fn has_key(&self, cancelled: &JobReport) -> Result<bool, Error> {
+        let Some(offset) = cancelled.offset else { return Ok(false) };
+        let found = self.kv.get(self.cancellation_key(offset)).await?;
+        Ok(found.is_some_and(|it| it.value == cancelled.topic_id.to_string()))
+    }
+
+    fn cancellation_key(&self, offset: u64) -> String {
+        format!("{RESULT_PREFIX}{}/{offset}.cancelled", self.topic.name())
     }
 }
 
