@@ -151,9 +151,6 @@ impl Jobs {
         let Some(report) = report.filter(|it| it.state == JobState::Cancelled) else {
             return Ok(false);
         };
-        if self.is_old(&report) {
-            return Ok(true);
-        }
         let id = report.topic_id;
         let key = self.cancellation_key(offset);
         let txn = OutboxTxn::from(self.kv.txn())
@@ -162,6 +159,7 @@ impl Jobs {
         let groups = self.topic.groups().await?.into_iter().take(OUTPUTS_MAX);
         let claims = groups.map(|it| Claim::of_offset(self.topic.group(it.name), offset));
         if !claims.fold(txn, OutboxTxn::then_claim).await?.was_processed
+            || self.is_old(&report)
             || self.has_key(&report).await?
         {
             return Ok(true);
