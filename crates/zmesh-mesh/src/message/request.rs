@@ -257,7 +257,7 @@ impl Future for InFlight {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.receiver).poll(cx));
-        Poll::Ready(result.unwrap_or(Err(RequestError::Stopped)).and_then(undecoded))
+        Poll::Ready(result.map_err(|_| RequestError::Stopped)?.and_then(undecoded))
     }
 }
 

@@ -644,10 +644,11 @@ fn time_left_of(milliseconds: u32) -> Option<Duration> {
 
 /// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1,
 /// because 0 means no limit.
+#[inline]
 fn whole_milliseconds(time_left: Duration) -> u32 {
+    let seconds = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
     let fraction = time_left.subsec_nanos().div_ceil(1_000_000);
-    let milliseconds = (u128::from(time_left.as_secs()) * 1_000 + u128::from(fraction)).max(1);
-    u32::try_from(milliseconds).unwrap_or(u32::MAX)
+    seconds.saturating_mul(1_000).saturating_add(fraction).max(1)
 }
 
 #[cfg(test)]

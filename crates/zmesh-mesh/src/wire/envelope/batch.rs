@@ -78,9 +78,7 @@ impl Draft {
         let content = entry.subject.len() + entry.headers.len() + entry.payload.len() + tail.len();
         let fits = self.bytes.len() + FOLLOWER_BYTES_MAX + content <= SHARED_BYTES_MAX
             && self.messages < MESSAGES_MAX;
-        // The receiver would count the time since the first message against a deadline.
-        let is_timely = next.time_left.is_none() || next.sent_ms == self.sent_ms;
-        if !(fits && is_timely && next.kind == self.kind && self.kind.has_batches()) {
+        if !(fits && next.kind == self.kind && self.kind.has_batches()) {
             return false;
         }
         if self.messages == 1 {
@@ -91,8 +89,11 @@ impl Draft {
             self.bytes.extend_from_slice(&next.request.0.to_le_bytes());
         }
         if self.kind == Kind::Request {
-            self.bytes
-                .extend_from_slice(&next.time_left.map_or(0, whole_milliseconds).to_le_bytes());
+            // The receiver counts every deadline from the time of the first message.
+            let later_ms = next.sent_ms.wrapping_sub(self.sent_ms).cast_signed();
+            let since_first =
+                |left| whole_milliseconds(left).saturating_add_signed(later_ms).max(1);
+            self.bytes.extend_from_slice(&next.time_left.map_or(0, since_first).to_le_bytes());
         }
         entry.put(tail.len(), &mut self.bytes);
         self.bytes.extend_from_slice(tail);
@@ -285,6 +286,25 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn request_keeps_its_deadline_in_a_batch_of_another_time(
+            first_ms: u32,
+            later_ms in -50..5_000_i32,
+            left_ms in 51..100_000_u32,
+        ) {
+            let content = ("a".to_owned(), None, Vec::new(), Some(left_ms), false);
+            let (request, headers) = outgoing(Kind::Request, 0, &content);
+            let mut draft = Draft::new(&Outgoing { sent_ms: first_ms, ..request }, &headers, &[]);
+            let sent_ms = first_ms.wrapping_add_signed(later_ms);
+            let (follower, _) = outgoing(Kind::Request, 1, &content);
+            let follower = Outgoing { sent_ms, ..follower };
+            prop_assert!(draft.append(&follower, &headers, &[]));
+
+            let (received, _) = read(draft.finish(&[])).unwrap().pop().unwrap();
+            let deadline = received.sent_ms.wrapping_add(whole_milliseconds(received.time_left.unwrap()));
+            prop_assert_eq!(deadline, sent_ms.wrapping_add(left_ms));
+        }
+
         #[test]
         fn messages_of_a_batch_equal_those_sent_alone(
             kind in prop::sample::select(&[Kind::Request, Kind::Reply, Kind::Tick]),
