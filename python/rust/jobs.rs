@@ -1,13 +1,15 @@
 //! Shell: Typed jobs, their results, and periodic jobs.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::prelude::*;
 use zmesh::ErrorCode;
-use zmesh::jobs::{self, JobStatus, PeriodicStatus, Timing};
+use zmesh::jobs::Prepared;
+use zmesh::jobs::{self, BatchProgress, Enqueue, JobStatus, PeriodicStatus, Rate, Timing};
+use zmesh::kv::Kv;
 use zmesh::log::groups::Group;
-use zmesh_client::internals::*;
-use zmesh_client::jobs::{RetryPolicy, workers_of};
+use zmesh_client::jobs::{QueuePolicy, workers_of};
+use zmesh_commands::log::consumers::JobPolicy;
 use zmesh_commands::log::typed::split as split_job_payload;
 
 use crate::convert::{Once, Seconds, seconds};
@@ -19,34 +21,125 @@ use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
 
+/// How much longer than its timeout a wait for a result may take, to learn why the job is late.
+const REASON_TIME: Duration = Duration::from_millis(250);
+
 /// The jobs of one topic.
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct TopicJobs {
     jobs: Owned<jobs::Jobs>,
+    clients: Owned<(Kv, zmesh::log::Log)>,
     is_queue: bool,
 }
 
-/// One of the queues of a worker, with its consumer group, its time limit, its priority, its attempts
-/// and its backoff.
-type LaneRow =
-    (Py<TopicJobs>, Option<String>, Option<Seconds>, i32, Option<Unsigned<u32>>, Option<Backoff>);
+/// One of the queues of a worker, with its consumer group, its time limit, its priority and its policy.
+type LaneRow = (Py<TopicJobs>, Option<String>, Option<Seconds>, i32, Policy);
 
-/// The fields of a `zmesh.JobStatus`, with the payload and the result encoded.
+/// A `zmesh._lanes.Policy`.
+#[derive(FromPyObject)]
+struct Policy {
+    tries: Option<Unsigned<u32>>,
+    backoff: Option<Backoff>,
+    rate: Option<RateRow>,
+    key_rate: Option<RateRow>,
+    key_concurrency: Option<Unsigned<u32>>,
+    has_hook: bool,
+}
+
+/// A `zmesh.Rate`.
+#[derive(FromPyObject)]
+struct RateRow {
+    jobs: Unsigned<u32>,
+    per: Seconds,
+}
+
+/// A `zmesh._jobs.NewJobs`: the arguments of one call that enqueues.
+#[derive(FromPyObject)]
+pub(crate) struct NewJobs {
+    queue: String,
+    records: Vec<NewRecord>,
+    keep_result: Seconds,
+    once: Option<Once>,
+    after: Option<Seconds>,
+    at: Option<Seconds>,
+    id: Option<String>,
+    /// The queue and the record of the job that follows them.
+    follower: Option<(String, NewRecord)>,
+}
+
+/// Jobs that are about to be enqueued.
+enum Enqueueing {
+    One(Enqueue),
+    Many(Enqueue<Vec<jobs::JobHandle>>),
+}
+
+/// The fields of a `zmesh.JobStatus`: its id, state, tries, worker, error and traceback; its times; and
+/// its payload and result, encoded.
 type JobRow = (
-    String,
-    &'static str,
-    u32,
-    Option<f64>,
-    Option<String>,
-    Option<String>,
-    Option<String>,
-    Option<Data>,
-    Option<Data>,
+    (String, &'static str, u32, Option<String>, Option<String>, Option<String>),
+    [Option<f64>; 3],
+    [Option<Data>; 2],
 );
 
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
     (String, Option<f64>, Option<String>, Option<String>, bool, Option<f64>, u64, u64, u64);
+
+impl From<Policy> for QueuePolicy {
+    fn from(it: Policy) -> Self {
+        let rate = |it: RateRow| Rate::new(it.jobs.0, it.per.0);
+        let jobs = JobPolicy {
+            rate: it.rate.map(rate),
+            key_rate: it.key_rate.map(rate),
+            key_concurrency: it.key_concurrency.map(|it| it.0),
+            announces_deaths: it.has_hook,
+        };
+        Self { tries: it.tries.map(|it| it.0), backoff: it.backoff.map(|it| it.0), jobs }
+    }
+}
+
+impl NewJobs {
+    /// Makes the jobs ready for a transaction.
+    pub(crate) async fn prepare(self, kv: &Kv, log: &zmesh::log::Log) -> Result<Prepared, Failure> {
+        Ok(match self.enqueueing(kv, log)? {
+            Enqueueing::One(job) => job.prepare().await?,
+            Enqueueing::Many(jobs) => jobs.prepare().await?,
+        })
+    }
+
+    fn enqueueing(mut self, kv: &Kv, log: &zmesh::log::Log) -> Result<Enqueueing, Failure> {
+        let queue = |name: &str| jobs::Jobs::of(kv, &log.topic(name)).into_queue();
+        let mut records = Vec::from_iter(self.records.drain(..).map(|it| it.0));
+        let own = queue(&self.queue);
+        if let Some((name, NewRecord(follower))) = self.follower.take() {
+            let batch = own.enqueue_records(records).keep_result(self.keep_result.0);
+            // The caller follows the batch through that job, so it has a status in any case.
+            let follower = queue(&name).enqueue_record(follower);
+            let follower = if self.keep_result.0.is_zero() {
+                follower
+            } else {
+                follower.keep_result(self.keep_result.0)
+            };
+            let job = batch.then(follower);
+            return Ok(Enqueueing::One(self.once.into_iter().fold(job, |it, key| it.once(key.0))));
+        }
+        Ok(match self.id.take().and_then(|id| Some((id, records.pop()?))) {
+            Some((id, record)) => {
+                Enqueueing::One(self.with_options(own.enqueue_record(record).id(id))?)
+            }
+            None => Enqueueing::Many(self.with_options(own.enqueue_records(records))?),
+        })
+    }
+
+    fn with_options<H>(self, jobs: Enqueue<H>) -> Result<Enqueue<H>, Failure> {
+        let far = || Failure::new(ErrorCode::InvalidPayload, "the time is too far ahead");
+        let at = self.at.map(|it| UNIX_EPOCH.checked_add(it.0).ok_or_else(far)).transpose()?;
+        let jobs = jobs.keep_result(self.keep_result.0);
+        let jobs = self.after.into_iter().fold(jobs, |it, delay| it.after(delay.0));
+        let jobs = at.into_iter().fold(jobs, Enqueue::at);
+        Ok(self.once.into_iter().fold(jobs, |it, key| it.once(key.0)))
+    }
+}
 
 impl TopicJobs {
     fn run<F, T>(&self, call: impl FnOnce(jobs::Jobs) -> F) -> PyResult<Operation>
@@ -58,12 +151,12 @@ impl TopicJobs {
     }
 
     /// The consumer group of its workers. That of a queue needs no name.
-    async fn workers(&self, name: Option<String>, retries: RetryPolicy) -> Result<Group, Failure> {
+    async fn workers(&self, name: Option<String>, policy: QueuePolicy) -> Result<Group, Failure> {
         let stopped = |_| Failure::new(ErrorCode::ShuttingDown, "the node is closed");
         let jobs = self.jobs.get().map_err(stopped)?.clone();
         match name {
             Some(name) if !self.is_queue => Ok(jobs.topic().group(name)),
-            name => Ok(workers_of(&jobs, name.as_deref(), retries).await?),
+            name => Ok(workers_of(&jobs, name.as_deref(), policy).await?),
         }
     }
 }
@@ -81,11 +174,11 @@ impl TopicJobs {
     ) -> PyResult<Operation> {
         let groups = async move {
             let mut groups = Vec::new();
-            for (jobs, group, time_limit, priority, tries, backoff) in lanes {
-                let retries =
-                    RetryPolicy { tries: tries.map(|it| it.0), backoff: backoff.map(|it| it.0) };
-                let group = jobs.get().workers(group, retries).await?;
-                groups.push(ServedGroup { group, time_limit: time_limit.map(|it| it.0), priority });
+            for (jobs, group, time_limit, priority, policy) in lanes {
+                let has_hook = policy.has_hook;
+                let group = jobs.get().workers(group, policy.into()).await?;
+                let time_limit = time_limit.map(|it| it.0);
+                groups.push(ServedGroup { group, time_limit, priority, has_hook });
             }
             Ok(groups)
         };
@@ -101,41 +194,88 @@ impl TopicJobs {
         is_queue: bool,
     ) -> PyResult<Self> {
         let kv = timeout.iter().fold(store.kv.get()?.clone(), |kv, it| kv.with_timeout(it.0));
-        let jobs = jobs::Jobs::of(&kv, &within(log.log.get()?, timeout).topic(topic));
+        let timed = within(log.log.get()?, timeout);
+        let jobs = jobs::Jobs::of(&kv, &timed.topic(topic));
         let jobs = if is_queue { jobs.into_queue() } else { jobs };
-        Ok(Self { jobs: Owned::new(log.log.engine(), jobs), is_queue })
-    }
-
-    /// Returns the ids of the jobs.
-    fn enqueue(
-        &self,
-        records: Vec<NewRecord>,
-        keep: Seconds,
-        once: Option<Once>,
-        after: Option<Seconds>,
-        at: Option<Seconds>,
-    ) -> PyResult<Operation> {
-        let far = || Failure::new(ErrorCode::InvalidPayload, "the time is too far ahead");
-        let at = at.map(|it| UNIX_EPOCH.checked_add(it.0).ok_or_else(far)).transpose()?;
-        self.run(|jobs| async move {
-            let enqueue = jobs
-                .enqueue_records(records.into_iter().map(|it| it.0).collect())
-                .keep_result(keep.0);
-            let enqueue = after.into_iter().fold(enqueue, |it, delay| it.after(delay.0));
-            let enqueue = at.into_iter().fold(enqueue, jobs::Enqueue::at);
-            let handles = once.into_iter().fold(enqueue, |it, key| it.once(key.0)).await?;
-            Ok(Vec::from_iter(handles.iter().map(jobs::JobHandle::id)))
+        let engine = log.log.engine();
+        Ok(Self {
+            jobs: Owned::new(engine, jobs),
+            clients: Owned::new(engine, (kv, timed)),
+            is_queue,
         })
     }
 
+    /// Returns the id of each job, and whether it is a duplicate.
+    fn enqueue(&self, new: NewJobs) -> PyResult<Operation> {
+        let (kv, log) = self.clients.get()?;
+        let enqueueing = new.enqueueing(kv, log)?;
+        self.run(|_| async move {
+            let handles = match enqueueing {
+                Enqueueing::One(job) => vec![job.await?],
+                Enqueueing::Many(jobs) => jobs.await?,
+            };
+            Ok(Vec::from_iter(handles.iter().map(|job| (job.id(), job.is_duplicate()))))
+        })
+    }
+
+    /// Acknowledges a job with its result.
     fn complete(&self, delivery: &Delivery, result: Data) -> PyResult<Operation> {
         let jobs = self.jobs.get()?.clone();
-        delivery
-            .with_job(|job| async move { Ok(jobs.complete(job.take().await?, result.0).await?) })
+        delivery.with_job(|job| async move {
+            let delivery = job.take().await?;
+            match job.completion.clone() {
+                Some(completion) => Ok(completion.commit(&jobs, delivery, result.0).await?),
+                None => Ok(delivery.ack().await?),
+            }
+        })
+    }
+
+    /// The same for a job that its handler has acknowledged.
+    fn finish(&self, delivery: &Delivery, result: Option<Data>) -> PyResult<Operation> {
+        let jobs = self.jobs.get()?.clone();
+        delivery.with_job(|job| async move {
+            let Some(completion) = job.completion.clone() else { return Ok(()) };
+            Ok(completion.finish(&jobs, result.map(|it| it.0)).await?)
+        })
     }
 
     fn result(&self, id: String, wait: Seconds) -> PyResult<Operation> {
-        self.run(|jobs| async move { Ok(Data(jobs.job(&id)?.result_bytes(wait.0).await?)) })
+        self.run(|jobs| async move {
+            let job = jobs.job(&id)?;
+            let timeout = match job.result_bytes(wait.0).await {
+                Err(timeout @ jobs::Error::Timeout(_)) => timeout,
+                result => return Ok(Data(result?)),
+            };
+            // A caller that checks once has no use for the reason.
+            let status =
+                (!wait.0.is_zero()).then(|| tokio::time::timeout(REASON_TIME, job.status()));
+            let failure = match status {
+                Some(status) => status.await.ok().and_then(|it| it.ok()?.failure),
+                None => None,
+            };
+            let Some(failure) = failure else { return Err(timeout.into()) };
+            let message = format!("{timeout}; its last attempt has failed: {}", failure.error);
+            let failure = Failure::new(timeout.code(), message).effect(timeout.effect());
+            Err(failure.retry(true).next_step("wait again, or fix the cause and requeue the job"))
+        })
+    }
+
+    fn stop(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { Ok(jobs.job(&id)?.stop().await?) })
+    }
+
+    /// The counts of the batch that a job follows.
+    fn progress(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move {
+            let BatchProgress { total, waiting, running, retrying, done, dead, cancelled, .. } =
+                jobs.job(&id)?.batch().await?.progress().await?;
+            Ok([total, waiting, running, retrying, done, dead, cancelled])
+        })
+    }
+
+    /// The jobs of that batch.
+    fn batch(&self, id: String) -> PyResult<Operation> {
+        self.run(|jobs| async move { batch_rows(jobs.job(&id)?.batch().await?).await })
     }
 
     fn status(&self, id: String) -> PyResult<Operation> {
@@ -144,10 +284,6 @@ impl TopicJobs {
 
     fn cancel(&self, id: String) -> PyResult<Operation> {
         self.run(|jobs| async move { Ok(jobs.job(&id)?.cancel().await?) })
-    }
-
-    fn is_cancelled(&self, id: String) -> PyResult<Operation> {
-        self.run(|jobs| async move { Ok(jobs.job(&id)?.is_cancelled().await?) })
     }
 
     fn requeue(&self, id: String) -> PyResult<Operation> {
@@ -190,17 +326,16 @@ impl TopicJobs {
     }
 }
 
+pub(crate) async fn batch_rows(batch: jobs::Batch) -> Result<Vec<JobRow>, Failure> {
+    Ok(batch.jobs().await?.into_iter().map(job_row).collect())
+}
+
 fn job_row(it: JobStatus) -> JobRow {
+    let error = it.failure.map(|it| it.error);
     (
-        it.id,
-        it.state.name(),
-        it.tries,
-        it.time.map(seconds),
-        it.worker,
-        it.failure.map(|it| it.error),
-        it.traceback,
-        it.record.map(|it| Data(it.record.value)),
-        it.result.map(Data),
+        (it.id, it.state.name(), it.tries, it.worker, error, it.traceback),
+        [it.time, it.enqueued, it.started].map(|time| time.map(seconds)),
+        [it.record.map(|it| Data(it.record.value)), it.result.map(Data)],
     )
 }
 
@@ -229,6 +364,11 @@ fn row(it: PeriodicStatus) -> PeriodicRow {
 fn encode_job(value: &Bound<'_, PyAny>) -> PyResult<Data> {
     let encoded = jobs::encode(&Value::new(value));
     Ok(Data(encoded.map_err(|error| Failure::new(ErrorCode::InvalidPayload, error))?))
+}
+
+#[pyfunction]
+fn hook_queue(queue: &str, group: Option<&str>) -> String {
+    zmesh_client::jobs::hook_queue(queue, group)
 }
 
 /// Unless `as_value`, what is not MessagePack stays raw.
@@ -262,5 +402,6 @@ impl From<jobs::Error> for Failure {
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(decode_job, module)?)?;
     module.add_function(wrap_pyfunction!(encode_job, module)?)?;
+    module.add_function(wrap_pyfunction!(hook_queue, module)?)?;
     module.add_class::<TopicJobs>()
 }

@@ -142,6 +142,8 @@ features! {
     FinalCancellations = 8,
     /// New queues that keep their jobs for their first worker.
     ReservedQueues = 8,
+    /// Limits on jobs, announced deaths, stopped jobs, and jobs that are found by their tokens.
+    JobPipelines = 8,
 }
 
 impl Feature {

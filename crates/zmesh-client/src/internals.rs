@@ -1,6 +1,5 @@
 //! The methods of public types that only other crates of the workspace may call.
 
-pub use crate::jobs::cancel::JobHandleInternals as _;
 pub use crate::kv::client::KvInternals as _;
 pub use crate::kv::client::lock::kept::KvInternals as _;
 pub use crate::kv::client::lock::leased::KvInternals as _;
@@ -15,7 +14,7 @@ pub use crate::log::bookmark::BookmarkInternals as _;
 pub use crate::log::client::LogInternals as _;
 pub use crate::log::client::consumers::ages::TopicInternals as _;
 pub use crate::log::client::consumers::delivery::DeliveryInternals as _;
-pub use crate::log::client::consumers::policy::TopicInternals as _;
+pub use crate::log::client::consumers::policy::{GroupInternals as _, TopicInternals as _};
 pub use crate::log::client::consumers::receipt::{DeliveryInternals as _, GroupInternals as _};
 pub use crate::log::client::consumers::worker::job::JobInternals as _;
 pub use crate::log::client::lookup::TopicInternals as _;

@@ -2,30 +2,43 @@
 //!
 //! The page of `zmesh::jobs` describes it for users.
 
-pub(crate) mod cancel;
+mod batch;
+mod cancel;
+mod completion;
+mod deaths;
 mod enqueue;
 mod error;
 mod handler;
+mod held;
 mod id;
 mod listing;
+mod locate;
 mod moving;
 mod periodic;
+mod prepared;
 mod results;
 mod status;
+mod unique;
 mod worker;
 
+pub use batch::{Batch, BatchProgress, OpenJob};
 pub use cancel::serve_cancellations;
+pub use completion::Completion;
+pub use deaths::{DeadJob, announce_deaths, hook_queue};
 pub use enqueue::Enqueue;
 pub use error::Error;
+pub use held::Held;
 pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
-pub use results::{JobHandle, ResultKey};
+pub use prepared::Prepared;
+pub use results::JobHandle;
 pub use status::{JobStatus, payload_to_json};
-pub use worker::{QueueWorker, RetryPolicy, workers_of};
+pub use worker::{QueuePolicy, QueueWorker, workers_of};
 use zmesh_base::erased;
 pub use zmesh_commands::kv::command::schedules::{
     DUE_HEADER, MISSED_HEADER, PERIODIC_HEADER, Timing,
 };
+pub use zmesh_commands::log::consumers::Rate;
 pub use zmesh_commands::log::jobs::{JobState, QueueStop, QueueSummary, StopReason};
 use zmesh_commands::log::table::OpenQueue;
 pub use zmesh_commands::log::typed::{decode, encode};
@@ -69,6 +82,11 @@ impl Jobs {
         let Log { node, timeout, behalf, .. } = topic.log();
         let kv = Kv::new(node).with_timeout(*timeout);
         Self::of(&behalf.iter().cloned().fold(kv, |kv, it| kv.on_behalf_of(it)), topic)
+    }
+
+    /// Another queue, with the same timeouts and identity.
+    fn sibling(&self, name: impl Into<String>) -> Self {
+        Self::of(&self.kv, &self.topic.log().topic(name)).into_queue()
     }
 
     /// The topic.

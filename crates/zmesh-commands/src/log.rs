@@ -4,6 +4,7 @@ pub mod ancestry;
 pub mod batch;
 pub mod command;
 pub mod consumers;
+pub mod job_keys;
 pub mod jobs;
 pub mod name;
 pub mod options;

@@ -49,7 +49,8 @@ const QUEUES_VERSION: u32 = 3;
 const INDEXED_VERSION: u32 = 4;
 /// The version that adds the offsets and the ancestors of topics, and the states of jobs.
 const PLACES_VERSION: u32 = 5;
-/// The version that says which kind of client wrote each string. It needs feature level 8.
+/// The version that says which kind of client wrote each string, and has the limits and hooks of
+/// queues. It needs feature level 8.
 const WRITERS_VERSION: u32 = 6;
 /// The newest format version that can be read. [`Export`] writes the newest version that the
 /// cluster's feature level has.

@@ -9,8 +9,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use zmesh_commands::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
+pub(crate) use zmesh_commands::log::jobs::key_hash as hash;
 
 use crate::codec::{Name, Plain, Trailing, Wire};
+use crate::consumers::keys::SHARED_KEY;
 use crate::log::name::is_name;
 
 /// The encoding of the response to a query for a position: the lineage and the position, if any.
@@ -39,7 +41,7 @@ pub struct GroupPosition {
     /// The records that wait for no other, sorted.
     pub open: Vec<u64>,
     pub dead: Vec<DeadLetter>,
-    /// With ordering by key, sorted by key hash.
+    /// With ordering or limits by key, sorted by key hash.
     pub keys: Vec<KeyBacklog>,
     /// The number of records from `next` on that are done. Only earlier releases leave any.
     pub finished: u64,
@@ -89,11 +91,16 @@ impl GroupPosition {
 
     /// Whether the consumer group has still to finish the record with this offset and key.
     pub(crate) fn needs(&self, offset: u64, key: Option<&[u8]>) -> bool {
-        let backlog = |key| self.keys.binary_search_by_key(&hash(key), |it| it.hash).ok();
+        let backlog = self.keys.binary_search_by_key(&key.map_or(SHARED_KEY, hash), |it| it.hash);
         offset >= self.next
             || self.open.binary_search(&offset).is_ok()
             || self.dead.binary_search_by_key(&offset, |it| it.offset).is_ok()
-            || key.and_then(backlog).is_some_and(|at| self.keys[at].offsets.contains(&offset))
+            || backlog.is_ok_and(|at| self.keys[at].offsets.contains(&offset))
+    }
+
+    /// Whether records wait for the turn of their key, which needs feature level 8.
+    pub(crate) fn has_turns(&self) -> bool {
+        !self.policy.ordered_by_key && !self.keys.is_empty()
     }
 
     /// Whether it ends early, because it has no room for further unfinished records.
@@ -120,7 +127,7 @@ impl GroupPosition {
             && *next < u64::MAX / 4
             && are_distinct
             && are_backlogs
-            && (policy.ordered_by_key || keys.is_empty())
+            && (policy.ordered_by_key || keys.iter().all(|it| it.dead.is_none()))
             // The limits may have been lowered below what the consumer group holds.
             && delivered + dead.len() <= 2 * PENDING_MAX as usize
     }
@@ -130,13 +137,6 @@ impl GroupPosition {
 pub(crate) fn are_valid_with_index(options: &GroupOptions, policy: &GroupPolicy) -> bool {
     let options = GroupOptions { pending_max: options.pending_max.min(PENDING_MAX), ..*options };
     options.check().is_ok() && policy.check().is_ok()
-}
-
-/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change. It is at
-/// least 1, because 0 stands for a record without a key.
-pub(crate) fn hash(key: &[u8]) -> u64 {
-    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
-    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(1)
 }
 
 /// Scatters numbers, so that the changes of two versions do not cancel in their sum.

@@ -254,6 +254,7 @@ impl Host {
         zmesh_client::jobs::serve_cancellations(node)?;
         spawn_leader_task(&replicas[0], HistoryCutter::default);
         crate::scheduler::start(node, &replicas[0]);
+        crate::held_jobs::start(node, &replicas[0]);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
         let membership = Membership::start(node, &replicas[0], &replicas[1..], policies);
         let services = Vec::from_iter(Service::all(log_groups).zip(replicas.clone()));

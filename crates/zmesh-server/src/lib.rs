@@ -2,6 +2,7 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+mod held_jobs;
 pub mod host;
 pub mod internals;
 pub mod kv;

@@ -10,7 +10,7 @@ mod batches;
 mod queries;
 
 use bytes::Bytes;
-use zmesh_commands::log::jobs::topic_of_result;
+use zmesh_commands::log::jobs::{RESULT_PREFIX, owner_of_key};
 use zmesh_commands::restriction::{self, ByteAllowance, Restriction};
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
@@ -243,13 +243,13 @@ impl RightsCheck<'_, '_> {
         if is_internal(key) {
             self.administrator(Read, "the store's own rows")?;
         }
-        let (verb, name) = self.of_result(Read, key, &[Append, Consume]).unwrap_or((Read, key));
+        let (verb, name) = self.of_jobs(Read, key, &[Append, Consume]).unwrap_or((Read, key));
         self.inspection.require(verb, name)
     }
 
-    /// The right on a topic that stands in for the missing `verb` on the results of its jobs.
-    fn of_result<'k>(&self, verb: Verb, key: &'k [u8], by: &[Verb]) -> Option<(Verb, &'k [u8])> {
-        let topic = topic_of_result(key).filter(|_| !self.rights().allows(verb, key))?;
+    /// The right on a topic that stands in for the missing `verb` on the keys of its jobs.
+    fn of_jobs<'k>(&self, verb: Verb, key: &'k [u8], by: &[Verb]) -> Option<(Verb, &'k [u8])> {
+        let (_, topic) = owner_of_key(key).filter(|_| !self.rights().allows(verb, key))?;
         Some((*by.iter().find(|it| self.rights().allows(**it, topic))?, topic))
     }
 
@@ -257,7 +257,10 @@ impl RightsCheck<'_, '_> {
         if is_internal(key) {
             self.administrator(Write, "the store's own rows")?;
         }
-        let (verb, name) = self.of_result(Write, key, &[Consume]).unwrap_or((Write, key));
+        // A producer must not forge a result.
+        let is_result = key.starts_with(RESULT_PREFIX.as_bytes());
+        let by: &[_] = if is_result { &[Consume] } else { &[Append, Consume] };
+        let (verb, name) = self.of_jobs(Write, key, by).unwrap_or((Write, key));
         self.inspection.require(verb, name)?;
         // The mark of a mirror makes the keys with its prefix read-only.
         if let Some(prefix) = key.strip_prefix(MARKS) {

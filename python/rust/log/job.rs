@@ -14,7 +14,7 @@ use zmesh::ErrorCode;
 use zmesh::log::Stored;
 use zmesh::log::groups::{self, GroupError};
 use zmesh_client::internals::*;
-use zmesh_client::jobs::ResultKey;
+use zmesh_client::jobs::{Batch, Completion, DeadJob};
 use zmesh_client::log::Claim;
 use zmesh_commands::log::consumers::TIMEOUT_MAX;
 use zmesh_mesh::internals::*;
@@ -24,6 +24,7 @@ use super::rows::{Record, record};
 use crate::convert::Seconds;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
+use crate::jobs::batch_rows;
 use crate::operation::Operation;
 
 /// A record that is assigned to the consumer.
@@ -32,7 +33,9 @@ pub(crate) struct Job {
     id: String,
     tries: u32,
     pub(crate) claim: Claim,
-    result: Option<ResultKey>,
+    pub(crate) completion: Option<Completion>,
+    batch: Result<Batch, zmesh::jobs::Error>,
+    dead: Option<DeadJob>,
     /// `None` once it is settled.
     delivery: Mutex<Option<groups::Delivery>>,
     /// Whether Python has received it. If not, dropping it does not count as an attempt.
@@ -52,7 +55,9 @@ impl Job {
         let tries = delivery.tries;
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
-        let result = ResultKey::of(delivery.group().topic().name(), delivery.headers());
+        let completion = Completion::of(&delivery);
+        let batch = delivery.batch();
+        let dead = delivery.dead_job();
         let id = delivery.job_id();
         let claim = delivery.claim();
         let delivery = Some(delivery).into();
@@ -64,7 +69,9 @@ impl Job {
             id,
             tries,
             claim,
-            result,
+            completion,
+            batch,
+            dead,
             delivery,
             is_seen,
             has_started,
@@ -264,9 +271,20 @@ impl Delivery {
         })
     }
 
-    /// The key and the TTL of the result, if the producer wants one.
-    fn result_key(&self) -> PyResult<Option<(String, f64)>> {
-        Ok(self.0.get()?.0.result.clone().map(|it| (it.key, it.ttl.as_secs_f64())))
+    /// `None` if its acknowledgement is all that the job needs.
+    fn wants_result(&self) -> PyResult<Option<bool>> {
+        Ok(self.0.get()?.0.completion.as_ref().map(Completion::wants_result))
+    }
+
+    /// The jobs of the batch that it follows.
+    fn batch(&self) -> PyResult<Operation> {
+        let batch = self.0.get()?.0.batch.clone().map_err(Failure::from)?;
+        self.0.start(|_| batch_rows(batch))
+    }
+
+    /// In a hook, the id and the error of the job that has died.
+    fn dead(&self) -> PyResult<Option<(String, String)>> {
+        Ok(self.0.get()?.0.dead.clone().map(|it| (it.id, it.error)))
     }
 
     fn bury(&self) -> PyResult<Operation> {

@@ -13,6 +13,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use zmesh::log::groups::{self, Group};
 use zmesh_client::internals::*;
+use zmesh_client::jobs::announce_deaths;
 use zmesh_client::log::{WorkerLane, start_worker};
 use zmesh_mesh::internals::*;
 use zmesh_node::__private::{fail_job, job_lost};
@@ -32,6 +33,7 @@ pub(crate) struct ServedGroup {
     pub(crate) group: Group,
     pub(crate) time_limit: Option<Duration>,
     pub(crate) priority: i32,
+    pub(crate) has_hook: bool,
 }
 
 /// A worker that has joined.
@@ -147,8 +149,10 @@ impl Worker {
         let loans = AtomicU64::new(1);
         let lender = Lender { engine, node, loans, jobs: lend, overdue: expired, supervision };
         let lender = Arc::new(lender);
+        let announcing = lanes.iter().filter(|it| it.has_hook).map(|it| it.group.clone());
+        let announcing = Vec::from_iter(announcing);
         let lanes = lanes.into_iter().enumerate().map(|(lane, served)| {
-            let ServedGroup { group, time_limit, priority } = served;
+            let ServedGroup { group, time_limit, priority, .. } = served;
             let lender = Arc::clone(&lender);
             let handler = Arc::new(move |job| {
                 let lender = Arc::clone(&lender);
@@ -160,6 +164,7 @@ impl Worker {
             WorkerLane { group, handler, priority, time_limit, is_cancelled: false }
         });
         let worker = Arc::new(start_worker(name, concurrency, lanes.collect()).await?);
+        announcing.into_iter().for_each(|group| announce_deaths(group, &worker));
         if let Some(supervision) = &lender.supervision {
             lender.node.spawn(Arc::clone(supervision).follow(Arc::clone(&worker)));
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use zmesh::jobs::Prepared;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 use zmesh::{Effect, ErrorCode};
@@ -16,6 +17,7 @@ use crate::convert::Seconds;
 use crate::data::{Data, Unsigned};
 use crate::engine::Engine;
 use crate::error::Failure;
+use crate::jobs::NewJobs;
 use crate::log::{Delivery, Job, NewRecord};
 
 /// How long a transaction outlasts its timeout, so that a request that times out can give its reason.
@@ -68,9 +70,13 @@ pub(super) struct Operation {
 }
 
 enum Output {
-    Ack(Arc<Job>),
+    /// With the result of the job.
+    Ack(Arc<Job>, Option<Data>),
     Append(String, WithHeaders),
     Schedule(String, WithHeaders, DeliveryTime),
+    /// Until the transaction runs, and from then on.
+    Enqueue(Box<NewJobs>),
+    Prepared(Prepared),
 }
 
 impl From<Output> for Operation {
@@ -91,9 +97,10 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
         let main = match object.getattr("kind")?.extract::<String>()?.as_str() {
             "ack" => {
                 let job = object.getattr("subject")?.extract::<PyRef<'_, Delivery>>()?.job()?;
-                let result = expiry.as_ref().map(|_| operand.extract::<Data>()).transpose()?;
-                let main = result.map(|result| kv::Operation::set(key, result.0));
-                return Ok(Self { main, expiry, output: Some(Output::Ack(job)) });
+                return Ok(Output::Ack(job, operand.extract().ok()).into());
+            }
+            "enqueue" => {
+                return Ok(Output::Enqueue(Box::new(object.getattr("subject")?.extract()?)).into());
             }
             "append" => {
                 let (topic, NewRecord(record)) = object.getattr("subject")?.extract()?;
@@ -134,6 +141,7 @@ pub(super) enum Returned {
     Entry(Option<Entry>),
     Flag(bool),
     Number(i64),
+    Text(String),
 }
 
 /// The revision and its cluster, the index of the condition that failed, the results, and the
@@ -144,9 +152,14 @@ pub(super) async fn run(
     engine: &'static Engine,
     (kv, log): (Kv, Log),
     when: Vec<Condition>,
-    then: Vec<Operation>,
-    otherwise: Vec<Operation>,
+    mut then: Vec<Operation>,
+    mut otherwise: Vec<Operation>,
 ) -> Result<Outcome, Failure> {
+    for Operation { output, .. } in then.iter_mut().chain(&mut otherwise) {
+        if let Some(Output::Enqueue(new)) = output.take_if(|it| matches!(it, Output::Enqueue(_))) {
+            *output = Some(Output::Prepared(new.prepare(&kv, &log).await?));
+        }
+    }
     let mut txn = when.into_iter().fold(kv.txn(), |txn, condition| txn.when(condition.0));
     for Operation { main, expiry, .. } in &then {
         txn = main.iter().cloned().fold(txn, kv::Txn::then);
@@ -167,8 +180,11 @@ pub(super) async fn run(
         let main = main.and_then(|_| results.next());
         let expiry = expiry.and_then(|_| results.next());
         returned.push(match main {
-            None if output.is_some() => Returned::Entry(None),
-            None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
+            None => match output {
+                Some(Output::Prepared(prepared)) => Returned::Text(prepared.jobs()[0].id()),
+                Some(_) => Returned::Entry(None),
+                None => Returned::Flag(matches!(expiry, Some(StepResult::Got(Some(_))))),
+            },
             Some(StepResult::Added(sum)) => Returned::Number(sum),
             Some(StepResult::Cleared { was_there, previous: None }) => Returned::Flag(was_there),
             Some(StepResult::ClearedRange { cleared, has_more: true }) => {
@@ -215,23 +231,26 @@ async fn commit(
     if then.is_empty() && otherwise.is_empty() {
         return Ok((txn.await?, None));
     }
-    let txn = then.iter().fold(OutboxTxn::from(txn), |txn, output| match output {
-        Output::Ack(job) => txn.then_claim(job.claim.clone()),
+    let add = |txn: OutboxTxn, output: &&Output| match output {
+        Output::Ack(job, result) => {
+            let txn = txn.then_claim(job.claim.clone());
+            match job.completion.as_ref().zip(result.as_ref()) {
+                Some((completion, result)) => completion.add_to(txn, result.0.clone()),
+                None => txn,
+            }
+        }
         Output::Append(topic, record) => txn.then_append(&log.topic(topic), record.clone()),
+        Output::Enqueue(_) => unreachable!("the jobs have been prepared"),
+        Output::Prepared(jobs) => txn.then_enqueue(jobs),
         Output::Schedule(topic, record, when) => {
             txn.then_schedule(&log.topic(topic), record.clone(), *when)
         }
-    });
-    let txn = otherwise.iter().fold(txn, |txn, output| match output {
-        Output::Ack(job) => txn.otherwise_claim(job.claim.clone()),
-        Output::Append(topic, record) => txn.otherwise_append(&log.topic(topic), record.clone()),
-        Output::Schedule(topic, record, when) => {
-            txn.otherwise_schedule(&log.topic(topic), record.clone(), *when)
-        }
-    });
+    };
+    let txn = then.iter().fold(OutboxTxn::from(txn), add);
+    let txn = otherwise.iter().fold(txn.swapped(), add).swapped();
     let mut committed = txn.await?;
     for output in then.into_iter().chain(otherwise) {
-        if let Output::Ack(job) = output {
+        if let Output::Ack(job, _) = output {
             job.forget_if_processed().await;
         }
     }

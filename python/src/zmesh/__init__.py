@@ -14,8 +14,8 @@ from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
 from ._hooks import on_worker_start, on_worker_stop
 from ._interrupts import TimeLimitExceeded
-from ._jobs import JobStatus, PeriodicJob, encode_job
-from ._lanes import handler
+from ._job_values import BatchProgress, DeadJob, JobStatus, PeriodicJob, encode_job
+from ._lanes import Rate, handler
 from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
@@ -57,9 +57,11 @@ __version__ = _native.VERSION
 __all__ = [
     "Backlog",
     "Backoff",
+    "BatchProgress",
     "Change",
     "Conflict",
     "Consumer",
+    "DeadJob",
     "DeadLetter",
     "DeadlineExceeded",
     "Delivery",
@@ -97,6 +99,7 @@ __all__ = [
     "Queue",
     "QueueHolder",
     "QueueStatus",
+    "Rate",
     "Raw",
     "Record",
     "Replies",

@@ -9,6 +9,7 @@ from typing import Any
 
 from . import _native
 from ._failures import described, traceback_of
+from ._job_values import DeadJob, JobStatus, statuses_of
 from ._log_base import LogBase
 from ._options import NamedOptions
 from ._records import Record
@@ -116,13 +117,31 @@ class Delivery:
         return self._log._node
 
     @property
+    def dead(self) -> DeadJob | None:
+        """In the hook ``on_dead`` of a :func:`zmesh.handler`, the job that has died."""
+        dead = self._native.dead()
+        return dead and DeadJob(*dead)
+
+    async def batch(self, *, into: Any = Any) -> list[JobStatus]:
+        """Returns the status of each job of the batch that this job follows; see :meth:`Queue.fan_out`.
+
+        They are in the order of their payloads, and each has its ``result`` or its ``error``.
+
+        :param into: the type of their results
+
+        >>> if "zmesh-batch" in job.record.headers:
+        ...     texts = [page.result for page in await job.batch() if page.state == "done"]
+        """
+        return statuses_of(await self._runtime.wait(self._native.batch()), into)
+
+    @property
     def processed(self) -> bool:
         """Whether a transaction has acknowledged the record, or found that another one had."""
         return self._native.is_processed()
 
     @property
     def lost(self) -> bool:
-        """Whether another consumer may have received the unsettled record. The work on it should stop.
+        """Whether the job was stopped, or another consumer may have received it. The work should stop.
 
         A worker loses a job when it cannot extend it, and a consumer when its ack timeout passes.
         """

@@ -6,10 +6,11 @@ import inspect
 from dataclasses import dataclass, field
 from typing import Callable, TypeVar, Union
 
+from . import _native
 from ._annotations import payload_annotation, signature_of
 from ._group import Backoff
 from ._hints import bare
-from ._jobs import job_reader
+from ._job_values import job_reader
 from ._records import Record
 from ._time import Duration, seconds
 from .errors import Error
@@ -22,6 +23,49 @@ _JOB_HEADERS = {"zmesh-result", "zmesh-periodic"}
 """The record of a job from `enqueue` or `periodic` has one of these."""
 
 
+@dataclass(frozen=True)
+class Rate:
+    """The most attempts that start in any period; see :func:`zmesh.handler`.
+
+    >>> zmesh.Rate(100, per=60).jobs
+    100
+    """
+
+    jobs: int
+    per: Duration = 1.0
+    """The length of the period, from a millisecond to a day."""
+
+    def __post_init__(self) -> None:
+        _check_count("the jobs of a rate", self.jobs)
+        if not 0.001 <= seconds(self.per) <= 86_400:
+            raise ValueError(f"the period of a rate must be from a millisecond to a day, not {self.per!r}")
+
+
+@dataclass(frozen=True)
+class Policy:
+    """What a worker sets for all workers of its queue."""
+
+    tries: int | None = None
+    backoff: Backoff | None = None
+    rate: Rate | None = None
+    key_rate: Rate | None = None
+    key_concurrency: int | None = None
+    has_hook: bool = False
+
+    def __post_init__(self) -> None:
+        for name, count in (("`tries`", self.tries), ("`key_concurrency`", self.key_concurrency)):
+            if count is not None:
+                _check_count(name, count)
+        for name, kind in (("backoff", Backoff), ("rate", Rate), ("key_rate", Rate)):
+            if not isinstance(value := getattr(self, name), (kind, type(None))):
+                raise TypeError(f"`{name}` must be a zmesh.{kind.__name__}, not {value!r}")
+
+
+def _check_count(name: str, count: object) -> None:
+    if not (isinstance(count, int) and count >= 1):
+        raise ValueError(f"{name} must be a whole number from 1, not {count!r}")
+
+
 @dataclass
 class Lane:
     """A handler with its topic."""
@@ -32,8 +76,8 @@ class Lane:
     time_limit: Duration | None
     priority: int = 0
     fatal: Errors = ()
-    tries: int | None = None
-    backoff: Backoff | None = None
+    policy: Policy = field(default_factory=Policy)
+    on_dead: Callable[..., object] | None = None
     is_queue: bool = True
     _payload: _Payload | None = field(init=False)
 
@@ -48,6 +92,13 @@ class Lane:
                 "it with that type, or make it keyword-only; a decorator needs `functools.wraps`"
             )
 
+    def hooks(self) -> list[Lane]:
+        """Returns the lane that runs its hook, if it has one."""
+        if not self.on_dead:
+            return []
+        queue = _native.hook_queue(self.topic, self.group)
+        return [Lane(self.on_dead, queue, None, self.time_limit, self.priority)]
+
     def arguments(self, record: Record) -> list[object]:
         """Returns what follows the job in the call of the handler."""
         return self._payload.arguments(record) if self._payload else []
@@ -59,6 +110,10 @@ def handler(
     tries: int | None = None,
     backoff: Backoff | None = None,
     fatal: Errors = (),
+    on_dead: Callable[..., object] | None = None,
+    rate: Rate | None = None,
+    key_rate: Rate | None = None,
+    key_concurrency: int | None = None,
     priority: int = 0,
     group: str | None = None,
 ) -> Callable[[H], H]:
@@ -73,6 +128,12 @@ def handler(
         of the queue, until one starts with another number
     :param backoff: like ``tries``, for the delays between attempts: by default from 1 s to 3 minutes
     :param fatal: the exceptions after which the job is dead immediately, because a retry cannot help
+    :param on_dead: a function that is called like a handler for each job that dies, also in a crash.
+        :attr:`Delivery.dead` has the id and the error. It serves the queue ``QUEUE.dead``, and is retried
+    :param rate: how many attempts start in any period, in all workers together. A job that waits for a
+        limit keeps its attempts. The limits and the hook are those of the worker that has started last
+    :param key_rate: like ``rate``, for each ``key`` of :meth:`Queue.enqueue`. The keys then take turns
+    :param key_concurrency: like ``key_rate``, for the number of jobs of one key that run at a time
     :param priority: a worker starts a job only while no queue of a higher priority has any waiting.
         Queues of the same priority take turns
     :param group: the consumer group, if it is not ``workers``. Each consumer group runs all jobs
@@ -83,16 +144,17 @@ def handler(
     """
     if not queues or not all(isinstance(it, str) for it in queues):
         raise TypeError('name the queue: `@zmesh.handler("mails")`')
-    if tries is not None and not (isinstance(tries, int) and tries >= 1):
-        raise ValueError(f"`tries` must be a whole number from 1, not {tries!r}")
-    if not isinstance(backoff, (Backoff, type(None))):
-        raise TypeError(f"`backoff` must be a zmesh.Backoff, not {backoff!r}")
+    if not (on_dead is None or callable(on_dead)):
+        raise TypeError(f"`on_dead` must be a function, not {on_dead!r}")
+    policy = Policy(tries, backoff, rate, key_rate, key_concurrency, on_dead is not None)
     kinds = fatal if isinstance(fatal, tuple) else (fatal,)
     if not all(isinstance(it, type) and issubclass(it, BaseException) for it in kinds):
         raise TypeError(f"`fatal` must be a class of exceptions or a tuple of those, not {fatal!r}")
 
     def mark(function: H) -> H:
-        marks = [(queue, group, time_limit, priority, fatal, tries, backoff) for queue in queues]
+        if on_dead and inspect.iscoroutinefunction(on_dead) != inspect.iscoroutinefunction(function):
+            raise TypeError("a handler and its `on_dead` must both be `async`, or neither")
+        marks = [(queue, group, time_limit, priority, fatal, policy, on_dead) for queue in queues]
         setattr(function, _ATTRIBUTE, [*marks, *getattr(function, _ATTRIBUTE, [])])
         return function
 

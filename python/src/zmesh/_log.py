@@ -9,7 +9,7 @@ from . import _native
 from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
-from ._jobs import PeriodicJob
+from ._job_values import PeriodicJob
 from ._lanes import Lane
 from ._native import encoded
 from ._options import unless_missing

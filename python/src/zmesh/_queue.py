@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import AsyncIterator, Iterable, Mapping
+from dataclasses import replace
 
 from ._entries import Text
 from ._idempotency import IdempotencyKey, once
-from ._jobs import Job, JobState, JobStatus, encode_job, status_of
+from ._job_values import JobState, JobStatus, NewJobs, encode_job, new_batch, new_jobs, status_of
+from ._jobs import Job
 from ._log import Log, content_of
-from ._time import Duration, Moment, seconds, timestamp
-from ._tracing import traced
+from ._time import Duration, Moment
 
 
 class Queue:
@@ -27,6 +29,7 @@ class Queue:
         self,
         payload: object = None,
         *,
+        id: str | int | uuid.UUID | None = None,
         after: Duration | None = None,
         at: Moment | None = None,
         key: Text | None = None,
@@ -37,22 +40,19 @@ class Queue:
     ) -> Job:
         """Adds a job, and returns once that is durable. The payload is anything that a call takes.
 
+        :param id: the id of the job, which makes it unique: while a job of this queue with that id is
+            waiting, running or retrying, the call returns that one. A dead one is replaced
         :param after: delay the job by this many seconds
         :param at: delay it until this time
-        :param keep_result: how long its result and its status are kept, from a second to a year
+        :param key: what the limits of :func:`zmesh.handler` count by, such as the tenant
+        :param keep_result: how long its result and its status are kept, from a second to a year; with 0,
+            neither is stored
 
         >>> job = await node.queue("thumbnails").enqueue({"file": "cat.png", "width": 640}, after=60)
         """
-        [job] = await self.enqueue_many(
-            [payload],
-            after=after,
-            at=at,
-            key=key,
-            headers=headers,
-            keep_result=keep_result,
-            idempotency_key=idempotency_key,
-            timeout=timeout,
-        )
+        new = new_jobs(self.name, [payload], key, headers, keep_result, after, at)
+        chosen = str(id) if isinstance(id, (int, uuid.UUID)) else id
+        [job] = await self._enqueue(new if id is None else replace(new, id=chosen), idempotency_key, timeout)
         return job
 
     async def enqueue_many(
@@ -74,20 +74,44 @@ class Queue:
 
         >>> jobs = await node.queue("thumbnails").enqueue_many(["cat.png", "dog.png"])
         """
-        if isinstance(payloads, (str, bytes, bytearray, memoryview, Mapping)):
-            raise TypeError(f"payloads must be a list of payloads, not {type(payloads).__name__}")
-        if after is not None and at is not None:
-            raise TypeError("give either `after` or `at`")
-        due = None if after is None else seconds(after), None if at is None else timestamp(at)
-        rows = [(key, encode_job(payload), headers) for payload in payloads]
-        hashes = None
-        if idempotency_key is not None:
+        new = new_jobs(self.name, payloads, key, headers, keep_result, after, at)
+        return await self._enqueue(new, idempotency_key, timeout)
+
+    async def fan_out(
+        self,
+        payloads: Iterable[object],
+        *,
+        then: tuple[str, object],
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        keep_result: Duration = 3_600,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: Duration | None = None,
+    ) -> Job:
+        """Adds a batch of jobs, and returns the job that follows them.
+
+        The cluster enqueues that job once, when each job of the batch is done, dead or cancelled. Its handler
+        gets their results from :meth:`Delivery.batch`. In a handler, use :func:`zmesh.txn.fan_out`, which a
+        retry does not repeat. The other arguments are those of :meth:`enqueue`.
+
+        :param then: the queue and the payload of the job that follows
+
+        >>> join = await node.queue("pages").fan_out(range(200), then=("joins", "report.pdf"))
+        """
+        new = new_batch(self.name, payloads, then, key, headers, keep_result)
+        [job] = await self._enqueue(new, idempotency_key, timeout)
+        return job
+
+    async def _enqueue(self, new: NewJobs, key: IdempotencyKey | None, timeout: Duration | None) -> list[Job]:
+        if key is not None:
+            due = new.after, new.at
             delay = [] if due == (None, None) else [[it and float(it) for it in due]]
-            hashes = once(idempotency_key, self.name, ["enqueue", *map(content_of, rows), *delay])
-        records = [(key, value, traced(headers)) for _, value, _ in rows]
-        jobs = self._log._jobs(self.name, timeout, is_queue=True)
-        ids = await self._log._runtime.wait(jobs.enqueue(records, keep_result, hashes, *due))
-        return [self.job(id) for id in ids]
+            follower = [[new.follower[0], content_of(new.follower[1])]] if new.follower else []
+            content = ["enqueue", *map(content_of, new.records), *delay, *follower]
+            new = replace(new, once=once(key, self.name, content))
+        enqueueing = self._log._jobs(self.name, timeout, is_queue=True).enqueue(new.traced())
+        queue = new.follower[0] if new.follower else self.name
+        return [Job(self._log, queue, *row) for row in await self._log._runtime.wait(enqueueing)]
 
     def job(self, id: str) -> Job:
         """Returns the job that has this id.

@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _native, txn
 from ._connection import Owner
 from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
+from ._job_values import NewJobs
 from ._idempotency import IdempotencyKey, once
 from ._locks import Lease, Lock
 from ._native import encoded
@@ -310,6 +312,8 @@ class Kv:
         content = idempotency_key is None or [[_content(it) for it in branch] for branch in (do, otherwise)]
         writer = self._writer(when, idempotency_key, content)
         timeout = self._node.timeout if timeout is None else timeout
+        if idempotency_key is not None:
+            do, otherwise = (_with_ids(it, once(idempotency_key, "", content)) for it in (do, otherwise))
         do, otherwise = tuple(map(_with_trace, do)), tuple(map(_with_trace, otherwise))
         operation = writer.transact(self._node._connection.log, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
@@ -427,7 +431,20 @@ def _listed(keys: Iterable[Text]) -> list[Text]:
     return list(keys)
 
 
+def _with_ids(branch: tuple[txn.Operation, ...], hashes: tuple[int, int]) -> tuple[txn.Operation, ...]:
+    """Has each repetition of a transaction name its jobs alike."""
+    name = f"{hashes[0]} {hashes[1]}"
+    return tuple(
+        replace(it, subject=replace(it.subject, once=once(name, "", position)))
+        if isinstance(it.subject, NewJobs)
+        else it
+        for position, it in enumerate(branch)
+    )
+
+
 def _with_trace(it: txn.Operation) -> txn.Operation:
+    if isinstance(it.subject, NewJobs):
+        return replace(it, subject=it.subject.traced())
     if not isinstance(it.subject, tuple):
         return it
     topic, (key, value, headers), *rest = it.subject
@@ -436,7 +453,8 @@ def _with_trace(it: txn.Operation) -> txn.Operation:
 
 def _content(it: txn.Operation) -> object:
     """What makes two operations the same write. A retry may have another lease, and another delivery."""
-    return it.kind, it.key, it.operand, it.previous, it.ttl, None if it.kind == "ack" else it.subject
+    subject = vars(it.subject) if isinstance(it.subject, NewJobs) else it.subject
+    return it.kind, it.key, it.operand, it.previous, it.ttl, None if it.kind == "ack" else subject
 
 
 def _result(row: Any) -> Any:

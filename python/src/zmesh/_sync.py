@@ -14,7 +14,7 @@ from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
 from ._group import GroupOptions
 from ._handlers import Handlers, Pool
-from ._jobs import JobStatus
+from ._job_values import DeadJob, JobStatus
 from ._node import UNCONVERTED, R
 from ._peers import Event
 from ._records import Record
@@ -346,10 +346,16 @@ class Delivery(_Entered[aio.Delivery]):
 
     @property
     def lost(self) -> bool:
-        """Whether another consumer may have received the unsettled record. The work on it should stop."""
+        """Whether the job was stopped, or another consumer may have received it. The work should stop."""
         return self._inner.lost
 
+    @property
+    def dead(self) -> DeadJob | None:
+        """In the hook ``on_dead`` of a :func:`zmesh.handler`, the job that has died."""
+        return self._inner.dead
+
     ack = blocking(aio.Delivery.ack)
+    batch = blocking(aio.Delivery.batch)
     bury = blocking(aio.Delivery.bury)
     extend = blocking(aio.Delivery.extend)
     nack = blocking(aio.Delivery.nack)
@@ -406,7 +412,15 @@ class Job(_Counterpart[aio.Job]):
         """The text with which any program gets this job from :meth:`Queue.job`."""
         return self._inner.id
 
+    @property
+    def is_duplicate(self) -> bool:
+        """Whether `enqueue` has found an unfinished job with its ``id``, and so has added none."""
+        return self._inner.is_duplicate
+
+    batch = blocking(aio.Job.batch)
     cancel = blocking(aio.Job.cancel)
+    progress = blocking(aio.Job.progress)
+    stop = blocking(aio.Job.stop)
     requeue = blocking(aio.Job.requeue)
     result = blocking(aio.Job.result)
     status = blocking(aio.Job.status)
@@ -430,6 +444,7 @@ class Queue(_Counterpart[aio.Queue]):
 
     enqueue = wrapping(aio.Queue.enqueue, _enqueued)
     enqueue_many = wrapping(aio.Queue.enqueue_many, _all_enqueued)
+    fan_out = wrapping(aio.Queue.fan_out, _enqueued)
     job = wrapping(aio.Queue.job, Job)
     jobs = wrapping(aio.Queue.jobs, Steps[JobStatus])
     periodic = blocking(aio.Queue.periodic)

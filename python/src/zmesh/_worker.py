@@ -13,12 +13,13 @@ import socket
 import time
 from typing import Callable
 
-from . import _native, txn
+from . import _native
 from ._django import fresh_connections
 from ._failures import described, stack_text, traceback_of
 from ._group import Delivery
 from ._interrupts import Interruptible
-from ._jobs import IS_IN_HANDLER, EndlessWaitError, encode_job
+from ._job_values import encode_job
+from ._jobs import IS_IN_HANDLER, EndlessWaitError
 from ._lanes import Lane
 from ._log_base import LogBase
 from ._tracing import continued
@@ -41,6 +42,7 @@ class Worker:
             raise ValueError(f"concurrency must be at least 1, not {concurrency}")
         if not lanes:
             raise TypeError("a worker needs a handler")
+        lanes = [*lanes, *(hook for lane in lanes for hook in lane.hooks())]
         topics = [lane.topic for lane in lanes]
         if twice := [it for it in topics if topics.count(it) > 1]:
             raise ValueError(f"the queue {twice[0]} has two handlers")
@@ -72,7 +74,7 @@ class Worker:
         try:
             self._jobs = [self._log._jobs(it.topic, is_queue=it.is_queue) for it in self._lanes]
             lanes = [
-                (jobs, it.group, it.time_limit, it.priority, it.tries, it.backoff)
+                (jobs, it.group, it.time_limit, it.priority, it.policy)
                 for jobs, it in zip(self._jobs, self._lanes)
             ]
             log, name = self._log._native, self._place[2]
@@ -162,21 +164,20 @@ class Worker:
 
     async def _complete(self, job: Delivery, jobs: _native.TopicJobs, result: object) -> None:
         """Stores the result, if the producer wants it and the handler has not rejected the job."""
-        if not (wanted := job._native.result_key()) or (job._has_verdict and not job._is_acknowledged):
+        wants_result = job._native.wants_result()
+        if wants_result is None or (job._has_verdict and not job._is_acknowledged):
             return
-        if not job._settled:
-            try:
-                encoded = encode_job(result)
-            except Exception as error:  # Another attempt would only repeat the job's effects.
+        is_stored = job._has_result and job._settled
+        try:
+            encoded = encode_job(result) if wants_result and not is_stored else None
+        except Exception as error:  # Another attempt would only repeat the job's effects.
+            if not job._settled:
                 await job.bury(f"the job has run, but its result cannot be stored: {error}")
-                raise
-            await job._settle(jobs.complete(job._native, encoded))
-        # A transaction also finds a cancelled job processed.
-        elif not job._has_result and not await self._runtime.wait(jobs.is_cancelled(job.id)):
-            key, ttl = wanted
-            await self._log._node.kv.transact(
-                [txn.set(key, encode_job(result), ttl=ttl)], when=[txn.absent(key)] if result is None else []
-            )
+            raise
+        if job._settled:
+            await self._runtime.wait(jobs.finish(job._native, encoded))
+        else:
+            await job._settle(jobs.complete(job._native, encoded or b""))
 
     async def _handle(self, job: Delivery, lane: int, block: Interruptible) -> None:
         """Runs the handler. Whatever it raises fails only this job."""

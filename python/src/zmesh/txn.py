@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import math
 import operator
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, get_args
 
 from . import _native
 from ._entries import Revision, Text
+from ._job_values import new_batch, new_jobs
 from ._native import encoded
 from ._time import Duration, Moment, seconds, timestamp
 
@@ -80,7 +81,7 @@ class Operation:
     cluster: str | None = None
     """The cluster that its lease belongs to."""
     subject: object = None
-    """The delivery to acknowledge, or the topic and the record to append."""
+    """The delivery to acknowledge, the topic and the record to append, or the jobs to enqueue."""
 
 
 def _checked(ttl: Duration) -> float:
@@ -196,6 +197,41 @@ def schedule(
     return Operation("schedule", b"", subject=(topic, record, when, at is None))
 
 
+def enqueue(
+    queue: str,
+    payload: object = None,
+    *,
+    after: Duration | None = None,
+    at: Moment | None = None,
+    key: Text | None = None,
+    headers: Mapping[str, str] | None = None,
+    keep_result: Duration = 3_600,
+) -> Operation:
+    """Enqueues a job as :meth:`zmesh.Queue.enqueue` does, exactly once. The result is its id.
+
+    >>> outcome = kv.transact([txn.set("user/ada", "new"), txn.enqueue("mails", "ada@example.com")])
+    >>> node.queue("mails").job(outcome.results[1]).status().state
+    'waiting'
+    """
+    return Operation("enqueue", b"", subject=new_jobs(queue, [payload], key, headers, keep_result, after, at))
+
+
+def fan_out(
+    queue: str,
+    payloads: Iterable[object],
+    *,
+    then: tuple[str, object],
+    key: Text | None = None,
+    headers: Mapping[str, str] | None = None,
+    keep_result: Duration = 3_600,
+) -> Operation:
+    """Enqueues a batch as :meth:`zmesh.Queue.fan_out` does, exactly once. It must fit into one message.
+
+    The result is the id of the job that follows it.
+    """
+    return Operation("enqueue", b"", subject=new_batch(queue, payloads, then, key, headers, keep_result))
+
+
 def ack(job: _Delivery, *, result: object = ...) -> Operation:
     """Acknowledges a delivery, and stores the ``result`` of an enqueued job. Its own result is None.
 
@@ -203,7 +239,7 @@ def ack(job: _Delivery, *, result: object = ...) -> Operation:
     :attr:`zmesh.Outcome.was_processed`. So it is safe to repeat after an unknown outcome.
     """
     delivery: Any = getattr(job, "_inner", job)
-    if result is not ... and (wanted := delivery._native.result_key()):
-        delivery._has_result, value = True, _native.encode_job(result)
-        return Operation("ack", encoded(wanted[0]), value, ttl=wanted[1], subject=delivery._native)
+    if result is not ... and delivery._native.wants_result():
+        delivery._has_result = True
+        return Operation("ack", b"", _native.encode_job(result), subject=delivery._native)
     return Operation("ack", b"", subject=delivery._native)

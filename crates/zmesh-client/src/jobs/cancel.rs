@@ -13,21 +13,25 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::erased;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::feature::Feature;
-use zmesh_base::{erased, internals};
 use zmesh_commands::kv::Operation;
 use zmesh_commands::kv::command::outbox::OUTPUTS_MAX;
-use zmesh_commands::log::NamePrefix;
-use zmesh_commands::log::jobs::{JobNote, JobPlace, JobReport, RESULT_PREFIX};
-use zmesh_commands::log::table::{CancelJob, GetJob, RestoreJobNotes};
+use zmesh_commands::log::job_keys::{EndedJob, cancelled_key};
+use zmesh_commands::log::jobs::{
+    ID_HEADER, JobNote, JobPlace, JobReport, RESULT_PREFIX, token_and_keep, wanted_result,
+};
+use zmesh_commands::log::table::{CancelJob, GetJob, RestoreJobNotes, StopJob};
+use zmesh_commands::log::{NamePrefix, WithHeaders};
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{HandlerError, Mesh, RegisterError};
 use zmesh_protocol::access::Verb;
 use zmesh_transport::keys::Role;
 
-use super::{Error, JobHandle, JobState, Jobs};
-use crate::kv::OutboxTxn;
+use super::locate::Location;
+use super::{Error, JobHandle, JobState, JobStatus, Jobs};
+use crate::kv::{OutboxTxn, Txn};
 use crate::log::{self, Claim, request};
 use crate::replica::ClientError;
 
@@ -39,7 +43,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the store keeps the key of a cancellation. After that, it is too late to withdraw one.
 const KEY_TTL: Duration = Duration::from_secs(3_600);
 
-#[internals]
 impl JobHandle {
     /// Cancels the job, unless it is running or done. Returns whether it is cancelled: no further
     /// attempt starts then, and none that a worker has lost commits. This also discards a dead job.
@@ -51,22 +54,104 @@ impl JobHandle {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
-    #[erased]
     pub async fn cancel(&self) -> Result<bool, Error> {
-        let report = self.report(false).await?;
-        let has_result = self.stored_now().await?.is_some();
-        let Some(JobReport { state, topic_id: id, place, key_hash, keep_ms, .. }) = report else {
-            return if has_result { Ok(false) } else { Err(Error::Unknown) };
+        self.resolved().await?.withdraw(false).await
+    }
+
+    /// Like [`cancel`](Self::cancel), also for a job that is running. Its handler is not interrupted,
+    /// but learns within four seconds that the job [is lost](crate::log::groups::Job::is_lost), and
+    /// can no longer commit. Returns false if the job is done.
+    ///
+    /// # Errors
+    ///
+    /// As [`cancel`](Self::cancel).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`cancel`](Self::cancel).
+    pub async fn stop(&self) -> Result<bool, Error> {
+        self.jobs.kv.require(Feature::JobPipelines).await?;
+        self.resolved().await?.withdraw(true).await
+    }
+
+    #[erased]
+    async fn withdraw(&self, stops: bool) -> Result<bool, Error> {
+        let report = loop {
+            match self.locate(true).await? {
+                Location::Held(held) => {
+                    let status = held.status();
+                    if self.with_cancellation(held.removal(), &status).await?.unmet.is_none() {
+                        self.release_own_id(&status).await;
+                        return Ok(true);
+                    }
+                }
+                Location::Log(report) => break report,
+                Location::Nowhere => return Ok(self.status().await?.state == JobState::Cancelled),
+            }
         };
-        if has_result && state != JobState::Cancelled {
-            return Ok(false);
+        let is_cancelled = self.cancel_in_log(&report, stops).await?;
+        if is_cancelled && report.state != JobState::Cancelled && self.jobs.has_pipelines() {
+            let status = JobStatus::of(report);
+            // Without it, the status only lacks the payload once the queue has discarded that.
+            let _optional = self.with_cancellation(self.jobs.kv.txn(), &status).await;
+            self.release_own_id(&status).await;
+        }
+        Ok(is_cancelled)
+    }
+
+    /// Has a transaction store what the status of the cancelled job needs.
+    fn with_cancellation(&self, txn: Txn, status: &JobStatus) -> Txn {
+        let Some(record) = &status.record else { return txn };
+        let Some((token, keep_ms)) = wanted_result(&record.headers) else { return txn };
+        let mut job = EndedJob::default().with_record(record.clone());
+        job.id.clone_from(&status.id);
+        job.tries = status.tries;
+        job.enqueued = status.enqueued.unwrap_or(0);
+        job.started = status.started.unwrap_or(0);
+        job.ended = self.jobs.topic.unix_ms();
+        job.worker = status.worker.clone().unwrap_or_default();
+        let key = cancelled_key(self.jobs.topic.name(), token);
+        let txn = txn.then(Operation::set(key.clone(), job.encode()));
+        txn.then_expire(key, Some(Duration::from_millis(keep_ms)))
+    }
+
+    /// The status that a cancellation has stored.
+    pub(super) async fn cancellation(&self) -> Result<Option<JobStatus>, Error> {
+        let Some(token) = self.id.token.filter(|_| self.jobs.has_pipelines()) else {
+            return Ok(None);
+        };
+        let found = self.jobs.kv.get(cancelled_key(self.jobs.topic.name(), token)).await?;
+        Ok(found
+            .map(|it| JobStatus::ended(JobState::Cancelled, token, EndedJob::decode(&it.value))))
+    }
+
+    async fn release_own_id(&self, status: &JobStatus) {
+        let Some(WithHeaders { headers, .. }) = &status.record else { return };
+        let chosen = headers.get(ID_HEADER).filter(|id| !id.is_empty());
+        if let Some((id, (token, keep_ms))) = chosen.zip(token_and_keep(headers)) {
+            let _expires_anyway = self.jobs.release_id(id, token, keep_ms).await;
+        }
+    }
+
+    async fn cancel_in_log(&self, report: &JobReport, stops: bool) -> Result<bool, Error> {
+        let JobReport { state, topic_id: id, place, key_hash, keep_ms, .. } = *report;
+        if state != JobState::Cancelled {
+            if self.stored_now().await?.is_some() {
+                return Ok(false);
+            }
+            let client = self.jobs.topic.client().await?;
+            let topic = self.jobs.topic.valid_name().map_err(log::Error::from)?;
+            let cancel = CancelJob { topic, id, place, key_hash, keep_ms, is_producer: false };
+            let is_cancelled = if stops {
+                request::command(&client, StopJob { cancel }).await?
+            } else {
+                request::command(&client, cancel).await?
+            };
+            if !is_cancelled {
+                return Ok(false);
+            }
         }
         let client = self.jobs.topic.client().await?;
-        let topic = self.jobs.topic.valid_name().map_err(log::Error::from)?;
-        let cancel = CancelJob { topic, id, place, key_hash, keep_ms, is_producer: false };
-        if state != JobState::Cancelled && !request::command(&client, cancel).await? {
-            return Ok(false);
-        }
         if !Feature::FinalCancellations.is_enabled_at(client.agreed_level()) {
             return Ok(true);
         }
@@ -85,8 +170,7 @@ impl JobHandle {
     }
 
     /// Whether it is cancelled for good. The log alone may have a cancellation that a commit has preceded.
-    #[internal]
-    pub(crate) async fn is_cancelled(&self) -> Result<bool, Error> {
+    pub(super) async fn is_cancelled(&self) -> Result<bool, Error> {
         match self.report(false).await?.filter(|it| it.state == JobState::Cancelled) {
             Some(report) => Ok(self.jobs.is_old(&report) || self.jobs.has_key(&report).await?),
             None => Ok(false),

@@ -5,9 +5,14 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
-use zmesh_commands::log::jobs::{JobPlace, KEEP_RANGE, RESULT_HEADER};
+use zmesh_base::erased;
+use zmesh_commands::log::job_keys::BATCH_HEADER;
+use zmesh_commands::log::jobs::{
+    ID_HEADER, JobPlace, KEEP_RANGE, RESULT_HEADER, result_header, token_at,
+};
 use zmesh_commands::log::schedule::Due;
 use zmesh_commands::log::{Record, Refusal, SCHEDULED_HEADER, WithHeaders};
 use zmesh_mesh::internals::*;
@@ -30,18 +35,27 @@ struct CheckedQueues(Mutex<BTreeSet<String>>);
 #[derive(Debug)]
 #[must_use = "nothing is enqueued until this is awaited"]
 pub struct Enqueue<Handles = JobHandle> {
-    jobs: Jobs,
-    records: Result<Vec<WithHeaders>, Error>,
+    pub(super) new: NewJobs,
     handles: PhantomData<fn() -> Handles>,
-    keep: Duration,
-    once: Option<IdempotencyKey>,
-    due: Option<Due>,
+}
+
+/// What the caller has chosen.
+#[derive(Debug)]
+pub(super) struct NewJobs {
+    pub(super) jobs: Jobs,
+    pub(super) records: Result<Vec<WithHeaders>, Error>,
+    pub(super) keep: Duration,
+    pub(super) once: Option<IdempotencyKey>,
+    pub(super) due: Option<Due>,
+    pub(super) id: Option<String>,
+    /// The jobs that its only job follows.
+    pub(super) batch: Option<Box<NewJobs>>,
 }
 
 impl Jobs {
     /// Appends a job whose worker stores a result. Await it for the [`JobHandle`].
     ///
-    /// A job that needs no result is any record, such as `Record::new(jobs::encode(&payload)?)`.
+    /// To enqueue it in a transaction instead, [prepare](Enqueue::prepare) it.
     ///
     /// # Errors
     ///
@@ -74,42 +88,109 @@ impl Jobs {
     }
 
     fn enqueue_encoded<H>(&self, records: Result<Vec<WithHeaders>, Error>) -> Enqueue<H> {
-        Enqueue {
-            jobs: self.clone(),
-            records,
-            handles: PhantomData,
-            keep: KEEP_RESULT,
-            once: None,
-            due: None,
-        }
+        let (once, due, id, batch) = Default::default();
+        let new = NewJobs { jobs: self.clone(), records, keep: KEEP_RESULT, once, due, id, batch };
+        Enqueue { new, handles: PhantomData }
     }
 }
 
 impl<Handles> Enqueue<Handles> {
-    /// Sets how long the store keeps the result [default: an hour; from a second to a year].
-    pub fn keep_result(self, keep: Duration) -> Self {
-        Self { keep, ..self }
+    /// Sets how long the store keeps the result and the status [default: an hour; from a second to a
+    /// year]. With zero it keeps neither, so the job is unknown once it is done.
+    pub fn keep_result(mut self, keep: Duration) -> Self {
+        self.new.keep = keep;
+        self
     }
 
     /// Makes the call idempotent: a repetition gets the handle of the same job.
-    pub fn once(self, key: IdempotencyKey) -> Self {
-        Self { once: Some(key), ..self }
+    pub fn once(mut self, key: IdempotencyKey) -> Self {
+        self.new.once = Some(key);
+        self
     }
 
     /// Delays the job, on the cluster's clock. Meanwhile it is behind no other job, and before none.
-    pub fn after(self, delay: Duration) -> Self {
-        Self { due: Some(Due::after(delay)), ..self }
+    pub fn after(mut self, delay: Duration) -> Self {
+        self.new.due = Some(Due::after(delay));
+        self
     }
 
     /// Like [`after`](Self::after), until a time.
-    pub fn at(self, time: SystemTime) -> Self {
-        Self { due: Some(Due::at(time)), ..self }
+    pub fn at(mut self, time: SystemTime) -> Self {
+        self.new.due = Some(Due::at(time));
+        self
     }
 
-    async fn run(self) -> Result<Vec<JobHandle>, Error> {
-        let Self { jobs, records, keep, once, due, .. } = self;
-        let ids = append(&jobs, records?, keep, once, due).await?;
-        Ok(ids.into_iter().map(|id| JobHandle { jobs: jobs.clone(), id }).collect())
+    /// Gives the jobs a key, such as their tenant, for the
+    /// [limits of their workers](super::QueueWorker::key_concurrency).
+    pub fn key(mut self, key: impl Into<Bytes>) -> Self {
+        let key = Some(key.into());
+        self.new.records.iter_mut().flatten().for_each(|it| it.record.key.clone_from(&key));
+        self
+    }
+}
+
+impl Enqueue {
+    /// Chooses the id, which makes the job unique: while a job of the queue with this id is waiting,
+    /// running or retrying, the call adds none and returns [that one](JobHandle::is_duplicate). A
+    /// dead job with this id is replaced.
+    ///
+    /// It cannot be combined with [`once`](Self::once), a batch or a transaction.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.new.id = Some(id.into());
+        self
+    }
+}
+
+impl Enqueue<Vec<JobHandle>> {
+    /// Makes these jobs a [batch](super::Batch), and names the job that follows it. The cluster
+    /// enqueues that job once, when each of these is done, dead or cancelled. Await it for the handle
+    /// of that job.
+    ///
+    /// The jobs of a batch share one key, and cannot be delayed. There may be any number. Beyond
+    /// half a megabyte they take several writes, of which only the last adds the job that follows.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::jobs::Error> {
+    /// use zmesh::jobs::Jobs;
+    ///
+    /// let (pages, joins) = (Jobs::queue(&node, "pages"), Jobs::queue(&node, "joins"));
+    /// let join = pages.enqueue_many(1..=200).then(joins.enqueue("report.pdf")).await?;
+    /// println!("{} are done", join.batch().await?.progress().await?.done);
+    /// # Ok(()) }
+    /// ```
+    pub fn then(self, mut follower: Enqueue) -> Enqueue {
+        follower.new.once = follower.new.once.or(self.new.once);
+        follower.new.batch = Some(self.new.into());
+        follower
+    }
+}
+
+impl NewJobs {
+    #[erased]
+    async fn enqueue(mut self) -> Result<Vec<JobHandle>, Error> {
+        if let Some(id) = self.id.take() {
+            return Ok(vec![self.enqueue_unique(id).await?]);
+        }
+        if self.batch.is_some() {
+            return self.enqueue_batch().await;
+        }
+        let keep = self.keep_ms()?;
+        let first_token = self.first_token();
+        let Self { jobs, records, once, due, .. } = self;
+        let ids = append(&jobs, records?, first_token, keep, once, due).await?;
+        Ok(ids.into_iter().map(|id| jobs.handle(id)).collect())
+    }
+
+    pub(super) fn keep_ms(&self) -> Result<u64, Error> {
+        let keep = u64::try_from(self.keep.as_millis()).ok();
+        keep.filter(|it| self.keep.is_zero() || KEEP_RANGE.contains(it))
+            .ok_or_else(|| Error::invalid("a result is kept for a second to a year, or not at all"))
+    }
+
+    pub(super) fn first_token(&self) -> u128 {
+        self.once.map_or_else(|| new_token(&self.jobs.topic), IdempotencyKey::digest)
     }
 }
 
@@ -132,7 +213,7 @@ impl IntoFuture for Enqueue {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async { Ok(self.run().await?.pop().expect("there is one record")) })
+        Box::pin(async { Ok(self.new.enqueue().await?.pop().expect("there is one record")) })
     }
 }
 
@@ -141,7 +222,7 @@ impl IntoFuture for Enqueue<Vec<JobHandle>> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(self.new.enqueue())
     }
 }
 
@@ -149,37 +230,52 @@ fn record_of<T: Serialize + ?Sized>(payload: &T) -> Result<WithHeaders, Error> {
     Ok(Record::new(encode(payload)?).into())
 }
 
-#[zmesh_base::erased]
-async fn append(
-    jobs: &Jobs,
-    mut records: Vec<WithHeaders>,
-    keep: Duration,
-    once: Option<IdempotencyKey>,
-    due: Option<Due>,
-) -> Result<Vec<JobId>, Error> {
-    let keep = u64::try_from(keep.as_millis()).ok().filter(|it| KEEP_RANGE.contains(it));
-    let keep = keep.ok_or_else(|| Error::invalid("a result is kept for a second to a year"))?;
-    if records.is_empty() {
-        return Ok(Vec::new());
-    }
-    let first_token = once.map_or_else(|| new_token(&jobs.topic), IdempotencyKey::digest);
-    let tokens = (0..records.len() as u128).map(|number| first_token.wrapping_add(number));
-    for (record, token) in records.iter_mut().zip(tokens.clone()) {
-        let header = format!("{token:032x} {keep}");
-        // The headers may be those of a job that was delayed, and this one would be listed by its id.
-        if record.headers.get(SCHEDULED_HEADER).is_some() {
-            record.headers = record.headers.without(SCHEDULED_HEADER);
+/// Gives the records consecutive tokens.
+pub(super) fn add_tokens(
+    records: &mut [WithHeaders],
+    first: u128,
+    keep_ms: u64,
+) -> Result<(), Error> {
+    for (number, WithHeaders { headers, .. }) in (0..).zip(records) {
+        // The headers may be those of another job, for which this one would be taken.
+        for name in [BATCH_HEADER, ID_HEADER, SCHEDULED_HEADER] {
+            if headers.get(name).is_some() {
+                *headers = headers.without(name);
+            }
         }
-        record.headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
+        let header = result_header(first.wrapping_add(number), keep_ms);
+        headers.insert(RESULT_HEADER, &header).map_err(Error::invalid)?;
     }
-    // An older handle may still be bound to a topic that has been recreated.
-    let topic = jobs.topic.log().topic(jobs.topic.name());
-    let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
+    Ok(())
+}
+
+/// Like [`check_retention`], unless the node has accepted the queue before.
+pub(super) async fn check_retention_once(jobs: &Jobs) -> Result<(), Error> {
     let checked = jobs.topic.log().node.attached_or_default::<CheckedQueues>();
     if !checked.contains(jobs.topic.name()) {
         check_retention(jobs).await?;
         checked.insert(jobs.topic.name());
     }
+    Ok(())
+}
+
+async fn append(
+    jobs: &Jobs,
+    mut records: Vec<WithHeaders>,
+    first_token: u128,
+    keep_ms: u64,
+    once: Option<IdempotencyKey>,
+    due: Option<Due>,
+) -> Result<Vec<JobId>, Error> {
+    if records.is_empty() {
+        return Ok(Vec::new());
+    }
+    let tokens = (0..records.len() as u128).map(|number| first_token.wrapping_add(number));
+    add_tokens(&mut records, first_token, keep_ms)?;
+    // An older handle may still be bound to a topic that has been recreated.
+    let topic = jobs.topic.log().topic(jobs.topic.name());
+    let topic = if jobs.topic.must_exist() { topic.existing() } else { topic };
+    check_retention_once(jobs).await?;
     let first = if jobs.is_queue {
         put_in_queue(jobs, records, once, due).await?
     } else {
@@ -246,14 +342,13 @@ pub(super) async fn check_retention(jobs: &Jobs) -> Result<(), Error> {
     Ok(())
 }
 
-/// It begins with the time, so that the results of a queue are listed in the order of their jobs.
 fn new_token(topic: &Topic) -> u128 {
     let node = &topic.log().node;
     let random = u128::from(node.unique_id()) << 64 | u128::from(node.unique_id());
-    u128::from(topic.unix_ms()) << 84 | random >> 44
+    token_at(topic.unix_ms(), random)
 }
 
-#[zmesh_base::erased]
+#[erased]
 async fn put(
     topic: &Topic,
     records: Vec<WithHeaders>,

@@ -3,8 +3,11 @@
 //! ```text
 //! TOKEN-17        appended at offset 17        17     the same, without a result
 //! TOKEN-s12       scheduled under the id 12    s12    the same, without a result
-//! TOKEN.BOOKMARK  appended to a plain topic    TOKEN  known only by its result
+//! TOKEN.BOOKMARK  appended to a plain topic    TOKEN  found by the token alone
 //! ```
+//!
+//! A job from the outbox has no place when it is enqueued, so its id is its token alone, or the text
+//! that its producer has chosen.
 //!
 //! Pure.
 
@@ -12,14 +15,17 @@ use std::fmt;
 use std::str::FromStr;
 
 use zmesh_commands::log::SCHEDULED_HEADER;
-use zmesh_commands::log::jobs::{JobPlace, parse_token, wanted_result};
+use zmesh_commands::log::jobs::{ID_HEADER, JobPlace, parse_token, token_and_keep};
 use zmesh_protocol::headers::Headers;
 
 use super::Error;
 use crate::log::Bookmark;
 
-/// It has a token or a place, or both.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// The most bytes of an id that a producer chooses.
+const CHOSEN_BYTES_MAX: usize = 200;
+
+/// It has a token or a place, or both; or neither while a chosen id stands for it.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct JobId {
     pub(super) token: Option<u128>,
     pub(super) place: Option<JobPlace>,
@@ -30,10 +36,19 @@ pub(super) struct JobId {
 impl JobId {
     /// The id of the record at `place`, as the producer of a queue has got it.
     pub(super) fn of(place: JobPlace, headers: &Headers) -> Self {
-        let token = wanted_result(headers).map(|(token, _)| token);
+        let token = token_and_keep(headers).map(|(token, _)| token);
         let scheduled = headers.get(SCHEDULED_HEADER).and_then(|id| id.parse().ok());
         let place = token.and(scheduled).map_or(place, JobPlace::Scheduled);
         Self { token, place: Some(place), bookmark: None }
+    }
+
+    pub(super) fn of_token(token: u128) -> Self {
+        Self { token: Some(token), ..Self::default() }
+    }
+
+    /// Whether its text cannot be an id that a producer has chosen.
+    pub(super) fn is_complete(self) -> bool {
+        self.token.is_some() && self.place.is_some()
     }
 
     pub(super) fn of_bookmark(token: u128, bookmark: Option<Bookmark>) -> Self {
@@ -43,6 +58,31 @@ impl JobId {
             bookmark,
         }
     }
+}
+
+/// The id of the record at `place`, as its producer has got it.
+pub(super) fn text_of(place: JobPlace, headers: &Headers) -> String {
+    let id = JobId::of(place, headers);
+    match (headers.get(ID_HEADER), id.token) {
+        (Some(""), Some(token)) => JobId::of_token(token).to_string(),
+        (Some(chosen), Some(_)) => chosen.to_owned(),
+        (None, _) | (_, None) => id.to_string(),
+    }
+}
+
+/// Checks an id that a producer has chosen.
+pub(super) fn check_chosen(id: &str) -> Result<(), Error> {
+    let is_text = id.trim() == id && !id.contains(char::is_control);
+    if !is_text || !(1..=CHOSEN_BYTES_MAX).contains(&id.len()) {
+        return Err(Error::Invalid(format!(
+            "the id of a job has 1 to {CHOSEN_BYTES_MAX} bytes, without control characters or \
+             spaces at its ends"
+        )));
+    }
+    if id.parse().is_ok_and(JobId::is_complete) {
+        return Err(Error::Invalid(format!("{id} has the form of a generated id: add a prefix")));
+    }
+    Ok(())
 }
 
 impl FromStr for JobId {

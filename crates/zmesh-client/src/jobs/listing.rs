@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_base::erased;
+use zmesh_base::feature::Feature;
 use zmesh_commands::kv::{Entry, KeyRange};
-use zmesh_commands::log::jobs::{RESULT_PREFIX, parse_token};
+use zmesh_commands::log::job_keys::{ended_key, held_key, result_key};
+use zmesh_commands::log::jobs::{HELD_PREFIX, RESULT_PREFIX, parse_token};
 use zmesh_commands::log::table::{ListJobs, ListQueues};
 use zmesh_commands::log::{NamePrefix, PAGE_ROWS_MAX};
 
 use super::id::JobId;
-use super::results::{key_of, tries_key};
-use super::status::tries_of;
-use super::{Error, JobState, JobStatus, Jobs, QueueSummary};
+use super::{Error, Held, JobState, JobStatus, Jobs, QueueSummary};
 use crate::log::{self, Log, request};
 use crate::paged::page_size;
 
@@ -39,7 +39,7 @@ pub struct JobPages {
 impl Jobs {
     /// Lists the jobs in a state: all of them, or the first `limit`. `from` is the
     /// [`next`](JobPage::next) of an earlier call. The jobs are in the order of the queue, followed
-    /// by the delayed ones. Those that are done are known by their results, and the newest come
+    /// by the delayed ones and those that follow a batch. Those that are done are known by their results, and the newest come
     /// first.
     ///
     /// # Errors
@@ -85,13 +85,39 @@ impl Jobs {
         if state == JobState::Done {
             return self.result_page(from.and_then(|it| it.token), limit).await;
         }
+        if let Some(JobId { token: Some(token), place: None, .. }) = from {
+            return self.held_page(token, limit.into()).await;
+        }
         let from = from.and_then(|it| it.place).unwrap_or_default();
         let topic = self.topic.valid_name().map_err(log::Error::from)?;
         let client = self.topic.client().await?;
         let page = request::query(&client, ListJobs { topic, state, from, limit }).await?;
-        let next = page.next.map(|place| JobId { token: None, place: Some(place), bookmark: None });
-        let jobs = page.reports.into_iter().map(JobStatus::of).collect();
-        Ok(JobPage { jobs, next: next.map(|id| id.to_string()) })
+        let next = page.next.map(|place| JobId { place: Some(place), ..JobId::default() });
+        let mut jobs = Vec::from_iter(page.reports.into_iter().map(JobStatus::of));
+        let may_hold = Feature::JobPipelines.is_enabled_at(client.agreed_level());
+        if next.is_some() || state != JobState::Waiting || !may_hold {
+            return Ok(JobPage { jobs, next: next.map(|id| id.to_string()) });
+        }
+        let held = self.held_page(0, usize::from(limit).saturating_sub(jobs.len())).await?;
+        jobs.extend(held.jobs);
+        Ok(JobPage { jobs, ..held })
+    }
+
+    /// Lists some jobs that wait in the store, from a token on.
+    async fn held_page(&self, from: u128, limit: usize) -> Result<JobPage, Error> {
+        let prefix = format!("{HELD_PREFIX}{}/", self.topic.name());
+        let start = held_key(self.topic.name(), from);
+        let range = KeyRange { start: start.into(), ..KeyRange::prefix(prefix.clone()) };
+        let keys = u32::try_from(limit + 1).unwrap_or(u32::MAX);
+        let Some(mut page) = self.kv.list(range).limit(keys).pages().next().await? else {
+            return Ok(JobPage::default());
+        };
+        let next = page.entries.get(limit).map(|it| it.key.clone()).or(page.next);
+        page.entries.truncate(limit);
+        let token =
+            |key: Bytes| Some(str::from_utf8(key.get(prefix.len()..)?.get(..32)?).ok()?.to_owned());
+        let held = page.entries.into_iter().filter_map(|entry| Held::of(self, entry).ok());
+        Ok(JobPage { jobs: held.map(|it| it.status()).collect(), next: next.and_then(token) })
     }
 
     /// Lists some jobs with a result whose tokens are below `before`.
@@ -99,32 +125,34 @@ impl Jobs {
         let prefix = format!("{RESULT_PREFIX}{}/", self.topic.name());
         let mut range = KeyRange::prefix(prefix.clone());
         if let Some(token) = before {
-            range.end = key_of(self.topic.name(), token).into();
+            range.end = result_key(self.topic.name(), token).into();
         }
-        let id_of = |entry: &Entry| {
-            let id = str::from_utf8(&entry.key).ok()?.strip_prefix(&prefix)?;
-            parse_token(id).map(|_| id.to_owned())
-        };
+        let token_of =
+            |entry: &Entry| parse_token(str::from_utf8(&entry.key).ok()?.strip_prefix(&prefix)?);
         let mut pages = self.kv.list(range).reverse().limit(2 * u32::from(limit)).pages();
         let mut entries = Vec::new();
         let mut has_more = false;
-        // A page can end between the tries of a job and its result.
-        while !entries.iter().any(|entry| id_of(entry).is_some())
+        // A page can end between the status of a job and its result.
+        while !entries.iter().any(|entry| token_of(entry).is_some())
             && let Some(page) = pages.next().await?
         {
             entries.extend(page.entries);
             has_more = page.next.is_some();
         }
         let values = BTreeMap::from_iter(entries.iter().map(|it| (&it.key[..], &it.value)));
-        let mut found = entries.iter().filter_map(|entry| {
-            let id = id_of(entry)?;
-            let key = tries_key(&format!("{prefix}{id}"));
-            let tries = tries_of(values.get(key.as_bytes()).copied().cloned());
-            Some(JobStatus { id, tries, result: Some(entry.value.clone()), ..JobStatus::done() })
-        });
-        let jobs = Vec::from_iter(found.by_ref().take(limit.into()));
+        let mut found = entries.iter().filter_map(|entry| Some((token_of(entry)?, entry)));
+        let listed = Vec::from_iter(found.by_ref().take(limit.into()));
         has_more |= found.next().is_some();
-        Ok(JobPage { next: jobs.last().filter(|_| has_more).map(|it| it.id.clone()), jobs })
+        let status = |(token, entry): &(u128, &Entry)| {
+            let ended = ended_key(&result_key(self.topic.name(), *token));
+            JobStatus::stored(
+                *token,
+                Some(entry.value.clone()),
+                values.get(ended.as_bytes()).copied(),
+            )
+        };
+        let next = listed.last().filter(|_| has_more).map(|it| JobId::of_token(it.0).to_string());
+        Ok(JobPage { jobs: listed.iter().map(status).collect(), next })
     }
 }
 

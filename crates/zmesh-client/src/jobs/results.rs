@@ -14,13 +14,15 @@ use zmesh_base::erased;
 use zmesh_base::error::ErrorCode;
 use zmesh_commands::kv::KeyRange;
 use zmesh_commands::log::consumers::failure::RecordState;
-use zmesh_commands::log::jobs::{JobReport, RESULT_PREFIX, wanted_result};
+use zmesh_commands::log::job_keys::{refusal_key, result_key};
+use zmesh_commands::log::jobs::JobReport;
 use zmesh_commands::log::table::AwaitJob;
 use zmesh_protocol::codec::Row;
-use zmesh_protocol::headers::Headers;
 
-use super::id::JobId;
+use super::id::{JobId, check_chosen};
+use super::locate::Location;
 use super::{Error, JobState, Jobs, decode};
+use crate::kv;
 use crate::log::{self, request};
 
 /// The longest time for which a replica holds the question whether a job is over.
@@ -28,13 +30,18 @@ const AWAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause between two checks for a dead letter.
 const CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(100, 1_000);
 /// How long a result may lag behind an acknowledgement that the handler has sent itself.
-const RESULT_LAG: Duration = Duration::from_secs(2);
+pub(super) const RESULT_LAG: Duration = Duration::from_secs(2);
 
 /// A job, which any number of programs can await, inspect or cancel.
 #[derive(Clone, Debug)]
 pub struct JobHandle {
     pub(super) jobs: Jobs,
     pub(super) id: JobId,
+    /// The text of its id, if a producer may have chosen that.
+    pub(super) chosen: Option<String>,
+    /// Whether `id` is that of the job for which the text stands.
+    pub(super) is_resolved: bool,
+    pub(super) is_duplicate: bool,
 }
 
 /// What a check has found.
@@ -44,31 +51,53 @@ enum JobOutlook {
     Unfinished(Option<AwaitJob>),
 }
 
-/// Where the result of a job belongs.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct ResultKey {
-    /// The key, under `_result/TOPIC/`.
-    pub key: String,
-    /// How long it is kept.
-    pub ttl: Duration,
-}
-
 impl Jobs {
-    /// Returns the handle that has this [id](JobHandle::id).
+    /// Returns the handle that has this [id](JobHandle::id). One that a producer has chosen stands
+    /// for the last job that was enqueued with it.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the text is no such id.
+    /// [`Error::Invalid`] if no job can have this id.
     pub fn job(&self, id: &str) -> Result<JobHandle, Error> {
-        Ok(JobHandle { jobs: self.clone(), id: id.parse()? })
+        let text = id.trim();
+        let job = self.handle(text.parse().unwrap_or_default());
+        if job.id.is_complete() {
+            return Ok(job);
+        }
+        check_chosen(text)?;
+        Ok(JobHandle { chosen: Some(text.to_owned()), is_resolved: false, ..job })
+    }
+
+    pub(super) fn handle(&self, id: JobId) -> JobHandle {
+        JobHandle { jobs: self.clone(), id, chosen: None, is_resolved: true, is_duplicate: false }
+    }
+
+    /// Waits until a job is over.
+    #[erased]
+    pub(super) async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<(), Error> {
+        let topic = &self.topic;
+        let client = topic.client().await?.into_owned();
+        let client = client.with_timeout(wait.min(AWAIT_MAX).max(topic.log().timeout));
+        let query = query.request().map_err(log::Error::from)?;
+        loop {
+            let answer = client.wait(query.clone()).await.map_err(log::Error::from)?;
+            if request::decode(answer, AwaitJob::response)? {
+                return Ok(());
+            }
+        }
     }
 }
 
 impl JobHandle {
     /// The text with which another program gets this handle from [`Jobs::job`].
     pub fn id(&self) -> String {
-        self.id.to_string()
+        self.chosen.clone().unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Whether the call that has returned this handle found an unfinished job with its
+    /// [id](super::Enqueue::id), and so added none.
+    pub const fn is_duplicate(&self) -> bool {
+        self.is_duplicate
     }
 
     /// Waits for the result, also through retries and outages. With a `wait` of zero, it checks once.
@@ -98,8 +127,12 @@ impl JobHandle {
     /// # Cancel safety
     ///
     /// Safe to drop and to call again.
-    #[erased]
     pub async fn result_bytes(&self, wait: Duration) -> Result<Bytes, Error> {
+        self.resolved().await?.own_result(wait).await
+    }
+
+    #[erased]
+    async fn own_result(&self, wait: Duration) -> Result<Bytes, Error> {
         let watched = async {
             let result = self.stored().await?;
             if !is_empty_result(&result) {
@@ -128,7 +161,7 @@ impl JobHandle {
     }
 
     pub(super) fn key(&self) -> Option<String> {
-        self.id.token.map(|token| key_of(self.jobs.topic.name(), token))
+        self.id.token.map(|token| result_key(self.jobs.topic.name(), token))
     }
 
     /// The result, if the store has it.
@@ -178,7 +211,7 @@ impl JobHandle {
         for check in 1..u32::MAX {
             let waited = match self.check().await {
                 Ok(JobOutlook::Result(result)) => return Ok(result),
-                Ok(JobOutlook::Unfinished(Some(query))) => self.until_over(query, wait).await,
+                Ok(JobOutlook::Unfinished(Some(query))) => self.jobs.until_over(query, wait).await,
                 Ok(JobOutlook::Unfinished(None)) => Ok(()),
                 Err(error) => Err(error),
             };
@@ -190,20 +223,6 @@ impl JobHandle {
             }
         }
         Err(Error::NoResult)
-    }
-
-    #[erased]
-    async fn until_over(&self, query: AwaitJob, wait: Duration) -> Result<(), Error> {
-        let topic = &self.jobs.topic;
-        let client = topic.client().await?.into_owned();
-        let client = client.with_timeout(wait.min(AWAIT_MAX).max(topic.log().timeout));
-        let query = query.request().map_err(log::Error::from)?;
-        loop {
-            let answer = client.wait(query.clone()).await.map_err(log::Error::from)?;
-            if request::decode(answer, AwaitJob::response)? {
-                return Ok(());
-            }
-        }
     }
 
     #[erased]
@@ -235,15 +254,19 @@ impl JobHandle {
     /// The state, and the query that waits for its end.
     async fn state(&self) -> Result<(RecordState, Option<AwaitJob>), Error> {
         let topic = &self.jobs.topic;
-        if self.id.place.is_none() {
-            return Ok((RecordState::Unfinished, None));
-        }
-        let Some(report) = self.report(false).await? else {
-            let is_moved = self.is_of_other_cluster().await?;
-            return Ok((
-                if is_moved { RecordState::Unfinished } else { RecordState::Finished },
-                None,
-            ));
+        let report = match self.locate(false).await {
+            Ok(Location::Log(report)) => report,
+            Ok(Location::Held(_)) | Err(Error::Store(kv::Error::NotRelayed { .. })) => {
+                return Ok((RecordState::Unfinished, None));
+            }
+            Ok(Location::Nowhere) if self.is_of_other_cluster().await? => {
+                return Ok((RecordState::Unfinished, None));
+            }
+            Ok(Location::Nowhere) if self.cancellation().await?.is_some() => {
+                return Err(Error::Cancelled);
+            }
+            Ok(Location::Nowhere) => return Ok((RecordState::Finished, None)),
+            Err(error) => return Err(error),
         };
         let JobReport { topic_id: id, place, key_hash, .. } = report;
         let state = match report.state {
@@ -272,26 +295,4 @@ impl JobHandle {
 /// Whether a handler or a command has returned nothing.
 pub(super) fn is_empty_result(result: &[u8]) -> bool {
     matches!(result, b"" | b"null")
-}
-
-impl ResultKey {
-    /// Returns the key for a record with these headers, if its producer wants a result.
-    pub fn of(topic: &str, headers: &Headers) -> Option<Self> {
-        let (token, keep) = wanted_result(headers)?;
-        Some(Self { key: key_of(topic, token), ttl: Duration::from_millis(keep) })
-    }
-}
-
-pub(super) fn key_of(topic: &str, token: u128) -> String {
-    format!("{RESULT_PREFIX}{topic}/{token:032x}")
-}
-
-/// The key that stands in for a result that the store has refused, and has the reason.
-pub(super) fn refusal_key(result_key: &str) -> String {
-    format!("{result_key}.refused")
-}
-
-/// The key that has the number of attempts beside a result, if there were several.
-pub(super) fn tries_key(result_key: &str) -> String {
-    format!("{result_key}.tries")
 }

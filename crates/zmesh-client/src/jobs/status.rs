@@ -4,21 +4,23 @@
 //! the log is read first, and a result then decides.
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_base::feature::Feature;
+use zmesh_commands::log::consumers::table::RetryNow;
 use zmesh_commands::log::consumers::{Outcome, Refusal as GroupRefusal};
 use zmesh_commands::log::groups::JobFailure;
+use zmesh_commands::log::job_keys::{BatchName, EndedJob, ended_key, refusal_key};
 use zmesh_commands::log::jobs::{JobPlace, JobReport};
-use zmesh_commands::log::table::GetJob;
-use zmesh_commands::log::{Refusal, WithHeaders, typed};
+use zmesh_commands::log::{WithHeaders, typed};
 use zmesh_protocol::json;
 use zmesh_protocol::payload::Format;
 
-use super::id::JobId;
-use super::results::{refusal_key, tries_key};
+use super::id::{JobId, text_of};
+use super::locate::Location;
 use super::{Error, JobHandle, JobState};
 use crate::log::groups::Delivery;
-use crate::log::{self, request};
 
 /// What a job is doing, or what has become of it. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -31,18 +33,24 @@ pub struct JobStatus {
     /// The number of attempts so far, including one that is running.
     pub tries: u32,
     /// When a waiting job has become due, or will; when a running one has started; when the next
-    /// attempt of a retrying one is due; or when a job has died or was cancelled.
+    /// attempt of a retrying one is due; or when a job was done, has died or was cancelled.
     pub time: Option<u64>,
-    /// The worker that runs it.
+    /// When it entered its queue, or until then when it was committed.
+    pub enqueued: Option<u64>,
+    /// When the attempt started that is running, or that has finished the job.
+    pub started: Option<u64>,
+    /// The worker of that attempt.
     pub worker: Option<String>,
     /// The last attempt that has failed, until the job is done.
     pub failure: Option<JobFailure>,
     /// The traceback of that attempt, if its worker has reported one.
     pub traceback: Option<String>,
-    /// The record with the [encoded](super::encode) payload, until the queue discards it.
+    /// The record with the [encoded](super::encode) payload. Once the queue has discarded it, only one
+    /// of up to 1 KiB is known.
     pub record: Option<WithHeaders>,
     /// The [encoded](super::encode) result, until it expires.
     pub result: Option<Bytes>,
+    pub(super) batch: Option<BatchName>,
 }
 
 impl JobHandle {
@@ -57,29 +65,46 @@ impl JobHandle {
     /// Dropping the future has no effect.
     #[erased]
     pub async fn status(&self) -> Result<JobStatus, Error> {
-        let report = self.report(true).await?;
+        let status = self.resolved().await?.own_status().await?;
+        Ok(JobStatus { id: self.id(), ..status })
+    }
+
+    async fn own_status(&self) -> Result<JobStatus, Error> {
+        let report = match self.locate(true).await? {
+            Location::Held(held) => return Ok(held.status()),
+            Location::Log(report) => Some(report),
+            Location::Nowhere => None,
+        };
         let result = self.stored_now().await?;
         let is_shared = report.as_ref().is_some_and(|it| it.is_shared);
         let found = report
             .map(JobStatus::of)
             .filter(|it| it.state != JobState::Done || it.record.is_some());
-        let may_be_done = found.as_ref().is_none_or(|it| it.state == JobState::Done);
+        let state = found.as_ref().map(|it| it.state);
+        let may_be_done = state.is_none_or(|it| it == JobState::Done);
         let is_refused = result.is_none() && may_be_done && self.refusal().await?.is_some();
-        let has_ended = result.is_some() || is_refused;
-        let found = found.or_else(|| has_ended.then(JobStatus::done));
-        let status = JobStatus { id: self.id(), result, ..found.ok_or(Error::Unknown)? };
         // A cancellation that was interrupted may not have noticed the commit.
-        let is_decided = is_shared && !matches!(status.state, JobState::Cancelled | JobState::Done);
-        let Some(key) = self.key().filter(|_| has_ended && !is_decided) else {
-            return Ok(status);
-        };
-        let key = if is_refused { refusal_key(&key) } else { key };
-        let tries = tries_of(self.jobs.kv.get(tries_key(&key)).await?.map(|it| it.value));
-        let JobStatus { id, record, result, .. } = status;
-        Ok(JobStatus { id, tries, record, result, ..JobStatus::done() })
+        let is_decided = is_shared && !may_be_done && state != Some(JobState::Cancelled);
+        if let (Some(token), Some(key)) = (self.id.token, self.key())
+            && (result.is_some() || is_refused)
+            && !is_decided
+        {
+            let key = if is_refused { refusal_key(&key) } else { key };
+            let ended = self.jobs.kv.get(ended_key(&key)).await?.map(|it| it.value);
+            let stored = JobStatus::stored(token, result, ended.as_ref());
+            return Ok(JobStatus {
+                record: found.and_then(|it| it.record).or(stored.record),
+                ..stored
+            });
+        }
+        let lacks_record = |it: &JobStatus| it.state == JobState::Cancelled && it.record.is_none();
+        let cancelled =
+            if found.as_ref().is_none_or(lacks_record) { self.cancellation().await? } else { None };
+        Ok(JobStatus { result, ..cancelled.or(found).ok_or(Error::Unknown)? })
     }
 
-    /// Has a dead job run again, with all its attempts. Returns false if it is not dead.
+    /// Has a job run now: a dead one with all its attempts, and a retrying one without the rest of its
+    /// delay. Returns false for any other.
     ///
     /// # Errors
     ///
@@ -90,33 +115,25 @@ impl JobHandle {
     /// As [`cancel`](Self::cancel).
     #[erased]
     pub async fn requeue(&self) -> Result<bool, Error> {
-        let Some(report) = self.report(false).await? else {
+        let Location::Log(report) = self.resolved().await?.locate(false).await? else {
             return self.status().await.map(|_| false);
         };
-        let (JobState::Dead, Some(offset)) = (report.state, report.offset) else {
+        let (JobState::Dead | JobState::Retrying, Some(offset)) = (report.state, report.offset)
+        else {
             return Ok(false);
         };
+        if report.state == JobState::Retrying {
+            self.jobs.kv.require(Feature::JobPipelines).await?;
+            let group = self.jobs.topic.group(report.group.clone());
+            // If it no longer waits, its time has just come.
+            group.command(RetryNow { group: report.group, offset }).await?;
+            return Ok(true);
+        }
         match self.jobs.topic.group(report.group).requeue(&[offset]).await?[..] {
             [Outcome::Full] => Err(Error::Log(GroupRefusal::Full.into())),
             [outcome] => Ok(outcome == Outcome::Done),
             _ => Ok(false),
         }
-    }
-
-    /// What the log knows, unless it does not have the job.
-    #[erased]
-    pub(super) async fn report(&self, with_record: bool) -> Result<Option<JobReport>, log::Error> {
-        let JobId { token, place: Some(place), .. } = self.id else { return Ok(None) };
-        let topic = &self.jobs.topic;
-        let query = GetJob { topic: topic.valid_name()?, place, token, with_record };
-        let report = match request::query(&*topic.client().await?, query).await {
-            Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
-            report => report?,
-        };
-        // Without its record, only the offset says that this is the job.
-        let is_guess =
-            report.as_ref().is_some_and(|it| it.state == JobState::Done && it.keep_ms == 0);
-        Ok(if is_guess && self.is_of_other_cluster().await? { None } else { report })
     }
 }
 
@@ -125,18 +142,66 @@ impl JobStatus {
         Self { state: JobState::Done, ..Self::default() }
     }
 
+    /// A job that is done, from its result and the value at its [`ended_key`].
+    pub(super) fn stored(token: u128, result: Option<Bytes>, ended: Option<&Bytes>) -> Self {
+        let ended = EndedJob::decode(ended.unwrap_or(&Bytes::new()));
+        Self { result, ..Self::ended(JobState::Done, token, ended) }
+    }
+
+    pub(super) fn ended(state: JobState, token: u128, job: EndedJob) -> Self {
+        let known = |time: u64| (time > 0).then_some(time);
+        Self {
+            state,
+            tries: job.tries,
+            time: known(job.ended),
+            enqueued: known(job.enqueued),
+            started: known(job.started),
+            record: job.record(),
+            batch: BatchName::parse(&job.batch),
+            worker: Some(job.worker).filter(|it| !it.is_empty()),
+            id: if job.id.is_empty() { JobId::of_token(token).to_string() } else { job.id },
+            ..Self::default()
+        }
+    }
+
+    /// Whether the job follows a [batch](JobHandle::batch).
+    pub const fn follows_batch(&self) -> bool {
+        self.batch.is_some()
+    }
+
+    /// Decodes the result of a job that is done.
+    ///
+    /// # Errors
+    ///
+    /// As [`JobHandle::result`], with [`Error::NoResult`] for a job that is unfinished.
+    pub fn decode_result<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        match (&self.result, self.state) {
+            (Some(result), _) => Ok(typed::decode(result)?),
+            (None, JobState::Cancelled) => Err(Error::Cancelled),
+            (None, JobState::Dead) => Err(Error::Failed(self.failure.clone().unwrap_or_default())),
+            (None, _) => Err(Error::NoResult),
+        }
+    }
+
     pub(super) fn of(report: JobReport) -> Self {
-        let JobReport { state, place, tries, time, consumer, attempt, record: batch, .. } = report;
+        let JobReport {
+            state, place, offset, tries, time, consumer, attempt, record: batch, ..
+        } = report;
         let record = batch.as_ref().and_then(|it| it.decode_with_headers().ok()?.pop());
         let headers = record.as_ref().map(|it| it.headers.clone()).unwrap_or_default();
         let (failure, traceback) = attempt.map(|it| (it.failure, it.traceback)).unzip();
         let died = failure.as_ref().filter(|_| state == JobState::Dead).map(|it| it.time);
-        let appended = batch.filter(|_| state == JobState::Waiting).map(|it| it.timestamp);
+        // The timestamp of a scheduled record is its due time.
+        let enqueued = batch.map(|it| it.timestamp).filter(|_| offset.is_some());
+        let appended = enqueued.filter(|_| state == JobState::Waiting);
         Self {
-            id: JobId::of(place, &headers).to_string(),
+            id: text_of(place, &headers),
             state,
             tries,
             time: time.or(died).or(appended),
+            enqueued,
+            started: time.filter(|_| state == JobState::Running),
+            batch: BatchName::of(&headers),
             worker: Some(consumer).filter(|it| !it.is_empty()),
             failure,
             traceback: traceback.filter(|it| !it.is_empty()),
@@ -151,6 +216,7 @@ impl JobStatus {
         let key = record.and_then(|it| it.key.as_deref()).map(|it| json::to_json(Format::Raw, it));
         let mut fields = json!({
             "id": self.id, "state": self.state, "tries": self.tries, "time": self.time,
+            "enqueued": self.enqueued, "started": self.started,
             "worker": self.worker, "failure": self.failure, "traceback": self.traceback, "key": key,
         });
         fields.as_object_mut().into_iter().for_each(|it| it.retain(|_, value| !value.is_null()));
@@ -180,14 +246,9 @@ pub fn payload_to_json(bytes: &[u8]) -> String {
     }
 }
 
-/// The number of attempts of a job that is done, from the value at its [`tries_key`].
-pub(super) fn tries_of(value: Option<Bytes>) -> u32 {
-    value.and_then(|it| str::from_utf8(&it).ok()?.parse().ok()).unwrap_or(1)
-}
-
 impl Delivery {
     /// The id of its job, for [`Jobs::job`](super::Jobs::job).
     pub fn job_id(&self) -> String {
-        JobId::of(JobPlace::Offset(self.offset), self.headers()).to_string()
+        text_of(JobPlace::Offset(self.offset), self.headers())
     }
 }

@@ -6,12 +6,15 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::erased;
+use zmesh_base::feature::Feature;
 use zmesh_commands::log::Start;
-use zmesh_commands::log::consumers::{Backoff, GroupOptions, GroupPolicy, Refusal};
+use zmesh_commands::log::consumers::{
+    Backoff, GroupOptions, GroupPolicy, JobPolicy, Rate, Refusal,
+};
 use zmesh_commands::log::jobs::{RESERVATION, WORKERS, worker_defaults};
 
-use super::handler::typed;
-use super::{Error, Jobs};
+use super::handler::{burying, typed};
+use super::{Error, Jobs, announce_deaths, hook_queue};
 use crate::log::groups::{Group, GroupError, Job, JobError, Worker};
 use crate::log::{JobHandler, WorkerLane, start_worker};
 
@@ -55,19 +58,23 @@ struct ServedQueue {
     priority: i32,
     group: Option<String>,
     time_limit: Option<Duration>,
-    retries: RetryPolicy,
+    policy: QueuePolicy,
+    /// The handler of the jobs that die.
+    hook: Option<JobHandler>,
 }
 
-/// What a worker sets for the failed jobs of its queue. The rest stays as it is.
+/// What a worker sets for all workers of its queue.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RetryPolicy {
-    /// The number of attempts of a job.
+pub struct QueuePolicy {
+    /// The number of attempts of a job, unless that stays as it is.
     pub tries: Option<u32>,
-    /// The delays between them.
+    /// The same for the delays between them.
     pub backoff: Option<Backoff>,
+    /// The limits, and whether there is a hook. They replace those that the queue has.
+    pub jobs: JobPolicy,
 }
 
-impl RetryPolicy {
+impl QueuePolicy {
     fn applied_to(self, options: GroupOptions, policy: GroupPolicy) -> (GroupOptions, GroupPolicy) {
         let tries_max = self.tries.unwrap_or(options.tries_max);
         (
@@ -118,8 +125,8 @@ impl QueueWorker {
     fn with(mut self, queue: &Jobs, handler: JobHandler, lower_by: i32) -> Self {
         let priority = self.queues.last().map_or(0, |last| last.priority) - lower_by;
         let jobs = queue.clone();
-        let (group, time_limit, retries) = Default::default();
-        self.queues.push(ServedQueue { jobs, handler, priority, group, time_limit, retries });
+        let (group, time_limit, policy, hook) = Default::default();
+        self.queues.push(ServedQueue { jobs, handler, priority, group, time_limit, policy, hook });
         self
     }
 
@@ -133,26 +140,62 @@ impl QueueWorker {
     /// Sets how many attempts a job of the last queue gets [default: 100; at least 1].
     ///
     /// The cluster keeps this for all workers of the queue, until one starts with another number.
-    pub fn tries(mut self, tries: u32) -> Self {
-        self.queues.last_mut().into_iter().for_each(|it| it.retries.tries = Some(tries));
-        self
+    pub fn tries(self, tries: u32) -> Self {
+        self.change_last(|it| it.policy.tries = Some(tries))
     }
 
     /// Like [`tries`](Self::tries), for the delays between attempts [default: from 1 s to 3 minutes].
-    pub fn backoff(mut self, backoff: Backoff) -> Self {
-        self.queues.last_mut().into_iter().for_each(|it| it.retries.backoff = Some(backoff));
+    pub fn backoff(self, backoff: Backoff) -> Self {
+        self.change_last(|it| it.policy.backoff = Some(backoff))
+    }
+
+    /// Has an error of this type make a job of the last queue dead at once, because no retry can help.
+    pub fn fatal<E: std::error::Error + 'static>(self) -> Self {
+        self.change_last(|it| it.handler = burying(it.handler.clone(), |error| error.is::<E>()))
+    }
+
+    /// Calls `hook` with the payload of each job of the last queue that dies, whatever the cause.
+    /// [`Delivery::dead_job`](crate::log::groups::Delivery::dead_job) has its id and its error.
+    ///
+    /// The hook is the handler of the queue `QUEUE.dead`, so it is retried if it fails.
+    pub fn on_dead<H, F, T, R>(self, hook: H) -> Self
+    where
+        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+        T: DeserializeOwned + Send,
+        R: Serialize,
+    {
+        self.change_last(|it| it.hook = Some(typed(it.jobs.clone(), hook)))
+    }
+
+    /// Limits how many attempts of the last queue start in any period, in all workers together.
+    ///
+    /// A job that waits for a limit keeps its attempts. The limits and the hook of a queue are those
+    /// of the worker that has started last.
+    pub fn rate(self, rate: Rate) -> Self {
+        self.change_last(|it| it.policy.jobs.rate = Some(rate))
+    }
+
+    /// Like [`rate`](Self::rate), for each [key](super::Enqueue::key). The keys then take turns, and
+    /// the jobs without one count as one key.
+    pub fn key_rate(self, rate: Rate) -> Self {
+        self.change_last(|it| it.policy.jobs.key_rate = Some(rate))
+    }
+
+    /// Like [`key_rate`](Self::key_rate), for the number of jobs of one key that run at a time.
+    pub fn key_concurrency(self, jobs: u32) -> Self {
+        self.change_last(|it| it.policy.jobs.key_concurrency = Some(jobs))
+    }
+
+    fn change_last(mut self, change: impl FnOnce(&mut ServedQueue)) -> Self {
+        self.queues.last_mut().map(change);
         self
     }
 
     /// Names the consumer group of the last queue [default: `workers`]. Each consumer group of a
     /// queue runs all its jobs.
-    pub fn group(mut self, name: impl Into<String>) -> Self {
-        self.queues
-            .last_mut()
-            .into_iter()
-            .zip([name])
-            .for_each(|(it, name)| it.group = Some(name.into()));
-        self
+    pub fn group(self, name: impl Into<String>) -> Self {
+        self.change_last(|it| it.group = Some(name.into()))
     }
 
     /// Sets how many handlers run concurrently, for all queues together [default: 1; at least 1].
@@ -178,18 +221,35 @@ impl QueueWorker {
     /// As [`WorkerBuilder::start`](crate::log::groups::WorkerBuilder::start).
     #[erased]
     pub async fn start(self) -> Result<Worker, Error> {
+        let hooks = Vec::from_iter(self.queues.iter().filter_map(ServedQueue::of_hook));
         let mut lanes = Vec::<WorkerLane>::new();
-        for ServedQueue { jobs, handler, priority, group, time_limit, retries } in self.queues {
+        let mut announcing = Vec::new();
+        for queue in self.queues.into_iter().chain(hooks) {
+            let ServedQueue { jobs, handler, priority, group, time_limit, mut policy, hook } =
+                queue;
             if lanes.iter().any(|it| it.group.topic().name() == jobs.topic.name()) {
                 return Err(Error::Invalid(format!(
                     "the queue {} has two handlers",
                     jobs.topic.name()
                 )));
             }
-            let group = workers_of(&jobs, group.as_deref(), retries).await?;
+            policy.jobs.announces_deaths = hook.is_some();
+            let group = workers_of(&jobs, group.as_deref(), policy).await?;
+            announcing.extend(hook.map(|_| group.clone()));
             lanes.push(WorkerLane { group, handler, priority, time_limit, is_cancelled: true });
         }
-        Ok(start_worker(self.name, self.concurrency, lanes).await?)
+        let worker = start_worker(self.name, self.concurrency, lanes).await?;
+        announcing.into_iter().for_each(|group| announce_deaths(group, &worker));
+        Ok(worker)
+    }
+}
+
+impl ServedQueue {
+    fn of_hook(&self) -> Option<Self> {
+        let handler = self.hook.clone()?;
+        let jobs = self.jobs.sibling(hook_queue(self.jobs.topic.name(), self.group.as_deref()));
+        let (group, policy, hook) = Default::default();
+        Some(Self { jobs, handler, group, policy, hook, ..*self })
     }
 }
 
@@ -199,20 +259,26 @@ impl fmt::Debug for QueueWorker {
     }
 }
 
-/// Creates a queue and the consumer group of its workers, as far as they are missing, and sets how it retries.
+/// Creates a queue and the consumer group of its workers, as far as they are missing, and sets its policy.
 #[erased]
 pub async fn workers_of(
     jobs: &Jobs,
     name: Option<&str>,
-    retries: RetryPolicy,
+    wanted: QueuePolicy,
 ) -> Result<Group, Error> {
     let queue = jobs.topic.name();
     let (options, policy) = worker_defaults();
-    let (options, policy) = retries.applied_to(options, policy);
+    let (options, policy) = wanted.applied_to(options, policy);
     if options.check().and_then(|()| policy.check()).is_err() {
         return Err(Error::Invalid(format!(
             "the retries of {queue} are out of range: a job needs an attempt, and a backoff a factor \
              from 1, a jitter from 0 to 1, and a maximum from its first delay to a day"
+        )));
+    }
+    if wanted.jobs.check().is_err() {
+        return Err(Error::Invalid(format!(
+            "the limits of {queue} are out of range: each needs at least one job, and a rate a \
+             period from a millisecond to a day"
         )));
     }
     jobs.warn_if_plain(&jobs.open().await?);
@@ -237,12 +303,34 @@ pub async fn workers_of(
     if is_reserved {
         reservation.clear().await?;
     }
-    if retries.tries.is_some() || retries.backoff.is_some() {
+    if wanted.tries.is_some() || wanted.backoff.is_some() {
         let current = (group.status().await?.options, group.policy_status().await?.policy);
-        let (options, policy) = retries.applied_to(current.0, current.1);
+        let (options, policy) = wanted.applied_to(current.0, current.1);
         if (options, policy) != current {
             group.configure(options, policy).await?;
         }
     }
+    set_job_policy(jobs, &group, wanted.jobs).await?;
     Ok(group)
+}
+
+async fn set_job_policy(jobs: &Jobs, group: &Group, policy: JobPolicy) -> Result<(), Error> {
+    if policy != JobPolicy::default() {
+        jobs.kv.require(Feature::JobPipelines).await?;
+    }
+    if group.job_policy(0).await?.0 == policy {
+        return Ok(());
+    }
+    let queue = jobs.topic.name();
+    match group.set_job_policy(policy, Vec::new()).await {
+        Err(GroupError::Refused(Refusal::Differs)) => Err(Error::Invalid(format!(
+            "a consumer group of {queue} that is ordered takes no limits by key, and one with a \
+             filter no limits and no hook"
+        ))),
+        Err(GroupError::Refused(Refusal::Full)) => Err(Error::Invalid(format!(
+            "{queue} has too many retrying and dead jobs for its first limit by key: cancel some, \
+             or start with a rate for the whole queue"
+        ))),
+        outcome => Ok(outcome?),
+    }
 }

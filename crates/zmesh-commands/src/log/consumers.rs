@@ -4,6 +4,7 @@
 
 pub mod failure;
 pub mod fields;
+pub mod job_policy;
 mod legacy;
 pub mod options;
 pub mod policy;
@@ -11,6 +12,7 @@ pub mod refusal;
 pub mod response;
 pub mod table;
 
+pub use job_policy::{JobPolicy, Rate};
 pub use legacy::WheelKind;
 pub use options::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,

@@ -14,14 +14,24 @@ use super::consumers::failure::JobFailure;
 pub use super::consumers::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::consumers::fields::GroupText;
 use super::consumers::{Backoff, GroupOptions, GroupPolicy};
-use crate::codec::{Key, Name, Wire};
+use crate::codec::{Key, List, Name, Plain, Wire};
 
 /// Holds a token in hexadecimal, a space, and the milliseconds for which the result is kept.
 pub const RESULT_HEADER: &str = "zmesh-result";
+/// Holds the id that the producer has chosen, or nothing. The log finds a job with it by its token.
+pub const ID_HEADER: &str = "zmesh-id";
 /// How long a result can be kept, in milliseconds.
 pub const KEEP_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// The keys of results start with this, the name of the topic and a slash.
 pub const RESULT_PREFIX: &str = "_result/";
+/// The same for the jobs that wait in the store, for a time or a batch.
+pub const HELD_PREFIX: &str = "_held/";
+/// The same for what else a producer stores: its ids, and the jobs that it has cancelled.
+pub const PRODUCER_PREFIX: &str = "_job/";
+/// The most jobs that one query about a batch covers.
+pub const BATCH_PAGE_JOBS: u32 = 4_096;
+/// Sets the place of a token apart from the ids of scheduled records, which are lower.
+const TOKEN_BIT: u64 = 1 << 61;
 /// A result of up to this size may use the reserve of a full store.
 pub const SMALL_RESULT_BYTES: usize = 256;
 /// The consumer group of a queue's workers, unless they name another.
@@ -129,6 +139,16 @@ pub struct JobReports {
     pub next: Option<JobPlace>,
 }
 
+/// The jobs of a batch that are not done.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub struct BatchJobs {
+    /// The id of the topic.
+    pub topic_id: u64,
+    /// Each with the distance of its token from the first that was asked for.
+    #[wire(with = List<(Plain, Plain)>)]
+    pub jobs: Vec<(u32, JobState)>,
+}
+
 /// The state of one unfinished or cancelled job, as a copy keeps it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, Wire)]
 #[serde(deny_unknown_fields)]
@@ -221,6 +241,13 @@ pub struct DiscardedJobs {
 }
 
 impl JobPlace {
+    /// The place by which the log finds a job that has the [`ID_HEADER`]. It stands for its offset
+    /// as the id of a scheduled record does. Consecutive tokens have consecutive places.
+    #[expect(clippy::cast_possible_truncation, reason = "the low bits of a token are random")]
+    pub const fn of_token(token: u128) -> Self {
+        Self::Scheduled(token as u64 % TOKEN_BIT + TOKEN_BIT)
+    }
+
     /// The offset or the id.
     pub const fn number(self) -> u64 {
         let (Self::Offset(number) | Self::Scheduled(number)) = self;
@@ -370,10 +397,32 @@ pub fn worker_defaults() -> (GroupOptions, GroupPolicy) {
     (options, GroupPolicy::default().backoff(backoff))
 }
 
-/// The token of a job whose producer wants a result, and the milliseconds for which that is kept.
-pub fn wanted_result(headers: &Headers) -> Option<(u128, u64)> {
+/// The token of a job, and the milliseconds for which its result is kept: 0 if it has none.
+pub fn token_and_keep(headers: &Headers) -> Option<(u128, u64)> {
     let (token, keep) = headers.get(RESULT_HEADER)?.split_once(' ')?;
-    Some((parse_token(token)?, keep.parse().ok().filter(|it| KEEP_RANGE.contains(it))?))
+    Some((parse_token(token)?, keep.parse().ok().filter(|it| *it == 0 || KEEP_RANGE.contains(it))?))
+}
+
+/// The same, if the producer wants a result.
+pub fn wanted_result(headers: &Headers) -> Option<(u128, u64)> {
+    token_and_keep(headers).filter(|(_, keep)| *keep > 0)
+}
+
+/// The value of the [`RESULT_HEADER`].
+pub fn result_header(token: u128, keep_ms: u64) -> String {
+    format!("{token:032x} {keep_ms}")
+}
+
+/// A token that begins with a time, so that the results of a queue are in the order of their jobs.
+pub const fn token_at(unix_ms: u64, random: u128) -> u128 {
+    (unix_ms as u128) << 84 | random >> 44
+}
+
+/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change. It is at
+/// least 1, because 0 stands for a record without a key.
+pub fn key_hash(key: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
+    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(1)
 }
 
 /// Parses the 32 hexadecimal digits of a token.
@@ -381,10 +430,12 @@ pub fn parse_token(text: &str) -> Option<u128> {
     u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)
 }
 
-/// The topic whose result a key is, or whose results a prefix selects.
-pub fn topic_of_result(key: &[u8]) -> Option<&[u8]> {
-    let rest = key.strip_prefix(RESULT_PREFIX.as_bytes())?;
-    Some(&rest[..rest.iter().position(|byte| *byte == b'/')?])
+/// The prefix and the topic of a key that belongs to a job, or of a prefix that selects such keys.
+pub fn owner_of_key(key: &[u8]) -> Option<(&'static str, &[u8])> {
+    [RESULT_PREFIX, HELD_PREFIX, PRODUCER_PREFIX].into_iter().find_map(|prefix| {
+        let rest = key.strip_prefix(prefix.as_bytes())?;
+        Some((prefix, &rest[..rest.iter().position(|byte| *byte == b'/')?]))
+    })
 }
 
 /// The end of a traceback, where its error is.

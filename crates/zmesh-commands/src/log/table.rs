@@ -22,7 +22,8 @@ use super::command::refusal::Refusal;
 use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
 use super::jobs::{
-    DiscardedJobs, JobNote, JobNotes, JobPlace, JobReport, JobReports, JobState, QueueSummary,
+    BatchJobs, DiscardedJobs, JobNote, JobNotes, JobPlace, JobReport, JobReports, JobState,
+    QueueSummary,
 };
 use super::name::NAME_BYTES_MAX;
 use super::options::TopicOptions;
@@ -210,6 +211,8 @@ zmesh_protocol::table! {
     #[wire(ensure = |it: &Self| it.ancestors.len() <= ANCESTORS_MAX)]
     [34, 3] JobQueues => SetAncestors { topic: ValidName, id: u64, ancestors: Vec<TopicAncestor> }
         -> () as AsJobs;
+    /// Like [`CancelJob`], and also cancels a job that is running.
+    [34, 4] JobPipelines => StopJob { cancel: CancelJob } -> bool as AsJobs;
 }
 
 zmesh_protocol::table! {
@@ -367,6 +370,9 @@ zmesh_protocol::table! {
     /// The next topics with a subject index after a name. An empty page is the last.
     [34, 8] JobQueues => ListSubjects { after: NamePrefix }
         -> Vec<(Bytes, SubjectStatus)> as Tagged<34, List<(Name, Plain)>>;
+    /// The jobs that are not done, among some that have consecutive tokens and one key.
+    [34, 9] JobPipelines => ListBatchJobs { topic: ValidName, first: u128, count: u32, key_hash: u64 }
+        -> BatchJobs as AsJobs;
 }
 
 /// What the leader of a Raft group must know to erase records.

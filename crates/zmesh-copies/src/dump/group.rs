@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_client::internals::*;
+use zmesh_commands::log::consumers::JobPolicy;
 use zmesh_commands::log::groups::JobFailure;
 
 use super::line::{BacklogLine, GroupLine, JobsLine, Line};
@@ -40,6 +41,9 @@ pub(super) struct DumpedGroup {
     /// Both are present if the topic has a subject index.
     pub(super) terms: Option<GroupTerms>,
     pub(super) history: Option<GroupHistory>,
+    pub(super) job_policy: Option<JobPolicy>,
+    /// The dead letters whose hook has yet to be enqueued.
+    pub(super) deaths: Vec<u64>,
     /// The lines that follow its own. They also have the jobs for which `position` has no room.
     pub(super) jobs: Vec<JobsLine>,
 }
@@ -76,7 +80,8 @@ impl DumpedGroup {
             keys: keys.map_err(|_| "a key hash is invalid")?,
             finished: 0,
         };
-        if !is_name(line.topic.as_bytes()) || !position.is_valid() {
+        let has_limits = line.job_policy.is_none_or(|it| it.check().is_ok());
+        if !is_name(line.topic.as_bytes()) || !position.is_valid() || !has_limits {
             return Err(
                 "the names, options or position of the consumer group are invalid".to_owned()
             );
@@ -98,6 +103,8 @@ impl DumpedGroup {
             failures,
             terms,
             history,
+            job_policy: line.job_policy,
+            deaths: line.deaths,
             jobs: Vec::new(),
         })
     }
@@ -150,6 +157,8 @@ impl DumpedGroup {
             failures: self.failures.into_iter().collect(),
             terms: self.terms.map(terms_line),
             history: self.history,
+            job_policy: self.job_policy,
+            deaths: self.deaths,
         }
     }
 
@@ -175,6 +184,9 @@ impl DumpedGroup {
             restore_detail(&topic, id, IndexDetail::Group { name: name.clone(), history }).await?;
         }
         restore_failures(&topic, &name, self.failures).await?;
+        if let Some(policy) = self.job_policy.filter(|_| is_placed) {
+            topic.group(&name).set_job_policy(policy, self.deaths).await?;
+        }
         if self.is_paused && is_placed {
             topic.group(&name).pause().await?;
         }

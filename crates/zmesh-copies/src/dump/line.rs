@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_commands::log::ancestry::TopicAncestor;
+use zmesh_commands::log::consumers::JobPolicy;
 use zmesh_commands::log::groups::JobFailure;
 use zmesh_commands::log::jobs::JobNote;
 use zmesh_protocol::headers::Headers;
@@ -158,6 +159,12 @@ pub(super) struct GroupLine {
     pub(super) terms: Option<TermsLine>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<GroupHistory>,
+    /// From version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) job_policy: Option<JobPolicy>,
+    /// The dead letters whose hook has yet to be enqueued.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) deaths: Vec<u64>,
 }
 
 /// What a subject index adds to a consumer group.

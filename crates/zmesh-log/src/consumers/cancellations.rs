@@ -4,7 +4,8 @@
 //! consumer group passes a cancelled record when it would deliver it.
 //!
 //! A delayed job is a scheduled record, which gets its offset only when it is due. Its producer
-//! knows only the id, so the offset is remembered until the job is finished.
+//! knows only the id, so the offset is remembered until the job is finished. The same goes for a job
+//! from the outbox, whose producer knows only its [token](JobPlace::of_token).
 //!
 //! Pure and deterministic. Invariants: a cancellation outlasts its record; `sweep` is set exactly
 //! while there are entries.
@@ -22,7 +23,7 @@ const SWEEP_INTERVAL: u64 = 60_000;
 pub(super) struct Cancellations {
     /// By the [key](key_of) of the job's place.
     pub(super) jobs: OffsetMap<Cancellation>,
-    /// By the id of the scheduled record.
+    /// By the id of the scheduled record, or by the place of the token.
     pub(super) offsets: OffsetMap<u64>,
     pub(super) sweep: Option<ExpirySweep>,
 }

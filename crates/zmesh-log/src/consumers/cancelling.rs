@@ -2,6 +2,8 @@
 //!
 //! Pure and deterministic.
 
+use std::ops::Range;
+
 use super::cancellations::{Cancellation, Cancellations, ExpirySweep, SCHEDULED, key_of};
 use super::group::GroupState;
 use super::offset_map::OffsetMap;
@@ -13,7 +15,7 @@ use crate::replica::Logged;
 const SWEEP_ENTRIES: usize = 4_096;
 
 impl Groups {
-    /// Cancels a job that no consumer group is running.
+    /// Cancels a job. A consumer that runs it loses it.
     pub(crate) fn cancel(&mut self, place: JobPlace, cancellation: Cancellation, now: u64) {
         self.cancellations.jobs.insert(key_of(place), cancellation);
         self.cancellations.plan_sweep(now);
@@ -46,7 +48,7 @@ impl Groups {
         self.groups.values().any(|group| group.last_delivery(offset).is_some_and(|it| it > 0))
     }
 
-    /// Notes the offset at which a delayed job was appended.
+    /// Notes the offset at which a job was appended that is known by another place.
     pub(crate) fn note_offset(&mut self, id: u64, offset: u64, now: u64) {
         self.cancellations.offsets.insert(id, offset);
         self.cancellations.plan_sweep(now);
@@ -58,6 +60,11 @@ impl Groups {
             JobPlace::Offset(offset) => Some(offset),
             JobPlace::Scheduled(id) => self.cancellations.offsets.get(&id).copied(),
         }
+    }
+
+    /// The numbers in this range whose offsets are known, with those.
+    pub(crate) fn offsets_of(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+        self.cancellations.offsets.range(ids).map(|(id, offset)| (*id, *offset))
     }
 
     pub(crate) fn cancellation(&self, place: JobPlace) -> Option<Cancellation> {
@@ -75,12 +82,13 @@ impl Groups {
     }
 
     /// Forgets some entries that have expired, if that is due. Compaction has removed the finished
-    /// records below `cleaned`.
-    pub(crate) fn sweep(&mut self, now: Logged, bounds: Bounds, cleaned: u64) {
+    /// records below `cleaned`. A queue that `is_reserved` waits for its workers.
+    pub(crate) fn sweep(&mut self, now: Logged, bounds: Bounds, cleaned: u64, is_reserved: bool) {
         let Some(sweep) = self.cancellations.sweep.filter(|it| it.due <= now.time) else { return };
+        let has_workers = !self.is_empty() && !is_reserved;
         let is_finished = |offset: u64| {
             offset < bounds.first
-                || !self.is_empty() && self.groups.values().all(|it| it.is_surely_finished(offset))
+                || has_workers && self.groups.values().all(|it| it.is_surely_finished(offset))
         };
         let is_gone =
             |key: u64| key >= SCHEDULED || key < bounds.first || key < cleaned && is_finished(key);

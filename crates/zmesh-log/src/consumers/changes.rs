@@ -43,6 +43,11 @@ impl GroupState {
         moved.notes = self.notes.as_ref().map(|notes| notes.moved(&moved.dead).into());
         let placed = || KeyOrder::placed(moved.dead.keys().copied(), Vec::new(), &[]);
         moved.order = self.policy.ordered_by_key.then(placed);
+        moved.job_policy = self.job_policy.clone();
+        self.dead.range(next..).for_each(|(offset, _)| moved.forget_death(*offset));
+        if self.key_turns.is_some() {
+            moved.start_key_turns();
+        }
         moved.deliveries = self.deliveries;
         moved.counts = self.counts;
         let [before, after] = [self, &moved].map(|it| it.status("", bounds).lag);

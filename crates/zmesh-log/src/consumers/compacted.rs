@@ -31,7 +31,7 @@ impl GroupState {
     pub(super) fn skip(&mut self, deliveries: &[Settlement], gap: Range<u64>) -> Vec<Outcome> {
         let outcomes = deliveries.iter().map(|it| self.skip_delivery(*it)).collect();
         for offset in Vec::from_iter(self.available.range(gap.clone()).map(|(offset, _)| *offset)) {
-            self.available.remove(&offset);
+            self.take_available(offset);
             self.count_skipped(offset);
         }
         if let Some(order) = &mut self.order {
@@ -51,8 +51,9 @@ impl GroupState {
                 self.count_skipped(offset);
             }
         }
+        let identified = self.key_turns.is_some().then(|| self.identify(keys));
         if let Some(order) = &mut self.order {
-            let skipped = order.learn(keys, &mut self.next);
+            let skipped = order.learn(identified.as_ref().unwrap_or(keys), &mut self.next);
             self.add_skipped(skipped);
         }
     }
@@ -81,6 +82,7 @@ impl GroupState {
     fn count_skipped(&mut self, offset: u64) {
         self.add_skipped(1);
         self.forget_attempt(offset);
+        self.key_turns.iter_mut().for_each(|turns| _ = turns.keys.remove(&offset));
         if let Some(order) = &mut self.order {
             order.skip(offset);
             self.revocations.contested.remove(&offset);

@@ -16,7 +16,7 @@ impl GroupState {
         if tried.tries >= self.options.tries_max {
             self.bury(offset, tried);
         } else if after.is_zero() {
-            self.available.insert(offset, tried);
+            self.make_available(offset, tried);
         } else {
             let time = self.start_timer(GroupTimer::Delay(offset), after);
             self.delayed.insert(offset, Delayed { tried, time });
@@ -42,6 +42,7 @@ impl GroupState {
             }
         }
         self.dead.insert(offset, DeliveryHistory { is_suspect: false, ..tried });
+        self.note_death(offset);
         self.advance_finished(offset);
     }
 
@@ -69,7 +70,7 @@ impl GroupState {
         let PostponeRecords { member, after, ref deliveries, .. } = *command;
         let outcomes = self.settle(member, Verdict::Release, false, deliveries, bounds);
         for (released, _) in deliveries.iter().zip(&outcomes).filter(|it| *it.1 == Outcome::Done) {
-            if let Some(tried) = self.available.remove(&released.offset) {
+            if let Some(tried) = self.take_available(released.offset) {
                 self.put_back(released.offset, tried, after);
                 if after.is_zero() {
                     self.start_turns();
@@ -79,7 +80,16 @@ impl GroupState {
         outcomes
     }
 
+    /// Makes a record available that waits for the time of its retry. Returns whether it did.
+    pub(super) fn end_delay(&mut self, offset: u64) -> bool {
+        let Some(tried) = self.take_delayed(offset) else { return false };
+        self.make_available(offset, tried);
+        self.start_turns();
+        true
+    }
+
     pub(super) fn take_dead(&mut self, offset: u64) -> Option<DeliveryHistory> {
+        self.forget_death(offset);
         self.failures.remove(&offset);
         self.dead.remove(&offset)
     }
@@ -97,7 +107,8 @@ impl GroupState {
             return Outcome::Full;
         }
         self.failures.remove(&offset);
-        self.available.insert(offset, DeliveryHistory { tries: 0, ..tried });
+        self.forget_death(offset);
+        self.make_available(offset, DeliveryHistory { tries: 0, ..tried });
         Outcome::Done
     }
 

@@ -19,6 +19,8 @@ use super::cancellations::Cancellations;
 use super::clock::{GroupClock, GroupTimer};
 use super::failure::JobFailure;
 use super::fields::GroupText;
+use super::job_policy::AppliedPolicy;
+use super::key_turns::KeyTurns;
 use super::offset_map::OffsetMap;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX, PENDING_MAX};
 use super::order::KeyOrder;
@@ -60,8 +62,11 @@ pub(super) struct GroupState {
     pub(super) dead: OffsetMap<DeliveryHistory>,
     /// The consumers by id, which is the log index of their join command.
     pub(super) members: BTreeMap<u64, GroupMember>,
-    /// Present if the records are ordered by key.
+    /// Present if the records are ordered by key, or if their keys take turns.
     pub(super) order: Option<KeyOrder>,
+    /// Present once it has had a limit by key.
+    pub(super) key_turns: Option<Box<KeyTurns>>,
+    pub(super) job_policy: Option<Box<AppliedPolicy>>,
     /// Present once the consumer group has been used on the replicated clock.
     pub(super) clock: Option<GroupClock>,
     /// Without the clock, runs while any record is in flight or delayed.
@@ -154,6 +159,8 @@ impl GroupState {
             dead: OffsetMap::default(),
             members: BTreeMap::new(),
             order: policy.ordered_by_key.then(KeyOrder::default),
+            key_turns: None,
+            job_policy: None,
             clock: None,
             delivery_wheel: Wheel::default(),
             member_wheel: Wheel::default(),
@@ -228,19 +235,20 @@ impl GroupState {
         let mut delivered = Vec::new();
         let mut search = self.start_search();
         for _ in 0..FETCH_VISITS {
-            if delivered.len() == limit.min(BATCH_MAX) {
+            if delivered.len() == limit.min(BATCH_MAX) || !self.may_start() {
                 break;
             }
             let Some((offset, is_again)) = self.take_next(member, &mut search, bounds, rows) else {
                 break;
             };
-            if is_again && counts_revocations && self.order.is_some() {
+            if is_again && counts_revocations && self.policy.ordered_by_key {
                 self.revocations.contested.insert(offset);
             }
             if cancellations.contains(offset) {
                 self.drop_cancelled(offset);
             } else {
                 delivered.push(self.deliver(member, offset));
+                self.count_start(offset);
             }
         }
         self.end_turns();
@@ -253,8 +261,13 @@ impl GroupState {
         if !self.members.contains_key(&member) {
             return Err(Refusal::NotMember);
         }
-        let is_available = self.next_available(member, bounds.first).is_some();
-        Ok(self.capacity_of(member) > 0 && (is_available || self.has_new(bounds)))
+        if self.capacity_of(member) == 0 || !self.may_start() {
+            return Ok(false);
+        }
+        if self.key_turns.is_some() {
+            return Ok(self.next_turn(member).is_some());
+        }
+        Ok(self.next_available(member, bounds.first).is_some() || self.has_new(bounds))
     }
 
     /// Settles deliveries. A consumer that has left may still acknowledge a record that has not
@@ -294,6 +307,11 @@ impl GroupState {
             self.take_delayed(offset);
             skipped += 1;
         }
+        if let Some(turns) = &mut self.key_turns {
+            self.available.range(..first).for_each(|(at, tried)| turns.set_due(*at, *tried, false));
+            turns.keys.cut(first);
+        }
+        self.job_policy.iter_mut().for_each(|applied| _ = applied.deaths.cut(first));
         skipped += self.available.cut(first) + self.dead.cut(first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
         // A subject index has reported each of its records.
@@ -436,7 +454,7 @@ impl GroupState {
     /// Assigns a record that is available or new.
     pub(super) fn deliver(&mut self, member: u64, offset: u64) -> Delivered {
         let DeliveryHistory { tries, is_suspect, delivery } =
-            self.available.remove(&offset).unwrap_or_default();
+            self.take_available(offset).unwrap_or_default();
         self.deliveries += 1;
         if tries > 0 {
             self.counts.redelivered += 1;
@@ -453,6 +471,7 @@ impl GroupState {
         let time = self.start_timer(GroupTimer::Ack(offset), self.ack_timeout(tried));
         let since = self.wall().unwrap_or(0);
         self.in_flight.insert(offset, InFlightRecord { member, tried, time, since });
+        self.key_turns.iter_mut().for_each(|turns| turns.started(offset));
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight += 1;
         }
@@ -494,7 +513,7 @@ impl GroupState {
             Verdict::Extend => {}
             Verdict::Release => {
                 tried.tries -= 1;
-                self.available.insert(offset, tried);
+                self.make_available(offset, tried);
             }
         }
         if matches!(verdict, Verdict::Again { .. } | Verdict::Bury) {
@@ -527,7 +546,7 @@ impl GroupState {
     pub(super) fn withdraw(&mut self, offset: u64) -> Option<DeliveryHistory> {
         self.forget_attempt(offset);
         self.take_in_flight(offset)
-            .or_else(|| self.available.remove(&offset))
+            .or_else(|| self.take_available(offset))
             .or_else(|| self.take_delayed(offset))
             .or_else(|| self.take_dead(offset))
     }
@@ -547,6 +566,7 @@ impl GroupState {
     pub(super) fn release_key(&mut self, offset: u64) {
         self.advance_finished(offset);
         self.forget_attempt(offset);
+        self.key_turns.iter_mut().for_each(|turns| _ = turns.keys.remove(&offset));
         if let Some(order) = &mut self.order {
             order.finish(offset);
             self.revocations.contested.remove(&offset);
@@ -579,11 +599,33 @@ impl GroupState {
     /// Takes a record from its consumer.
     pub(super) fn take_in_flight(&mut self, offset: u64) -> Option<DeliveryHistory> {
         let record = self.in_flight.remove(&offset)?;
+        self.key_turns.iter_mut().for_each(|turns| turns.ended(offset));
         self.cancel_timer(GroupTimer::Ack(offset), record.time);
         if let Some(member) = self.members.get_mut(&record.member) {
             member.in_flight -= 1;
         }
         Some(record.tried)
+    }
+
+    /// Has a record wait for its redelivery.
+    pub(super) fn make_available(&mut self, offset: u64, tried: DeliveryHistory) {
+        self.available.insert(offset, tried);
+        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried, true));
+    }
+
+    pub(super) fn take_available(&mut self, offset: u64) -> Option<DeliveryHistory> {
+        let tried = self.available.remove(&offset)?;
+        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried, false));
+        Some(tried)
+    }
+
+    /// The offsets that were delivered and are not done, sorted.
+    pub(super) fn delivered(&self) -> Vec<u64> {
+        let Self { in_flight, available, delayed, dead, .. } = self;
+        let offsets = in_flight.keys().chain(available.keys()).chain(delayed.keys());
+        let mut offsets = Vec::from_iter(offsets.chain(dead.keys()).copied());
+        offsets.sort_unstable();
+        offsets
     }
 
     /// Ends the delay of a record.

@@ -212,7 +212,10 @@ impl GroupState {
         } else if self.dead.contains_key(&offset) {
             JobState::Dead
         } else if self.available.contains_key(&offset)
-            || self.order.as_ref().is_some_and(|order| order.queues(offset, key_hash))
+            || self
+                .order
+                .as_ref()
+                .is_some_and(|order| order.queues(offset, self.ordered_as(key_hash)))
             || self.selection.as_ref().is_some_and(|it| it.backlog.contains(&offset))
         {
             JobState::Waiting
@@ -240,7 +243,8 @@ impl GroupState {
     /// those of another that has very many.
     fn restore_note(&mut self, note: &JobNote, ahead: u64) {
         let offset = note.offset;
-        if self.order.is_none() && self.selection.is_none() && offset < self.next {
+        let is_plain = self.order.is_none() && self.selection.is_none() && offset < self.next;
+        if is_plain || self.key_turns.is_some() && self.history(offset).is_some() {
             self.withdraw(offset);
             self.deliveries = self.deliveries.max(1);
             let is_dead = note.state == JobState::Dead;
@@ -253,7 +257,7 @@ impl GroupState {
                 clock.start(time, GroupTimer::Delay(offset));
                 self.delayed.insert(offset, Delayed { tried, time });
             } else {
-                self.available.insert(offset, tried);
+                self.make_available(offset, tried);
             }
         }
         if let Some(attempt) = note.attempt.clone().filter(|_| self.history(offset).is_some()) {

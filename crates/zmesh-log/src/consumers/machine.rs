@@ -112,7 +112,8 @@ impl Groups {
         let groups = || self.groups.values();
         let tracked = groups().map(|it| {
             let unfinished = it.in_flight.len() + it.available.len() + it.delayed.len();
-            unfinished + it.dead.len() + it.order.as_ref().map_or(0, KeyOrder::tracked)
+            let limits = it.job_policy.as_ref().map_or(0, |applied| applied.tracked());
+            unfinished + it.dead.len() + it.order.as_ref().map_or(0, KeyOrder::tracked) + limits
         });
         let Cancellations { jobs, offsets, .. } = &self.cancellations;
         let tracked = tracked.sum::<usize>() + jobs.len() + offsets.len();
@@ -355,6 +356,9 @@ impl Groups {
             ConsumerCommand::ConfigureGroup(it) => {
                 respond(it, || self.group(name, now)?.configure(it.options, it.policy))
             }
+            ConsumerCommand::ConfirmDeaths(it) => respond(it, || {
+                self.group(name, now).map(|mut group| group.confirm_deaths(&it.deaths))
+            }),
             ConsumerCommand::CreateGroup(it) => {
                 respond(it, || self.create(context, name, it.start, it.options, policy))
             }
@@ -408,6 +412,12 @@ impl Groups {
             }),
             ConsumerCommand::RequeueDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.requeue(&it.offsets, bounds)))
+            }
+            ConsumerCommand::RetryNow(it) => {
+                respond(it, || Ok(self.group(name, now)?.end_delay(it.offset)))
+            }
+            ConsumerCommand::SetJobPolicy(it) => {
+                respond(it, || self.group(name, now)?.set_job_policy(it))
             }
             ConsumerCommand::RetryRecords(it) => respond(it, || {
                 let again = Verdict::Again { after: Duration::ZERO };

@@ -26,8 +26,8 @@
 //! without a head has an overflow and an empty queue; `heads`, `hungry` and `behind` agree with the
 //! subqueues.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -50,13 +50,12 @@ const QUEUE_LOW: usize = 2;
 /// The records that an ordered consumer group has read and not finished.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct KeyOrder {
-    /// By key hash. Keys with equal hashes are ordered as one key. The order of iteration
-    /// differs between replicas, so output uses [`sorted_subqueues`](Self::sorted_subqueues).
-    subqueues: HashMap<u64, Subqueue>,
+    /// By key hash. Keys with equal hashes are ordered as one key.
+    subqueues: BTreeMap<u64, Subqueue>,
     /// The records that can be delivered and never were: heads, and records without a key.
     ready: BTreeSet<u64>,
     /// The dead letters that a mirror has copied or that compaction may have removed, until a scan
-    /// has looked for them.
+    /// has looked for them. Where [keys take turns](super::key_turns), any delivered records.
     unknown: BTreeSet<u64>,
     /// The key hash of each head, by offset.
     heads: BTreeMap<u64, u64>,
@@ -129,7 +128,7 @@ impl KeyOrder {
                 count: subqueue.behind() + u64::from(head.is_some()),
             }
         };
-        (open.collect(), self.sorted_subqueues().into_iter().map(backlog).collect())
+        (open.collect(), self.subqueues.iter().map(backlog).collect())
     }
 
     /// Takes in the keys of a range, for a consumer group that has read up to `next`, and advances
@@ -159,6 +158,38 @@ impl KeyOrder {
 
     pub(super) fn next_ready(&self) -> Option<u64> {
         self.ready.first().copied()
+    }
+
+    /// The first key from this one on that has a head, with that head.
+    pub(super) fn head_from(&self, key: u64) -> Option<(u64, u64)> {
+        self.subqueues.range(key..).find_map(|(key, subqueue)| Some((*key, subqueue.head?)))
+    }
+
+    /// Takes a head that is ready, without making the next record of its key wait for it.
+    pub(super) fn release_head(&mut self, offset: u64) {
+        self.ready.remove(&offset);
+        self.finish(offset);
+    }
+
+    /// Asks for a scan of these delivered records.
+    pub(super) fn find(&mut self, offsets: impl Iterator<Item = u64>) {
+        self.unknown.extend(offsets);
+    }
+
+    /// Whether the records that are ready are exactly the heads, as where keys take turns.
+    pub(super) fn has_only_ready_heads(&self) -> bool {
+        self.heads.keys().eq(&self.ready)
+    }
+
+    pub(super) fn has_unknown(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
+    /// Takes the records that a scan of this range has looked for.
+    pub(super) fn take_unknown(&mut self, range: Range<u64>) -> Vec<u64> {
+        let offsets = Vec::from_iter(self.unknown.range(range).copied());
+        offsets.iter().for_each(|offset| _ = self.unknown.remove(offset));
+        offsets
     }
 
     /// Whether a record with this key was read, and waits for its first delivery.
@@ -306,8 +337,7 @@ impl KeyOrder {
 
     /// Makes the copied dead letters in the range the heads of their subqueues.
     fn identify(&mut self, keys: &ScannedKeys, records: &[(u64, u64)]) {
-        for offset in Vec::from_iter(self.unknown.range(keys.from..keys.until).copied()) {
-            self.unknown.remove(&offset);
+        for offset in self.take_unknown(keys.from..keys.until) {
             let found = records.binary_search_by_key(&offset, |(offset, _)| *offset);
             let key = found.map_or(NO_KEY, |position| records[position].1);
             // A wrong position may name another key, and no snapshot with two heads can be read.
@@ -368,12 +398,6 @@ impl KeyOrder {
         true
     }
 
-    fn sorted_subqueues(&self) -> Vec<(&u64, &Subqueue)> {
-        let mut subqueues = Vec::from_iter(&self.subqueues);
-        subqueues.sort_unstable_by_key(|(key, _)| **key);
-        subqueues
-    }
-
     fn queue_capacity(&self) -> usize {
         (QUEUED_SHARED / self.subqueues.len().max(1)).clamp(QUEUE_MIN, QUEUE_MAX)
     }
@@ -413,9 +437,6 @@ impl KeyOrder {
         );
         if subqueue.head.is_none() && subqueue.overflow.is_none() {
             entry.remove();
-            if self.subqueues.capacity() > 4 * self.subqueues.len().max(READY_MAX) {
-                self.subqueues.shrink_to_fit();
-            }
         }
         debug_assert!(self.heads.len() <= self.subqueues.len(), "a key has at most one head");
         debug_assert!(self.hungry.len() <= self.subqueues.len(), "a key awaits at most one scan");
@@ -426,7 +447,7 @@ impl KeyOrder {
     pub(super) fn put(&self, out: &mut BytesMut) {
         put_offsets(out, self.ready.iter());
         put_offsets(out, self.unknown.iter());
-        out.put_list(&self.sorted_subqueues(), |out, (key, subqueue)| {
+        out.put_list(&Vec::from_iter(&self.subqueues), |out, (key, subqueue)| {
             out.put_u64_le(**key);
             put_offsets(out, subqueue.head.iter().chain(&subqueue.queue));
             out.put_u8(u8::from(subqueue.overflow.is_some()));

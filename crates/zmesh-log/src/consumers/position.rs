@@ -62,6 +62,10 @@ impl Groups {
         } else {
             group.available.extend(open.into_iter().map(|offset| (offset, tried(0))));
         }
+        if at.has_turns() {
+            group.order = Some(KeyOrder::placed(std::iter::empty(), Vec::new(), &keys));
+            group.start_key_turns();
+        }
         group.deliveries = u64::from(!group.dead.is_empty() || !group.available.is_empty());
         group.selection =
             self.groups.get(&name).and_then(|it| Some(it.selection.as_ref()?.moved(next)));

@@ -15,14 +15,15 @@ impl GroupState {
             .revocations
             .acked
             .saturating_add(self.counts.dropped.wrapping_add(self.counts.skipped));
-        self.order.as_ref().map(|_| count)
+        self.policy.ordered_by_key.then_some(count)
     }
 }
 
 impl Groups {
     pub(crate) fn check_job(&self, name: &str, offset: u64) -> Result<JobCheck, Refusal> {
         let group = self.groups.get(name).ok_or(Refusal::NoGroup)?;
-        let is_finished = group.order.as_ref().is_some_and(|order| {
+        let order = group.order.as_ref().filter(|_| group.policy.ordered_by_key);
+        let is_finished = order.is_some_and(|order| {
             offset < group.next && group.last_delivery(offset).is_none() && !order.may_hold(offset)
         });
         Ok(JobCheck { is_finished, revocations: group.count_revocations() })

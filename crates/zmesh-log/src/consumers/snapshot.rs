@@ -1,6 +1,10 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
+//! limited    8 u8 | length u64 and the rest | limited group list, by name         if the list has items
+//! limited group  name text | optional: job policy | starts | starts | list of each death's offset u64
+//!                | optional: order | list of offset u64 and key hash u64 | key of the last turn u64
+//! starts         list of expiry u64, key hash u64 and count u32      of all keys, then of each
 //! queued     6 u8 | ancestor list | cancellations | queue notes list, by name | the rest   if any has items
 //! cancellations  sweep, optional | list of key u64 and cancellation | list of id u64 and offset u64
 //! queue notes    name text | start u64 | list of offset u64 and attempt | list of member u64 and reason
@@ -42,9 +46,12 @@ use super::cancellations::Cancellations;
 use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::group::{ANYONE, GroupMap, GroupState, Revocations};
+use super::job_policy::AppliedPolicy;
+use super::offset_map::OffsetMap;
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;
+use super::recent_starts::RecentStarts;
 use super::selection::GroupSelection;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
@@ -63,6 +70,8 @@ const MARKED_VERSION: u8 = 3;
 const NOTED_VERSION: u8 = 4;
 const SELECTED_VERSION: u8 = 5;
 const QUEUED_VERSION: u8 = 6;
+/// Version 7 is a [difference](super::difference).
+const LIMITED_VERSION: u8 = 8;
 
 /// The names of the paused consumer groups, and of the deleted ones.
 type MarkedNames = [Vec<String>; 2];
@@ -73,7 +82,7 @@ impl Groups {
         let groups = &self.groups;
         let marked = encode_all(groups, &[self.paused(), self.deleted.clone()]);
         let selected = with_selections(groups, with_notes(groups, marked));
-        with_queues(self, selected)
+        with_limits(groups, with_queues(self, selected))
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -82,8 +91,79 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        decode_queued(bytes)
+        let Some(rest) = bytes.strip_prefix(&[LIMITED_VERSION]) else {
+            return decode_queued(bytes);
+        };
+        let invalid =
+            |Malformed| InvalidSnapshot::new("the limits of a consumer group are invalid");
+        let mut input = Bytes::copy_from_slice(rest);
+        let length = input.u64().map_err(invalid)?;
+        let rest = input.front(length.try_into().unwrap_or(usize::MAX)).map_err(invalid)?;
+        let mut all = decode_queued(&rest)?;
+        let names = input.list(|input| {
+            let name = GroupText::read(input)?;
+            read_limits(input, &mut *all.groups.get_mut(&name).ok_or(Malformed)?)?;
+            Ok(name)
+        });
+        let is_valid =
+            |it: &Vec<String>| !it.is_empty() && it.is_sorted_by(|one, other| one < other);
+        names.ok().filter(is_valid).ok_or(Malformed).and_then(|_| input.end()).map_err(invalid)?;
+        Ok(all)
     }
+}
+
+/// Puts the state of feature level 8 after the rest of a snapshot, because it refers to the records.
+fn with_limits(groups: &GroupMap, rest: Bytes) -> Bytes {
+    let limited = groups.iter().filter(|(_, it)| it.job_policy.is_some() || it.key_turns.is_some());
+    let limited = Vec::from_iter(limited);
+    if limited.is_empty() {
+        return rest;
+    }
+    let mut out = BytesMut::from(&[LIMITED_VERSION][..]);
+    out.put_u64_le(rest.len() as u64);
+    out.extend_from_slice(&rest);
+    out.put_list(&limited, |out, (name, group)| {
+        GroupText::write(name, out);
+        group.job_policy.is_some().write(out);
+        if let Some(applied) = &group.job_policy {
+            applied.policy.write(out);
+            applied.starts.put(out);
+            applied.key_starts.put(out);
+            put_map(out, applied.deaths.iter());
+        }
+        group.key_turns.is_some().write(out);
+        if let (Some(order), Some(turns)) = (&group.order, &group.key_turns) {
+            order.put(out);
+            put_map(out, turns.keys.iter());
+            turns.last.write(out);
+        }
+    });
+    out.freeze()
+}
+
+fn read_limits(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malformed> {
+    if input.flag()? {
+        let applied = AppliedPolicy {
+            policy: Wire::read(input)?,
+            starts: RecentStarts::read(input)?,
+            key_starts: RecentStarts::read(input)?,
+            deaths: read_map(input)?,
+        };
+        group.job_policy = Some(applied.into());
+    }
+    if !input.flag()? {
+        return group.job_policy.as_ref().map(drop).ok_or(Malformed);
+    }
+    let delivered = group.delivered();
+    let order = KeyOrder::read(input, group.next, &delivered)?;
+    let keys: OffsetMap<u64> = read_map(input)?;
+    let is_plain = group.order.is_none() && group.selection.is_none();
+    if !is_plain || !order.has_only_ready_heads() || !keys.keys().eq(&delivered) {
+        return Err(Malformed);
+    }
+    group.order = Some(order);
+    group.resume_key_turns(keys, input.u64()?);
+    Ok(())
 }
 
 /// Puts the state of feature level 7 before the rest of a snapshot.
@@ -326,7 +406,7 @@ fn put_policy(out: &mut BytesMut, group: &GroupState) {
     group.policy.write(out);
     out.put_u64_le(group.repeats);
     out.put_list(&suspects(group), |out, offset| out.put_u64_le(*offset));
-    group.order.iter().for_each(|order| order.put(out));
+    group.order.iter().filter(|_| group.policy.ordered_by_key).for_each(|order| order.put(out));
 }
 
 fn read_policy(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malformed> {
@@ -342,7 +422,7 @@ fn read_policy(input: &mut Bytes, group: &mut GroupState) -> Result<(), Malforme
         tried.ok_or(Malformed)?.is_suspect = true;
     }
     if group.policy.ordered_by_key {
-        group.order = Some(KeyOrder::read(input, group.next, &delivered(group))?);
+        group.order = Some(KeyOrder::read(input, group.next, &group.delivered())?);
     }
     Ok(())
 }
@@ -354,15 +434,6 @@ fn suspects(group: &GroupState) -> Vec<u64> {
     let suspects =
         in_flight.chain(delayed).chain(group.available.iter()).filter(|it| it.1.is_suspect);
     let mut offsets = Vec::from_iter(suspects.map(|(offset, _)| *offset));
-    offsets.sort_unstable();
-    offsets
-}
-
-/// The offsets that were delivered and are not done, sorted.
-fn delivered(group: &GroupState) -> Vec<u64> {
-    let GroupState { in_flight, available, delayed, dead, .. } = group;
-    let offsets = in_flight.keys().chain(available.keys()).chain(delayed.keys()).chain(dead.keys());
-    let mut offsets = Vec::from_iter(offsets.copied());
     offsets.sort_unstable();
     offsets
 }
@@ -426,7 +497,7 @@ where
 /// it.
 fn is_consistent(group: &GroupState) -> bool {
     let GroupState { options, in_flight, available, delayed, dead, members, .. } = group;
-    let are_known = delivered(group).iter().chain([&group.next]).is_sorted_by(|a, b| a < b);
+    let are_known = group.delivered().iter().chain([&group.next]).is_sorted_by(|a, b| a < b);
 
     let with_members = in_flight.values().map(|record| &record.tried);
     let waiting = || available.values().chain(delayed.values().map(|record| &record.tried));

@@ -21,8 +21,10 @@ impl Groups {
         self.groups.change_all(|_, group| {
             for (offset, mut record) in std::mem::take(&mut group.in_flight) {
                 record.tried.tries -= 1;
-                group.available.insert(offset, record.tried);
+                group.key_turns.iter_mut().for_each(|turns| turns.ended(offset));
+                group.make_available(offset, record.tried);
             }
+            group.job_policy.iter_mut().for_each(|applied| applied.shift(shift));
             group.members.clear();
             // A standby gets only the records that have rows.
             group.skip_replaced(|_| true);

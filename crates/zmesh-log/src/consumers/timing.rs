@@ -67,6 +67,9 @@ impl GroupState {
 
     /// Runs timers that are due on the clock.
     pub(super) fn run_timers(&mut self) {
+        if let (Some(applied), Some(clock)) = (&mut self.job_policy, &self.clock) {
+            applied.expire(clock.now);
+        }
         for _ in 0..TICK_TIMERS {
             let Some(clock) = &self.clock else { return };
             let Some((_, timer)) = clock.first().filter(|it| it.0 <= clock.now) else { return };
@@ -87,7 +90,9 @@ impl GroupState {
 
     /// When the first timer on the clock is due.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.clock.as_ref()?.first().map(|(time, _)| time)
+        let timer = self.clock.as_ref()?.first().map(|(time, _)| time);
+        let expiry = self.job_policy.as_ref().and_then(|applied| applied.next_expiry());
+        timer.into_iter().chain(expiry).min()
     }
 
     /// With a `grace`, the ack timeouts without a session continue, for at least that long.
@@ -121,11 +126,7 @@ impl GroupState {
                     "",
                 );
             }
-            GroupTimer::Delay(offset) => {
-                let Some(tried) = self.take_delayed(offset) else { return };
-                self.available.insert(offset, tried);
-                self.start_turns();
-            }
+            GroupTimer::Delay(offset) => _ = self.end_delay(offset),
             GroupTimer::Session(member) => {
                 self.counts.lost += 1;
                 self.remove_member(member, Self::backoff, "the consumer crashed or was cut off");

@@ -11,7 +11,7 @@
 use std::iter::from_fn;
 
 use super::attempts::Round;
-use super::group::{GroupState, InFlightRecord};
+use super::group::GroupState;
 use super::options::Bounds;
 use crate::subjects::IndexRows;
 
@@ -51,6 +51,9 @@ impl GroupState {
         bounds: Bounds,
         rows: Option<&IndexRows>,
     ) -> Option<(u64, bool)> {
+        if self.key_turns.is_some() {
+            return self.take_turn(member);
+        }
         let prefers_new = self.current_round(search, bounds).is_some_and(|round| {
             (round.new_records > 0) != self.deliveries.is_multiple_of(OUT_OF_TURN)
         });
@@ -89,11 +92,14 @@ impl GroupState {
         self.available.first()?;
         let mut available = self.available.range(from..);
         let (offset, tried) = available.next()?;
-        let is_held = |record: &InFlightRecord| record.member == member && record.tried.is_suspect;
-        if tried.is_suspect && self.in_flight.values().any(is_held) {
+        if tried.is_suspect && self.holds_suspect(member) {
             return available.find(|(_, tried)| !tried.is_suspect).map(|(offset, _)| *offset);
         }
         Some(*offset)
+    }
+
+    pub(super) fn holds_suspect(&self, member: u64) -> bool {
+        self.in_flight.values().any(|record| record.member == member && record.tried.is_suspect)
     }
 
     fn round(&self) -> Option<Round> {

@@ -155,6 +155,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::DefineSubjects(_)
         | C::DeleteTopic(_)
         | C::PurgeRecords(_)
+        | C::StopJob(_)
         | C::TrimTopic(_) => DiskUse::Frees,
         C::AcknowledgeJobs(_)
         | C::AdvanceAge(_)

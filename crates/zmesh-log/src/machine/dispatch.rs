@@ -28,7 +28,11 @@ impl LogMachine {
         feature.is_enabled_at(effects.level())
             && (!matches!(
                 feature,
-                Feature::GroupChanges | Feature::JobQueues | Feature::Queues | Feature::Subjects
+                Feature::GroupChanges
+                    | Feature::JobPipelines
+                    | Feature::JobQueues
+                    | Feature::Queues
+                    | Feature::Subjects
             ) || self.has_clock())
     }
 
@@ -121,7 +125,8 @@ impl LogMachine {
             }),
             LogCommand::RemoveGroup(it) => it.answer(|it| self.remove_group(&it)),
             LogCommand::RestoreDetail(it) => it.answer(|it| self.restore_detail(it)),
-            LogCommand::CancelJob(it) => it.answer(|it| self.cancel_job(it, effects)),
+            LogCommand::CancelJob(it) => it.answer(|it| self.cancel_job(it, false, effects)),
+            LogCommand::StopJob(it) => it.answer(|it| self.cancel_job(it.cancel, true, effects)),
             LogCommand::OpenQueue(it) => it.answer(|it| self.open_queue(index, it.topic, effects)),
             LogCommand::RestoreJobNotes(it) => {
                 it.answer(|it| self.restore_job_notes(&it, effects.level()))
@@ -191,6 +196,7 @@ impl LogMachine {
             LogQuery::ListAncestors(it) => {
                 it.answer(|it| Ok(self.identified(&it.topic, it.id)?.groups.ancestors.clone()))
             }
+            LogQuery::ListBatchJobs(it) => it.answer(|it| self.list_batch_jobs(&it)),
             LogQuery::ListJobNotes(it) => it.answer(|it| self.list_job_notes(&it)),
             LogQuery::ListJobs(it) => it.answer(|it| self.list_jobs(&it, past)),
             LogQuery::ListQueues(it) => it.answer(|it| Ok(self.list_queues(&it.after, |_| true))),

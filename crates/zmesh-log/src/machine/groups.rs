@@ -131,6 +131,7 @@ impl LogMachine {
         Ok(encode(ConsumerQuery::parse(query).and_then(|query| match query {
             ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
             ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
+            ConsumerQuery::GetJobPolicy(it) => it.answer(|it| groups.job_policy(&it.group, it.max)),
             ConsumerQuery::HasRecords(it) => it.answer(|it| {
                 Ok(groups.is_ready(&it.group, it.member, bounds)? && self.delivers(name))
             }),
@@ -166,11 +167,16 @@ impl LogMachine {
     /// Whether a consumer group query must wait. A lagging replica may not have the topic, the
     /// consumer group or the consumer yet.
     pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
-        let Ok(ConsumerQuery::HasRecords(it)) = ConsumerQuery::parse(query) else { return false };
         let topic = self.topics.get(topic).filter(|_| self.delivers(topic));
-        topic.is_none_or(|topic| {
-            topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
-        })
+        match ConsumerQuery::parse(query) {
+            Ok(ConsumerQuery::HasRecords(it)) => topic.is_none_or(|topic| {
+                topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
+            }),
+            Ok(ConsumerQuery::GetJobPolicy(it)) => topic
+                .and_then(|topic| topic.groups.job_policy(&it.group, 1).ok())
+                .is_none_or(|(_, deaths)| deaths.is_empty()),
+            Ok(_) | Err(_) => false,
+        }
     }
 
     /// Whether a restore [holds](HOLD) the consumer groups of a topic, or it is that of a standby.
@@ -217,7 +223,7 @@ impl LogMachine {
         if let Some(topic) = self.topics.get_mut(name).map(Arc::make_mut) {
             topic.groups.run_timers(self.time.time, topic.first);
             let cleaned = if topic.counts_gaps() { 0 } else { topic.cleaned };
-            topic.groups.sweep(self.time, topic.bounds(), cleaned);
+            topic.groups.sweep(self.time, topic.bounds(), cleaned, topic.is_reserved());
         }
         self.update_timers(name);
     }
@@ -273,6 +279,7 @@ fn makes_local(command: &ConsumerCommand) -> bool {
     matches!(command, DeleteGroup(_) | DropDead(_) | JoinGroup(_) | RequeueDead(_))
         || matches!(command, ConfigureGroup(_) | JoinUnlessDeleted(_) | MoveGroup(_))
         || matches!(command, RetryRecords(_) | SettleRecords(_) | SkipRecords(_))
+        || matches!(command, ConsumerCommand::RetryNow(_) | ConsumerCommand::SetJobPolicy(_))
 }
 
 /// Whether a command creates its consumer group, and so its topic, if that is missing.

@@ -18,14 +18,15 @@ use crate::consumers::keys::NO_KEY;
 use crate::log::batch::Batch;
 use crate::log::command::Expected;
 use crate::log::jobs::{
-    JobNotes, JobPlace, JobReport, JobReports, JobState, KEEP_RANGE, QueueStop, QueueSummary,
-    RESERVATION, StopReason, WORKERS, wanted_result,
+    BATCH_PAGE_JOBS, BatchJobs, ID_HEADER, JobNotes, JobPlace, JobReport, JobReports, JobState,
+    KEEP_RANGE, QueueStop, QueueSummary, RESERVATION, StopReason, WORKERS, token_and_keep,
+    wanted_result,
 };
 use crate::log::record::{self, WithHeaders};
 use crate::log::schedule::{IDS_MAX, NUMBER_MAX};
 use crate::log::table::{
-    AwaitJob, CancelJob, CancelScheduled, ConfigureQueue, GetJob, ListJobNotes, ListJobs,
-    RestoreJobNotes,
+    AwaitJob, CancelJob, CancelScheduled, ConfigureQueue, GetJob, ListBatchJobs, ListJobNotes,
+    ListJobs, RestoreJobNotes,
 };
 use crate::log::{PAGE_ROWS_MAX, QueueOptions, QueueStatus, Read, Refusal, ValidName};
 use crate::position::hash;
@@ -69,6 +70,7 @@ impl LogMachine {
     pub(super) fn cancel_job(
         &mut self,
         command: CancelJob,
+        stops: bool,
         effects: &mut Effects,
     ) -> Result<bool, Refusal> {
         let CancelJob { topic: name, id, place, key_hash, keep_ms, is_producer } = command;
@@ -82,7 +84,8 @@ impl LogMachine {
         }
         let Some(report) = self.report(topic, place, key_hash) else { return Ok(false) };
         let is_processed = |offset| topic.groups.has_processed(offset, key_hash, topic.bounds());
-        if matches!(report.state, JobState::Cancelled | JobState::Done | JobState::Running)
+        if matches!(report.state, JobState::Cancelled | JobState::Done)
+            || report.state == JobState::Running && !stops
             || report.offset.is_some_and(is_processed)
         {
             return Ok(report.state == JobState::Cancelled);
@@ -137,24 +140,62 @@ impl LogMachine {
         Ok(())
     }
 
-    /// Notes the offsets of the delayed jobs among batches that were appended or copied.
-    pub(super) fn note_delayed_jobs(&mut self, name: &Bytes, batches: &[Batch], level: u32) {
-        if !Feature::JobQueues.is_enabled_at(level) || self.has_subjects(name) {
+    /// Notes the offsets of the jobs that are known by another place, among batches that were
+    /// released or copied.
+    pub(super) fn index_jobs(&mut self, name: &Bytes, batches: &[Batch], level: u32) {
+        if Feature::JobPipelines.is_enabled_at(level) {
+            self.index_by_token(name, batches);
+        }
+        if !Feature::JobQueues.is_enabled_at(level) {
             return;
         }
-        let jobs = Vec::from_iter(records_of(batches).filter_map(|(offset, _, record)| {
-            Some((payloads::id_in(&record.headers)?, offset))
-                .filter(|it| it.0 < NUMBER_MAX)
-                .filter(|_| wanted_result(&record.headers).is_some())
-        }));
-        if !jobs.is_empty() {
+        // Earlier releases take a job without a result for a plain record.
+        let has_token =
+            if Feature::JobPipelines.is_enabled_at(level) { token_and_keep } else { wanted_result };
+        let delayed = records_of(batches).filter_map(|(offset, _, record)| {
+            let id = payloads::id_in(&record.headers).filter(|id| *id < NUMBER_MAX)?;
+            has_token(&record.headers).map(|_| (id, offset))
+        });
+        self.note_offsets(name, delayed);
+    }
+
+    /// Notes the offsets of the jobs that have the [`ID_HEADER`].
+    pub(super) fn index_by_token(&mut self, name: &Bytes, batches: &[Batch]) {
+        let jobs = records_of(batches).filter_map(|(offset, _, record)| {
+            let (token, _) = record.headers.get(ID_HEADER).and(token_and_keep(&record.headers))?;
+            Some((JobPlace::of_token(token).number(), offset))
+        });
+        self.note_offsets(name, jobs);
+    }
+
+    fn note_offsets(&mut self, name: &Bytes, jobs: impl Iterator<Item = (u64, u64)>) {
+        if self.has_subjects(name) {
+            return;
+        }
+        let mut jobs = jobs.peekable();
+        if jobs.peek().is_some() {
             let now = self.time.time;
             let note = |topic: &mut TopicState| {
-                jobs.into_iter().for_each(|(id, offset)| topic.groups.note_offset(id, offset, now));
+                jobs.for_each(|(id, offset)| topic.groups.note_offset(id, offset, now));
             };
             self.with(name, note).ok();
             self.update_timers(name);
         }
+    }
+
+    /// A job whose offset is forgotten is done, or has yet to leave the outbox.
+    pub(super) fn list_batch_jobs(&self, query: &ListBatchJobs) -> Result<BatchJobs, Refusal> {
+        let topic = self.existing(&query.topic)?;
+        if self.is_held(&query.topic) || topic.is_mirror() {
+            return Err(Refusal::Restoring);
+        }
+        let first = JobPlace::of_token(query.first).number();
+        let end = first + u64::from(query.count.min(BATCH_PAGE_JOBS));
+        let jobs = topic.groups.offsets_of(first..end).filter_map(|(id, offset)| {
+            let state = state_of(topic, JobPlace::Offset(offset), query.key_hash)?;
+            Some((u32::try_from(id - first).ok()?, state)).filter(|_| state != JobState::Done)
+        });
+        Ok(BatchJobs { topic_id: topic.id, jobs: jobs.collect() })
     }
 
     pub(super) fn get_job(
@@ -184,7 +225,7 @@ impl LogMachine {
             };
             return Ok(self.report(topic, query.place, NO_KEY).map(done));
         };
-        let token = wanted_result(&found.2.headers).map(|(token, _)| token);
+        let token = token_and_keep(&found.2.headers).map(|(token, _)| token);
         if query.token.is_some() && query.token != token {
             return Ok(None);
         }

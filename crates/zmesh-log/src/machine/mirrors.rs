@@ -81,7 +81,7 @@ impl LogMachine {
             topic.next
         })?;
         self.forget_delivered(name, batches);
-        self.note_delayed_jobs(name, batches, level);
+        self.index_jobs(name, batches, level);
         Ok(AppendedRange { id: *id, first: copy.next, next })
     }
 
@@ -94,6 +94,11 @@ impl LogMachine {
         let MirrorControl { topic: name, id, action } =
             MirrorControl::of(command).ok_or(Refusal::Invalid)?;
         match action {
+            MirrorAction::Group(position) | MirrorAction::Place(position)
+                if position.has_turns() && !self.has(Feature::JobPipelines, effects) =>
+            {
+                Err(Refusal::Invalid)
+            }
             MirrorAction::Advance { first, next } => {
                 self.mirror(&name, id)?;
                 self.with(&name, |topic| topic.skip_to(first.max(next)))?;

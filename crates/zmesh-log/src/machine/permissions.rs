@@ -31,6 +31,13 @@ impl Inspector for LogInspector {
                 inspection.require(Append, &it.topic)?;
                 return Ok(table::CancelJob { is_producer: true, ..it }.request().ok());
             }
+            Ok((LogCommand::StopJob(it), _))
+                if !inspection.rights().allows(Consume, &*it.cancel.topic) =>
+            {
+                inspection.require(Append, &it.cancel.topic)?;
+                let cancel = table::CancelJob { is_producer: true, ..it.cancel };
+                return Ok(table::StopJob { cancel }.request().ok());
+            }
             Ok((command, _)) => check_command(inspection, &command),
             Err(_) => upkeep(inspection),
         };
@@ -54,6 +61,7 @@ impl Inspector for LogInspector {
             LogQuery::GetJob(it) if it.token.is_some() => require_any(inspection, &it.topic),
             LogQuery::GetJob(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListAncestors(it) => require_any(inspection, &it.topic),
+            LogQuery::ListBatchJobs(it) => require_any(inspection, &it.topic),
             LogQuery::ListJobNotes(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListJobs(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListReady(it) => require_any(inspection, &it.topic),
@@ -133,6 +141,7 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
             inspection.require(if it.if_idles { Consume } else { Manage }, &it.topic)
         }
         LogCommand::CancelJob(it) => inspection.require(Consume, &it.topic),
+        LogCommand::StopJob(it) => inspection.require(Consume, &it.cancel.topic),
         LogCommand::OpenQueue(it) => require_any(inspection, &it.topic),
         LogCommand::SetAncestors(it) => require_all(inspection, &it.topic),
         LogCommand::RestoreJobNotes(it) => require_all(inspection, &it.topic),
@@ -187,6 +196,7 @@ fn check_group_command(
         Err(_)
         | Ok(
             ConsumerCommand::ConfigureGroup(_)
+            | ConsumerCommand::ConfirmDeaths(_)
             | ConsumerCommand::CreateGroup(_)
             | ConsumerCommand::CreateWithPolicy(_)
             | ConsumerCommand::DropDead(_)
@@ -202,7 +212,9 @@ fn check_group_command(
             | ConsumerCommand::PostponeRecords(_)
             | ConsumerCommand::RenewMember(_)
             | ConsumerCommand::RequeueDead(_)
+            | ConsumerCommand::RetryNow(_)
             | ConsumerCommand::RetryRecords(_)
+            | ConsumerCommand::SetJobPolicy(_)
             | ConsumerCommand::SettleRecords(_)
             | ConsumerCommand::SkipRecords(_),
         ) => inspection.require(Consume, topic),

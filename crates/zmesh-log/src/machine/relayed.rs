@@ -22,6 +22,8 @@ use zmesh_base::feature::Feature;
 
 use super::{LogMachine, TOPICS_MAX};
 use crate::codec::{Malformed, Reader, Row, Writer};
+use crate::log::batch::Batch;
+use crate::log::command::Append;
 use crate::log::command::answer::AppendedRange;
 use crate::log::command::refusal::Refusal;
 use crate::log::relayed::{
@@ -162,7 +164,12 @@ impl LogMachine {
         let before = self.relayed.through(&topic, source);
         if first > before || log_appends_duplicates::is_planted() {
             self.skip_append(&append);
+            let Append { timestamp, count, ref records, .. } = append;
+            let records = records.clone();
             let AppendedRange { id: topic_id, first, .. } = self.append(index, append, level)?;
+            if Feature::JobPipelines.is_enabled_at(level) {
+                self.index_by_token(&topic, &[Batch { base: first, timestamp, count, records }]);
+            }
             let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
             let offsets = transactions.into_iter().map(place).collect();
             self.relayed.mark(&topic, source, last);

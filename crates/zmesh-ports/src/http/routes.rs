@@ -100,12 +100,12 @@ routes! {
     "/v1/queues" => Queues [get(&[])]
     "/v1/queues/{queue}/jobs" => QueuedJobs { queue } [
         get(&["state", "from", "limit", "bytes"]),
-        post(&["key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
+        post(&["id", "key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
     ]
     "/v1/queues/{queue}/jobs/{id}" => QueuedJob { queue, id } [
         get(&["wait"]),
         post(&[]),
-        delete(&[]),
+        delete(&["stop"]),
     ]
     "/v1/requests/{subject}" => Request { subject } [post(&["to", "any", "timeout"]).body()]
     "/v1/status" => Status [get(&["all"])]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use zmesh_client::internals::*;
 use zmesh_commands::log::consumers::failure::RecordState;
 use zmesh_commands::log::consumers::table::GetJobState;
+use zmesh_commands::log::jobs::KEEP_RANGE;
 use zmesh_member::leader_task::{Leader, TaskError};
 
 use super::list;
@@ -23,6 +24,8 @@ use crate::log::{self, Log, Refusal, Topic, request};
 
 /// How soon the offset of a run is asked for again. The log remembers it only for a while.
 const OFFSET_DELAY: Duration = Duration::from_millis(200);
+/// The result of a run is kept for two intervals, and for at least this many milliseconds.
+const KEEP_MS_MIN: u64 = 3_600_000;
 
 /// Does what is due, and returns after how long to look again; `None` if the schedule has ended.
 pub(super) async fn advance(
@@ -57,7 +60,10 @@ pub(super) async fn advance(
             progress.skipped = progress.skipped.saturating_add(1);
         } else {
             progress.runs = progress.runs.saturating_add(1);
-            run = Some(schedule.run(progress.through, std::mem::take(&mut progress.unreported))?);
+            let due = progress.through;
+            let interval = times.after(due).map_or(0, |next| next - due);
+            let keep_ms = interval.saturating_mul(2).clamp(KEEP_MS_MIN, *KEEP_RANGE.end());
+            run = Some(schedule.job(due, std::mem::take(&mut progress.unreported), keep_ms)?);
         }
     }
     if progress == schedule.progress {

@@ -6,7 +6,7 @@
 //! Pure.
 
 use bytes::Bytes;
-use zmesh_commands::log::jobs::RESULT_PREFIX;
+use zmesh_commands::log::jobs::owner_of_key;
 use zmesh_commands::restriction;
 use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
 use zmesh_protocol::access::{Denied, Ranges, Span};
@@ -127,8 +127,9 @@ impl RightsCheck<'_, '_> {
         // A producer sees only the results whose keys it knows.
         let is_one = *range == KeyRange::key(range.start.clone());
         let by: &[_] = if is_one { &[Append, Consume] } else { &[Consume] };
-        if let Some((verb, topic)) = self.of_result(Read, &range.start, by)
-            && let all = KeyRange::prefix([RESULT_PREFIX.as_bytes(), topic, b"/"].concat())
+        if let Some((verb, topic)) = self.of_jobs(Read, &range.start, by)
+            && let Some((prefix, _)) = owner_of_key(&range.start)
+            && let all = KeyRange::prefix([prefix.as_bytes(), topic, b"/"].concat())
             && (all.start..=all.end).contains(&range.end)
         {
             let span = Span { start: range.start.clone(), end: range.end.clone() };

@@ -1,4 +1,4 @@
-//! `zmesh job`: enqueues, lists, shows, cancels and requeues background jobs.
+//! `zmesh job`: enqueues, lists, shows, cancels, stops and requeues background jobs.
 
 mod payload;
 mod print;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use serde_json::json;
 use zmesh::config::Period;
-use zmesh::jobs::{Error, JobHandle, JobState, JobStatus};
+use zmesh::jobs::{Enqueue, Error, JobHandle, JobState, JobStatus};
 use zmesh::log::Record;
 use zmesh::log::groups::Outcome;
 use zmesh::{Effect, ErrorCode};
@@ -16,6 +16,7 @@ use zmesh_base::timestamp::parse_due;
 use super::log::{LogFailure, LogSession, mistyped};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::failure::{Exit, Failure, note_change};
+use crate::cli::output::terminal::one_line;
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh job`.
@@ -29,7 +30,9 @@ pub(crate) enum Command {
     Show(ShowArgs),
     /// Cancel jobs that are not running or done; exits with 1 if one is.
     Cancel(CancelArgs),
-    /// Have dead jobs run again, with all their attempts; exits with 1 if one is not dead.
+    /// Cancel jobs, also running ones, whose handlers are told to stop; exits with 1 if one is done.
+    Stop(CancelArgs),
+    /// Run dead or retrying jobs now, dead ones with all their attempts; exits with 1 for any other.
     Requeue(RequeueArgs),
 }
 
@@ -46,10 +49,13 @@ pub(crate) struct EnqueueArgs {
     /// Delay the job until this time, such as 2030-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "after")]
     at: Option<SystemTime>,
-    /// How long the result and the status are kept.
+    /// The id of the job. While a job with this id is unfinished, no other is added.
+    #[arg(long)]
+    id: Option<String>,
+    /// How long the result and the status are kept; 0s keeps neither.
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     keep_result: Period,
-    /// Key of the job's record.
+    /// The key of the job, such as its tenant, for the limits of its workers.
     #[arg(long)]
     key: Option<String>,
     #[command(flatten)]
@@ -115,6 +121,7 @@ pub(crate) struct RequeueArgs {
 enum JobAction {
     Cancel,
     Requeue,
+    Stop,
 }
 
 /// Runs `zmesh job`.
@@ -128,6 +135,9 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Requeue(args) if args.all => requeue_all(args, context).await,
         Command::Requeue(RequeueArgs { queue, ids, connect, .. }) => {
             change(JobAction::Requeue, queue, ids, connect, context).await
+        }
+        Command::Stop(CancelArgs { queue, ids, connect }) => {
+            change(JobAction::Stop, queue, ids, connect, context).await
         }
         Command::Show(args) => show(args, context).await.map_err(Failure::unread),
     }
@@ -147,12 +157,19 @@ async fn enqueue(args: &EnqueueArgs, context: &Context) -> Result<(), Failure> {
         (None, Some(time)) => job.at(time),
         (None, None) => job,
     };
-    let id = session.change(job.keep_result(args.keep_result.0).into_future()).await?.id();
+    let job = args.id.iter().fold(job, Enqueue::id);
+    let job = session.change(job.keep_result(args.keep_result.0).into_future()).await?;
     if context.out.is_json() {
-        context.out.json(&json!({ "queue": args.queue, "id": id }))
-    } else {
-        context.out.text(&id)
+        let mut fields = json!({ "queue": args.queue, "id": job.id() });
+        if args.id.is_some() {
+            fields["duplicate"] = job.is_duplicate().into();
+        }
+        return context.out.json(&fields);
     }
+    if job.is_duplicate() {
+        return context.out.text("a job with this id is unfinished, so none was added");
+    }
+    context.out.text(&one_line(&job.id()).to_string())
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
@@ -191,10 +208,14 @@ async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {
         {
             return Err(error);
         }
-        job.status().await
+        let status = job.status().await?;
+        // The caller may have no right on the queue of the batch, or that may be gone.
+        let progress = async { job.batch().await?.progress().await };
+        let progress = if status.follows_batch() { progress.await.ok() } else { None };
+        Ok((status, progress))
     });
-    let status = status.await?;
-    print::job(&status, context.out)?;
+    let (status, progress) = status.await?;
+    print::job(&status, progress, context.out)?;
     let message = format!("the job is {}", status.state);
     match args.wait {
         Some(_) if !status.state.is_over() => {
@@ -285,6 +306,7 @@ impl JobAction {
         let changed = match self {
             Self::Cancel => job.cancel().await,
             Self::Requeue => job.requeue().await,
+            Self::Stop => job.stop().await,
         };
         let status = match changed {
             Ok(true) => return Ok(None),
@@ -302,6 +324,7 @@ impl JobAction {
         match self {
             Self::Cancel => "cancelled",
             Self::Requeue => "requeued",
+            Self::Stop => "stopped",
         }
     }
 }

@@ -411,7 +411,7 @@ impl Topic {
     }
 
     /// The monotonic clock of the handle's node.
-    pub(in crate::log) fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> Clock {
         self.log.node.clock()
     }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use zmesh_protocol::headers::InvalidHeader;
 
 use crate::codec::{Key, Name, Optional, Value, Wire};
+use crate::log::jobs::{RESULT_HEADER, key_hash, result_header, token_at};
 use crate::log::relayed::Parcel;
 use crate::log::{InvalidRecord, WithHeaders, is_name, record};
 
@@ -160,12 +161,33 @@ impl StoredSchedule {
     ///
     /// If the record is invalid, or has no space for the headers.
     pub fn run(&self, due: u64, missed: u64) -> Result<Parcel, InvalidRun> {
+        self.parcel_of(self.record_at(due, missed)?)
+    }
+
+    /// Like [`run`](Self::run), as a job whose result is kept for `keep_ms`.
+    ///
+    /// # Errors
+    ///
+    /// As [`run`](Self::run).
+    pub fn job(&self, due: u64, missed: u64, keep_ms: u64) -> Result<Parcel, InvalidRun> {
+        let mut record = self.record_at(due, missed)?;
+        let token = token_at(due, u128::from(key_hash(self.id.name.as_bytes())) << 64);
+        // A declaration is checked without this header, so its run may have no space for it.
+        let _optional = record.headers.insert(RESULT_HEADER, &result_header(token, keep_ms));
+        self.parcel_of(record)
+    }
+
+    fn parcel_of(&self, record: WithHeaders) -> Result<Parcel, InvalidRun> {
+        Ok(Parcel::new(self.id.topic.clone().into(), false, &[record])?)
+    }
+
+    fn record_at(&self, due: u64, missed: u64) -> Result<WithHeaders, InvalidRun> {
         let mut record = self.decoded().ok_or(InvalidRun::Damaged)?;
         let missed = (missed > 0).then(|| (MISSED_HEADER, missed.to_string()));
         let headers = [(PERIODIC_HEADER, self.id.name.clone()), (DUE_HEADER, due.to_string())];
         for (name, value) in headers.into_iter().chain(missed) {
             record.headers.insert(name, &value)?;
         }
-        Ok(Parcel::new(self.id.topic.clone().into(), false, &[record])?)
+        Ok(record)
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::failure::{FailedDelivery, JobFailure, OldestJobs, RecordState};
 use super::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::fields::{GroupText, RoundedUp};
+use super::job_policy::JobPolicy;
 use super::legacy::WheelKind;
 use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
 use super::policy::{GroupPolicy, PolicyStatus};
@@ -116,6 +117,15 @@ zmesh_protocol::table! {
     [30] JobQueues => NoteStop {
         group: String as GroupText, member: u64, reason: StopReason, is_stopped: bool
     } -> () as AsDone;
+    /// Replaces the job policy. A restore also names the dead letters that are yet to be announced.
+    [31] JobPipelines => SetJobPolicy {
+        group: String as GroupText, policy: JobPolicy, deaths: Vec<u64>
+    } -> () as AsDone;
+    /// Reports that these dead letters have been announced.
+    [32] JobPipelines => ConfirmDeaths { group: String as GroupText, deaths: Vec<Settlement> }
+        -> () as AsDone;
+    /// Ends the delay of a record that waits for a retry, and responds whether it did wait.
+    [33] JobPipelines => RetryNow { group: String as GroupText, offset: u64 } -> bool as Tagged<9>;
 }
 
 zmesh_protocol::table! {
@@ -154,6 +164,10 @@ zmesh_protocol::table! {
     [100] JobControl => ListOldest {} -> Vec<OldestJobs> as Tagged<100>;
     /// What has become of a record.
     [101] JobControl => GetJobState { offset: u64 } -> RecordState as Tagged<101>;
+    /// The job policy, and up to `max` dead letters that are yet to be announced. As a waiting
+    /// query, it waits until there is one.
+    [102] JobPipelines => GetJobPolicy { group: String as GroupText, max: u32 }
+        -> (JobPolicy, Vec<Settlement>) as Tagged<102, (Plain, Plain)>;
 }
 
 /// The state of a record in a consumer group, for a transaction that acknowledges it.
@@ -185,6 +199,7 @@ impl ConsumerCommand {
             Self::CreateGroup(CreateGroup { group, .. })
             | Self::CreateWithPolicy(CreateWithPolicy { group, .. })
             | Self::ConfigureGroup(ConfigureGroup { group, .. })
+            | Self::ConfirmDeaths(ConfirmDeaths { group, .. })
             | Self::DeleteGroup(DeleteGroup { group })
             | Self::DropDead(DropDead { group, .. })
             | Self::FailJobs(FailJobs { fail: FailRecords { group, .. }, .. })
@@ -203,7 +218,9 @@ impl ConsumerCommand {
             | Self::RestoreFailures(RestoreFailures { group, .. })
             | Self::RenewMember(RenewMember { group, .. })
             | Self::RequeueDead(RequeueDead { group, .. })
+            | Self::RetryNow(RetryNow { group, .. })
             | Self::RetryRecords(RetryRecords { group, .. })
+            | Self::SetJobPolicy(SetJobPolicy { group, .. })
             | Self::SettleRecords(SettleRecords { group, .. })
             | Self::SkipRecords(SkipRecords { group, .. })
             | Self::TurnWheel(TurnWheel { group, .. }) => group,
@@ -222,6 +239,7 @@ impl ConsumerCommand {
         let check_count = |count| if count <= BATCH_MAX { Ok(()) } else { Err(Refusal::Malformed) };
         match self {
             Self::ConfigureGroup(it) => it.options.check().and_then(|()| it.policy.check()),
+            Self::ConfirmDeaths(it) => check_count(it.deaths.len()),
             Self::CreateGroup(it) => it.options.check(),
             Self::CreateWithPolicy(it) => it.options.check().and_then(|()| it.policy.check()),
             Self::DropDead(DropDead { offsets, .. })
@@ -250,7 +268,9 @@ impl ConsumerCommand {
             | Self::NoteStop(_)
             | Self::PauseGroup(_)
             | Self::RenewMember(_)
+            | Self::RetryNow(_)
             | Self::RetryRecords(_)
+            | Self::SetJobPolicy(_)
             | Self::SkipRecords(_)
             | Self::TurnWheel(_) => Ok(()),
         }
@@ -269,6 +289,7 @@ impl ConsumerQuery {
             Self::ListGroups(it) if it.after.is_empty() => {}
             Self::CheckJob(CheckJob { group, .. })
             | Self::GetGroup(GetGroup { group })
+            | Self::GetJobPolicy(GetJobPolicy { group, .. })
             | Self::HasRecords(HasRecords { group, .. })
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use zmesh_base::erased;
+use zmesh_commands::log::consumers::JobPolicy;
 
 use super::subjects::history;
 use crate::dump::group::DumpedGroup;
@@ -12,6 +13,7 @@ use crate::kv;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::whole::concurrently;
 use crate::log::control::MARK;
+use crate::log::groups::GroupError;
 use crate::log::position::HOLD;
 use crate::log::positions::{failures, paused, positions};
 use crate::log::relayed::{Lineage, Run};
@@ -99,7 +101,10 @@ async fn groups_of(topic: &Topic) -> Result<Vec<(Lineage, DumpedGroup)>, log::Er
         } else {
             failures(topic, &position.name).await?
         };
+        let (job_policy, deaths) = job_policy(topic, &position.name).await?;
         let group = DumpedGroup {
+            job_policy: Some(job_policy).filter(|it| *it != JobPolicy::default()),
+            deaths,
             topic: topic.name().to_owned(),
             is_paused: paused.contains(&position.name),
             position,
@@ -112,6 +117,16 @@ async fn groups_of(topic: &Topic) -> Result<Vec<(Lineage, DumpedGroup)>, log::Er
         groups.push((lineage, group));
     }
     Ok(groups)
+}
+
+/// The job policy of a consumer group, and the deaths that it has yet to announce.
+async fn job_policy(topic: &Topic, group: &str) -> Result<(JobPolicy, Vec<u64>), log::Error> {
+    match topic.group(group).job_policy(u32::MAX).await {
+        Ok((policy, deaths)) => Ok((policy, deaths.into_iter().map(|it| it.offset).collect())),
+        Err(GroupError::Log(error)) => Err(error),
+        // It has just been deleted.
+        Err(_) => Ok(Default::default()),
+    }
 }
 
 /// The cursors of a topic, without those that zmesh keeps for itself.

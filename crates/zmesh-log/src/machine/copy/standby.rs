@@ -180,6 +180,7 @@ impl LogMachine {
             // Their handlers accept a definition that changes nothing.
             C::ClaimSubjects(_) | C::DefineGroup(_) | C::DefineSubjects(_) => return Ok(()),
             C::CancelJob(it) => &it.topic,
+            C::StopJob(it) => &it.cancel.topic,
             C::CancelScheduled(it) => &it.topic,
             C::OpenQueue(it) => &it.topic,
             C::RestoreJobNotes(it) => &it.topic,

@@ -84,7 +84,7 @@ impl LogMachine {
                 batches
             };
             let batches = self.with(&part.topic, append).unwrap_or_default();
-            self.note_delayed_jobs(&part.topic, &batches, level);
+            self.index_jobs(&part.topic, &batches, level);
             self.with_schedule(&part.topic, |it| ids.iter().all(|id| it.remove(*id))).ok();
         }
     }

@@ -1,6 +1,7 @@
 //! Handlers for queues: their numbers, and enqueueing, listing, showing, cancelling and requeuing jobs.
 
 use hyper::{Method, Response, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use zmesh_base::erased;
 use zmesh_client::jobs::{Error, Jobs};
@@ -18,6 +19,9 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Record;
+
+/// What the id of a job cannot have in a path.
+const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 /// Lists the queues with the numbers of their jobs.
 #[erased]
@@ -82,12 +86,18 @@ async fn enqueue(request: &Request, jobs: &Jobs) -> Result<Response<Body>, HttpP
     if let Some(key) = idempotency::key(request)? {
         job = job.once(key);
     }
-    let id = job.await.map_err(problem)?.id();
-    let status = request.link(&format!("/v1/queues/{}/jobs/{id}", jobs.topic().name()));
-    Ok(response::json(StatusCode::CREATED, &json!({ "id": id, "status": status })))
+    if let Some(id) = parameters.get("id")? {
+        job = job.id(id);
+    }
+    let job = job.await.map_err(problem)?;
+    let id = job.id();
+    let path =
+        format!("/v1/queues/{}/jobs/{}", jobs.topic().name(), utf8_percent_encode(&id, IN_PATH));
+    let code = if job.is_duplicate() { StatusCode::OK } else { StatusCode::CREATED };
+    Ok(response::json(code, &json!({ "id": id, "status": request.link(&path) })))
 }
 
-/// Returns the status of a job, or cancels or requeues it.
+/// Returns the status of a job, or cancels, stops or requeues it.
 #[erased]
 pub(super) async fn job(
     mesh: &Mesh,
@@ -102,6 +112,12 @@ pub(super) async fn job(
         return Err(problem(error));
     }
     let refusal = match request.method {
+        Method::DELETE if request.query()?.flag("stop")? => {
+            if job.stop().await.map_err(problem)? {
+                return Ok(response::empty(StatusCode::NO_CONTENT));
+            }
+            "cannot be stopped"
+        }
         Method::DELETE if !job.cancel().await.map_err(problem)? => "cannot be cancelled",
         Method::POST if !job.requeue().await.map_err(problem)? => "cannot be requeued",
         Method::DELETE | Method::POST => return Ok(response::empty(StatusCode::NO_CONTENT)),

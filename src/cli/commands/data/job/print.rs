@@ -1,7 +1,8 @@
 //! Prints queues and jobs.
 
 use serde::Serialize;
-use zmesh::jobs::{JobState, JobStatus, QueueSummary};
+use serde_json::json;
+use zmesh::jobs::{BatchProgress, JobState, JobStatus, QueueSummary};
 use zmesh_client::jobs::payload_to_json;
 
 use crate::cli::commands::data::log::print::{stop_remarks, time};
@@ -20,9 +21,18 @@ pub(super) fn queues(queues: Vec<QueueSummary>, out: Output) -> Result<(), Failu
     remarks.try_for_each(|remark| out.text(&remark))
 }
 
-pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
+/// `batch` is the progress of the batch that the job follows.
+pub(super) fn job(
+    job: &JobStatus,
+    batch: Option<BatchProgress>,
+    out: Output,
+) -> Result<(), Failure> {
     if out.is_json() {
-        return out.raw((job.to_json() + "\n").as_bytes());
+        let mut text = job.to_json();
+        if let Some(batch) = batch {
+            text.insert_str(text.len() - 1, &format!(",\"batch\":{}", json!(batch)));
+        }
+        return out.raw((text + "\n").as_bytes());
     }
     let is_due = matches!(job.state, JobState::Retrying | JobState::Waiting);
     let record = job.record.as_ref().map(|it| &it.record);
@@ -31,6 +41,9 @@ pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
         ("id", Some(job.id.clone())),
         ("state", Some(job.state.to_string())),
         ("tries", Some(job.tries.to_string())),
+        ("batch", batch.map(progress)),
+        ("enqueued", job.enqueued.map(time)),
+        ("started", job.started.filter(|_| job.state != JobState::Running).map(time)),
         (if is_due { "due" } else { "since" }, job.time.map(time)),
         ("worker", job.worker.clone()),
         ("key", record.and_then(|it| it.key.as_ref()).map(|it| one_line(it).to_string())),
@@ -43,6 +56,20 @@ pub(super) fn job(job: &JobStatus, out: Output) -> Result<(), Failure> {
         fields.into_iter().filter_map(|(name, it)| Some(format!("{name:9}{}", one_line(&it?))));
     let traceback = job.traceback.iter().map(|it| format!("\n{}", escaped(it)));
     out.text(&Vec::from_iter(lines.chain(traceback)).join("\n"))
+}
+
+fn progress(batch: BatchProgress) -> String {
+    let BatchProgress { total, waiting, running, retrying, done, dead, cancelled, .. } = batch;
+    let others = [
+        (waiting, "waiting"),
+        (running, "running"),
+        (retrying, "retrying"),
+        (dead, "dead"),
+        (cancelled, "cancelled"),
+    ];
+    let others =
+        others.into_iter().filter(|it| it.0 > 0).map(|(count, it)| format!("{count} {it}"));
+    Vec::from_iter([format!("{done} of {total} done")].into_iter().chain(others)).join(", ")
 }
 
 /// Prints jobs as they arrive.
@@ -58,14 +85,15 @@ impl JobTable {
 
     pub(super) fn add(&mut self, status: &JobStatus) -> Result<(), Failure> {
         if self.out.is_json() {
-            return job(status, self.out);
+            return job(status, None, self.out);
         }
         let payload = status.record.as_ref().map(|it| payload_to_json(&it.record.value));
         let outcome = status.result.as_deref().map(payload_to_json);
         let outcome = outcome.or_else(|| status.failure.as_ref().map(|it| it.error.clone()));
         let cells = [status.time.map(time), payload.map(excerpt), outcome.map(excerpt)];
         let cells = cells.map(|it| it.unwrap_or_else(|| "-".to_owned()));
-        let known = [status.id.clone(), status.state.to_string(), status.tries.to_string()];
+        let known =
+            [one_line(&status.id).to_string(), status.state.to_string(), status.tries.to_string()];
         self.rows.extend([JobRow([known, cells].concat())])
     }
 

@@ -22,7 +22,7 @@ use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 use zmesh_client::internals::*;
-use zmesh_client::jobs::ResultKey;
+use zmesh_commands::log::jobs::wanted_result;
 
 use super::{Effect, LogFailure, LogSession, mistyped, print};
 use crate::cli::connect::development::Development;
@@ -305,7 +305,7 @@ impl RecordHandler {
             headers if headers.is_empty() => command.env_remove("ZMESH_HEADERS"),
             headers => command.env("ZMESH_HEADERS", json!(headers).to_string()),
         };
-        if ResultKey::of(&self.topic, delivery.headers()).is_some() {
+        if wanted_result(delivery.headers()).is_some() {
             command.stdout(Stdio::piped());
         }
         if self.time_limit.is_some() {

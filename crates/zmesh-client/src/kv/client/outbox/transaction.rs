@@ -248,6 +248,14 @@ impl OutboxTxn {
         self
     }
 
+    /// Exchanges the two branches, so that what fills `then` can also fill `otherwise`.
+    #[internal]
+    pub(crate) fn swapped(mut self) -> Self {
+        self.branches.swap(0, 1);
+        std::mem::swap(&mut self.txn.edit.then, &mut self.txn.edit.otherwise);
+        self
+    }
+
     async fn run(self) -> Result<Committed, Error> {
         let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
         let mut kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));

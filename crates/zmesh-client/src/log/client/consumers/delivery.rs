@@ -45,6 +45,8 @@ pub struct Delivery {
     pub tries: u32,
     headers: Headers,
     ticket: DeliveryTicket,
+    /// When a worker has started its handler.
+    pub(crate) started: Option<Time>,
     pub(super) group: Arc<Group>,
     pub(super) origin: TopicOrigin,
 }
@@ -119,7 +121,7 @@ impl Delivery {
         origin: TopicOrigin,
     ) -> Self {
         let Stored { offset, timestamp, record } = stored;
-        Self { record, offset, timestamp, tries, headers, ticket, group, origin }
+        Self { record, offset, timestamp, tries, headers, ticket, started: None, group, origin }
     }
 
     /// The headers of the record.

@@ -47,7 +47,7 @@ const GAP_MAX: u64 = 256;
 /// records into `out` until the consumer is closed or fails, and then leaves.
 pub(super) fn start(
     consumer: Arc<JoinedConsumer>,
-    group: Group,
+    mut group: Group,
     name: String,
     prefetch: u32,
     out: mpsc::Sender<Result<Delivery, GroupError>>,
@@ -57,6 +57,7 @@ pub(super) fn start(
     let alive = keep_alive(group.clone(), Arc::clone(&consumer));
     let alive = node.spawn_task(alive).abort_handle();
     let settled = node.spawn_task(send_settlements(group.clone(), requests));
+    group.consumer.clone_from(&name);
     let group = Arc::new(group);
     FetchTask { group, name, prefetch, consumer, settler, settled, alive, out }.run()
 }

@@ -33,6 +33,8 @@ const PAGE: u32 = BATCH_MAX as u32;
 pub struct Group {
     topic: Topic,
     name: String,
+    /// In the handle that a delivery has, the name of its consumer.
+    pub(crate) consumer: String,
 }
 
 /// What a consumer reports about a delivery.
@@ -79,7 +81,7 @@ impl Topic {
     }
 
     /// Runs a query about the topic's consumer groups.
-    pub(super) async fn query_groups<R>(&self, row: R) -> Result<R::Response, GroupError>
+    pub(crate) async fn query_groups<R>(&self, row: R) -> Result<R::Response, GroupError>
     where
         R: Row<Table = ConsumerQuery, Error = Malformed>,
     {
@@ -94,7 +96,7 @@ impl Topic {
 
 impl Group {
     fn new(topic: Topic, name: String) -> Self {
-        Self { topic, name }
+        Self { topic, name, consumer: String::new() }
     }
 
     /// The topic that the consumer group reads.
@@ -176,11 +178,11 @@ impl Group {
 
     /// Returns a handle pinned to the current cluster.
     pub(crate) async fn pinned(&self) -> Result<Self, GroupError> {
-        Ok(Self { topic: self.topic.pinned().await?, name: self.name.clone() })
+        Ok(Self::new(self.topic.pinned().await?, self.name.clone()))
     }
 
     /// Submits a command to the consumer group.
-    pub(super) async fn command<R>(&self, row: R) -> Result<R::Response, GroupError>
+    pub(crate) async fn command<R>(&self, row: R) -> Result<R::Response, GroupError>
     where
         R: Row<Table = ConsumerCommand, Error = Malformed>,
     {
@@ -240,10 +242,18 @@ impl Group {
     /// Waits until a record is available for the consumer, or until shortly before the timeout.
     /// Returns the log index at which a replica has seen one.
     pub(crate) async fn ready(&self, member: u64) -> Result<Option<u64>, GroupError> {
-        let query = self.topic.wrap_query(&HasRecords { group: self.name.clone(), member })?;
+        let (index, is_ready) = self.wait(HasRecords { group: self.name.clone(), member }).await?;
+        Ok(is_ready.then_some(index))
+    }
+
+    /// Sends a waiting query, and returns the log index of its response too.
+    pub(crate) async fn wait<R>(&self, row: R) -> Result<(u64, R::Response), GroupError>
+    where
+        R: Row<Table = ConsumerQuery, Error = Malformed>,
+    {
+        let query = self.topic.wrap_query(&row)?;
         let answer = self.topic.client().await?.wait(query).await.map_err(Error::from)?;
-        let index = answer.1.index;
-        Ok(decode::<HasRecords>(answer)?.then_some(index))
+        Ok((answer.1.index, decode::<R>(answer)?))
     }
 }
 

@@ -1,12 +1,15 @@
 //! Shell: Creates consumer groups with a policy, and reads their policies.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 use zmesh_base::{erased, internals};
 use zmesh_commands::log::Start;
 use zmesh_commands::log::consumers::table::{
     CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
 };
+use zmesh_commands::log::consumers::table::{GetJobPolicy, SetJobPolicy};
 use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal};
+use zmesh_commands::log::consumers::{JobPolicy, Settlement};
 use zmesh_commands::log::table::QueryGroups;
 use zmesh_protocol::codec::Row;
 
@@ -71,5 +74,31 @@ impl Topic {
         let answer = self.client().await?.query(query).await?;
         let decode = |bytes: &Bytes| ListPolicies::response(&QueryGroups::response(bytes)?);
         Ok(Policies::from_iter(request::decode(answer, decode)?))
+    }
+}
+
+#[internals]
+impl Group {
+    /// The job policy, and up to `max` deaths that are yet to be announced. Below feature level 8,
+    /// it is the default.
+    #[internal]
+    pub(crate) async fn job_policy(
+        &self,
+        max: u32,
+    ) -> Result<(JobPolicy, Vec<Settlement>), GroupError> {
+        if !Feature::JobPipelines.is_enabled_at(self.topic().client().await?.agreed_level()) {
+            return Ok(Default::default());
+        }
+        self.topic().query_groups(GetJobPolicy { group: self.name().to_owned(), max }).await
+    }
+
+    /// Replaces the job policy, and adds to the deaths that are yet to be announced.
+    #[internal]
+    pub(crate) async fn set_job_policy(
+        &self,
+        policy: JobPolicy,
+        deaths: Vec<u64>,
+    ) -> Result<(), GroupError> {
+        self.command(SetJobPolicy { group: self.name().to_owned(), policy, deaths }).await
     }
 }

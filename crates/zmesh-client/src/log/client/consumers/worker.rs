@@ -269,6 +269,20 @@ impl Worker {
     }
 }
 
+impl Worker {
+    /// Runs a task until this worker has ended.
+    pub(crate) fn accompany(&self, node: &Mesh, task: impl Future<Output = ()> + Send + 'static) {
+        let control = Arc::clone(&self.0);
+        node.spawn_task(async move {
+            tokio::select! {
+                biased;
+                _ = control.wait() => {}
+                () = task => {}
+            }
+        });
+    }
+}
+
 impl Drop for Worker {
     fn drop(&mut self) {
         self.0.enter(PoolMode::Drain);

@@ -84,8 +84,8 @@ impl Job {
         self.lent.take().expect("a job has its delivery until it is consumed").0
     }
 
-    /// Whether another consumer may have received the record: the consumer group has rejected an
-    /// extension, or none was confirmed in time. The handler is not cancelled, but should stop.
+    /// Whether the job was stopped, or another consumer may have received it: the consumer group has
+    /// rejected an extension, or none was confirmed in time. The handler is not cancelled, but should stop.
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost()
     }

@@ -185,7 +185,8 @@ impl JobQueue {
         self.release_overdue(now)?;
         let mut turns = self.turns.iter().copied();
         let lane = turns.find(|lane| !self.lanes[*lane].waiting.is_empty())?;
-        let (_, delivery) = self.lanes[lane].waiting.pop_front()?;
+        let (_, mut delivery) = self.lanes[lane].waiting.pop_front()?;
+        delivery.started = Some(now);
         self.limits.jobs -= 1;
         let expires = delivery.expires().min(now + self.lanes[lane].lease());
         let lease = Arc::new(JobLease::new(expires, self.clock));

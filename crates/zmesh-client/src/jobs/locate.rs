@@ -1,0 +1,97 @@
+//! Shell: Finds an unfinished job: in the log, in the store, or on its way between them.
+//!
+//! A job only moves from the store through the outbox to the log, and leaves its result before the
+//! log forgets it. So a search that ends with the log misses none.
+
+use std::time::Duration;
+
+use zmesh_base::backoff::ExponentialBackoff;
+use zmesh_base::erased;
+use zmesh_commands::log::Refusal;
+use zmesh_commands::log::job_keys::held_key;
+use zmesh_commands::log::jobs::{JobPlace, JobReport};
+use zmesh_commands::log::table::GetJob;
+
+use super::id::JobId;
+use super::{Error, Held, JobHandle, JobState, Jobs};
+use crate::kv;
+use crate::log::{self, request};
+
+/// The pause between two looks at the outbox, which usually empties within milliseconds.
+const RELAY_CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
+
+/// Where a job is.
+pub(super) enum Location {
+    Held(Held),
+    Log(JobReport),
+    /// It has ended, or there is no such job.
+    Nowhere,
+}
+
+impl JobHandle {
+    #[erased]
+    pub(super) async fn locate(&self, with_record: bool) -> Result<Location, Error> {
+        if let Some(report) = self.report(with_record).await? {
+            return Ok(Location::Log(report));
+        }
+        let JobId { token: Some(token), place: None, .. } = self.id else {
+            return Ok(Location::Nowhere);
+        };
+        if self.stored_now().await?.is_some() || !self.jobs.has_pipelines() {
+            return Ok(Location::Nowhere);
+        }
+        if let Some(entry) = self.jobs.kv.get(held_key(self.jobs.topic.name(), token)).await? {
+            return Held::of(&self.jobs, entry).map(Location::Held);
+        }
+        self.jobs.await_relay().await?;
+        Ok(self.report(with_record).await?.map_or(Location::Nowhere, Location::Log))
+    }
+
+    /// What the log knows, unless it does not have the job.
+    #[erased]
+    pub(super) async fn report(&self, with_record: bool) -> Result<Option<JobReport>, log::Error> {
+        let JobId { token, place, .. } = self.id;
+        let Some(place) = place.or(token.map(JobPlace::of_token)) else { return Ok(None) };
+        let topic = &self.jobs.topic;
+        let query = GetJob { topic: topic.valid_name()?, place, token, with_record };
+        let report = match request::query(&*topic.client().await?, query).await {
+            Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
+            report => report?,
+        };
+        // The log takes any token that it does not know for that of a finished job.
+        let report = report.filter(|it| self.id.place.is_some() || it.offset.is_some());
+        // Without its record, only the offset says that this is the job.
+        let is_guess =
+            report.as_ref().is_some_and(|it| it.state == JobState::Done && it.keep_ms == 0);
+        Ok(if is_guess && self.is_of_other_cluster().await? { None } else { report })
+    }
+}
+
+impl Jobs {
+    /// Waits until the jobs that are in the outbox now have reached the queue.
+    #[erased]
+    pub(super) async fn await_relay(&self) -> Result<(), Error> {
+        let topic = self.topic.name();
+        let mut waited = Duration::ZERO;
+        let mut began = None;
+        for check in 0.. {
+            let backlogs = self.kv.outbox().await?;
+            let Some(backlog) = backlogs.iter().find(|it| it.topic == topic && it.records > 0)
+            else {
+                break;
+            };
+            if began.is_none() {
+                began = Some(self.cluster_time().await?);
+            } else if Some(backlog.oldest_ms) > began {
+                break;
+            }
+            if waited >= self.topic.log().timeout {
+                return Err(kv::Error::NotRelayed { topic: topic.to_owned() }.into());
+            }
+            let pause = RELAY_CHECKS.delay(check, 0.0);
+            tokio::time::sleep(pause).await;
+            waited += pause;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! How a consumer group applies its [`JobPolicy`]: the limits, and the deaths that it announces.
+//!
+//! Pure and deterministic. Invariant: `deaths` has only dead letters.
+
+use super::group::GroupState;
+use super::offset_map::OffsetMap;
+use super::recent_starts::RecentStarts;
+use super::table::SetJobPolicy;
+use super::{Groups, JobPolicy, PENDING_MAX, Refusal, Settlement};
+
+/// The key under which the starts of the whole consumer group count.
+const ALL_KEYS: u64 = 0;
+
+/// A policy other than the default, with what it needs.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct AppliedPolicy {
+    pub(super) policy: JobPolicy,
+    pub(super) starts: RecentStarts,
+    pub(super) key_starts: RecentStarts,
+    /// The dead letters that are yet to be announced.
+    pub(super) deaths: OffsetMap<()>,
+}
+
+impl AppliedPolicy {
+    /// The number of entries that take memory.
+    pub(super) fn tracked(&self) -> usize {
+        self.starts.len() + self.key_starts.len()
+    }
+
+    pub(super) fn next_expiry(&self) -> Option<u64> {
+        self.starts.next_expiry().into_iter().chain(self.key_starts.next_expiry()).min()
+    }
+
+    pub(super) fn expire(&mut self, now: u64) {
+        self.starts.expire(now);
+        self.key_starts.expire(now);
+    }
+
+    pub(super) fn shift(&mut self, shift: i64) {
+        self.starts.shift(shift);
+        self.key_starts.shift(shift);
+    }
+}
+
+impl GroupState {
+    /// Once keys take turns they keep doing so, because the consumer group has read ahead.
+    pub(super) fn set_job_policy(&mut self, command: &SetJobPolicy) -> Result<(), Refusal> {
+        let SetJobPolicy { policy, ref deaths, .. } = *command;
+        if self.selection.is_some() || self.policy.ordered_by_key && policy.limits_keys() {
+            return Err(Refusal::Differs);
+        }
+        if policy.limits_keys() && self.key_turns.is_none() {
+            if self.pending() > PENDING_MAX.into() {
+                return Err(Refusal::Full);
+            }
+            self.start_key_turns();
+        }
+        let mut applied = self.job_policy.take().unwrap_or_default();
+        applied.policy = policy;
+        if policy.announces_deaths {
+            let dead = deaths.iter().filter(|offset| self.dead.contains_key(offset));
+            applied.deaths.extend(dead.map(|offset| (*offset, ())));
+        } else {
+            applied.deaths = OffsetMap::default();
+        }
+        self.job_policy = (policy != JobPolicy::default()).then_some(applied);
+        Ok(())
+    }
+
+    /// Whether the rate of the whole consumer group lets an attempt start.
+    pub(super) fn may_start(&self) -> bool {
+        self.job_policy.as_ref().is_none_or(|it| it.starts.allows(it.policy.rate, ALL_KEYS))
+    }
+
+    pub(super) fn may_start_key(&self, key: u64) -> bool {
+        let (Some(applied), Some(turns)) = (&self.job_policy, &self.key_turns) else { return true };
+        applied.policy.key_concurrency.is_none_or(|limit| turns.running(key) < limit)
+            && applied.key_starts.allows(applied.policy.key_rate, key)
+    }
+
+    /// Counts a delivery against the rates.
+    pub(super) fn count_start(&mut self, offset: u64) {
+        let (Some(applied), Some(clock)) = (&mut self.job_policy, &self.clock) else { return };
+        applied.starts.count(applied.policy.rate, ALL_KEYS, clock.now);
+        if let Some(turns) = &self.key_turns {
+            applied.key_starts.count(applied.policy.key_rate, turns.key_of(offset), clock.now);
+        }
+    }
+
+    pub(super) fn note_death(&mut self, offset: u64) {
+        if let Some(applied) = self.job_policy.as_mut().filter(|it| it.policy.announces_deaths) {
+            applied.deaths.insert(offset, ());
+        }
+    }
+
+    pub(super) fn forget_death(&mut self, offset: u64) {
+        self.job_policy.iter_mut().for_each(|applied| _ = applied.deaths.remove(&offset));
+    }
+
+    /// A job that was requeued and has died again has another delivery, and is announced again.
+    pub(super) fn confirm_deaths(&mut self, deaths: &[Settlement]) {
+        for Settlement { offset, delivery } in deaths {
+            if self.dead.get(offset).is_some_and(|tried| tried.delivery == *delivery) {
+                self.forget_death(*offset);
+            }
+        }
+    }
+}
+
+impl Groups {
+    /// The policy of a consumer group, and the first deaths that it has yet to announce.
+    pub(crate) fn job_policy(
+        &self,
+        name: &str,
+        max: u32,
+    ) -> Result<(JobPolicy, Vec<Settlement>), Refusal> {
+        let group = self.groups.get(name).ok_or(Refusal::NoGroup)?;
+        let Some(applied) = &group.job_policy else { return Ok(Default::default()) };
+        let death = |&offset: &u64| {
+            Some(Settlement { offset, delivery: group.dead.get(&offset)?.delivery })
+        };
+        let deaths = applied.deaths.keys().filter_map(death).take(max.min(PENDING_MAX) as usize);
+        Ok((applied.policy, deaths.collect()))
+    }
+}
