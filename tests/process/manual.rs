@@ -66,6 +66,8 @@ pages! {
     guide_publish_subscribe: "guide/publish-subscribe.md",
     guide_nats: "guide/nats.md",
     guide_outbox: "guide/outbox.md",
+    guide_pipelines: "guide/pipelines.md",
+    guide_celery: "guide/celery.md",
     guide_python: "guide/python.md",
     guide_python_servers: "guide/python-servers.md",
     guide_jetstream: "guide/jetstream.md",

@@ -48,6 +48,7 @@ axis!(Data {
     FollowUp: "Record that a transaction has scheduled",
     PeriodicJob: "Periodic job",
     JobResult: "Result of a job",
+    Pipeline: "Job that follows a batch, and the limits of its queue",
 });
 
 axis!(Operation {
@@ -118,6 +119,8 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             FullStore => Refused,
         },
         Data::JobResult => Kept,
+        Data::Pipeline if operation == Upgrade => NotApplicable("It needs feature level 8."),
+        Data::Pipeline => of_outbox(Refused),
         Data::DatabaseKey => match operation {
             Dump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             PrefixDump => NotApplicable("A prefix selects keys of database 0."),

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 use zmesh::access::{Account, Change, JoinToken, Redemption};
 use zmesh::host::Host;
-use zmesh::jobs::{Jobs, Timing};
+use zmesh::jobs::{Jobs, Rate, Timing};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Job, Start};
@@ -235,6 +235,28 @@ impl Year {
         worker.drain().await.unwrap();
     }
 
+    /// A new tenant's batch runs within its limits, and one of its jobs dies. Ids are chosen once.
+    async fn pipeline_runs(&self, day: u32) {
+        let queue = |name: &str| Jobs::of(&self.kv(), &self.log().topic(name)).into_queue();
+        let [pages, joins] = ["pages", "joins"].map(queue);
+        let render =
+            async |_, number: u8| if number == 3 { Err("no ink".into()) } else { Ok(number) };
+        let discard = pages.clone();
+        let hook = move |job: Job, _: u8| {
+            let dead = discard.job(&job.dead_job().unwrap().id);
+            async move { Ok(dead?.cancel().await?) }
+        };
+        let limited = pages.work(render).tries(1).key_rate(Rate::new(100, DAY)).on_dead(hook);
+        let worker = limited.and(&joins, async |_, (): ()| Ok(())).start().await.unwrap();
+        let batch = pages.enqueue_many(0..8).key(day.to_string()).keep_result(DAY);
+        let join = batch.then(joins.enqueue(&()).keep_result(DAY)).await.unwrap();
+        let unique = joins.enqueue(&()).id(day.to_string()).keep_result(DAY).await.unwrap();
+        for job in [join, unique] {
+            job.result::<()>(DAY).await.unwrap();
+        }
+        worker.drain().await.unwrap();
+    }
+
     /// Transactions work off a queue that has no limit, beside a key that the first job has blocked.
     async fn queue_is_worked_off(&self, day: u32) {
         let queue = self.log().topic("queue");
@@ -427,6 +449,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         year.queue_is_worked_off(day).await;
         year.reports_are_built(day).await;
         year.mails_are_sent(day).await;
+        year.pipeline_runs(day).await;
         year.bucket_is_updated(day).await;
         year.stream_is_worked_off(day).await;
         year.tokens_are_issued(day).await;

@@ -17,6 +17,7 @@ mod clocks;
 mod copies;
 mod jobs;
 mod nemesis;
+mod pipelines;
 mod queues;
 mod rebuild;
 mod redis;

@@ -307,7 +307,7 @@ class Kv:
         >>> outcome.ok, outcome.results
         (True, [None, 1])
         """
-        when, do, otherwise = tuple(when), tuple(do), tuple(otherwise)
+        when, do, otherwise = tuple(when), tuple(map(_with_id, do)), tuple(map(_with_id, otherwise))
         bound = _bound([item.cluster for item in when] + [item.cluster for item in do + otherwise])
         content = idempotency_key is None or [[_content(it) for it in branch] for branch in (do, otherwise)]
         writer = self._writer(when, idempotency_key, content)
@@ -431,12 +431,19 @@ def _listed(keys: Iterable[Text]) -> list[Text]:
     return list(keys)
 
 
+def _with_id(it: txn.Operation) -> txn.Operation:
+    """Gives a job the id that its caller has already read."""
+    if isinstance(it, txn.Enqueueing) and isinstance(it.subject, NewJobs) and "id" in vars(it):
+        return replace(it, subject=replace(it.subject, once=(int(it.id, 16), 0)))
+    return it
+
+
 def _with_ids(branch: tuple[txn.Operation, ...], hashes: tuple[int, int]) -> tuple[txn.Operation, ...]:
     """Has each repetition of a transaction name its jobs alike."""
     name = f"{hashes[0]} {hashes[1]}"
     return tuple(
         replace(it, subject=replace(it.subject, once=once(name, "", position)))
-        if isinstance(it.subject, NewJobs)
+        if isinstance(it.subject, NewJobs) and not it.subject.once
         else it
         for position, it in enumerate(branch)
     )

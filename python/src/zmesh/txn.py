@@ -10,8 +10,11 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import operator
+import secrets
+import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, get_args
@@ -82,6 +85,15 @@ class Operation:
     """The cluster that its lease belongs to."""
     subject: object = None
     """The delivery to acknowledge, the topic and the record to append, or the jobs to enqueue."""
+
+
+class Enqueueing(Operation):
+    """An operation that enqueues; see :func:`enqueue` and :func:`fan_out`."""
+
+    @functools.cached_property
+    def id(self) -> str:
+        """The id of its job, before the commit. Once this is read, use the operation in one transaction only."""
+        return f"{time.time_ns() // 1_000_000 << 84 | secrets.randbits(84):032x}"
 
 
 def _checked(ttl: Duration) -> float:
@@ -206,14 +218,14 @@ def enqueue(
     key: Text | None = None,
     headers: Mapping[str, str] | None = None,
     keep_result: Duration = 3_600,
-) -> Operation:
+) -> Enqueueing:
     """Enqueues a job as :meth:`zmesh.Queue.enqueue` does, exactly once. The result is its id.
 
     >>> outcome = kv.transact([txn.set("user/ada", "new"), txn.enqueue("mails", "ada@example.com")])
     >>> node.queue("mails").job(outcome.results[1]).status().state
     'waiting'
     """
-    return Operation("enqueue", b"", subject=new_jobs(queue, [payload], key, headers, keep_result, after, at))
+    return Enqueueing("enqueue", b"", subject=new_jobs(queue, [payload], key, headers, keep_result, after, at))
 
 
 def fan_out(
@@ -224,12 +236,12 @@ def fan_out(
     key: Text | None = None,
     headers: Mapping[str, str] | None = None,
     keep_result: Duration = 3_600,
-) -> Operation:
+) -> Enqueueing:
     """Enqueues a batch as :meth:`zmesh.Queue.fan_out` does, exactly once. It must fit into one message.
 
     The result is the id of the job that follows it.
     """
-    return Operation("enqueue", b"", subject=new_batch(queue, payloads, then, key, headers, keep_result))
+    return Enqueueing("enqueue", b"", subject=new_batch(queue, payloads, then, key, headers, keep_result))
 
 
 def ack(job: _Delivery, *, result: object = ...) -> Operation:

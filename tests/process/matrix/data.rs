@@ -7,11 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::json;
 use zmesh::Headers;
 use zmesh::document::Documents;
-use zmesh::jobs::{Jobs, Timing};
+use zmesh::jobs::{JobState, Jobs, Timing};
 use zmesh::kv::{Backlog, Entry, KeyRange};
 use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
+use zmesh_base::feature::Feature;
 use zmesh_client::internals::*;
 use zmesh_client::log::request;
 use zmesh_commands::log::consumers::table::ListDeleted;
@@ -66,6 +67,7 @@ enum Recipe {
     Lock,
     PendingRecord,
     PeriodicJob,
+    Pipeline,
     PlainKey,
     Queue,
     Redis { commands: Commands, expires: bool },
@@ -139,6 +141,7 @@ impl Data {
             Recipe::IndexedTopic => write_indexed(&topic).await?,
             Recipe::JobResult => write_result(&Jobs::of(&to.kv, &topic)).await?,
             Recipe::PeriodicJob => write_periodic(&Jobs::of(&to.kv, &topic)).await?,
+            Recipe::Pipeline => write_pipeline(&Jobs::of(&to.kv, &topic).into_queue()).await?,
             Recipe::Queue => write_queue(&topic).await?,
             Recipe::PendingRecord => {
                 to.kv
@@ -177,7 +180,8 @@ impl Data {
             Recipe::IndexedTopic => create_indexed(&to.log.topic(name)).await?,
             // A merge does not replace one that exists.
             Recipe::PeriodicJob => {}
-            Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord | Recipe::Script => {}
+            Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord => {}
+            Recipe::Pipeline | Recipe::Script => {}
             Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nSET KEY x").await?),
             Recipe::ConsumerGroup
             | Recipe::Cursor
@@ -242,6 +246,7 @@ impl Data {
             Recipe::IndexedTopic => read_indexed(&existing(from, &name).await?).await,
             Recipe::JobResult => read_result(from, &name).await,
             Recipe::PeriodicJob => read_periodic(from, &name).await.map(of),
+            Recipe::Pipeline => read_pipeline(from, &name).await.map(of),
             Recipe::Queue => read_queue(&existing(from, &name).await?).await.map(of),
             Recipe::Document => read_document(from, &name).await.map(of),
             Recipe::Feed => {
@@ -279,6 +284,7 @@ impl Data {
     fn recipe(self) -> Recipe {
         let redis = |commands, expires| Recipe::Redis { commands, expires };
         match self {
+            Self::Pipeline => Recipe::Pipeline,
             Self::PlainKey => Recipe::PlainKey,
             Self::LeasedKey => Recipe::LeasedKey,
             Self::ExpiringKey => redis(STRING, true),
@@ -314,11 +320,14 @@ impl Data {
 
 /// Writes one item of each kind, and returns how they read.
 pub(super) async fn write_all(to: &mut Clients, set: &str) -> BTreeMap<Data, Reading> {
-    for data in Data::ALL {
+    let level = to.kv.pinned().await.unwrap().client().agreed_level();
+    let exists =
+        |data: &&Data| **data != Data::Pipeline || Feature::JobPipelines.is_enabled_at(level);
+    for data in Data::ALL.iter().filter(exists) {
         data.write(to, set).await.unwrap_or_else(|error| panic!("writing {data:?}: {error}"));
     }
     let all = read_all(to, set).await;
-    assert!(all.keys().eq(Data::ALL), "{all:?}");
+    assert!(all.keys().eq(Data::ALL.iter().filter(exists)), "{all:?}");
     all
 }
 
@@ -406,6 +415,23 @@ async fn read_periodic(from: &Clients, name: &str) -> Option<String> {
     Some(format!("{job:?}"))
 }
 
+/// No worker runs the batch, so the job that follows it stays in the store.
+async fn write_pipeline(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
+    let worker = jobs.work(async |_, _: u8| Ok(())).key_concurrency(2).start().await?;
+    worker.drain().await?;
+    let join = jobs.enqueue_many([1, 2]).key("tenant").then(jobs.enqueue(&3)).await?;
+    join.batch().await?.progress().await?;
+    Ok(())
+}
+
+async fn read_pipeline(from: &Clients, name: &str) -> Option<String> {
+    let jobs = Jobs::of(&from.kv, &existing(from, name).await?);
+    let join = jobs.list(JobState::Waiting, None, None).await.unwrap().jobs.pop()?;
+    let progress = jobs.job(&join.id).unwrap().batch().await.unwrap().progress().await.unwrap();
+    let (policy, _) = jobs.topic().group("workers").job_policy(0).await.unwrap();
+    Some(format!("{:?}", (join.record.unwrap().record, progress, policy)))
+}
+
 async fn write_result(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
     jobs.enqueue(&21).await?;
     let group = jobs.topic().group(READER);
@@ -416,9 +442,9 @@ async fn write_result(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
 }
 
 async fn read_result(from: &Clients, name: &str) -> Option<Reading> {
-    let mut page = from.kv.list(KeyRange::prefix(format!("_result/{name}/"))).await.unwrap();
+    let page = from.kv.list(KeyRange::prefix(format!("_result/{name}/"))).await.unwrap();
     let (entry, attributes) =
-        from.kv.get(page.entries.pop()?.key).with_attributes().await.unwrap()?;
+        from.kv.get(page.entries.first()?.key.clone()).with_attributes().await.unwrap()?;
     Some(read_entry(from, &entry, attributes.expires_at).await)
 }
 

@@ -82,4 +82,4 @@ def test_the_guide_leads_from_init_through_total_loss_to_a_restored_cluster(
                 (copied[shown],) = out.split()
             elif shown:
                 assert is_shown(shown, err if code else out), f"{host}# {command}: the page shows {shown}"
-    assert len(copied) == 4, "the page was not read to its end"
+    assert len(copied) == 5, "the page was not read to its end"

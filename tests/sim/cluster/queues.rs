@@ -28,10 +28,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-struct QueueWorld {
-    rng: fastrand::Rng,
-    site: Site,
-    node: Node,
+pub(super) struct QueueWorld {
+    pub(super) rng: fastrand::Rng,
+    pub(super) site: Site,
+    pub(super) node: Node,
 }
 
 /// What the handlers and the producer have seen of one job.
@@ -50,11 +50,11 @@ struct ObservedJob {
 type Observations = Arc<Mutex<BTreeMap<usize, ObservedJob>>>;
 
 impl QueueWorld {
-    async fn start(seed: u64) -> Self {
+    pub(super) async fn start(seed: u64) -> Self {
         Self::at(&Wall::set_by_hand(Duration::from_secs(1_600_000_000)), seed).await
     }
 
-    async fn at(wall: &Wall, seed: u64) -> Self {
+    pub(super) async fn at(wall: &Wall, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let site = Site::start(wall, &mut rng);
         let node = site.client(&mut rng);
@@ -62,7 +62,7 @@ impl QueueWorld {
         Self { rng, site, node }
     }
 
-    fn queue(&self, name: &str) -> Jobs {
+    pub(super) fn queue(&self, name: &str) -> Jobs {
         queue_at(&self.node, name)
     }
 
@@ -91,7 +91,7 @@ impl QueueWorld {
     }
 
     /// Kills the leader of a Raft group, and starts it again.
-    async fn fail_over(&mut self) {
+    pub(super) async fn fail_over(&mut self) {
         let host = &self.site.members[0].1;
         let replicas = Vec::from_iter(host.replicas().map(|(_, replica)| replica.clone()));
         let leader = replicas[self.rng.usize(..replicas.len())].ready(MINUTE).await.unwrap();
@@ -102,7 +102,7 @@ impl QueueWorld {
     }
 }
 
-fn queue_at(node: &Node, name: &str) -> Jobs {
+pub(super) fn queue_at(node: &Node, name: &str) -> Jobs {
     let topic = Log::new(node).with_timeout(MINUTE).topic(name);
     Jobs::of(&Kv::new(node).with_timeout(MINUTE), &topic).into_queue()
 }

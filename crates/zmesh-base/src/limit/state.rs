@@ -204,6 +204,10 @@ limits! {
             PENDING_RECORDS: u32 = Count(65_536)
             => "New records wait.";
         "keys that an ordered consumer group reads ahead": "6,144";
+        "keys with waiting jobs that take turns": "2,048 to 6,144" ("memory")
+            => "A further key waits until one of them has none.";
+        "period of a rate": "1 ms to 1 day";
+        "id that a producer chooses for a job": "200 bytes" => "Refused.";
         "records that a worker prefetches":
             "what it can start in 25 ms, up to half of `member_pending_max`"
             ("`WorkerBuilder::prefetch_max`") => "Those not started within 250 ms are released.";

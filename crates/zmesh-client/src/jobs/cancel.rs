@@ -20,7 +20,7 @@ use zmesh_commands::kv::Operation;
 use zmesh_commands::kv::command::outbox::OUTPUTS_MAX;
 use zmesh_commands::log::job_keys::{EndedJob, cancelled_key};
 use zmesh_commands::log::jobs::{
-    ID_HEADER, JobNote, JobPlace, JobReport, RESULT_PREFIX, token_and_keep, wanted_result,
+    JOB_HEADER, JobNote, JobPlace, JobReport, RESULT_PREFIX, token_and_keep, wanted_result,
 };
 use zmesh_commands::log::table::{CancelJob, GetJob, RestoreJobNotes, StopJob};
 use zmesh_commands::log::{NamePrefix, WithHeaders};
@@ -127,7 +127,7 @@ impl JobHandle {
 
     async fn release_own_id(&self, status: &JobStatus) {
         let Some(WithHeaders { headers, .. }) = &status.record else { return };
-        let chosen = headers.get(ID_HEADER).filter(|id| !id.is_empty());
+        let chosen = headers.get(JOB_HEADER).filter(|id| !id.is_empty());
         if let Some((id, (token, keep_ms))) = chosen.zip(token_and_keep(headers)) {
             let _expires_anyway = self.jobs.release_id(id, token, keep_ms).await;
         }

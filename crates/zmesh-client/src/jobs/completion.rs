@@ -10,7 +10,7 @@ use bytes::Bytes;
 use zmesh_base::{Effect, erased};
 use zmesh_commands::kv::{Condition, Operation};
 use zmesh_commands::log::job_keys::{BatchName, EndedJob, ended_key, refusal_key, result_key};
-use zmesh_commands::log::jobs::{ID_HEADER, JobPlace, SMALL_RESULT_BYTES, token_and_keep};
+use zmesh_commands::log::jobs::{JOB_HEADER, JobPlace, SMALL_RESULT_BYTES, token_and_keep};
 
 use super::id::JobId;
 use super::results::is_empty_result;
@@ -38,7 +38,7 @@ impl Completion {
     pub fn of(delivery: &Delivery) -> Option<Self> {
         let headers = delivery.headers();
         let (token, keep_ms) = token_and_keep(headers)?;
-        let chosen_id = headers.get(ID_HEADER).filter(|it| !it.is_empty()).map(str::to_owned);
+        let chosen_id = headers.get(JOB_HEADER).filter(|it| !it.is_empty()).map(str::to_owned);
         if keep_ms == 0 && chosen_id.is_none() && BatchName::of(headers).is_none() {
             return None;
         }

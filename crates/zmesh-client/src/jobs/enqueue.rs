@@ -11,7 +11,7 @@ use serde::Serialize;
 use zmesh_base::erased;
 use zmesh_commands::log::job_keys::BATCH_HEADER;
 use zmesh_commands::log::jobs::{
-    ID_HEADER, JobPlace, KEEP_RANGE, RESULT_HEADER, result_header, token_at,
+    JOB_HEADER, JobPlace, KEEP_RANGE, RESULT_HEADER, result_header, token_at,
 };
 use zmesh_commands::log::schedule::Due;
 use zmesh_commands::log::{Record, Refusal, SCHEDULED_HEADER, WithHeaders};
@@ -147,7 +147,7 @@ impl Enqueue<Vec<JobHandle>> {
     /// of that job.
     ///
     /// The jobs of a batch share one key, and cannot be delayed. There may be any number. Beyond
-    /// half a megabyte they take several writes, of which only the last adds the job that follows.
+    /// 2 MiB they take several writes, of which only the last adds the job that follows.
     ///
     /// # Examples
     ///
@@ -238,7 +238,7 @@ pub(super) fn add_tokens(
 ) -> Result<(), Error> {
     for (number, WithHeaders { headers, .. }) in (0..).zip(records) {
         // The headers may be those of another job, for which this one would be taken.
-        for name in [BATCH_HEADER, ID_HEADER, SCHEDULED_HEADER] {
+        for name in [BATCH_HEADER, JOB_HEADER, SCHEDULED_HEADER] {
             if headers.get(name).is_some() {
                 *headers = headers.without(name);
             }

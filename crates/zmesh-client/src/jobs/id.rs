@@ -15,7 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use zmesh_commands::log::SCHEDULED_HEADER;
-use zmesh_commands::log::jobs::{ID_HEADER, JobPlace, parse_token, token_and_keep};
+use zmesh_commands::log::jobs::{JOB_HEADER, JobPlace, parse_token, token_and_keep};
 use zmesh_protocol::headers::Headers;
 
 use super::Error;
@@ -63,7 +63,7 @@ impl JobId {
 /// The id of the record at `place`, as its producer has got it.
 pub(super) fn text_of(place: JobPlace, headers: &Headers) -> String {
     let id = JobId::of(place, headers);
-    match (headers.get(ID_HEADER), id.token) {
+    match (headers.get(JOB_HEADER), id.token) {
         (Some(""), Some(token)) => JobId::of_token(token).to_string(),
         (Some(chosen), Some(_)) => chosen.to_owned(),
         (None, _) | (_, None) => id.to_string(),

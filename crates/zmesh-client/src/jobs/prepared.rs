@@ -1,6 +1,6 @@
 //! Shell: Jobs that are enqueued through the outbox: in a transaction, or as a batch.
 //!
-//! Their offsets are not known when they are committed, so they get the [`ID_HEADER`], for which the
+//! Their offsets are not known when they are committed, so they get the [`JOB_HEADER`], for which the
 //! log notes the offsets by token. One that is delayed or follows a batch is [held](super::held).
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use zmesh_base::erased;
 use zmesh_base::feature::Feature;
 use zmesh_commands::kv::Operation;
 use zmesh_commands::log::job_keys::{BATCH_HEADER, BatchName, HeldJob, held_key};
-use zmesh_commands::log::jobs::{ID_HEADER, key_hash};
+use zmesh_commands::log::jobs::{JOB_HEADER, key_hash};
 use zmesh_commands::log::relayed::Parcel;
 use zmesh_commands::log::schedule::Due;
 use zmesh_commands::log::{Refusal, WithHeaders, record};
@@ -26,7 +26,7 @@ use crate::replica::ClientError;
 /// How long the results of a batch wait for the job that follows it, in milliseconds.
 const BATCH_KEEP_MS: u64 = 7 * 86_400_000;
 /// The size of the jobs of a batch that are committed together. It fits into any message.
-const WRITE_BYTES: usize = 512 << 10;
+const WRITE_BYTES: usize = 2 << 20;
 /// The usual size of the headers of a trace, which each record may yet get.
 const TRACE_BYTES: usize = 72;
 
@@ -151,7 +151,7 @@ impl NewJobs {
         let mut records = std::mem::replace(&mut self.records, Ok(Vec::new()))?;
         add_tokens(&mut records, first, keep_ms)?;
         for record in &mut records {
-            record.headers.insert(ID_HEADER, id).map_err(Error::invalid)?;
+            record.headers.insert(JOB_HEADER, id).map_err(Error::invalid)?;
         }
         Ok(records)
     }

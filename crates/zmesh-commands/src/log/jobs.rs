@@ -19,7 +19,7 @@ use crate::codec::{Key, List, Name, Plain, Wire};
 /// Holds a token in hexadecimal, a space, and the milliseconds for which the result is kept.
 pub const RESULT_HEADER: &str = "zmesh-result";
 /// Holds the id that the producer has chosen, or nothing. The log finds a job with it by its token.
-pub const ID_HEADER: &str = "zmesh-id";
+pub const JOB_HEADER: &str = "zmesh-job";
 /// How long a result can be kept, in milliseconds.
 pub const KEEP_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// The keys of results start with this, the name of the topic and a slash.
@@ -241,7 +241,7 @@ pub struct DiscardedJobs {
 }
 
 impl JobPlace {
-    /// The place by which the log finds a job that has the [`ID_HEADER`]. It stands for its offset
+    /// The place by which the log finds a job that has the [`JOB_HEADER`]. It stands for its offset
     /// as the id of a scheduled record does. Consecutive tokens have consecutive places.
     #[expect(clippy::cast_possible_truncation, reason = "the low bits of a token are random")]
     pub const fn of_token(token: u128) -> Self {

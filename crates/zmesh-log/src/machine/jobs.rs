@@ -18,7 +18,7 @@ use crate::consumers::keys::NO_KEY;
 use crate::log::batch::Batch;
 use crate::log::command::Expected;
 use crate::log::jobs::{
-    BATCH_PAGE_JOBS, BatchJobs, ID_HEADER, JobNotes, JobPlace, JobReport, JobReports, JobState,
+    BATCH_PAGE_JOBS, BatchJobs, JOB_HEADER, JobNotes, JobPlace, JobReport, JobReports, JobState,
     KEEP_RANGE, QueueStop, QueueSummary, RESERVATION, StopReason, WORKERS, token_and_keep,
     wanted_result,
 };
@@ -159,10 +159,10 @@ impl LogMachine {
         self.note_offsets(name, delayed);
     }
 
-    /// Notes the offsets of the jobs that have the [`ID_HEADER`].
+    /// Notes the offsets of the jobs that have the [`JOB_HEADER`].
     pub(super) fn index_by_token(&mut self, name: &Bytes, batches: &[Batch]) {
         let jobs = records_of(batches).filter_map(|(offset, _, record)| {
-            let (token, _) = record.headers.get(ID_HEADER).and(token_and_keep(&record.headers))?;
+            let (token, _) = record.headers.get(JOB_HEADER).and(token_and_keep(&record.headers))?;
             Some((JobPlace::of_token(token).number(), offset))
         });
         self.note_offsets(name, jobs);

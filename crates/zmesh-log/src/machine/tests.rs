@@ -567,6 +567,7 @@ mod consumers;
 mod controlled;
 mod copied;
 mod indexed;
+mod limited;
 mod model;
 mod ordered;
 mod paged;
