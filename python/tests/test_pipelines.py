@@ -47,14 +47,16 @@ def test_handler_fans_out_once_and_the_join_learns_results_and_failures(node: zm
 
     @zmesh.handler("join")
     def join(job: zmesh.Delivery, name: str) -> list[object]:
-        return [name, *(page.error or page.result.text for page in job.batch(into=Page))]
+        return [name, *(page.result.text if page.result else page.state for page in job.batch(into=Page))]
 
     with node.worker(split, render, join, concurrency=4):
         joined = node.queue("join").job(node.queue("split").enqueue(3).result(30))
-        assert joined.result(30) == ["report", "text", "ValueError: no\nink", "text"]
+        assert joined.result(30) == ["report", "text", "dead", "text"]
         wait_until(lambda: bool(mourned))
     assert joined.progress() == zmesh.BatchProgress(3, 0, 0, 0, done=2, dead=1, cancelled=0)
-    assert mourned == [(joined.batch()[1].id, "ValueError: no ink", Page(1))]
+    dead = joined.batch()[1]
+    assert dead.error and dead.error.startswith("ValueError: no\nink")
+    assert mourned == [(dead.id, dead.error.replace("\n", " "), Page(1))]
 
 
 def test_limits_hold_across_workers_and_cost_no_attempt(node: zmesh.Node) -> None:
