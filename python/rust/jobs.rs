@@ -8,6 +8,7 @@ use zmesh::jobs::Prepared;
 use zmesh::jobs::{self, BatchProgress, Enqueue, JobStatus, PeriodicStatus, Rate, Timing};
 use zmesh::kv::Kv;
 use zmesh::log::groups::Group;
+use zmesh_client::internals::*;
 use zmesh_client::jobs::{QueuePolicy, workers_of};
 use zmesh_commands::log::consumers::JobPolicy;
 use zmesh_commands::log::typed::split as split_job_payload;
@@ -163,7 +164,7 @@ impl TopicJobs {
 
 #[pymethods]
 impl TopicJobs {
-    /// Starts a worker for several queues.
+    /// Starts a worker for several queues. `crash` is empty, or says how its predecessor has died.
     #[staticmethod]
     fn worker(
         log: &Log,
@@ -171,12 +172,18 @@ impl TopicJobs {
         name: String,
         concurrency: Unsigned<usize>,
         supervisor: Option<&Supervisor>,
+        crash: String,
     ) -> PyResult<Operation> {
+        let own_name = name.clone();
         let groups = async move {
             let mut groups = Vec::new();
             for (jobs, group, time_limit, priority, policy) in lanes {
                 let has_hook = policy.has_hook;
                 let group = jobs.get().workers(group, policy.into()).await?;
+                if !crash.is_empty() {
+                    // Otherwise the join returns those jobs, with a general error.
+                    let _optional = group.report_crash(own_name.clone(), crash.clone()).await;
+                }
                 let time_limit = time_limit.map(|it| it.0);
                 groups.push(ServedGroup { group, time_limit, priority, has_hook });
             }

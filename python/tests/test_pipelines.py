@@ -157,3 +157,56 @@ def test_decorated_handler_and_optional_parameter_get_their_payloads(cluster: Cl
 def test_invalid_policy_is_refused_at_the_import(options: dict[str, Any]) -> None:
     with pytest.raises((TypeError, ValueError), match=next(iter(options))):
         zmesh.handler("jobs", **options)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_verdict_without_await_does_not_finish_the_job(cluster: Cluster) -> None:
+    calls = []
+
+    @zmesh.handler("forgetful")
+    async def forget(job: zmesh.aio.Delivery) -> int:
+        calls.append(job.id)
+        if len(calls) == 1:
+            job.postpone(0.1)  # type: ignore[unused-coroutine]
+        return len(calls)
+
+    async def main() -> object:
+        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name) as node:
+            async with node.worker(forget):
+                return await (await node.queue("forgetful").enqueue()).result(30)
+
+    assert asyncio.run(main()) == 2
+
+
+def test_buried_job_keeps_the_traceback_of_its_cause(node: zmesh.Node) -> None:
+    @zmesh.handler("buried")
+    def give_up(job: zmesh.Delivery) -> None:
+        try:
+            int("x")
+        except ValueError:
+            job.bury("no number")
+
+    with node.worker(give_up), pytest.raises(zmesh.Error, match="no number"):
+        (job := node.queue("buried").enqueue()).result(30)
+    assert 'int("x")' in (job.status().traceback or "")
+
+
+def test_discarded_job_reaches_the_join_with_an_error(node: zmesh.Node) -> None:
+    join = node.queue("purged").fan_out([1], then=("after-purge", None))
+    assert join.progress().waiting == 1
+    node.log.trim("purged", 1)
+    with node.worker(zmesh.handler("after-purge")(lambda job: job.batch()[0].error)):
+        assert "discarded" in join.result(30)
+
+
+def test_slow_commit_does_not_count_against_the_time_limit(node: zmesh.Node) -> None:
+    complete = zmesh.aio.Worker._complete
+
+    async def slowly(*arguments: Any) -> None:
+        time.sleep(2.5)
+        await complete(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(zmesh.aio.Worker, "_complete", slowly)
+        with node.worker(zmesh.handler("slow-commit", time_limit=1, tries=1)(lambda job: "done")):
+            assert node.queue("slow-commit").enqueue().result(30) == "done"

@@ -28,7 +28,7 @@ const LAYERS: &[&[&str]] = &[
     &["access", "call", "document", "jobs", "join", "levels", "link", "publish", "route", "site"],
     &["kv", "log", "restriction"],
     &["cuts", "relay"],
-    &["scheduler"],
+    &["held_jobs", "scheduler"],
     &["host"],
     &["feed_repair", "policy_copy", "proxy", "subjects"],
     &["backup", "dump", "mirror", "port"],

@@ -1,5 +1,6 @@
 //! The methods of public types that only other crates of the workspace may call.
 
+pub use crate::jobs::batch::BatchInternals as _;
 pub use crate::kv::client::KvInternals as _;
 pub use crate::kv::client::lock::kept::KvInternals as _;
 pub use crate::kv::client::lock::leased::KvInternals as _;

@@ -2,12 +2,14 @@
 //!
 //! The page of `zmesh::jobs` describes it for users.
 
-mod batch;
+pub(crate) mod batch;
 mod cancel;
 mod completion;
 mod deaths;
+mod describe;
 mod enqueue;
 mod error;
+mod handle;
 mod handler;
 mod held;
 mod id;
@@ -27,11 +29,11 @@ pub use completion::Completion;
 pub use deaths::{DeadJob, announce_deaths, hook_queue};
 pub use enqueue::Enqueue;
 pub use error::Error;
+pub use handle::JobHandle;
 pub use held::Held;
 pub use listing::{JobPage, JobPages};
 pub use periodic::{Periodic, PeriodicStatus};
-pub use prepared::Prepared;
-pub use results::JobHandle;
+pub use prepared::{Prepared, cluster_time};
 pub use status::{JobStatus, payload_to_json};
 pub use worker::{QueuePolicy, QueueWorker, workers_of};
 use zmesh_base::erased;

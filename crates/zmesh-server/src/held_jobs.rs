@@ -14,9 +14,11 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::time::{Clock, Time};
-use zmesh_client::jobs::{Batch, Error, Held, OpenJob};
+use zmesh_client::internals::*;
+use zmesh_client::jobs::{Batch, Error, Held, OpenJob, cluster_time};
 use zmesh_client::kv::{Kv, Watch};
 use zmesh_commands::kv::KeyRange;
+use zmesh_commands::log::job_keys::HeldJob;
 use zmesh_commands::log::jobs::HELD_PREFIX;
 use zmesh_copies::unfinished_restores;
 use zmesh_member::Replica;
@@ -26,6 +28,7 @@ use zmesh_member::leader_task::{
 use zmesh_mesh::internals::*;
 use zmesh_node::Node;
 
+use crate::codec::Wire;
 use crate::log::Log;
 
 /// The jobs that are looked at concurrently, and how many of them may wait for their batch.
@@ -38,6 +41,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_SHARE: u32 = 8;
 /// A delayed job is looked at this often, because the cluster's clock may be corrected.
 const DELAY_CHECKS: Duration = Duration::from_secs(3_600);
+const DRIFT_MAX: Duration = Duration::from_secs(60);
 const RESTORE_CHECKS: Duration = Duration::from_secs(1);
 /// A common cause, such as a log without a leader, fails all jobs, and a few of them show it.
 const REPORTED_JOBS: usize = 8;
@@ -51,6 +55,8 @@ struct HeldJobs {
     clock: Clock,
     /// `None` until the keys have been listed.
     watch: Option<Watch>,
+    /// When they were, and the cluster's time then.
+    loaded: (Time, u64),
     times: BTreeMap<Bytes, Time>,
     queue: BTreeSet<(Time, Bytes)>,
     looks: JoinSet<(Bytes, Looked)>,
@@ -66,6 +72,7 @@ pub(crate) fn start(node: &Node, store: &Replica) {
         log: log.clone(),
         clock,
         watch: None,
+        loaded: (Time::ZERO, 0),
         times: BTreeMap::new(),
         queue: BTreeSet::new(),
         looks: JoinSet::new(),
@@ -91,7 +98,7 @@ impl LeaderTask for HeldJobs {
             events = watch.next_batch() => match events {
                 Ok(events) => events.into_iter().for_each(|event| {
                     self.forget(&event.key);
-                    self.plan(event.key, event.entry.map(|_| Duration::ZERO));
+                    self.plan(event.key, event.entry.map(|it| self.delay_of(it.value)));
                 }),
                 Err(_) => self.watch = None,
             },
@@ -104,10 +111,25 @@ impl LeaderTask for HeldJobs {
 impl HeldJobs {
     async fn load(&mut self) -> Result<(), TaskError> {
         let range = KeyRange::prefix(HELD_PREFIX);
-        let page = self.kv.list(range.clone()).keys_only().await?;
-        page.entries.into_iter().for_each(|entry| self.plan(entry.key, Some(Duration::ZERO)));
-        self.watch = Some(self.kv.watch(range).after(page.revision).await?);
+        self.loaded = (self.clock.now(), cluster_time(&self.kv).await?);
+        let watch = self.kv.watch(range.clone()).await?;
+        let mut pages = self.kv.list(range).pages();
+        while let Some(page) = pages.next().await? {
+            for entry in page.entries {
+                self.plan(entry.key, Some(self.delay_of(entry.value)));
+            }
+        }
+        self.watch = Some(watch);
         Ok(())
+    }
+
+    /// After how long to look at a job for the first time. Looking too early does no harm.
+    fn delay_of(&self, value: Bytes) -> Duration {
+        let due = HeldJob::from_bytes(value).map_or(0, |job| job.due);
+        let delay = Duration::from_millis(due.saturating_sub(self.loaded.1));
+        let delay = delay.saturating_sub(self.clock.now().saturating_since(self.loaded.0));
+        // The two clocks drift apart, so the first look comes early, and finds the exact time.
+        delay.saturating_sub(DRIFT_MAX).min(DELAY_CHECKS)
     }
 
     /// Starts the looks that are due, and returns when to start the next.
@@ -119,7 +141,8 @@ impl HeldJobs {
             }
             let (_, key) = self.queue.pop_first()?;
             self.times.remove(&key);
-            let (kv, log) = (self.kv.clone(), self.log.clone());
+            let kv = self.kv.clone();
+            let log = self.log.clone();
             let may_wait = self.looks.len() < WAITING_MAX;
             self.looks.spawn(async move {
                 let looked = look(&kv, &log, key.clone(), may_wait).await;
@@ -161,8 +184,7 @@ impl HeldJobs {
 /// Releases a job if it is due and its batch has finished.
 async fn look(kv: &Kv, log: &Log, key: Bytes, may_wait: bool) -> Looked {
     let Some(job) = Held::read(kv, log, key).await? else { return Ok(None) };
-    let time = kv.usage().await?.time;
-    let now = time.now.saturating_sub(time.ahead);
+    let now = cluster_time(kv).await?;
     if job.due > now {
         return Ok(Some(Duration::from_millis(job.due - now).min(DELAY_CHECKS)));
     }

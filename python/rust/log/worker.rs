@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use zmesh::log::groups::{self, Group};
 use zmesh_client::internals::*;
 use zmesh_client::jobs::announce_deaths;
-use zmesh_client::log::{WorkerLane, start_worker};
+use zmesh_client::log::{HandlerReturn, WorkerLane, start_worker};
 use zmesh_mesh::internals::*;
 use zmesh_node::__private::{fail_job, job_lost};
 
@@ -54,6 +54,7 @@ pub(super) struct Loan(Owned<LoanState>);
 
 struct LoanState {
     has_ended: watch::Sender<bool>,
+    returned: HandlerReturn,
     /// Where the handler was at its time limit.
     traceback: Arc<parking_lot::Mutex<String>>,
 }
@@ -91,11 +92,13 @@ impl Lender {
         let ack_timeout = zmesh_commands::log::consumers::TIMEOUT_MAX;
         let membership = Membership { node: node.clone(), ack_timeout, left: left.clone() };
         let lost = job_lost(&job);
+        let returned = job.handler_return();
         let job = Job::new(job.into_delivery(), None);
         let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
         let traceback = Arc::<parking_lot::Mutex<String>>::default();
-        let loan =
-            Loan(Owned::new(engine, LoanState { has_ended, traceback: Arc::clone(&traceback) }));
+        let state =
+            LoanState { has_ended, returned: returned.clone(), traceback: Arc::clone(&traceback) };
+        let loan = Loan(Owned::new(engine, state));
         drop(self.jobs.send((Delivery::new(engine, job, membership), loan, number, lane)));
         let report = async {
             lost.await;
@@ -104,7 +107,7 @@ impl Lender {
         };
         let expired = async {
             sleep(time_limit?).await;
-            time_limit
+            time_limit.filter(|_| !returned.is_noted())
         };
         let limit = tokio::select! {
             Some(limit) = expired => limit,
@@ -218,6 +221,11 @@ impl Loan {
     fn end(&self) -> PyResult<()> {
         self.0.with(|it| it.has_ended.send_replace(true))?;
         Ok(())
+    }
+
+    /// Ends the time limit, so that a slow commit fails no job that has run.
+    fn note_return(&self) -> PyResult<()> {
+        Ok(self.0.with(|it| it.returned.note())?)
     }
 
     fn set_traceback(&self, traceback: String) -> PyResult<()> {

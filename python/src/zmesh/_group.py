@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import weakref
+from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -172,33 +174,41 @@ class Delivery:
             await self._settle(self._native.ack())
             self._is_acknowledged = True
 
-    async def retry(self, after: Duration | None = None) -> None:
+    # A verdict counts from its call, so that a job is not done because its handler has omitted `await`.
+
+    def retry(self, after: Duration | None = None) -> Coroutine[Any, Any, None]:
         """Reports a failure. The record is redelivered after the backoff, or else like with `nack`.
 
         >>> await job.retry()
         """
-        await self._settle(self._native.nack(after))
+        return self._settle(self._native.nack(after))
 
-    async def nack(self, after: Duration) -> None:
+    def nack(self, after: Duration) -> Coroutine[Any, Any, None]:
         """Reports a failure. The record is redelivered in ``after`` seconds.
 
         >>> await job.nack(after=60)
         """
-        await self.retry(after)
+        return self.retry(after)
 
-    async def postpone(self, after: Duration) -> None:
+    def postpone(self, after: Duration) -> Coroutine[Any, Any, None]:
         """Has the record redelivered in ``after`` seconds, without using up an attempt.
 
         >>> await job.postpone(after=60)
         """
-        await self._settle(self._native.postpone(after))
+        return self._settle(self._native.postpone(after))
 
-    async def bury(self, error: str | None = None) -> None:
+    def bury(self, error: str | None = None) -> Coroutine[Any, Any, None]:
         """Makes the record a dead letter, which keeps ``error`` and is not retried.
+
+        In an ``except`` block, it also keeps that exception's traceback.
 
         >>> await job.bury()
         """
-        await self._settle(self._native.bury() if error is None else self._native.fail(str(error), "", True))
+        cause = sys.exc_info()[1]
+        if error is None and cause is None:
+            return self._settle(self._native.bury())
+        text = described(cause) if error is None and cause else str(error)
+        return self._settle(self._native.fail(text, traceback_of(cause) if cause else "", True))
 
     async def extend(self) -> None:
         """Extends the time to settle the record by restarting :attr:`GroupOptions.ack_timeout`.
@@ -215,9 +225,9 @@ class Delivery:
         """
         return self.lost or (await self._runtime.wait(self._native.lost(timeout)) and self.lost)
 
-    async def _settle(self, verdict: _native.Operation[None]) -> None:
+    def _settle(self, verdict: _native.Operation[None]) -> Coroutine[Any, Any, None]:
         self._has_verdict = True
-        await self._runtime.wait(verdict)
+        return self._runtime.wait(verdict)
 
 
 class Consumer(Stream[Delivery]):

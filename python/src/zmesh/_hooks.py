@@ -21,7 +21,7 @@ def on_worker_start(hook: H) -> H:
     ... def prepare(node: zmesh.Node) -> None:
     ...     print("starting as", node.id)
     """
-    STARTING.append(hook)
+    STARTING.append(_checked(hook))
     return hook
 
 
@@ -32,7 +32,16 @@ def on_worker_stop(hook: H) -> H:
     ... def clean_up(node: zmesh.Node) -> None:
     ...     print("stopping as", node.id)
     """
-    STOPPING.append(hook)
+    STOPPING.append(_checked(hook))
+    return hook
+
+
+def _checked(hook: H) -> H:
+    """A hook that cannot be called would have its process replaced for ever."""
+    try:
+        inspect.signature(hook).bind(None)
+    except TypeError:
+        raise TypeError(f"{hook!r} must take the node as its only argument") from None
     return hook
 
 

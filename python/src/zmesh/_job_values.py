@@ -67,7 +67,7 @@ class JobStatus:
     worker: str | None
     """The worker that runs it, or that has finished it."""
     error: str | None
-    """Why the last attempt has failed, until the job is done."""
+    """Why the last attempt has failed, until the job is done; then why its result was not stored."""
     traceback: str | None
     payload: Any
     """None if the job has ended and its record, with key and headers, is larger than 1 KiB."""

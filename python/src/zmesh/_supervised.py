@@ -75,7 +75,7 @@ async def _work_async(
 async def _work(
     node: object, worker: Worker, arguments: argparse.Namespace, supervisor: _native.Supervisor
 ) -> None:
-    name, path = arguments.supervised
+    name, path, worker._crash = arguments.supervised
     activity, started = Activity(path, arguments.concurrency), itertools.count(1)
 
     @contextlib.contextmanager

@@ -41,10 +41,12 @@ class _Slot:
     process: subprocess.Popen[bytes] | None = None
     started: float = -math.inf
     starts: int = 0
+    crash: str = ""
+    """How the last process that has joined has died, if it had jobs."""
 
 
 class Supervisor:
-    """Keeps a number of processes running. The last arguments of each are its name and its `Activity`."""
+    """Keeps a number of processes running. The last arguments of each are the fields of its `_Slot`."""
 
     def __init__(self, command: list[str], processes: int, concurrency: int, grace: float | None) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="zmesh-worker-")
@@ -94,6 +96,8 @@ class Supervisor:
                 self._status = 2
                 return
             was_ready, jobs = slot.activity.is_ready, slot.activity.reset()
+            if was_ready:
+                slot.crash = f"the process of its worker {_fate(status)}" if jobs else ""
             if status == 0 and not jobs:
                 _LOG.info("%s has ended; replacing it", slot.name)
                 slot.started -= _RESTART_DELAY if was_ready else 0
@@ -103,7 +107,7 @@ class Supervisor:
         if not slot.process and time.monotonic() >= slot.started + _RESTART_DELAY:
             slot.started, slot.starts = time.monotonic(), slot.starts + 1
             try:
-                command = [*self._command, slot.name, slot.activity.path]
+                command = [*self._command, slot.name, slot.activity.path, slot.crash]
                 slot.process = subprocess.Popen(command, 0, stdin=subprocess.PIPE, start_new_session=True)
             except OSError as error:
                 _LOG.error("cannot start a process: %s", error)

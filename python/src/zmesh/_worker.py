@@ -54,12 +54,13 @@ class Worker:
         self._native: _native.Worker | None = None
         self._present: Callable[[Delivery], object] = lambda job: job
         """Gives a job the class that the handler expects."""
-        self._name = ""
+        self._name = self._crash = ""
+        """Its name, and how the process that had that name before has died."""
         self._supervisor: _native.Supervisor | None = None
         self._observe: Callable[[str], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
         """Surrounds each job, and gets its description."""
         self._own_servers = concurrency
-        """`zmesh-worker` sets these four, and runs the remaining server on its main thread."""
+        """`zmesh-worker` sets these five, and runs the remaining server on its main thread."""
         self._servers: list[object] = []
         """The threads or tasks, which an event loop references only weakly."""
         self._loans: dict[int, tuple[_native.Loan, Interruptible, Lane]] = {}
@@ -78,7 +79,7 @@ class Worker:
                 for jobs, it in zip(self._jobs, self._lanes)
             ]
             log, name = self._log._native, self._place[2]
-            started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor)
+            started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor, self._crash)
             native = await self._runtime.wait(started)
         except BaseException:
             self._log._free_name(self._place)
@@ -127,7 +128,7 @@ class Worker:
             try:
                 job = Delivery(self._log, delivery)
                 if not delivery.is_lost():
-                    await self._runtime.isolate(self._handle(job, lane, block))
+                    await self._runtime.isolate(self._handle(job, lane, block, loan))
             finally:
                 self._loans.pop(number, None)
                 loan.end()
@@ -179,7 +180,7 @@ class Worker:
         else:
             await job._settle(jobs.complete(job._native, encoded or b""))
 
-    async def _handle(self, job: Delivery, lane: int, block: Interruptible) -> None:
+    async def _handle(self, job: Delivery, lane: int, block: Interruptible, loan: _native.Loan) -> None:
         """Runs the handler. Whatever it raises fails only this job."""
         caller = job._receiver = self._runtime.caller()
         has_run = False
@@ -188,7 +189,10 @@ class Worker:
         self._handling.add(caller)
         try:
             async with job:
-                result = await self._run(job, name, self._lanes[lane], block)
+                try:
+                    result = await self._run(job, name, self._lanes[lane], block)
+                finally:
+                    loan.note_return()
                 has_run = True
                 await self._complete(job, self._jobs[lane], result)
             _LOG.info("%s ran for %.3f s in attempt %d", name, time.perf_counter() - began, job.tries)

@@ -57,7 +57,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--time-limit", type=_seconds, metavar="DURATION", help="for handlers without one [default: none]")
     add("--grace", type=_seconds, metavar="DURATION", help="how long a shutdown waits [default: no limit]")
     add("--connect", metavar="ADDRESS", help="nodes to connect to [default: ZMESH_CONNECT, or localhost]")
-    add("--supervised", nargs=2, help=argparse.SUPPRESS)
+    add("--supervised", nargs=3, help=argparse.SUPPRESS)
     return parser
 
 

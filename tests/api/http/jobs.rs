@@ -105,7 +105,13 @@ async fn queued_job_is_listed_cancelled_and_requeued() {
     assert_eq!(ask("POST", &job, "").await.0, 204);
     assert_eq!(ask("GET", &format!("{job}?wait=30s"), "").await.1["result"], 5);
     assert_eq!(ask("DELETE", &job, "").await.0, 409);
-    for invalid in ["/v1/queues/q/jobs?state=lost", "/v1/queues/q/jobs/x"] {
+    for invalid in ["/v1/queues/q/jobs?state=lost", "/v1/queues/q/jobs/%20"] {
         assert_eq!(ask("GET", invalid, "").await.0, 400, "{invalid}");
     }
+    let unique = "/v1/queues/idle/jobs?id=a%2Fb";
+    let (first, job) = ask("POST", unique, "1").await;
+    assert_eq!((first, ask("POST", unique, "2").await), (201, (200, job.clone())));
+    let job = job["status"].as_str().unwrap();
+    assert_eq!(ask("DELETE", &format!("{job}?stop=true"), "").await.0, 204);
+    assert_eq!(ask("GET", job, "").await.1["payload"], 1);
 }

@@ -153,3 +153,16 @@ fn job_is_enqueued_shown_cancelled_and_requeued() {
     assert_eq!(served.json(&["job", "show", "q", first, "--wait", "30s"])["result"], 7);
     assert_says(&job(&format!("cancel q {first}")), 1, "done");
 }
+
+#[test]
+fn chosen_id_is_unique_and_status_counts_dead_jobs() {
+    let served = serve();
+    log(&served, "groups create t g --tries-max 1");
+    let enqueue = || served.json(&["job", "enqueue", "t", "--id", "17"])["duplicate"].clone();
+    assert_eq!([enqueue(), enqueue()], [false, true]);
+    log(&served, "consume t g --count 1 -- false");
+    assert!(served.run(&["status"]).stdout.contains("t has 1 dead job;"));
+    assert_eq!(enqueue(), false);
+    assert_eq!(served.run(&["job", "stop", "t", "17"]), done("stopped 1 of 1\n"));
+    assert_eq!(served.json(&["job", "show", "t", "17"])["state"], "cancelled");
+}

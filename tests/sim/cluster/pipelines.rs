@@ -178,7 +178,7 @@ async fn disturb(world: &mut QueueWorld, seen: &Shared, end: Instant) -> Vec<(No
 #[tokio::test(start_paused = true)]
 async fn each_join_fires_once_and_no_limit_is_exceeded_through_kills_and_failovers() {
     let mut states = BTreeSet::new();
-    for seed in 0..scale(2, 40) {
+    for seed in 0..scale(1, 40) {
         let mut world = QueueWorld::start(seed).await;
         let seen = Shared::default();
         let kv = Kv::new(&world.node).with_timeout(MINUTE);

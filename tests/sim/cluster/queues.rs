@@ -257,6 +257,8 @@ async fn full_store_neither_kills_nor_repeats_a_job_that_has_run() {
     let large = queue.enqueue(&10_000).await.unwrap();
     assert_eq!(small.result::<String>(MINUTE).await.unwrap(), "xx");
     assert!(matches!(large.result::<String>(MINUTE).await, Err(Error::Unstored(_))));
+    let failure = large.status().await.unwrap().failure.unwrap();
+    assert!(failure.error.contains("cannot be stored"), "{failure:?}");
     for job in [small, large] {
         let status = job.status().await.unwrap();
         assert_eq!((status.state, status.tries), (JobState::Done, 1));

@@ -9,15 +9,16 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde::Serialize;
-use zmesh_base::erased;
 use zmesh_base::limit::OPERATIONS;
+use zmesh_base::{erased, internals};
 use zmesh_commands::kv::KeyRange;
 use zmesh_commands::log::job_keys::{BatchName, ended_key, refusal_key, result_key};
 use zmesh_commands::log::jobs::{BATCH_PAGE_JOBS, BatchJobs, JobPlace};
 use zmesh_commands::log::table::{AwaitJob, ListBatchJobs};
 
+use super::handle::RESULT_LAG;
 use super::id::JobId;
-use super::results::RESULT_LAG;
+use super::status::unstored;
 use super::{Error, JobHandle, JobState, JobStatus, Jobs};
 use crate::log::groups::Delivery;
 use crate::log::{self, request};
@@ -81,6 +82,7 @@ impl Delivery {
     }
 }
 
+#[internals]
 impl Batch {
     pub(super) fn new(follower: &Jobs, name: BatchName) -> Self {
         Self { jobs: follower.sibling(name.topic.clone()), name }
@@ -148,7 +150,10 @@ impl Batch {
             }
             for number in page.clone() {
                 let job = self.jobs.handle(JobId::of_token(self.name.token(number)));
-                let without_result = JobStatus { id: job.id(), ..JobStatus::done() };
+                let mut without_result = JobStatus { id: job.id(), ..JobStatus::done() };
+                if self.name.keep_ms > 0 {
+                    without_result = without_result.without_result(&Error::NoResult.to_string());
+                }
                 all.push(match done.remove(&self.name.token(number)) {
                     Some(status) => status,
                     None if !not_done.contains_key(&(number - page.start)) => without_result,
@@ -164,9 +169,8 @@ impl Batch {
 
     /// Returns the last job that has not finished. Jobs tend to finish in order, so few calls and
     /// waits reach the end of a batch. With `is_final`, it misses no job that is still in the outbox.
-    #[doc(hidden)]
-    #[erased]
-    pub async fn last_open(&self, is_final: bool) -> Result<Option<OpenJob>, Error> {
+    #[internal]
+    pub(crate) async fn last_open(&self, is_final: bool) -> Result<Option<OpenJob>, Error> {
         if is_final {
             self.jobs.await_relay().await?;
         }
@@ -224,10 +228,16 @@ impl Batch {
         let status = |number| {
             let token = self.name.token(number);
             let key = result_key(&self.name.topic, token);
-            let result = values.get(key.as_bytes()).cloned();
-            let key = if result.is_some() { key } else { refusal_key(&key) };
-            values.get(key.as_bytes())?;
-            Some((token, JobStatus::stored(token, result, values.get(ended_key(&key).as_bytes()))))
+            let ended = |key: &str| values.get(ended_key(key).as_bytes());
+            if let Some(result) = values.get(key.as_bytes()) {
+                return Some((token, JobStatus::stored(token, Some(result.clone()), ended(&key))));
+            }
+            let key = refusal_key(&key);
+            let reason = String::from_utf8_lossy(values.get(key.as_bytes())?);
+            Some((
+                token,
+                JobStatus::stored(token, None, ended(&key)).without_result(&unstored(&reason)),
+            ))
         };
         Ok(page.clone().filter_map(status).collect())
     }

@@ -12,8 +12,9 @@ use zmesh_commands::kv::{Condition, Operation};
 use zmesh_commands::log::job_keys::{BatchName, EndedJob, ended_key, refusal_key, result_key};
 use zmesh_commands::log::jobs::{JOB_HEADER, JobPlace, SMALL_RESULT_BYTES, token_and_keep};
 
+use super::handle::is_empty_result;
 use super::id::JobId;
-use super::results::is_empty_result;
+use super::status::unstored;
 use super::{Batch, Error, Jobs};
 use crate::kv::OutboxTxn;
 use crate::log::groups::Delivery;
@@ -157,7 +158,8 @@ impl Completion {
             Batch::new(jobs, name).release_results().await
         };
         if let Err(error) = released.await {
-            let (queue, id) = (self.topic.name(), &self.job.id);
+            let queue = self.topic.name();
+            let id = &self.job.id;
             tracing::warn!(queue, id, %error, "the store keeps the keys of a finished job for longer");
         }
     }
@@ -233,8 +235,4 @@ impl OutboxTxn {
 /// Whether the store has refused for good, and has changed nothing.
 fn is_refusal(error: &Error) -> bool {
     !error.is_retryable() && error.effect() == Effect::None
-}
-
-pub(super) fn unstored(error: &impl std::fmt::Display) -> String {
-    format!("the job has run, but its result cannot be stored: {error}")
 }

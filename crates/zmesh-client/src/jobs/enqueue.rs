@@ -155,7 +155,7 @@ impl Enqueue<Vec<JobHandle>> {
     /// # async fn example(node: zmesh::Node) -> Result<(), zmesh::jobs::Error> {
     /// use zmesh::jobs::Jobs;
     ///
-    /// let (pages, joins) = (Jobs::queue(&node, "pages"), Jobs::queue(&node, "joins"));
+    /// let [pages, joins] = ["pages", "joins"].map(|name| Jobs::queue(&node, name));
     /// let join = pages.enqueue_many(1..=200).then(joins.enqueue("report.pdf")).await?;
     /// println!("{} are done", join.batch().await?.progress().await?.done);
     /// # Ok(()) }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_mesh::internals::*;
 
-use super::completion::unstored;
+use super::status::unstored;
 use super::{Completion, Jobs, encode};
 use crate::log::JobHandler;
 use crate::log::groups::{Delivery, Job, JobError};

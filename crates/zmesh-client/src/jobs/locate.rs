@@ -13,7 +13,7 @@ use zmesh_commands::log::jobs::{JobPlace, JobReport};
 use zmesh_commands::log::table::GetJob;
 
 use super::id::JobId;
-use super::{Error, Held, JobHandle, JobState, Jobs};
+use super::{Error, Held, JobHandle, JobState, Jobs, cluster_time};
 use crate::kv;
 use crate::log::{self, request};
 
@@ -81,7 +81,7 @@ impl Jobs {
                 break;
             };
             if began.is_none() {
-                began = Some(self.cluster_time().await?);
+                began = Some(cluster_time(&self.kv).await?);
             } else if Some(backlog.oldest_ms) > began {
                 break;
             }

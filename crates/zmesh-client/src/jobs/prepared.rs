@@ -19,7 +19,7 @@ use zmesh_protocol::codec::Wire;
 use super::enqueue::{NewJobs, add_tokens, check_retention_once};
 use super::id::JobId;
 use super::{Enqueue, Error, JobHandle, Jobs};
-use crate::kv::{OutboxTxn, Txn};
+use crate::kv::{Kv, OutboxTxn, Txn};
 use crate::log::{self, Topic};
 use crate::replica::ClientError;
 
@@ -128,7 +128,7 @@ impl NewJobs {
             prepared.topic = batch.jobs.topic_for_outbox().await?;
             records[0].headers.insert(BATCH_HEADER, &name.to_string()).map_err(Error::invalid)?;
         }
-        let enqueued = jobs.cluster_time().await?;
+        let enqueued = cluster_time(&jobs.kv).await?;
         let due = due_time(self.due, enqueued)?;
         own_topic.add_trace(&mut records);
         // The cluster could not say to anybody that the queue refuses the job.
@@ -176,7 +176,8 @@ impl NewJobs {
 
     /// Commits a batch, and with its last jobs the one that follows it.
     pub(super) async fn enqueue_batch(self) -> Result<Vec<JobHandle>, Error> {
-        let (kv, once) = (self.jobs.kv.clone(), self.once);
+        let kv = self.jobs.kv.clone();
+        let once = self.once;
         let mut prepared = self.prepare("").await?;
         let records = std::mem::take(&mut prepared.records);
         let held_bytes: usize = prepared.held.iter().map(|(_, job)| job.len()).sum();
@@ -209,12 +210,16 @@ impl Jobs {
         }
         Ok(if self.topic.must_exist() { topic.existing() } else { topic })
     }
+}
 
-    /// The time of the store, in milliseconds since the Unix epoch.
-    pub(super) async fn cluster_time(&self) -> Result<u64, Error> {
-        let time = self.kv.usage().await?.time;
-        Ok(time.now.saturating_sub(time.ahead))
-    }
+/// The time of the store, in milliseconds since the Unix epoch.
+///
+/// # Errors
+///
+/// The store has failed.
+pub async fn cluster_time(kv: &Kv) -> Result<u64, Error> {
+    let time = kv.usage().await?.time;
+    Ok(time.now.saturating_sub(time.ahead))
 }
 
 fn due_time(due: Option<Due>, now: u64) -> Result<u64, log::Error> {

@@ -1,25 +1,19 @@
-//! Shell: Describes and requeues a job.
+//! The status of a job, from what the log or the store knows, and as JSON.
 //!
-//! The log knows a job until it is finished, and the store has its result from just before that. So
-//! the log is read first, and a result then decides.
+//! Pure.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use zmesh_base::erased;
-use zmesh_base::feature::Feature;
-use zmesh_commands::log::consumers::table::RetryNow;
-use zmesh_commands::log::consumers::{Outcome, Refusal as GroupRefusal};
 use zmesh_commands::log::groups::JobFailure;
-use zmesh_commands::log::job_keys::{BatchName, EndedJob, ended_key, refusal_key};
+use zmesh_commands::log::job_keys::{BatchName, EndedJob};
 use zmesh_commands::log::jobs::{JobPlace, JobReport};
 use zmesh_commands::log::{WithHeaders, typed};
 use zmesh_protocol::json;
 use zmesh_protocol::payload::Format;
 
 use super::id::{JobId, text_of};
-use super::locate::Location;
-use super::{Error, JobHandle, JobState};
+use super::{Error, JobState};
 use crate::log::groups::Delivery;
 
 /// What a job is doing, or what has become of it. Times are milliseconds since the Unix epoch.
@@ -39,9 +33,9 @@ pub struct JobStatus {
     pub enqueued: Option<u64>,
     /// When the attempt started that is running, or that has finished the job.
     pub started: Option<u64>,
-    /// The worker of that attempt.
+    /// The worker of that attempt, or of the last one of a dead job.
     pub worker: Option<String>,
-    /// The last attempt that has failed, until the job is done.
+    /// The last attempt that has failed, until the job is done; then why its result was not stored.
     pub failure: Option<JobFailure>,
     /// The traceback of that attempt, if its worker has reported one.
     pub traceback: Option<String>,
@@ -53,99 +47,20 @@ pub struct JobStatus {
     pub(super) batch: Option<BatchName>,
 }
 
-impl JobHandle {
-    /// Returns what the job is doing, or what has become of it.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Unknown`] if it is no longer known.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    #[erased]
-    pub async fn status(&self) -> Result<JobStatus, Error> {
-        let status = self.resolved().await?.own_status().await?;
-        Ok(JobStatus { id: self.id(), ..status })
-    }
-
-    async fn own_status(&self) -> Result<JobStatus, Error> {
-        let report = match self.locate(true).await? {
-            Location::Held(held) => return Ok(held.status()),
-            Location::Log(report) => Some(report),
-            Location::Nowhere => None,
-        };
-        let result = self.stored_now().await?;
-        let is_shared = report.as_ref().is_some_and(|it| it.is_shared);
-        let found = report
-            .map(JobStatus::of)
-            .filter(|it| it.state != JobState::Done || it.record.is_some());
-        let state = found.as_ref().map(|it| it.state);
-        let may_be_done = state.is_none_or(|it| it == JobState::Done);
-        let is_refused = result.is_none() && may_be_done && self.refusal().await?.is_some();
-        // A cancellation that was interrupted may not have noticed the commit.
-        let is_decided = is_shared && !may_be_done && state != Some(JobState::Cancelled);
-        if let (Some(token), Some(key)) = (self.id.token, self.key())
-            && (result.is_some() || is_refused)
-            && !is_decided
-        {
-            let key = if is_refused { refusal_key(&key) } else { key };
-            let ended = self.jobs.kv.get(ended_key(&key)).await?.map(|it| it.value);
-            let stored = JobStatus::stored(token, result, ended.as_ref());
-            return Ok(JobStatus {
-                record: found.and_then(|it| it.record).or(stored.record),
-                ..stored
-            });
-        }
-        let lacks_record = |it: &JobStatus| it.state == JobState::Cancelled && it.record.is_none();
-        let cancelled =
-            if found.as_ref().is_none_or(lacks_record) { self.cancellation().await? } else { None };
-        Ok(JobStatus { result, ..cancelled.or(found).ok_or(Error::Unknown)? })
-    }
-
-    /// Has a job run now: a dead one with all its attempts, and a retrying one without the rest of its
-    /// delay. Returns false for any other.
-    ///
-    /// # Errors
-    ///
-    /// As [`cancel`](Self::cancel). It needs the right to consume the queue.
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`cancel`](Self::cancel).
-    #[erased]
-    pub async fn requeue(&self) -> Result<bool, Error> {
-        let Location::Log(report) = self.resolved().await?.locate(false).await? else {
-            return self.status().await.map(|_| false);
-        };
-        let (JobState::Dead | JobState::Retrying, Some(offset)) = (report.state, report.offset)
-        else {
-            return Ok(false);
-        };
-        if report.state == JobState::Retrying {
-            self.jobs.kv.require(Feature::JobPipelines).await?;
-            let group = self.jobs.topic.group(report.group.clone());
-            // If it no longer waits, its time has just come.
-            group.command(RetryNow { group: report.group, offset }).await?;
-            return Ok(true);
-        }
-        match self.jobs.topic.group(report.group).requeue(&[offset]).await?[..] {
-            [Outcome::Full] => Err(Error::Log(GroupRefusal::Full.into())),
-            [outcome] => Ok(outcome == Outcome::Done),
-            _ => Ok(false),
-        }
-    }
-}
-
 impl JobStatus {
     pub(super) fn done() -> Self {
         Self { state: JobState::Done, ..Self::default() }
     }
 
-    /// A job that is done, from its result and the value at its [`ended_key`].
+    /// A job that is done, from its result and the [`EndedJob`] beside that.
     pub(super) fn stored(token: u128, result: Option<Bytes>, ended: Option<&Bytes>) -> Self {
         let ended = EndedJob::decode(ended.unwrap_or(&Bytes::new()));
         Self { result, ..Self::ended(JobState::Done, token, ended) }
+    }
+
+    /// Says why a job that is done has no result.
+    pub(super) fn without_result(self, reason: &str) -> Self {
+        Self { failure: Some(JobFailure::new(reason, "", 0)), ..self }
     }
 
     pub(super) fn ended(state: JobState, token: u128, job: EndedJob) -> Self {
@@ -164,7 +79,7 @@ impl JobStatus {
         }
     }
 
-    /// Whether the job follows a [batch](JobHandle::batch).
+    /// Whether the job follows a [batch](super::JobHandle::batch).
     pub const fn follows_batch(&self) -> bool {
         self.batch.is_some()
     }
@@ -173,7 +88,7 @@ impl JobStatus {
     ///
     /// # Errors
     ///
-    /// As [`JobHandle::result`], with [`Error::NoResult`] for a job that is unfinished.
+    /// As [`result`](super::JobHandle::result), with [`Error::NoResult`] for a job that is unfinished.
     pub fn decode_result<T: DeserializeOwned>(&self) -> Result<T, Error> {
         match (&self.result, self.state) {
             (Some(result), _) => Ok(typed::decode(result)?),
@@ -194,6 +109,8 @@ impl JobStatus {
         // The timestamp of a scheduled record is its due time.
         let enqueued = batch.map(|it| it.timestamp).filter(|_| offset.is_some());
         let appended = enqueued.filter(|_| state == JobState::Waiting);
+        let last_worker = failure.as_ref().filter(|_| state == JobState::Dead);
+        let worker = last_worker.map_or(consumer, |it| it.consumer.clone());
         Self {
             id: text_of(place, &headers),
             state,
@@ -202,7 +119,7 @@ impl JobStatus {
             enqueued,
             started: time.filter(|_| state == JobState::Running),
             batch: BatchName::of(&headers),
-            worker: Some(consumer).filter(|it| !it.is_empty()),
+            worker: Some(worker).filter(|it| !it.is_empty()),
             failure,
             traceback: traceback.filter(|it| !it.is_empty()),
             record,
@@ -251,4 +168,8 @@ impl Delivery {
     pub fn job_id(&self) -> String {
         text_of(JobPlace::Offset(self.offset), self.headers())
     }
+}
+
+pub(super) fn unstored(error: &impl std::fmt::Display) -> String {
+    format!("the job has run, but its result cannot be stored: {error}")
 }

@@ -179,18 +179,8 @@ impl GroupState {
     /// From feature level 7, those that have failed before wait for the backoff, because they may
     /// be what crashes it.
     pub(super) fn join(&mut self, index: u64, name: &str) -> Result<(), Refusal> {
-        let earlier = self.members.iter().find(|(_, member)| member.name == name);
-        let earlier = earlier.map(|(id, _)| *id);
-        if earlier.is_none() && self.members.len() >= MEMBERS_MAX {
+        if !self.remove_named(name, LEFT) && self.members.len() >= MEMBERS_MAX {
             return Err(Refusal::TooManyMembers);
-        }
-        if let Some(earlier) = earlier {
-            let delay = |group: &Self, tried: DeliveryHistory| {
-                let is_repeated = group.notes.is_some() && tried.tries > 1;
-                if is_repeated { group.backoff(tried) } else { Duration::ZERO }
-            };
-            self.remove_member(earlier, delay, LEFT);
-            self.stop_idle_wheels();
         }
         let time = self.start_timer(GroupTimer::Session(index), self.options.session_timeout);
         let member = GroupMember { name: name.to_owned(), time, in_flight: 0 };
@@ -198,6 +188,19 @@ impl GroupState {
         self.repeats = 0;
         self.stop_idle_wheels();
         Ok(())
+    }
+
+    /// Removes the consumer that a [successor](Self::join) replaces, and returns whether there was one.
+    pub(super) fn remove_named(&mut self, name: &str, error: &str) -> bool {
+        let earlier = self.members.iter().find(|(_, member)| member.name == name);
+        let Some((&earlier, _)) = earlier else { return false };
+        let delay = |group: &Self, tried: DeliveryHistory| {
+            let is_repeated = group.notes.is_some() && tried.tries > 1;
+            if is_repeated { group.backoff(tried) } else { Duration::ZERO }
+        };
+        self.remove_member(earlier, delay, error);
+        self.stop_idle_wheels();
+        true
     }
 
     /// Removes a consumer, if present, and makes its records available.

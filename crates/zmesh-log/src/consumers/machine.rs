@@ -413,6 +413,9 @@ impl Groups {
             ConsumerCommand::RequeueDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.requeue(&it.offsets, bounds)))
             }
+            ConsumerCommand::ReportCrash(it) => respond(it, || {
+                self.group(name, now).map(|mut group| _ = group.remove_named(&it.name, &it.error))
+            }),
             ConsumerCommand::RetryNow(it) => {
                 respond(it, || Ok(self.group(name, now)?.end_delay(it.offset)))
             }

@@ -10,6 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_protocol::headers::Headers;
 
 use super::{LogMachine, scan};
 use crate::codec::Wire;
@@ -143,28 +144,25 @@ impl LogMachine {
     /// Notes the offsets of the jobs that are known by another place, among batches that were
     /// released or copied.
     pub(super) fn index_jobs(&mut self, name: &Bytes, batches: &[Batch], level: u32) {
-        if Feature::JobPipelines.is_enabled_at(level) {
-            self.index_by_token(name, batches);
-        }
         if !Feature::JobQueues.is_enabled_at(level) {
             return;
         }
-        // Earlier releases take a job without a result for a plain record.
-        let has_token =
-            if Feature::JobPipelines.is_enabled_at(level) { token_and_keep } else { wanted_result };
-        let delayed = records_of(batches).filter_map(|(offset, _, record)| {
-            let id = payloads::id_in(&record.headers).filter(|id| *id < NUMBER_MAX)?;
-            has_token(&record.headers).map(|_| (id, offset))
+        let has_pipelines = Feature::JobPipelines.is_enabled_at(level);
+        let jobs = records_of(batches).flat_map(|(offset, _, WithHeaders { headers, .. })| {
+            // Earlier releases take a job without a result for a plain record.
+            let is_job = token_and_keep(&headers).is_some_and(|it| it.1 > 0 || has_pipelines);
+            let delayed = payloads::id_in(&headers).filter(|id| is_job && *id < NUMBER_MAX);
+            let relayed = place_of_token(&headers).filter(|_| has_pipelines);
+            delayed.into_iter().chain(relayed).map(move |id| (id, offset))
         });
-        self.note_offsets(name, delayed);
+        self.note_offsets(name, jobs);
     }
 
-    /// Notes the offsets of the jobs that have the [`JOB_HEADER`].
-    pub(super) fn index_by_token(&mut self, name: &Bytes, batches: &[Batch]) {
-        let jobs = records_of(batches).filter_map(|(offset, _, record)| {
-            let (token, _) = record.headers.get(JOB_HEADER).and(token_and_keep(&record.headers))?;
-            Some((JobPlace::of_token(token).number(), offset))
-        });
+    /// The same for a batch from the outbox, which has no scheduled records.
+    pub(super) fn index_relayed_jobs(&mut self, name: &Bytes, batch: Batch) {
+        let batches = [batch];
+        let jobs = records_of(&batches)
+            .filter_map(|(offset, _, record)| Some((place_of_token(&record.headers)?, offset)));
         self.note_offsets(name, jobs);
     }
 
@@ -371,6 +369,12 @@ impl LogMachine {
         let record = Some(Batch { base, timestamp, count: 1, records: record::encode(&[record])? });
         Ok(self.report(topic, place, key_hash).map(|it| JobReport { keep_ms, record, ..it }))
     }
+}
+
+/// The number by which a job is found that has the [`JOB_HEADER`].
+fn place_of_token(headers: &Headers) -> Option<u64> {
+    headers.get(JOB_HEADER)?;
+    token_and_keep(headers).map(|(token, _)| JobPlace::of_token(token).number())
 }
 
 /// `None` if the topic has not come that far.

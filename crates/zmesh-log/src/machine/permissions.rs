@@ -211,6 +211,7 @@ fn check_group_command(
             | ConsumerCommand::NoteStop(_)
             | ConsumerCommand::PostponeRecords(_)
             | ConsumerCommand::RenewMember(_)
+            | ConsumerCommand::ReportCrash(_)
             | ConsumerCommand::RequeueDead(_)
             | ConsumerCommand::RetryNow(_)
             | ConsumerCommand::RetryRecords(_)

@@ -168,7 +168,7 @@ impl LogMachine {
             let records = records.clone();
             let AppendedRange { id: topic_id, first, .. } = self.append(index, append, level)?;
             if Feature::JobPipelines.is_enabled_at(level) {
-                self.index_by_token(&topic, &[Batch { base: first, timestamp, count, records }]);
+                self.index_relayed_jobs(&topic, Batch { base: first, timestamp, count, records });
             }
             let place = |(revision, skip): (u64, u64)| (revision, first.saturating_add(skip));
             let offsets = transactions.into_iter().map(place).collect();

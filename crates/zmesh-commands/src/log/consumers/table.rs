@@ -126,6 +126,10 @@ zmesh_protocol::table! {
         -> () as AsDone;
     /// Ends the delay of a record that waits for a retry, and responds whether it did wait.
     [33] JobPipelines => RetryNow { group: String as GroupText, offset: u64 } -> bool as Tagged<9>;
+    /// Removes the consumer with this name as its successor would, and gives its records this error.
+    [34] JobPipelines => ReportCrash {
+        group: String as GroupText, name: String as GroupText, error: String as GroupText
+    } -> () as AsDone;
 }
 
 zmesh_protocol::table! {
@@ -217,6 +221,7 @@ impl ConsumerCommand {
             | Self::PostponeRecords(PostponeRecords { group, .. })
             | Self::RestoreFailures(RestoreFailures { group, .. })
             | Self::RenewMember(RenewMember { group, .. })
+            | Self::ReportCrash(ReportCrash { group, .. })
             | Self::RequeueDead(RequeueDead { group, .. })
             | Self::RetryNow(RetryNow { group, .. })
             | Self::RetryRecords(RetryRecords { group, .. })
@@ -268,6 +273,7 @@ impl ConsumerCommand {
             | Self::NoteStop(_)
             | Self::PauseGroup(_)
             | Self::RenewMember(_)
+            | Self::ReportCrash(_)
             | Self::RetryNow(_)
             | Self::RetryRecords(_)
             | Self::SetJobPolicy(_)

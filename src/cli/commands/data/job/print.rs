@@ -49,7 +49,12 @@ pub(super) fn job(
         ("key", record.and_then(|it| it.key.as_ref()).map(|it| one_line(it).to_string())),
         ("payload", record.map(|it| payload_to_json(&it.value))),
         ("result", job.result.as_deref().map(payload_to_json)),
-        ("failed", failure.map(|it| format!("{} in {}", time(it.time), it.consumer))),
+        (
+            "failed",
+            failure
+                .filter(|it| it.time > 0)
+                .map(|it| format!("{} in {}", time(it.time), it.consumer)),
+        ),
         ("error", failure.map(|it| it.error.clone())),
     ];
     let lines =

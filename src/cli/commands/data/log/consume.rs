@@ -22,6 +22,7 @@ use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 use zmesh_client::internals::*;
+use zmesh_commands::kv::command::schedules::PERIODIC_HEADER;
 use zmesh_commands::log::jobs::wanted_result;
 
 use super::{Effect, LogFailure, LogSession, mistyped, print};
@@ -305,7 +306,9 @@ impl RecordHandler {
             headers if headers.is_empty() => command.env_remove("ZMESH_HEADERS"),
             headers => command.env("ZMESH_HEADERS", json!(headers).to_string()),
         };
-        if wanted_result(delivery.headers()).is_some() {
+        // No producer waits for the output of a periodic job.
+        let is_periodic = delivery.headers().get(PERIODIC_HEADER).is_some();
+        if wanted_result(delivery.headers()).is_some() && !is_periodic {
             command.stdout(Stdio::piped());
         }
         if self.time_limit.is_some() {

@@ -72,8 +72,8 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns the warnings of `zmesh status` about queues that have stopped, and about jobs that wait
-/// long, or without a consumer. Like the metrics, it covers one page of topics.
+/// Returns the warnings of `zmesh status` about queues that have stopped, and about jobs that are
+/// dead, or wait long or without a consumer. Like the metrics, it covers one page of topics.
 pub(crate) async fn unattended_remarks(log: &Log) -> Vec<String> {
     let queues = timeout(SEARCH_TIMEOUT, log.queues()).await;
     let queues = queues.ok().and_then(Result::ok).unwrap_or_default();
@@ -89,6 +89,10 @@ pub(crate) async fn unattended_remarks(log: &Log) -> Vec<String> {
     let _incomplete = timeout(SEARCH_TIMEOUT, search).await;
     remarks.sort();
     remarks.splice(..0, queues.iter().flat_map(stop_remarks));
+    remarks.extend(queues.iter().filter(|it| it.dead > 0).map(|it| {
+        let (queue, jobs) = (&it.queue, counted(it.dead, "dead job"));
+        format!("{queue} has {jobs}; see `zmesh job list {queue} --state dead`")
+    }));
     if remarks.len() > REMARKS_MAX {
         remarks.truncate(REMARKS_MAX);
         remarks.push("warning: more queues need attention; see `zmesh job list`".to_owned());

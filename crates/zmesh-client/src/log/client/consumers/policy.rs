@@ -7,7 +7,7 @@ use zmesh_commands::log::Start;
 use zmesh_commands::log::consumers::table::{
     CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
 };
-use zmesh_commands::log::consumers::table::{GetJobPolicy, SetJobPolicy};
+use zmesh_commands::log::consumers::table::{GetJobPolicy, ReportCrash, SetJobPolicy};
 use zmesh_commands::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal};
 use zmesh_commands::log::consumers::{JobPolicy, Settlement};
 use zmesh_commands::log::table::QueryGroups;
@@ -90,6 +90,12 @@ impl Group {
             return Ok(Default::default());
         }
         self.topic().query_groups(GetJobPolicy { group: self.name().to_owned(), max }).await
+    }
+
+    /// Returns the records of a consumer that has crashed, with this error.
+    #[internal]
+    pub(crate) async fn report_crash(&self, name: String, error: String) -> Result<(), GroupError> {
+        self.command(ReportCrash { group: self.name().to_owned(), name, error }).await
     }
 
     /// Replaces the job policy, and adds to the deaths that are yet to be announced.

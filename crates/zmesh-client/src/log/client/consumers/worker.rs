@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use job::{Job, JobError};
+pub use lease::HandlerReturn;
 use pool::{PoolMode, WorkerPool};
 use queue::JobLimits;
 pub use queue::{JobHandler, WorkerLane};

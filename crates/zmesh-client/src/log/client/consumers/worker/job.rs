@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use zmesh_base::internals;
 
-use super::lease::JobLease;
+use super::lease::{HandlerReturn, JobLease};
 use crate::log::client::consumers::delivery::Delivery;
 use crate::log::client::consumers::error::GroupError;
 
@@ -104,6 +104,11 @@ impl Job {
         let (back, returned) = oneshot::channel();
         let worker = self.lent.as_mut().map(|(_, worker)| std::mem::replace(worker, back));
         InterceptedJob { returned, worker }
+    }
+
+    #[internal]
+    pub(crate) fn handler_return(&self) -> HandlerReturn {
+        HandlerReturn(Arc::clone(&self.lease))
     }
 
     #[internal]

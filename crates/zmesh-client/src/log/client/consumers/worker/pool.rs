@@ -229,7 +229,7 @@ impl WorkerPool {
     }
 
     fn is_over_limit(&self, job: &RunningJob, by: Duration) -> bool {
-        let limit = self.lanes[job.lane].time_limit;
+        let limit = self.lanes[job.lane].time_limit.filter(|_| !job.lease.has_returned());
         limit.is_some_and(|it| {
             self.clock.now().saturating_since(job.started) >= it.saturating_add(by)
         })
