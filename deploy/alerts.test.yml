@@ -332,7 +332,7 @@ tests:
           - exp_labels: {severity: warning, job: zmesh, topic: mails, group: g}
             exp_annotations:
               summary: "Jobs of mails wait long for their workers"
-              next: "Add workers, or find the queue that occupies them: zmesh job list."
+              next: "Add workers, or find the limit or the queue that holds them back: zmesh job list."
   - interval: 1m
     input_series:
       - {series: 'zmesh_queue_stopped{job="zmesh", topic="mails", reason="stuck"}', values: '_x2 1x4'}

@@ -177,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Jobs of {{ $labels.topic }} wait long for their workers"
-          next: "Add workers, or find the queue that occupies them: zmesh job list."
+          next: "Add workers, or find the limit or the queue that holds them back: zmesh job list."
       - alert: ZmeshQueueStopped
         expr: zmesh_queue_stopped == 1
         for: 1m

@@ -106,9 +106,11 @@ def test_stuck_handler_stops_its_worker_until_it_ends(node: zmesh.Node, cluster:
 
 def test_command_replaces_a_process_that_hangs_or_dies(node: zmesh.Node, cluster: Cluster) -> None:
     hung, crashed = node.queue("backtracks").enqueue(), node.queue("crashes").enqueue()
-    with command(cluster, "tasks", "--queues", "backtracks,crashes") as worker:
+    with command(cluster, "tasks", "--queues", "backtracks,crashes,segfaults") as worker:
         assert hung.result(60) and hung.status().tries == 2
         assert crashed.result(60) == 2
+        with pytest.raises(zmesh.Error, match="SIGSEGV"):
+            node.queue("segfaults").enqueue().result(60)
         worker.terminate()
         log = worker.communicate(timeout=30)[1]
     assert f"killed by SIGKILL while it ran job {crashed.id} of crashes" in log

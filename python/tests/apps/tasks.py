@@ -3,6 +3,7 @@
 import multiprocessing
 import os
 import re
+import resource
 import signal
 import sys
 import time
@@ -43,6 +44,12 @@ def crash(job: zmesh.Delivery) -> int:
     if job.tries == 1:
         os.kill(os.getpid(), signal.SIGKILL)
     return job.tries
+
+
+@zmesh.handler("segfaults", tries=1)
+def segfault(job: zmesh.Delivery) -> None:
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    os.kill(os.getpid(), signal.SIGSEGV)
 
 
 @zmesh.handler("finishes", "interrupted")

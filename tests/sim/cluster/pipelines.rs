@@ -459,3 +459,29 @@ async fn half_done_pipeline_continues_in_a_standby_and_after_a_restore() {
         assert_eq!(seen.lock().running_max, KEY_CONCURRENCY);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_a_drained_worker_has_not_started_use_up_no_rate() {
+    let world = QueueWorld::start(1).await;
+    let queue = world.queue("hourly");
+    let mut jobs = Vec::new();
+    for tenant in 0..40 {
+        jobs.push(queue.enqueue(&()).key(tenant.to_string()).await.unwrap());
+    }
+    let (started, mut starts) = tokio::sync::watch::channel(0);
+    let handler = move |_job, (): ()| {
+        started.send_modify(|count| *count += 1);
+        async {
+            sleep(ms(2)).await;
+            Ok(())
+        }
+    };
+    let work = queue.work(handler).key_rate(Rate::new(1, HOUR));
+    let first = work.clone().start().await.unwrap();
+    starts.wait_for(|count| *count == 5).await.unwrap();
+    first.drain().await.unwrap();
+    let _second = work.start().await.unwrap();
+    for job in jobs {
+        job.result::<()>(MINUTE).await.unwrap();
+    }
+}

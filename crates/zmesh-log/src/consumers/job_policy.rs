@@ -56,6 +56,9 @@ impl GroupState {
             self.start_key_turns();
         }
         let mut applied = self.job_policy.take().unwrap_or_default();
+        let now = self.clock.as_ref().map_or(0, |clock| clock.now);
+        applied.starts.change_rate(applied.policy.rate, policy.rate, now);
+        applied.key_starts.change_rate(applied.policy.key_rate, policy.key_rate, now);
         applied.policy = policy;
         if policy.announces_deaths {
             let dead = deaths.iter().filter(|offset| self.dead.contains_key(offset));

@@ -56,8 +56,22 @@ impl RecentStarts {
 
     /// Continues on a clock that is `shift` ahead.
     pub(super) fn shift(&mut self, shift: i64) {
+        self.move_expiries(|expiry| expiry.saturating_add_signed(shift));
+    }
+
+    /// Lets the starts so far count for the period of a new rate.
+    pub(super) fn change_rate(&mut self, old: Option<Rate>, new: Option<Rate>, now: u64) {
+        match old.map(Rate::period_ms).zip(new.map(Rate::period_ms)) {
+            None => *self = Self::default(),
+            Some((old, new)) if old == new => {}
+            // The last slice of a long period may end much later than a short period.
+            Some((old, new)) => self.move_expiries(|it| it.saturating_sub(old).min(now + 1) + new),
+        }
+    }
+
+    fn move_expiries(&mut self, moved: impl Fn(u64) -> u64) {
         for ((expiry, key), starts) in std::mem::take(self).entries.iter() {
-            self.add(expiry.saturating_add_signed(shift), *key, *starts);
+            self.add(moved(*expiry), *key, *starts);
         }
     }
 

@@ -176,7 +176,7 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
     let log = session.long_running();
     let Some(queue) = &args.queue else {
-        return print::queues(session.read(log.queues()).await?, context.out);
+        return print::queues(session.read(log.queues()).await?, &log, context.out).await;
     };
     let jobs = session.long_running_jobs(queue);
     let states = args.state.as_ref().map_or(&JobState::ALL[..], std::slice::from_ref);

@@ -284,3 +284,24 @@ fn rate_is_reached_and_waiting_needs_no_command() {
     }
     assert_eq!((limited.starts.len(), commands), (500, 20));
 }
+
+#[test]
+fn earlier_starts_count_for_the_period_of_a_new_rate() {
+    let policies: [fn(Option<Rate>) -> JobPolicy; 2] = [
+        |rate| JobPolicy { rate, ..JobPolicy::default() },
+        |key_rate| JobPolicy { key_rate, ..JobPolicy::default() },
+    ];
+    for policy in policies {
+        let mut limited = Limited::new();
+        limited.limit(policy(Some(Rate::new(3, TIMEOUT_MAX))));
+        limited.append(&[1; 20]);
+        while limited.scan() {}
+        assert_eq!(limited.fetch(9).len(), 3);
+        for (period, started) in [(SECOND, [0, 3]), (SECOND * 60, [0, 0])] {
+            limited.limit(policy(Some(Rate::new(3, period))));
+            let at_once = limited.fetch(9).len();
+            limited.wait(1_100);
+            assert_eq!([at_once, limited.fetch(9).len()], started);
+        }
+    }
+}

@@ -273,7 +273,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         for_seconds: 900,
         severity: "warning",
         summary: "Jobs of {{ $labels.topic }} wait long for their workers",
-        next: "Add workers, or find the queue that occupies them: zmesh job list.",
+        next: "Add workers, or find the limit or the queue that holds them back: zmesh job list.",
         check: conditions::jobs_waiting,
     },
     AlertRule {

@@ -3,9 +3,11 @@
 use serde::Serialize;
 use serde_json::json;
 use zmesh::jobs::{BatchProgress, JobState, JobStatus, QueueSummary};
+use zmesh::log::Log;
 use zmesh_client::jobs::payload_to_json;
+use zmesh_commands::log::jobs::WORKERS;
 
-use crate::cli::commands::data::log::print::{stop_remarks, time};
+use crate::cli::commands::data::log::print::{limits_of, stop_remarks, time};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal::{escaped, one_line};
 use crate::cli::output::{ListOutput, Output, TableRow};
@@ -13,12 +15,25 @@ use crate::cli::output::{ListOutput, Output, TableRow};
 /// The characters of a payload, a result or an error that a table shows.
 const EXCERPT_CHARS: usize = 48;
 
-/// Prints the queues, and then why some have stopped.
-pub(super) fn queues(queues: Vec<QueueSummary>, out: Output) -> Result<(), Failure> {
+/// Prints the queues, and then why the jobs of some wait.
+pub(super) async fn queues(
+    queues: Vec<QueueSummary>,
+    log: &Log,
+    out: Output,
+) -> Result<(), Failure> {
     let rows = Vec::from_iter(queues.into_iter().map(QueueRow));
     out.table_or_json(&rows)?;
-    let mut remarks = rows.iter().filter(|_| !out.is_json()).flat_map(|it| stop_remarks(&it.0));
-    remarks.try_for_each(|remark| out.text(&remark))
+    for QueueRow(summary) in rows.iter().filter(|_| !out.is_json()) {
+        stop_remarks(summary).try_for_each(|remark| out.text(&remark))?;
+        let queue = &summary.queue;
+        if summary.waiting > 0
+            && summary.workers > 0
+            && let Some(limits) = limits_of(&log.topic(queue).group(WORKERS)).await
+        {
+            out.text(&format!("the jobs of {queue} are limited to {limits}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// `batch` is the progress of the batch that the job follows.

@@ -16,6 +16,7 @@ use zmesh_client::log::{Discarding, discarding};
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;
 use super::group_options::{self, GroupOptionArgs};
+use super::print::limits_of;
 use super::unprocessed::{self, Consent};
 use super::{ErrorCode, LogSession, count, topics};
 use crate::cli::commands::data::kv::review;
@@ -192,10 +193,11 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
                     filter,
                     group.policy_status().await?,
                     group.members().await?,
+                    limits_of(&group).await,
                 ))
             });
-            let (row, filter, policy, members) = found.await?;
-            show(&row, &filter, &policy, &members, context)
+            let (row, filter, policy, members, limits) = found.await?;
+            show(&row, &filter, &policy, &members, limits, context)
         }
     }
 }
@@ -338,6 +340,7 @@ fn show(
     filter: &SubjectFilter,
     policy: &PolicyStatus,
     members: &[MemberStatus],
+    limits: Option<String>,
     context: &Context,
 ) -> Result<(), Failure> {
     if context.out.is_json() {
@@ -365,8 +368,9 @@ fn show(
     };
     let filter = filter.patterns().iter().map(|it| format!("\nfilter     {}", one_line(it)));
     let filter = Vec::from_iter(filter).concat();
+    let limits = limits.map(|it| format!("\nlimits     {it}")).unwrap_or_default();
     let mut text = format!(
-        "group      {}{paused}{filter}\n\
+        "group      {}{paused}{filter}{limits}\n\
          offsets    floor {floor}, next {next}, lag {lag}\n\
          pending    {in_flight} in flight, {available} available, {delayed} delayed, \
          of at most {}\n\

@@ -3,8 +3,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use zmesh::Headers;
-use zmesh::jobs::QueueSummary;
+use zmesh::config::Period;
+use zmesh::jobs::{QueueSummary, Rate};
+use zmesh::log::groups::Group;
 use zmesh::log::{Bookmark, Record, Stored};
+use zmesh_client::internals::*;
 
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;
@@ -60,4 +63,16 @@ pub(in crate::cli::commands::data) fn stop_remarks(
     queue: &QueueSummary,
 ) -> impl Iterator<Item = String> {
     queue.stops.iter().map(|stop| format!("warning: queue {} has stopped: {stop}", queue.queue))
+}
+
+/// Describes the limits on the jobs of a consumer group, if it has any that the caller may read.
+pub(in crate::cli::commands::data) async fn limits_of(group: &Group) -> Option<String> {
+    let (policy, _) = group.job_policy(0).await.ok()?;
+    let rate = |it: Rate| format!("{} in {}", it.jobs(), Period(it.period()));
+    let limits = [
+        policy.rate.map(rate),
+        policy.key_rate.map(|it| rate(it) + " for each key"),
+        policy.key_concurrency.map(|jobs| format!("{jobs} at a time for each key")),
+    ];
+    Some(Vec::from_iter(limits.into_iter().flatten()).join(", ")).filter(|it| !it.is_empty())
 }

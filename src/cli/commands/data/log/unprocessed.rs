@@ -13,7 +13,7 @@ use zmesh_commands::log::PAGE_ROWS_MAX;
 use zmesh_node::__private::health_of;
 
 use super::LogSession;
-use super::print::stop_remarks;
+use super::print::{limits_of, stop_remarks};
 use crate::cli::commands::data::kv::review;
 use crate::cli::output::failure::Failure;
 
@@ -122,8 +122,12 @@ async fn unattended(topic: Topic) -> Vec<String> {
             if let Some(wait) = ages.waiting.filter(|it| *it >= LONG_WAIT && busy.contains(&group))
             {
                 let minutes = wait.as_secs() / 60;
+                let limits = limits_of(&topic.group(group)).await;
+                let limits =
+                    limits.map(|it| format!(", which is limited to {it}")).unwrap_or_default();
                 remarks.push(format!(
-                    "warning: a job of {name} has waited {minutes} minutes for consumer group {group}"
+                    "warning: a job of {name} has waited {minutes} minutes for consumer group \
+                     {group}{limits}"
                 ));
             }
         }

@@ -165,12 +165,15 @@ async fn start(
     let node = lanes.first().ok_or(GroupError::Left)?.group.topic().log().node.clone();
     let priorities = Arc::new(Notify::new());
     let mut members = Vec::new();
+    let mut have_rates = Vec::new();
     let has_several = lanes.len() > 1;
     for lane in &mut lanes {
         lane.group = lane.group.pinned().await?;
         let mut consumer = lane.group.consumer(name.clone());
         consumer.worker = has_several.then(|| Arc::clone(&priorities));
         let member = consumer.join().await?;
+        let (policy, _) = lane.group.job_policy(0).await?;
+        have_rates.push(policy.rate.or(policy.key_rate).is_some());
         let concurrency = limits.concurrency;
         let limit = member.options().member_pending_max;
         if concurrency > limit as usize {
@@ -183,6 +186,7 @@ async fn start(
     let control = Arc::new(WorkerControl { mode, ended });
     node.take_part(&control);
     let pool = WorkerPool::new(node.clone(), lanes, limits, priorities);
+    pool.follow_rates(have_rates);
     let own_node = node.clone();
     let participant = Arc::clone(&control);
     node.spawn(async move {

@@ -93,6 +93,12 @@ impl WorkerPool {
         }
     }
 
+    /// Prefetches nothing for these lanes, whose consumer groups have a rate.
+    pub(super) fn follow_rates(&self, have_rates: Vec<bool>) {
+        let lanes = &mut self.queue.lock().lanes;
+        lanes.iter_mut().zip(have_rates).for_each(|(lane, has_rate)| lane.has_rate = has_rate);
+    }
+
     /// Works until no job may be started and none is unfinished. `members` are those of the lanes.
     pub(super) async fn run(
         mut self,

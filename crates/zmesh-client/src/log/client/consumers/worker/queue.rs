@@ -71,6 +71,8 @@ pub(super) struct JobQueue {
 #[derive(Default)]
 pub(super) struct LaneQueue {
     pub(super) options: GroupOptions,
+    /// A rate counts deliveries, so one that is released without a start would use it up.
+    pub(super) has_rate: bool,
     priority: i32,
     prefetch: Prefetch,
     /// The deliveries that wait for a handler, with the time at which each is released.
@@ -145,7 +147,7 @@ impl JobQueue {
         let own = &self.lanes[lane];
         // The other half is being acknowledged while a batch is fetched.
         let prefetch = prefetch.min(own.options.member_pending_max as usize / 2);
-        let ahead = own.prefetch.records(concurrency).min(prefetch);
+        let ahead = if own.has_rate { 0 } else { own.prefetch.records(concurrency).min(prefetch) };
         let wanted = (concurrency - self.running.len()).saturating_add(ahead);
         let most = if self.is_stuck { 0 } else { usize::try_from(jobs).unwrap_or(usize::MAX) };
         let before = self.lanes.iter().filter(|other| other.priority >= own.priority);
