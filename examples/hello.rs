@@ -1,32 +1,26 @@
-//! The smallest program: two nodes, one request.
+//! The smallest program: two nodes, a request and a tick. It is the first program of the README.
 //!
 //! ```text
 //! adder says 6
+//! asker says thanks
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]
 
-use std::time::Duration;
+use zmesh::{Node, call::Subject};
 
-use zmesh::route::Filter;
-use zmesh::{HandlerError, Node, Peer};
-
-async fn sum(_from: Peer, numbers: Vec<u64>) -> Result<u64, HandlerError> {
-    Ok(numbers.iter().sum())
-}
+const SUM: Subject<Vec<u64>, u64> = Subject::new("math.sum");
+const NOTE: Subject<String> = Subject::new("note");
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let adder = Node::builder("adder").bind("tcp://127.0.0.1:0").start()?;
-    adder.serve("math.sum", sum)?;
+    SUM.serve(&adder, async |_from, numbers| Ok(numbers.iter().sum()))?;
+    NOTE.on_tick(&adder, async |from, text| println!("{} says {text}", from.id()))?;
 
     let asker = Node::builder("asker").connect(adder.address().ok_or("not bound")?).start()?;
-    asker.wait_for_peers(&Filter::any(), 1, Duration::from_secs(5)).await?;
-
-    let total: u64 = asker.request("adder", "math.sum", &[1_u64, 2, 3]).await?;
-    println!("adder says {total}");
-
-    asker.stop().await;
-    adder.stop().await;
+    println!("adder says {}", SUM.call(&asker, &vec![1, 2, 3]).await?);
+    NOTE.tick(&asker, "adder", &"thanks".into())?;
+    asker.stop().await; // Sends what is queued.
     Ok(())
 }

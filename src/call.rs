@@ -37,6 +37,7 @@
 //! [`Mesh::serve_stream`]: crate::Mesh::serve_stream
 
 pub use zmesh_mesh::call::{
-    Answer, Calling, Context, Offer, OfferOptions, Replies, Reply, Sender, StreamSubject, Subject,
+    Answer, CallService, Calling, Context, Offer, OfferOptions, Replies, Reply, Sender,
 };
+pub use zmesh_node::subject::{ReceiveError, StreamSubject, Subject, TypedSubscription};
 pub use zmesh_protocol::payload::Format;

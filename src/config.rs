@@ -20,6 +20,7 @@ use zmesh_base::SmallMap;
 use crate::transport::Kind;
 use crate::{Address, NodeId};
 
+pub(crate) mod bridge;
 mod declare;
 mod file;
 mod print;

@@ -8,6 +8,7 @@
 //! | identity | `ID`, `CLUSTER`, `ZONE`, `LABELS` |
 //! | addresses | `LISTEN`, `BIND`, `ADVERTISE`, `PEERS`, `CONNECT`, `UPLINKS` |
 //! | security | `JOIN_TOKEN`, `JOIN_TOKEN_FILE`, `KEY_FILE`, `ALLOW_LIST`, `INSECURE` |
+//! | transport | `TRANSPORT`, which every [`Builder`] reads when it starts |
 //! | timing | `PRESET`, `PING_INTERVAL`, `HEALTH_CHECK_INTERVAL`, `GHOST_TIMEOUT`, `HANDSHAKE_TIMEOUT`, `REQUEST_TIMEOUT`, `BUSY_POLL` |
 //! | limits | `PAYLOAD_MAX`, `MEMORY_MAX` |
 //!

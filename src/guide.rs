@@ -21,6 +21,7 @@ pages! {
     store: "../docs/guide/store.md",
     testing: "../docs/guide/testing.md",
     topics: "../docs/guide/topics.md",
+    zeromq_patterns: "../docs/guide/zeromq-patterns.md",
     reference_messaging: "../docs/reference/messaging.md",
     reference_publish_subscribe: "../docs/reference/publish-subscribe.md",
     reference_rust: "../docs/reference/rust.md",

@@ -51,6 +51,7 @@
 //! | send a tick to one, any or all | [`Mesh::tick`], [`Mesh::tick_any`], [`Mesh::tick_all`]; with backpressure: [`Mesh::tick_wait`] |
 //! | publish and subscribe | [`Node::publish`], [`Node::subscribe`]: see [`publish`] |
 //! | handle messages | [`Mesh::serve`], [`Mesh::on_tick`]; for limits, ordering and raw bytes: [`Mesh::on`] |
+//! | add middleware | [`Mesh::wrap`], and for tower [`Mesh::layer`] and [`call::CallService`] |
 //! | reach nodes behind NAT, and other sites | [`Builder::uplink`]: see [`site`] |
 //! | choose peers | [`route::Filter`] over labels, [`route::Choice`] among those that match |
 //! | see which peers join and leave | [`Mesh::events`], [`Mesh::peers`], [`Mesh::wait_for_peers`] |
@@ -135,10 +136,11 @@ pub use zmesh_mesh::link::heartbeat::{Heartbeat, InvalidHeartbeat};
 pub use zmesh_mesh::link::identity::{LeaveReason, PeerInfo};
 pub use zmesh_mesh::link::trust::{NotDialed, NotDialedReason};
 pub use zmesh_mesh::{
-    Any, AsMesh, BoxedOutcome, Call, Counters, Direction, Event, Events, FarView, HandlerError,
-    HandlerId, InvalidLabels, InvalidMessage, Keep, Lagged, Mesh, Middleware, Next, NodeStatus, On,
-    Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll, RequestError,
-    Response, Sending, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError,
+    Any, AsMesh, BoxError, BoxedOutcome, Call, Counters, Direction, Event, Events, FarView,
+    HandlerError, HandlerId, HandlerService, InvalidLabels, InvalidMessage, Keep, Lagged, Mesh,
+    Middleware, Next, NodeStatus, On, Outcome, Peer, PeerView, RegisterError, RelayReason, Request,
+    RequestAll, RequestError, Response, Sending, Source, StartError, TickError, TickOutcome,
+    TickWait, Undecoded, Unlinked, WaitError,
 };
 pub use zmesh_node::{Builder, IntoAddress, Node};
 pub use zmesh_protocol::headers::{Headers, InvalidHeader};

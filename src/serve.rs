@@ -62,6 +62,9 @@ mod startup;
 pub use builder::{PreparedServer, ServerBuilder};
 pub use error::{Error, ErrorKind};
 
+/// How long the program's own replicas may take to transfer their leadership.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Time that a stopping node has to finish in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a stopping node has to refuse the requests that were sent to its closed replicas.
@@ -196,6 +199,11 @@ impl Server {
             self.node.finish(DRAIN_TIMEOUT).await;
         }
         if let Some(host) = self.host.take() {
+            let replicas = zmesh_member::replicas_of(&self.node);
+            let own = replicas.iter().filter(|(name, _)| host.replicas().all(|it| it.0 != *name));
+            for resigning in Vec::from_iter(own.map(|(_, it)| it.resign(RESIGN_TIMEOUT))) {
+                resigning.await;
+            }
             // A hung disk must not keep the process from exiting.
             drop(tokio::time::timeout(CLOSE_TIMEOUT, host.close()).await);
             // Peers send to a replica until they learn that it has closed. A request that crossed

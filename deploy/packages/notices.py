@@ -118,11 +118,11 @@ def native(crate: Crate, crates: dict[str, Crate]) -> list[Component]:
         with tarfile.open(crate.directory / "LATEST.tar.gz") as archive:
             if licence := archive.extractfile("libsodium-stable/LICENSE"):
                 return [Component("libsodium (ISC)", [licence.read().decode()])]
-    if crate.links == "zmq":
-        (source,) = (other for other in crates.values() if other.name == "zeromq-src")
+    if crate.links == "zmesh_libzmq":
+        (source,) = (other for other in crates.values() if other.name == "zeromq-src" and "+4.3.5" in other.version)
         release, vendor = source.version.split("+")[1], source.directory / "vendor"
         note = (
-            "Unmodified. You may obtain its source code under the Mozilla Public License 2.0 from "
+            "With the two corrections in crates/zmesh-libzmq/unity.sh. You may obtain its source code under the Mozilla Public License 2.0 from "
             f"https://github.com/zeromq/libzmq/releases/tag/v{release}. The exact files are the "
             f"directory vendor of https://crates.io/crates/zeromq-src/{source.version}."
         )
@@ -130,8 +130,8 @@ def native(crate: Crate, crates: dict[str, Crate]) -> list[Component]:
             Component(f"libzmq {release} (MPL-2.0)", [read(vendor / "LICENSE")], note),
             Component("SHA-1 of libzmq (BSD-3-Clause)", [read(vendor / "external/sha1/license.txt")]),
         ]
-    # The licence files of ring cover its C code. Python is not linked, but loads the module.
-    if crate.links is None or crate.name in ("pyo3", "pyo3-ffi", "ring"):
+    # The licence files of ring cover its C code. Neither Python nor the stock libzmq is linked.
+    if crate.links is None or crate.name in ("pyo3", "pyo3-ffi", "ring", "zmq-sys"):
         return []
     sys.exit(f"error: {crate.name} links {crate.links}, whose notice {Path(__file__).name} does not find")
 

@@ -26,9 +26,14 @@ const PORTS: &[(&str, StartPort)] = &[
     ("tcp_log", tcp::log),
     #[cfg(feature = "tcp")]
     ("zmq", tcp::zeromq),
+    #[cfg(feature = "tcp")]
+    (BRIDGES, tcp::zeromq_bridges),
     #[cfg(feature = "http")]
     ("http", http),
 ];
+
+/// The port whose addresses are all in the settings, and so not in the ready line.
+const BRIDGES: &str = "zmq_bridges";
 
 /// Starts a port, if it is configured.
 type StartPort = fn(&PortSetup<'_>) -> Started;
@@ -68,7 +73,11 @@ impl Ports {
     /// Returns the listen address of each port.
     pub(super) fn addresses(&self) -> BTreeMap<&'static str, SocketAddr> {
         let websocket = self.0.get("nats").and_then(Listening::second_address);
-        let first = self.0.iter().map(|(name, port)| (*name, port.address()));
+        let first = self
+            .0
+            .iter()
+            .filter(|(name, _)| **name != BRIDGES)
+            .map(|(name, port)| (*name, port.address()));
         first.chain(websocket.map(|address| ("nats_websocket", address))).collect()
     }
 
@@ -93,9 +102,9 @@ fn check_features(config: &Config) -> Result<(), Error> {
                 "build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log",
             ));
     }
-    if !cfg!(feature = "tcp")
-        && (config.settings().ports.zmq.is_some() || config.settings().ports.nats.is_some())
-    {
+    let ports = &config.settings().ports;
+    let has_bridges = ports.zmq_bind.is_some() || ports.zmq_connect.is_some();
+    if !cfg!(feature = "tcp") && (ports.zmq.is_some() || has_bridges || ports.nats.is_some()) {
         return Err(Error::new(
             ErrorKind::Settings,
             "this zmesh was built without ZeroMQ and NATS ports",
@@ -149,10 +158,13 @@ fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> St
 mod tcp {
     use zmesh_ports::tcp::kv::Replies;
     use zmesh_ports::tcp::log::Options;
-    use zmesh_ports::tcp::{NatsOptions, NatsTlsMode, RedisOptions, Security, Server, ServerError};
+    use zmesh_ports::tcp::{
+        NatsOptions, NatsTlsMode, RedisOptions, Security, Server, ServerError, ZmqBridge,
+    };
 
     use super::{Config, Error, ErrorKind, PortSetup, Started, not_started};
     use crate::Address;
+    use crate::config::bridge::BridgeSetting;
 
     pub(super) fn kv(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
@@ -226,6 +238,25 @@ mod tcp {
 
     pub(super) fn zeromq(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         start("--zmq", config.settings().ports.zmq.as_deref(), |at| Server::zeromq(node, host, at))
+    }
+
+    pub(super) fn zeromq_bridges(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
+        let settings = &config.settings().ports;
+        let bound = settings.zmq_bind.iter().flatten().map(|text| BridgeSetting::bound(text));
+        let dialed = settings.zmq_connect.iter().flatten().map(|text| BridgeSetting::dialed(text));
+        let bridge = |setting: Result<BridgeSetting<'_>, String>| {
+            let BridgeSetting { subject, dialed, address } = setting?;
+            let dialed = dialed.map(str::parse).transpose()?;
+            Ok(ZmqBridge { subject: subject.into(), address, dialed })
+        };
+        let bridges: Result<Vec<_>, String> = bound.chain(dialed).map(bridge).collect();
+        let bridges = bridges.map_err(|reason| Error::new(ErrorKind::Settings, reason))?;
+        if bridges.is_empty() {
+            return Ok(None);
+        }
+        let without_keys = settings.zmq_without_keys.unwrap_or(false);
+        let server = Server::zeromq_bridges(node, host, &bridges, without_keys);
+        Ok(Some(server.map_err(|error| not_started(error, Some("--zmq-bind")))?.into_listening()))
     }
 
     /// Starts a server at the address that `flag` has set, if any.

@@ -7,7 +7,9 @@ use zmesh_base::future::boxed;
 use zmesh_base::platform::memory::cgroup_limit;
 use zmesh_commands::kv::command::ceiling::Ceiling;
 use zmesh_copies::backup::{BackupTarget, Backups};
+use zmesh_mesh::internals::*;
 use zmesh_node::status;
+use zmesh_protocol::replica::labels::ENROLLS_LABEL;
 use zmesh_server::serve::allow_list::AllowListFile;
 use zmesh_server::serve::store_ceiling;
 use zmesh_server::serve::threads::RaftThreads;
@@ -24,9 +26,7 @@ use crate::config::{Config, KeysConfig, NodeConfig, PeerAddress};
 use crate::host::Host;
 use crate::join::Token;
 use crate::keys::{KeyPair, read_key_pair};
-use crate::replica::Admin;
 use crate::{Call, Node, NodeId, Outcome, RegisterError};
-use zmesh_client::internals::*;
 
 /// The subject of the echo handler.
 const ECHO: &str = "zmesh.echo";
@@ -169,14 +169,11 @@ impl Startup {
     }
 
     /// Starts the replicas of a member. An enrolled member makes itself a voter of each service,
-    /// which it must announce before the replicas first run.
+    /// also of the program's own, which it must announce before the replicas first run.
     fn start_host(&self, node: &Node, is_enrolled: bool) -> Result<Option<Host>, Error> {
         let Some(replica) = &self.config.replica else { return Ok(None) };
-        let host = Host::start(node, &options::replicas(replica), replica.log_groups)?;
-        if is_enrolled {
-            host.replicas().for_each(|(service, _)| Admin::new(node, service).enroll());
-        }
-        Ok(Some(host))
+        node.set_system_label(ENROLLS_LABEL, is_enrolled.then(|| "1".to_owned()));
+        Ok(Some(Host::start(node, &options::replicas(replica), replica.log_groups)?))
     }
 
     /// The steps that wait for the replicas. Returns the first token of a new cluster.

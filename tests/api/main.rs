@@ -19,6 +19,7 @@ mod failover;
 mod feature_levels;
 mod fuzz;
 mod group_changes;
+mod handlers;
 mod hostile_mesh;
 mod hostile_wire;
 mod http;

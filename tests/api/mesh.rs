@@ -186,10 +186,7 @@ async fn any_peer_is_chosen_alike_for_requests_and_ticks() {
 #[tokio::test]
 async fn handlers_may_fail_with_ordinary_errors() {
     async fn boxed(_: Peer, text: String) -> Result<u64, Box<dyn Error + Send + Sync>> {
-        match text.as_str() {
-            "" => Err(HandlerError::refused("nothing to read"))?,
-            text => Ok(text.parse()?),
-        }
+        Ok(text.parse()?)
     }
     async fn own(_: Peer, text: String) -> Result<u64, HandlerError> {
         Ok(text.parse::<u64>()?)
@@ -210,7 +207,6 @@ async fn handlers_may_fail_with_ordinary_errors() {
         assert_eq!(code, ErrorCode::HandlerError);
         assert!(text.ends_with("invalid digit found in string"), "{text}");
     }
-    assert_eq!(ask("boxed", "").await.0, ErrorCode::Refused, "a boxed HandlerError keeps its code");
     assert!(ask("file", "/nowhere/at/all").await.1.contains("No such file"));
 }
 

@@ -4,11 +4,15 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use bytes::Bytes;
 use zmesh::access::Change;
 use zmesh::config::{MemorySettings, Settings};
 use zmesh::host::HostError;
 use zmesh::keys::{KeyPair, Role};
 use zmesh::kv::Limits;
+use zmesh::replica::{
+    AppliedLog, Client, Effects, Image, InvalidSnapshot, Machine, Replica, ReplicaSettings,
+};
 use zmesh::serve::{ErrorKind, Server};
 use zmesh::transport::Kind;
 use zmesh::{Address, ErrorCode};
@@ -150,4 +154,63 @@ async fn error_says_what_failed() {
     let error = Server::builder(settings).start().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Settings);
     assert!(matches!(error.downcast_ref(), Some(HostError::GroupsDiffer { found: 0, .. })));
+}
+
+/// Counts its commands.
+struct Tickets(u8);
+
+impl Machine for Tickets {
+    fn apply(&mut self, _: u64, _: &Bytes, _: &mut Effects) -> Bytes {
+        self.0 += 1;
+        vec![self.0].into()
+    }
+
+    fn query(&self, _: &Bytes, _: &dyn AppliedLog) -> Bytes {
+        vec![self.0].into()
+    }
+
+    fn snapshot(&self) -> Image {
+        let count = [self.0];
+        Box::new(move |out| out.write_all(&count))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn std::io::Read) -> Result<(), InvalidSnapshot> {
+        Ok(snapshot.read_exact(std::slice::from_mut(&mut self.0))?)
+    }
+}
+
+#[tokio::test]
+async fn own_state_machine_joins_and_replaces_a_lost_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let tickets = |server: &Server, folder: &str| {
+        let settings = ReplicaSettings::new(dir.path().join(folder), vec!["a".parse().unwrap()]);
+        Replica::start(server.node(), "tickets", settings, Tickets(0))
+    };
+    let first = founder(dir.path()).await;
+    let own = tickets(&first, "a-tickets");
+    let token = first.first_token().unwrap().0.reveal();
+    let join =
+        async |name| Server::builder(member(name, dir.path())).join_token(&*token).start().await;
+    let voters = async |except: Option<u64>| {
+        let is_whole = |it: &zmesh_replica::Status| {
+            it.members.iter().filter(|it| it.voter && Some(it.raft_id) != except).count() == 3
+        };
+        until("three voters", async || status(&own).await.filter(is_whole)).await.members
+    };
+    let second = join("b").await.unwrap();
+    let _second = tickets(&second, "b-tickets");
+    let third = join("c").await.unwrap();
+    let lost = tickets(&third, "lost-tickets");
+    let old = voters(None).await.into_iter().find(|it| it.node.as_str() == "c").unwrap();
+
+    third.stop().await;
+    lost.stopped().await;
+    let third = join("c").await.unwrap();
+    let _third = tickets(&third, "c-tickets");
+    voters(Some(old.raft_id)).await;
+    let reported = zmesh_node::status::overview(first.node(), third.node().id(), DEADLINE);
+    assert!(reported.await.unwrap().status.machines["tickets"].running().is_some());
+    second.stop().await;
+    let client = Client::new(first.node(), "tickets").with_timeout(DEADLINE);
+    assert_eq!(client.command(Bytes::new()).await.unwrap().1.response, [1][..]);
 }

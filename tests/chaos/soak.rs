@@ -43,7 +43,7 @@ impl Pair {
         let receiver = builder.bind("tcp://127.0.0.1:0").start().unwrap();
         let handled = Arc::new(AtomicU64::new(0));
         let twice = Arc::new(AtomicU64::new(0));
-        let seen = Mutex::new(HashSet::new());
+        let seen = Arc::new(Mutex::new(HashSet::new()));
         let count = Arc::clone(&handled);
         let again = Arc::clone(&twice);
         let handle = move |_: Peer, (number, _): (u64, String)| {

@@ -181,7 +181,7 @@ fn every_setting_of_serve_documents_its_default() {
     }
 }
 
-/// CURVE and the monotonic clock come from the vendored library; this detects a build without it.
+/// CURVE and the monotonic clock come from `zmesh-libzmq`; this detects a build without it.
 #[test]
 fn version_names_the_libraries() {
     let version = env!("CARGO_PKG_VERSION");

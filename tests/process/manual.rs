@@ -78,6 +78,8 @@ pages! {
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",
     guide_zeromq: "guide/zeromq.md",
+    guide_zeromq_bridges: "guide/zeromq-bridges.md",
+    guide_zeromq_patterns: "guide/zeromq-patterns.md",
     operating_access: "operating/access.md",
     operating_allow_lists: "operating/allow-lists.md",
     operating_backup: "operating/backup.md",

@@ -12,8 +12,10 @@ use zmesh_commands::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PEND
 pub(crate) use zmesh_commands::log::jobs::key_hash as hash;
 
 use crate::codec::{Name, Plain, Trailing, Wire};
-use crate::consumers::keys::SHARED_KEY;
 use crate::log::name::is_name;
+
+/// Where keys take turns, the records without a key share this hash.
+pub(crate) const SHARED_KEY: u64 = u64::MAX;
 
 /// The encoding of the response to a query for a position: the lineage and the position, if any.
 pub type AsPosition = Trailing<(Plain, Plain)>;

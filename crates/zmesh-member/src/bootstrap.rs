@@ -126,7 +126,9 @@ async fn open_or_create(
         Ok(None) | Err(StoreError::Incomplete { .. }) => pending,
         Err(error) => return Err(error.into()),
     };
-    if settings.join || rejoin.is_some() {
+    let is_newcomer =
+        !settings.members.contains(node.id()) && node.labels().contains_key(ENROLLS_LABEL);
+    if settings.join || is_newcomer || rejoin.is_some() {
         let raft_id = raft_id(node, disk.as_ref(), dir)?;
         announce(node, name, raft_id, None);
         let bootstrap = find_cluster(node, name, shared, rejoin.as_ref()).await?;

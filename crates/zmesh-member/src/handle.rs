@@ -6,16 +6,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use zmesh_base::time::histogram::Durations;
-use zmesh_base::{NodeId, internals, watch};
-use zmesh_client::replica::AsLocalReplica;
+use zmesh_base::{NodeId, SmallMap, internals, watch};
+use zmesh_client::internals::*;
 use zmesh_client::replica::client::local::{LocalFuture, LocalReplica};
+use zmesh_client::replica::{Admin, AsLocalReplica};
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{AsMesh, Mesh, RegisterError};
 use zmesh_protocol::replica::ack::{self, Acknowledged, Acks, Applied};
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
+use zmesh_protocol::replica::labels::ENROLLS_LABEL;
 use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
 use zmesh_protocol::replica::submission::{Outcome, Submission};
 use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
@@ -124,6 +127,9 @@ impl Replica {
     ///
     /// Returns immediately. If the directory is empty, the cluster forms as soon as every initial
     /// member has been seen; [`ready`](Self::ready) waits for that and for a leader.
+    ///
+    /// On a `Server` that has joined with a token or has created its cluster, the replica makes itself a
+    /// voter as the store's does: also if it is no initial member, or if its disk was replaced.
     ///
     /// Writes and syncs run on dedicated threads, so a hung disk stalls the replica but nothing
     /// else on the node. After a few seconds, such a replica reports no leader and fails the
@@ -239,7 +245,13 @@ impl Replica {
         });
         let node = node.bare();
         let task_failures = TaskFailures::default();
-        Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
+        if node.labels().contains_key(ENROLLS_LABEL) {
+            Admin::new(&node, name).enroll();
+        }
+        let all = node.attached_or_default::<RunningReplicas>();
+        let handle = Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures });
+        all.0.lock().insert(name, WeakReplica(Arc::downgrade(&handle)));
+        Ok(Self { handle })
     }
 
     #[internal]
@@ -504,6 +516,17 @@ impl Replica {
     pub fn stop(&self) {
         self.handle.shared.driver.close();
     }
+}
+
+/// The replicas that a node runs, so that its status and its shutdown miss none.
+#[derive(Default)]
+struct RunningReplicas(Mutex<SmallMap<&'static str, WeakReplica>>);
+
+/// The replicas of a node that the program still has, with the names of their services.
+pub fn replicas_of(node: &Mesh) -> Vec<(&'static str, Replica)> {
+    let Some(all) = node.attached::<RunningReplicas>() else { return Vec::new() };
+    let all = all.0.lock();
+    all.iter().filter_map(|(name, replica)| Some((*name, replica.upgrade()?))).collect()
 }
 
 /// A handle that does not keep its replica running.

@@ -36,5 +36,5 @@ mod superseded;
 pub mod task_failures;
 
 pub use bootstrap::new_raft_id;
-pub use handle::{Replica, WeakReplica, block_on};
+pub use handle::{Replica, WeakReplica, block_on, replicas_of};
 pub use placement::place_replica;

@@ -13,12 +13,11 @@ mod service;
 mod stream_inboxes;
 mod stream_receiver;
 mod stream_sender;
-mod subject;
 mod watchers;
 mod wire;
 
 use bytes::Bytes;
-pub use calling::{Called, Calling};
+pub use calling::{CallService, Called, Calling};
 pub use offer::{Offer, OfferOptions};
 pub use reply::{Answer, Reply};
 use serde::Serialize;
@@ -27,7 +26,6 @@ use service::Service;
 pub use service::start_service;
 pub use stream_receiver::Replies;
 pub use stream_sender::Sender;
-pub use subject::{StreamSubject, Subject};
 pub use wire::fuzz;
 pub use zmesh_protocol::payload::Format;
 

@@ -1,13 +1,11 @@
 //! Errors of starting and of using a node.
 
-mod conversions;
-
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{Effect, NodeId, internals};
+use zmesh_base::{Effect, NodeId};
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::headers::InvalidHeader;
 use zmesh_protocol::labels::{LABEL_BYTES_MAX, LABELS_MAX};
@@ -15,6 +13,9 @@ use zmesh_protocol::payload::PayloadError;
 use zmesh_transport::transport::{Address, BindError, InvalidAddress};
 
 use crate::link::trust::NotDialed;
+
+/// Any error, as tower passes it.
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Why a request failed.
 ///
@@ -230,9 +231,8 @@ impl InvalidMessage {
 /// The error that a handler returns when it refuses or fails a request.
 ///
 /// `code` and `message` are sent to the caller. Any other error becomes [`ErrorCode::HandlerError`]
-/// with its text as the message.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{code}: {message}")]
+/// with its text as the message. So that `?` can convert them all, this is no [`Error`] itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HandlerError {
     /// The error code; application-defined codes are `0x8000` and above.
     pub code: ErrorCode,
@@ -240,7 +240,6 @@ pub struct HandlerError {
     pub message: String,
 }
 
-#[internals]
 impl HandlerError {
     /// An error with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
@@ -263,9 +262,24 @@ impl HandlerError {
         Self::new(ErrorCode::ShuttingDown, "the node is draining and accepts no new requests")
     }
 
+    #[cold]
+    fn of_boxed(error: BoxError) -> Self {
+        if let Some(BoxedHandlerError(own)) = error.downcast_ref() {
+            own.clone()
+        } else if let Some(denied) = error.downcast_ref::<Denied>() {
+            Self::new(denied.code(), denied.to_string())
+        } else {
+            Self::caused(&*error)
+        }
+    }
+
+    /// Boxes the error so that converting it back restores its code.
+    pub(crate) fn into_boxed(self) -> BoxError {
+        Box::new(BoxedHandlerError(self))
+    }
+
     /// A failure with the text of an error and of its causes.
-    #[internal]
-    pub(crate) fn caused(error: &(dyn Error + 'static)) -> Self {
+    fn caused(error: &(dyn Error + 'static)) -> Self {
         let mut message = error.to_string();
         let mut next = error.source();
         while let Some(cause) = next {
@@ -285,26 +299,27 @@ impl HandlerError {
     }
 }
 
-impl From<Denied> for HandlerError {
-    fn from(denied: Denied) -> Self {
-        Self::new(denied.code(), denied.to_string())
+impl fmt::Display for HandlerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.code, self.message)
     }
 }
 
-impl From<std::convert::Infallible> for HandlerError {
-    fn from(never: std::convert::Infallible) -> Self {
-        match never {}
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct BoxedHandlerError(HandlerError);
+
+/// Any error or string becomes a [failure](HandlerError::failed) whose message includes its causes.
+impl<E: Into<BoxError>> From<E> for HandlerError {
+    fn from(error: E) -> Self {
+        Self::of_boxed(error.into())
     }
 }
 
-/// Converts a boxed error. A [`HandlerError`] is returned unchanged. Any other error becomes a
-/// [failure](HandlerError::failed) whose message includes the error's causes.
-impl From<Box<dyn Error + Send + Sync>> for HandlerError {
-    fn from(error: Box<dyn Error + Send + Sync>) -> Self {
-        match error.downcast::<Self>() {
-            Ok(error) => *error,
-            Err(error) => Self::caused(&*error),
-        }
+/// Lets `main` use `?`.
+impl From<HandlerError> for Box<dyn Error> {
+    fn from(error: HandlerError) -> Self {
+        error.into_boxed()
     }
 }
 

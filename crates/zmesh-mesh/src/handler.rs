@@ -3,13 +3,16 @@
 pub(crate) mod context;
 pub(crate) mod dispatch;
 pub mod matching;
+pub(crate) mod middleware;
 pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod registry;
 pub(crate) mod replicas;
 pub mod shortcut;
+pub mod tick_outcome;
 pub(crate) mod unfinished;
 
+use std::any::Any;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,6 +22,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::error::ErrorCode;
@@ -30,12 +34,18 @@ use zmesh_protocol::payload::{self, Format};
 use zmesh_protocol::subject::Subject;
 use zmesh_protocol::value;
 use zmesh_transport::transport::Route;
+use zmesh_transport::transport::refusal_log::LogLimit;
 
 use self::context::Context;
+pub use self::middleware::{BoxedOutcome, HandlerService, Middleware, Next};
+use self::tick_outcome::TickOutcome;
 use crate::error::HandlerError;
 use crate::mesh::{Extends, Handle, Mesh};
 use crate::message::{Inbound, LOOPBACK};
 use crate::rights::permissions::Principal;
+
+/// The least time between two warnings about failed ticks.
+const FAILED_TICKS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A type-erased handler, which decodes its own payload.
 pub type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
@@ -60,17 +70,21 @@ pub struct Peer {
 }
 
 /// What the consecutive messages of one sender have in common.
+#[derive(Clone)]
 pub(crate) struct Origin {
     pub(crate) node: NodeId,
     sender: Principal,
     pub(crate) route: Route,
     /// The weak handle of the receiving node.
     receiver: Arc<Handle>,
+    /// What middleware has added. A message that has any does not share its origin.
+    extensions: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Origin {
     fn new(receiver: &Mesh, node: NodeId, sender: Principal, route: Route) -> Arc<Self> {
-        Arc::new(Self { node, sender, route, receiver: Arc::clone(&receiver.handle) })
+        let receiver = Arc::clone(&receiver.handle);
+        Arc::new(Self { node, sender, route, receiver, extensions: Vec::new() })
     }
 
     #[inline]
@@ -159,6 +173,17 @@ impl Peer {
     /// ```
     pub fn headers(&self) -> &Headers {
         &self.headers
+    }
+
+    /// Adds a value for the later middleware and the handler, such as the user whom a middleware has
+    /// authenticated. It stays in this process.
+    pub fn extend<T: Send + Sync + 'static>(&mut self, value: T) {
+        Arc::make_mut(&mut self.origin).extensions.push(Arc::new(value));
+    }
+
+    /// The last value of this type that a middleware has [added](Self::extend).
+    pub fn extension<T: 'static>(&self) -> Option<&T> {
+        self.origin.extensions.iter().rev().find_map(|value| value.downcast_ref())
     }
 
     /// The time until the caller stops waiting for the reply; `None` for a tick without a deadline.
@@ -256,85 +281,17 @@ impl Call {
     }
 }
 
-/// A wrapper around every handler and subscription of a node, which may inspect, refuse or modify calls.
-///
-/// Implemented by every `Fn(Call, Next) -> impl Future<Output = Outcome>`.
-///
-/// # Examples
-///
-/// ```
-/// use zmesh::{Call, HandlerError, Next, Outcome};
-///
-/// async fn only_small(call: Call, next: Next) -> Outcome {
-///     match call.payload.len() {
-///         0..=1024 => next.run(call).await,
-///         _ => Err(HandlerError::refused("at most 1 KiB here")),
-///     }
-/// }
-/// ```
-pub trait Middleware: Send + Sync + 'static {
-    /// Handles `call`, usually by calling [`Next::run`].
-    fn handle(&self, call: Call, next: Next) -> BoxedOutcome;
-}
-
-/// A boxed future of an [`Outcome`].
-pub type BoxedOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
-
-impl<F, Fut> Middleware for F
-where
-    F: Fn(Call, Next) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Outcome> + Send + 'static,
-{
-    fn handle(&self, call: Call, next: Next) -> BoxedOutcome {
-        Box::pin(self(call, next))
-    }
-}
-
-/// The remaining middleware chain and the handler.
-pub struct Next {
-    middleware: Arc<[Arc<dyn Middleware>]>,
-    position: usize,
-    handler: HandlerFn,
-}
-
-#[internals]
-impl Next {
-    #[internal]
-    pub(crate) fn new(middleware: Arc<[Arc<dyn Middleware>]>, handler: HandlerFn) -> Self {
-        Self { middleware, position: 0, handler }
-    }
-
-    /// Calls the next middleware or, after the last, the handler.
-    pub fn run(mut self, call: Call) -> BoxedOutcome {
-        match self.middleware.get(self.position).cloned() {
-            Some(middleware) => {
-                self.position += 1;
-                middleware.handle(call, self)
-            }
-            // Call the handler lazily, so that none of its code runs until the middleware awaits
-            // the future.
-            None => Box::pin(async move { (self.handler)(call).await }),
-        }
-    }
-}
-
-impl fmt::Debug for Next {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Next").field("position", &self.position).finish_non_exhaustive()
-    }
-}
-
 /// Wraps a request handler with typed payloads.
 pub(crate) fn typed_request<P, R, E, F, Fut>(handler: F) -> HandlerFn
 where
-    F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
+    F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = Result<R, E>> + Send + 'static,
     P: DeserializeOwned + Send + 'static,
     R: Serialize + Send + 'static,
     E: Into<HandlerError> + Send + 'static,
 {
     Arc::new(move |call| {
-        let handling = decode(&call).map(|payload| handler(call.peer, payload));
+        let handling = decode(&call).map(|payload| handler.clone()(call.peer, payload));
         Box::pin(async move { encode(&handling?.await.map_err(Into::into)?) }) as HandlerFuture
     })
 }
@@ -342,17 +299,30 @@ where
 /// Wraps a tick handler with a typed payload.
 pub(crate) fn typed_tick<P, F, Fut>(handler: F) -> HandlerFn
 where
-    F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = ()> + Send + 'static,
+    F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
+    Fut: Future<Output: TickOutcome> + Send + 'static,
     P: DeserializeOwned + Send + 'static,
 {
     Arc::new(move |call| {
-        let handling = decode(&call).map(|payload| handler(call.peer, payload));
+        let subject = call.peer.subject.clone();
+        let handling = decode(&call).map(|payload| handler.clone()(call.peer, payload));
         Box::pin(async move {
-            handling?.await;
-            Ok((Format::Raw, Bytes::new()))
+            match handling.map_err(|error| failed_tick(&subject, error))?.await.into_error() {
+                None => Ok((Format::Raw, Bytes::new())),
+                Some(error) => Err(failed_tick(&subject, error)),
+            }
         }) as HandlerFuture
     })
+}
+
+/// Logs an error of which the sender of a tick never learns.
+#[cold]
+fn failed_tick(subject: &Subject, error: HandlerError) -> HandlerError {
+    static LOG: Mutex<LogLimit> = Mutex::new(LogLimit::new());
+    if let Some(ticks) = LOG.lock().count(FAILED_TICKS_INTERVAL) {
+        tracing::warn!(%subject, %error, ticks, "the handler of a tick has failed");
+    }
+    error
 }
 
 /// Wraps a handler of raw bytes.

@@ -2,12 +2,11 @@
 
 pub use crate::call::offer::OfferOptionsInternals as _;
 pub use crate::call::primitives::MeshInternals as _;
-pub use crate::error::HandlerErrorInternals as _;
 pub use crate::event::stream::EventsInternals as _;
 pub use crate::event::unlinked::UnlinkedInternals as _;
-pub use crate::handler::NextInternals as _;
 pub use crate::handler::PeerInternals as _;
 pub use crate::handler::context::ContextInternals as _;
+pub use crate::handler::middleware::NextInternals as _;
 pub use crate::handler::register::MeshInternals as _;
 pub use crate::handler::replicas::MeshInternals as _;
 pub use crate::handler::replicas::OnInternals as _;

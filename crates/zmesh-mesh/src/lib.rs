@@ -110,7 +110,8 @@ pub mod trace;
 pub mod wire;
 
 pub use crate::error::{
-    HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
+    BoxError, HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError,
+    WaitError,
 };
 pub use crate::event::stream::{Events, Lagged};
 pub use crate::event::unlinked::Unlinked;
@@ -118,7 +119,8 @@ pub use crate::event::{Event, Source};
 pub use crate::handler::matching::HandlerId;
 pub use crate::handler::queue::Keep;
 pub use crate::handler::register::{On, RegisterError};
-pub use crate::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
+pub use crate::handler::tick_outcome::TickOutcome;
+pub use crate::handler::{BoxedOutcome, Call, HandlerService, Middleware, Next, Outcome, Peer};
 pub use crate::link::Direction;
 pub use crate::mesh::{AsMesh, Extends, Mesh};
 pub use crate::message::any_peer::Any;

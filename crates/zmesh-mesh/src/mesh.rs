@@ -86,9 +86,11 @@ pub(crate) struct Handle {
     pub(crate) own_keys: Arc<crate::rights::credentials::OwnKeys>,
     pub(crate) finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
-    pub(crate) attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 8]>,
+    pub(crate) attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 9]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     pub(crate) weak: Option<Arc<Self>>,
+    /// Frees the node's address, which the driver would do only later. The twin has none.
+    pub(crate) address_release: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Drop for Handle {
@@ -96,6 +98,7 @@ impl Drop for Handle {
         if self.weak.is_some() {
             self.shared.stop();
         }
+        self.address_release.iter().for_each(|release| release());
     }
 }
 

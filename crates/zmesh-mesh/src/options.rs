@@ -36,11 +36,17 @@ mod token;
 /// bytes.
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
 
-/// The error for a libzmq without CURVE encryption. Cargo ignores the `[patch]` section of a
-/// dependency, so a downstream program gets the stock libzmq, which lacks CURVE.
-const NO_CURVE: &str = "this libzmq was built without encryption, so it would ignore the keys: use the \
-                        native transport, or put zmq-sys = { git = \"URL of zmesh's repository\" } \
-                        under [patch.crates-io] in the Cargo.toml of your program";
+/// The transport that `ZMESH_TRANSPORT` selects, unless that is unset or empty.
+fn transport_from_env() -> Result<Option<transport::Kind>, StartError> {
+    match std::env::var_os("ZMESH_TRANSPORT").unwrap_or_default().to_string_lossy().trim() {
+        "" => Ok(None),
+        "libzmq" => Ok(Some(transport::Kind::Libzmq)),
+        "native" => Ok(Some(transport::Kind::Native)),
+        other => Err(StartError::Options(format!(
+            "invalid ZMESH_TRANSPORT: {other:?}: expected `native` or `libzmq`"
+        ))),
+    }
+}
 
 /// The settings that the `site` module needs when a node starts.
 #[derive(Debug)]
@@ -187,7 +193,8 @@ impl Options {
         let attached = Arc::default();
         let memory = Arc::new(memory);
         let own_keys = Arc::new(OwnKeys::new(self.keys.clone(), address));
-        let handle = |weak| Handle {
+        let handle = |weak: Option<_>| Handle {
+            address_release: weak.as_ref().and_then(|_| transport.address_release()),
             shared: Arc::clone(&shared),
             node: node.clone(),
             incarnation,
@@ -247,11 +254,17 @@ impl Options {
     fn check(&self) -> Result<(), StartError> {
         let wrong = |text: String| Err(StartError::Options(text));
         if self.kind() == transport::Kind::Libzmq && !cfg!(feature = "libzmq") {
-            let text = "this build has no libzmq, which inproc addresses need as well: enable the feature \
-                        `libzmq` of zmesh, or use the native transport with tcp or ipc addresses";
+            let text = "this build has only the native transport, so neither ZMESH_TRANSPORT=libzmq \
+                        nor inproc addresses work; in Rust, enable the feature `libzmq` of zmesh";
             return wrong(text.to_owned());
         }
-        self.check_keys(self.can_encrypt())?;
+        #[cfg(feature = "libzmq")]
+        if self.kind() == transport::Kind::Libzmq && !transport::libzmq::version().1 {
+            let text = "the linker has preferred a libzmq without the corrections of zmesh: remove the \
+                        other libzmq from the build, or use the native transport";
+            return wrong(text.to_owned());
+        }
+        self.check_keys()?;
         if let Err(error) = self.heartbeat.check() {
             return wrong(error.to_string());
         }
@@ -282,8 +295,8 @@ impl Options {
         Ok(())
     }
 
-    /// Checks that keys and addresses are consistent, given whether this build can encrypt.
-    fn check_keys(&self, can_encrypt: bool) -> Result<(), StartError> {
+    /// Checks that keys and addresses are consistent.
+    fn check_keys(&self) -> Result<(), StartError> {
         let wrong = |text: &str| Err(StartError::Options(text.to_owned()));
         let bind = self.bind.as_ref().and_then(|bind| bind.as_ref().ok());
         match (&self.keys, bind) {
@@ -295,7 +308,6 @@ impl Options {
             }
             (None, _) => Ok(()),
             (Some(_), _) if self.insecure => wrong("keys and insecure are mutually exclusive"),
-            (Some(_), _) if !can_encrypt => wrong(NO_CURVE),
             (Some(_), Some(_)) if self.allowed.is_none() => {
                 wrong("a node that listens with keys needs an allow-list")
             }
@@ -303,12 +315,17 @@ impl Options {
         }
     }
 
-    fn can_encrypt(&self) -> bool {
-        #[cfg(feature = "libzmq")]
-        if self.kind() == transport::Kind::Libzmq {
-            return transport::libzmq::version().1;
+    /// Takes the transport from `ZMESH_TRANSPORT`, unless the program has chosen one.
+    ///
+    /// # Errors
+    ///
+    /// The variable names no transport.
+    pub fn choose_transport(&mut self) -> Result<transport::Kind, StartError> {
+        if self.transport_kind.is_none() && self.transport.is_none() {
+            self.transport_kind = transport_from_env()?;
         }
-        true
+        let kind = self.kind();
+        Ok(*self.transport_kind.insert(kind))
     }
 
     /// The kind of transport that the node will use.
@@ -378,22 +395,4 @@ impl Options {
 fn entropy() -> u64 {
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     high ^ low
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Without CURVE the keys would have no effect, and the links would not be encrypted. Our own
-    /// builds always include CURVE, so the test simulates a build that lacks it.
-    #[test]
-    fn build_without_curve_refuses_keys() {
-        let bind = Some("tcp://127.0.0.1:0".parse::<Address>());
-        let plain = || Options { bind: bind.clone(), ..Options::new("a".to_owned()) };
-        let keys = Some(KeyPair::generate().unwrap());
-        let keyed = Options { keys, allowed: Some(AllowList::default()), ..plain() };
-        assert!(keyed.check_keys(true).is_ok());
-        assert_eq!(keyed.check_keys(false).unwrap_err().to_string(), NO_CURVE);
-        assert!(plain().check_keys(false).is_ok(), "without keys there is nothing to encrypt");
-    }
 }

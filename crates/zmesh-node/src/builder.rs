@@ -187,7 +187,8 @@ impl Builder {
         self
     }
 
-    /// Which transport to use [default: native, or libzmq if an address given here is `inproc`].
+    /// Which transport to use [default: that of `ZMESH_TRANSPORT`; without it native, or libzmq if
+    /// an address given here is `inproc`].
     /// Nodes with different transports interoperate.
     pub fn transport_kind(mut self, kind: transport::Kind) -> Self {
         self.options.transport_kind = Some(kind);
@@ -322,8 +323,7 @@ impl Builder {
     /// [`NoRuntime`](StartError::NoRuntime).
     pub fn start(self) -> Result<Node, StartError> {
         let Self { mut options, policy_file, token_file } = self;
-        let transport = options.kind();
-        options.transport_kind = Some(transport);
+        let transport = options.choose_transport()?;
         options.choose_address();
         let token = options.apply_token()?;
         let sites = std::mem::take(&mut options.sites);

@@ -16,6 +16,7 @@ mod node;
 pub mod publish;
 mod redis_clients;
 pub mod status;
+pub mod subject;
 
 pub use builder::{Builder, IntoAddress};
 pub use node::Node;

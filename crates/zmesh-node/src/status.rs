@@ -92,6 +92,9 @@ pub struct Status {
     /// The replicas of the log, by Raft group; empty if the node runs none.
     #[serde(default)]
     pub log: Vec<ReplicaStatus>,
+    /// The replicas of the program's own state machines, by service. The JSON omits an empty map.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub machines: BTreeMap<String, ReplicaStatus>,
     /// Peers that have joined, in the order of their names.
     pub peers: Vec<Peer>,
     /// The number of outgoing requests in flight.
@@ -442,7 +445,13 @@ impl Status {
         others.map(|member| (member, self.peers.iter().any(|peer| peer.node == *member)))
     }
 
-    /// The status of each replica on the node, with its service.
+    /// Like [`replicas`](Self::replicas), by name, and with the program's own state machines.
+    pub fn services(&self) -> impl Iterator<Item = (&str, &ReplicaStatus)> {
+        let own = self.machines.iter().map(|(name, replica)| (name.as_str(), replica));
+        self.replicas().map(|(service, replica)| (service.name(), replica)).chain(own)
+    }
+
+    /// The status of each replica of the store and the log on the node, with its service.
     pub fn replicas(&self) -> impl Iterator<Item = (Service, &ReplicaStatus)> {
         let log = (0..).map(Service::Log).zip(&self.log);
         self.replica.iter().map(|store| (Service::Store, store)).chain(log)

@@ -35,8 +35,8 @@ use crate::simple::connection::Simple;
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
 pub use crate::simple::{kv, log};
 use crate::transport::Address;
-use crate::zeromq::ZeroMq;
-pub use crate::zeromq::fuzz as fuzz_zeromq;
+use crate::zeromq::{ZeroMq, ZmqBridges};
+pub use crate::zeromq::{ZmqBridge, ZmqSocketType, fuzz as fuzz_zeromq};
 
 /// A running server for one of the protocols. Dropping it stops the server.
 pub struct Server(Listening);
@@ -154,6 +154,25 @@ impl Server {
         let (kv, log) = Host::clients(host, node);
         let port = ZeroMq::new(node, kv, log);
         Self::start(port, node, address, &Security::default())
+    }
+
+    /// Runs bridges for unchanged ZeroMQ programs. If `node` has keys, a socket that connects to one
+    /// must use CURVE, unless they are `without_keys`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start.
+    pub fn zeromq_bridges(
+        node: &Node,
+        host: Option<&Host>,
+        bridges: &[ZmqBridge],
+        without_keys: bool,
+    ) -> Result<Self, ServerError> {
+        let keys = node.keys().cloned().filter(|_| !without_keys);
+        let (port, endpoints) = ZmqBridges::open(node, Host::clients(host, node), bridges, keys)
+            .map_err(|(address, source)| ServerError::Bind { address, source })?;
+        let started = Listening::start_on(|_, _| port, node, endpoints, &Security::default());
+        Self::new(started, &Address::tcp("*", 0))
     }
 
     /// Serves Redis clients on a TCP address. If `password_file` is given, clients must

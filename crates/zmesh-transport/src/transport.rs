@@ -78,6 +78,12 @@ pub trait Transport: Send {
     /// Stops listening, and closes all inbound connections.
     fn unbind(&mut self);
 
+    /// Returns a function that frees the bound address at once, from any thread, if the transport
+    /// can do that. The inbound connections stay open.
+    fn address_release(&self) -> Option<Box<dyn Fn() + Send + Sync>> {
+        None
+    }
+
     /// Opens a link to `address`, identified locally by `link` and to the listener by `routing_id`.
     ///
     /// Returns immediately; [`Event::Ready`] reports when the link is connected. A host name is

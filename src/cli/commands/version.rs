@@ -1,6 +1,4 @@
 //! `zmesh version`: the version and commit of this binary, and the libraries that it links.
-//!
-//! A build without the vendored libzmq may lack CURVE, so support is detected at run time.
 
 use serde::Serialize;
 use zmesh_transport::transport::libzmq;

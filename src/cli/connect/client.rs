@@ -254,12 +254,12 @@ pub(crate) fn start(
     addresses: &[Address],
     access: &ClientAccess,
 ) -> Result<Node, Failure> {
-    start_over(Kind::default(), cluster, addresses, access)
+    start_over(None, cluster, addresses, access)
 }
 
 /// Like [`start`], with the given transport.
 pub(crate) fn start_over(
-    transport: Kind,
+    transport: Option<Kind>,
     cluster: &str,
     addresses: &[Address],
     access: &ClientAccess,
@@ -269,7 +269,8 @@ pub(crate) fn start_over(
     // The node is short-lived, so usually nobody needs a route to it.
     let builder = if access.needs_routes { builder } else { builder.label(VISITOR_LABEL, "1") };
     let builder = builder.heartbeat(heartbeat());
-    let builder = builder.transport_kind(transport).insecure(access.insecure);
+    let builder =
+        transport.into_iter().fold(builder, Builder::transport_kind).insecure(access.insecure);
     let builder = access.keys()?.into_iter().fold(builder, Builder::keys);
     let builder = addresses.iter().fold(builder, |builder, address| builder.connect(address));
     let node = builder.start().map_err(|error| {

@@ -4,6 +4,7 @@
 
 use super::{Resolver, Result};
 use crate::Address;
+use crate::config::bridge::BridgeSetting;
 use crate::config::{NodeConfig, PortsSettings, TcpSettings};
 
 /// The default ports of the key-value, log, Redis and ZeroMQ protocols.
@@ -84,7 +85,7 @@ impl Resolver {
 
     /// Resolves the settings of the group `ports`, except those of NATS.
     pub(super) fn ports(
-        &self,
+        &mut self,
         given: &mut PortsSettings,
         tcp: &TcpSettings,
         node: &NodeConfig,
@@ -105,6 +106,7 @@ impl Resolver {
             ("ports.redis_master_name", given.redis_master_name.is_some(), redis),
         ])?;
         self.sentinel(given)?;
+        self.zmq_bridges(given, node)?;
         self.zmq(given, node)
     }
 
@@ -135,6 +137,41 @@ impl Resolver {
         unmet.map_or(Ok(()), |&(name, _, (required, flag, _))| {
             Err(self.origins.refuse(name, format!("also requires {required} ({flag})")))
         })
+    }
+
+    /// A program without CURVE proves nothing, so it is admitted only where a port needs no keys, or
+    /// if the operator says so.
+    fn zmq_bridges(&mut self, given: &PortsSettings, node: &NodeConfig) -> Result<()> {
+        let bound = given.zmq_bind.iter().flatten();
+        let bound = bound.map(|text| ("ports.zmq_bind", text, BridgeSetting::bound(text)));
+        let dialed = given.zmq_connect.iter().flatten();
+        let dialed = dialed.map(|text| ("ports.zmq_connect", text, BridgeSetting::dialed(text)));
+        let without_keys = given.zmq_without_keys.unwrap_or(false);
+        for (key, text, bridge) in bound.chain(dialed) {
+            let BridgeSetting { dialed, address, .. } =
+                bridge.map_err(|reason| self.origins.refuse(key, reason))?;
+            if address.key().is_some() && node.keys.is_none() {
+                let reason =
+                    "CURVE requires that the node has keys: set node.key_file (--key-file)";
+                return Err(self.origins.refuse(key, reason.to_owned()));
+            }
+            let has_curve = match dialed {
+                Some(_) => address.key().is_some(),
+                None => node.keys.is_some() && !without_keys,
+            };
+            let Some(risk) = exposure(&address, node).filter(|_| !has_curve) else { continue };
+            if !without_keys {
+                let reason = format!(
+                    "{text} has no CURVE, but {risk}: use keys at both ends, or allow that with \
+                     ports.zmq_without_keys (--zmq-without-keys)"
+                );
+                return Err(self.origins.refuse(key, reason));
+            }
+            self.warnings.push(format!(
+                "{text} is neither encrypted nor authenticated (ports.zmq_without_keys)"
+            ));
+        }
+        Ok(())
     }
 
     fn zmq(&self, given: &mut PortsSettings, node: &NodeConfig) -> Result<()> {

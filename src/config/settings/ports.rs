@@ -24,6 +24,31 @@ settings! {
         #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1")]
         zmq: String;
 
+        /// Address to bind for unchanged ZeroMQ programs that call or serve one subject, such as
+        /// hello=127.0.0.1:5556; may be repeated [default: none].
+        ///
+        /// REQ, DEALER and PUSH sockets that connect to it call the subject. REP, ROUTER and PULL
+        /// sockets serve it.
+        #[arg(long, env = "ZMESH_ZMQ_BIND", value_name = "SUBJECT=ADDRESS", value_delimiter = ',')]
+        zmq_bind: Vec<String>;
+
+        /// Unchanged ZeroMQ program to connect to, with its subject and the type of its socket, such
+        /// as hello=rep@127.0.0.1:5556; may be repeated [default: none].
+        ///
+        /// If the program is a CURVE server, add its key after a # and put that on the allow-list.
+        #[arg(long, env = "ZMESH_ZMQ_CONNECT", value_name = "SUBJECT=TYPE@ADDRESS")]
+        #[arg(value_delimiter = ',')]
+        zmq_connect: Vec<String>;
+
+        /// Let the programs of --zmq-bind and --zmq-connect do without CURVE, also on other machines
+        /// or with a node that has keys [default: false].
+        ///
+        /// Anyone who can reach such an address can call and serve its subject. Under a policy, they
+        /// need the rights of the identity anonymous-zmq-bridge.
+        #[arg(long, env = "ZMESH_ZMQ_WITHOUT_KEYS", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        zmq_without_keys: bool;
+
         /// Address to serve NATS clients on, such as 127.0.0.1:4222 [default: none; the port
         /// defaults to 4222].
         ///

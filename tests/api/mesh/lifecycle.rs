@@ -121,7 +121,7 @@ async fn dead_client_is_detected_immediately() {
         let silent = |id: &str| Node::builder(id).connect(server.address().unwrap());
         let dead = Process::start(silent("dead"));
         let (arrive, arrived) = oneshot::channel();
-        let arrive = std::sync::Mutex::new(Some(arrive));
+        let arrive = Arc::new(std::sync::Mutex::new(Some(arrive)));
         let never = move |_: Peer, (): ()| {
             if let Some(arrive) = arrive.lock().unwrap().take() {
                 arrive.send(()).unwrap();

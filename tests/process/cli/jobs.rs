@@ -160,7 +160,7 @@ fn chosen_id_is_unique_and_status_counts_dead_jobs() {
     log(&served, "groups create t g --tries-max 1");
     let enqueue = || served.json(&["job", "enqueue", "t", "--id", "17"])["duplicate"].clone();
     assert_eq!([enqueue(), enqueue()], [false, true]);
-    log(&served, "consume t g --count 1 -- false");
+    finish(served.command(&["log", "consume", "t", "g", "--count", "1"]).args(["--", "false"]));
     assert!(served.run(&["status"]).stdout.contains("t has 1 dead job;"));
     assert_eq!(enqueue(), false);
     assert_eq!(served.run(&["job", "stop", "t", "17"]), done("stopped 1 of 1\n"));

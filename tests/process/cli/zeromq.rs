@@ -4,7 +4,8 @@
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::until;
 
-use super::run;
+use super::nodes::Served;
+use super::{finish, run};
 
 #[test]
 fn zeromq_port_is_local_unless_the_node_has_keys() {
@@ -36,4 +37,47 @@ async fn plain_socket_at_the_mesh_address_gets_one_log_line_that_names_the_flag(
             assert!(lines("refused a plain ZeroMQ socket") <= 1, "{what} more than once");
         }
     }
+}
+
+#[test]
+fn unchanged_client_reaches_an_unchanged_server() {
+    let context = zmq::Context::new();
+    let bound = |kind| {
+        let socket = context.socket(kind).unwrap();
+        socket.set_rcvtimeo(60_000).unwrap();
+        socket.set_linger(0).unwrap();
+        socket.bind("tcp://127.0.0.1:*").unwrap();
+        (socket.get_last_endpoint().unwrap().unwrap(), socket)
+    };
+    let (front, client) = bound(zmq::REQ);
+    let (back, server) = bound(zmq::REP);
+    let _served = Served::start(&["--zmq-connect", &format!("hello=req@{front},hello=rep@{back}")]);
+    let frames = [&b"meta"[..], b"", b"\xff"];
+    client.send_multipart(frames, 0).unwrap();
+    assert_eq!(server.recv_multipart(0).unwrap(), frames);
+    server.send_multipart(&frames[1..], 0).unwrap();
+    assert_eq!(client.recv_multipart(0).unwrap(), frames[1..]);
+}
+
+#[test]
+fn bridge_without_curve_stays_on_its_machine() {
+    for (flag, reason) in [
+        ("--zmq-bind=hello=0.0.0.0:5555", "other machines can reach it"),
+        ("--zmq-connect=hello=rep@a.example:5555", "--zmq-without-keys"),
+        ("--zmq-connect=hello=127.0.0.1:5555", "SUBJECT=TYPE@ADDRESS"),
+        ("--zmq-bind=_kv.command=127.0.0.1:5555", "reserved"),
+    ] {
+        let run = run(&["config", "check", flag]);
+        assert!(run.exit != 0 && run.stderr.contains(reason), "{run:?}");
+    }
+}
+
+#[test]
+fn variable_selects_the_transport_of_a_command() {
+    let served = Served::start(&[]);
+    let call = |transport| {
+        finish(served.command(&["call", "zmesh.echo", "7"]).env("ZMESH_TRANSPORT", transport))
+    };
+    assert_eq!(call("libzmq").stdout, "7\n");
+    assert!(call("zmq").stderr.contains("invalid ZMESH_TRANSPORT"));
 }

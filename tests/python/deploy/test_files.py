@@ -79,7 +79,7 @@ def test_image_base_has_every_library_of_the_binary() -> None:
 
 
 def test_build_context_has_all_sources() -> None:
-    sources = [".cargo", "Cargo.*", "benches", "build.rs", "crates", "docs", "python", "src", "vendor"]
+    sources = [".cargo", "Cargo.*", "benches", "build.rs", "crates", "docs", "python", "src"]
     ignored = ["ls-files", "--cached", "--ignored", "--exclude-from=.dockerignore"]
     assert not run("git", *ignored, *sources, cwd=CHECKOUT)
 

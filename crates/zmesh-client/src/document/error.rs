@@ -7,11 +7,9 @@ use std::time::Duration;
 use serde_json::Value;
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::HandlerError;
 
 use super::json::Unfit;
 use crate::kv;
-use zmesh_mesh::internals::*;
 
 /// An error from a document operation. [`effect`](Self::effect) reports whether the change may have
 /// been applied. Only some store errors leave the outcome unknown.
@@ -134,12 +132,5 @@ impl Error {
         } else {
             !matches!(self, Self::Stopped) && self.code().is_retryable()
         }
-    }
-}
-
-/// Lets handlers propagate the error with `?`.
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }

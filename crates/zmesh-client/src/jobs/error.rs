@@ -5,12 +5,10 @@ use std::time::Duration;
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
 use zmesh_commands::log::groups::JobFailure;
-use zmesh_mesh::HandlerError;
 use zmesh_protocol::payload::PayloadError;
 
 use crate::log::groups::GroupError;
 use crate::{kv, log};
-use zmesh_mesh::internals::*;
 
 /// Why an operation of [`Jobs`](super::Jobs) has failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -103,11 +101,5 @@ impl Error {
 impl From<log::Error> for Error {
     fn from(error: log::Error) -> Self {
         Self::Log(error.into())
-    }
-}
-
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }

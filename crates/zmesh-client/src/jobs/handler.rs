@@ -15,7 +15,7 @@ use crate::log::groups::{Delivery, Job, JobError};
 /// Has a handler take the payload as a type, and stores what it returns.
 pub(super) fn typed<H, F, T, R>(jobs: Jobs, handler: H) -> JobHandler
 where
-    H: Fn(Job, T) -> F + Send + Sync + 'static,
+    H: FnOnce(Job, T) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Result<R, JobError>> + Send + 'static,
     T: DeserializeOwned + Send,
     R: Serialize,
@@ -27,10 +27,10 @@ where
             let (jobs, handler) = &*shared;
             let payload = job.decode()?;
             let Some(completion) = Completion::of(&job) else {
-                return handler(job, payload).await.map(drop);
+                return handler.clone()(job, payload).await.map(drop);
             };
             let intercepted = job.intercept();
-            let result = encode(&handler(job, payload).await?);
+            let result = encode(&handler.clone()(job, payload).await?);
             let Some(delivery) = intercepted.take().await else { return Ok(()) };
             match result {
                 Ok(result) => complete_in_background(jobs, completion, delivery, result),

@@ -88,7 +88,7 @@ impl Jobs {
     /// Prepares a worker that calls `handler` with each job and its payload.
     pub fn work<H, F, T, R>(&self, handler: H) -> QueueWorker
     where
-        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        H: FnOnce(Job, T) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
         T: DeserializeOwned + Send,
         R: Serialize,
@@ -102,7 +102,7 @@ impl QueueWorker {
     /// Adds a queue that takes turns with the previous one.
     pub fn and<H, F, T, R>(self, queue: &Jobs, handler: H) -> Self
     where
-        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        H: FnOnce(Job, T) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
         T: DeserializeOwned + Send,
         R: Serialize,
@@ -114,12 +114,21 @@ impl QueueWorker {
     /// waiting. If those keep failing, its jobs wait until they are dead.
     pub fn then<H, F, T, R>(self, queue: &Jobs, handler: H) -> Self
     where
-        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        H: FnOnce(Job, T) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
         T: DeserializeOwned + Send,
         R: Serialize,
     {
         self.with(queue, typed(queue.clone(), handler), 1)
+    }
+
+    /// Adds the queues of `other`, with their handlers and options. Its first takes turns with the
+    /// last of this worker, whose name and concurrency stay.
+    pub fn beside(mut self, other: Self) -> Self {
+        let last = self.queues.last().map_or(0, |last| last.priority);
+        let ranked = |queue: ServedQueue| ServedQueue { priority: last + queue.priority, ..queue };
+        self.queues.extend(other.queues.into_iter().map(ranked));
+        self
     }
 
     fn with(mut self, queue: &Jobs, handler: JobHandler, lower_by: i32) -> Self {
@@ -160,7 +169,7 @@ impl QueueWorker {
     /// The hook is the handler of the queue `QUEUE.dead`, so it is retried if it fails.
     pub fn on_dead<H, F, T, R>(self, hook: H) -> Self
     where
-        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        H: FnOnce(Job, T) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
         T: DeserializeOwned + Send,
         R: Serialize,

@@ -3,14 +3,12 @@
 use bytes::Bytes;
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::HandlerError;
 use zmesh_protocol::payload::PayloadError;
 
 use super::command::{Failure, InvalidCommand, Kind, Response};
 use crate::log;
 use crate::log::groups::GroupError;
 use crate::replica::ClientError;
-use zmesh_mesh::internals::*;
 
 /// Why a store operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -139,13 +137,6 @@ impl Error {
             Self::Log(error) => error.is_retryable(),
             Self::NotRelayed { .. } | Self::OffsetsUnknown { .. } => false,
         }
-    }
-}
-
-/// Allows `?` in handlers.
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }
 

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
-use zmesh_mesh::HandlerError;
 
 use super::command::InvalidCommand;
 use super::command::refusal::Refusal;
 use super::record::InvalidRecord;
 use crate::replica::ClientError;
-use zmesh_mesh::internals::*;
 
 /// Why a log operation failed. [`effect`](Self::effect) reports whether it may have taken effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -83,13 +81,6 @@ impl Error {
             | Self::InvalidRecord(_)
             | Self::TooSlow { .. } => false,
         }
-    }
-}
-
-/// Allows `?` in handlers.
-impl From<Error> for HandlerError {
-    fn from(error: Error) -> Self {
-        Self::caused(&error)
     }
 }
 

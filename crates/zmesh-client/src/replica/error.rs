@@ -4,7 +4,7 @@ use uuid::Uuid;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, NodeId};
 use zmesh_mesh::internals::*;
-use zmesh_mesh::{HandlerError, Mesh, RequestError};
+use zmesh_mesh::{Mesh, RequestError};
 use zmesh_protocol::replica::error::ReplicaError;
 use zmesh_protocol::replica::submission::{CommandId, SessionError, is_name};
 
@@ -232,12 +232,5 @@ impl From<RequestError> for ClientError {
             Effect::None => Self::Refused { code, message },
             Effect::Unknown => Self::Unknown { code, message, command: None },
         }
-    }
-}
-
-/// Lets handlers propagate the error with `?`.
-impl From<ClientError> for HandlerError {
-    fn from(error: ClientError) -> Self {
-        Self::caused(&error)
     }
 }

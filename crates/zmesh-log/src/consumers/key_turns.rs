@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::group::{DeliveryHistory, GroupState};
-use super::keys::{NO_KEY, SHARED_KEY, ScannedKeys};
+use super::keys::{NO_KEY, ScannedKeys};
 use super::offset_map::OffsetMap;
-use crate::position::mix;
+use crate::position::{SHARED_KEY, mix};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct KeyTurns {

@@ -11,8 +11,6 @@ use crate::position::hash;
 
 /// The hash that stands for a record without a key.
 pub(crate) const NO_KEY: u64 = 0;
-/// Where keys take turns, the records without a key share this one.
-pub(crate) const SHARED_KEY: u64 = u64::MAX;
 /// The maximum number of records per scan.
 pub(crate) const SCAN_RECORDS_MAX: usize = 4_096;
 

@@ -33,6 +33,11 @@ impl<R> Calling<R> {
         Self { node: node.weak(), body, options, decode }
     }
 
+    /// The subject of the call.
+    pub fn subject(&self) -> &str {
+        &self.options.subject
+    }
+
     /// Waits for the reply at most this long, including all retries. An inherited deadline that is
     /// earlier still applies. For a [stream](Self::stream), this limits the wait for each reply.
     pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -98,6 +103,32 @@ impl<R> Calling<R> {
     pub async fn stream(self) -> Result<Replies<R>, RequestError> {
         let options = Options { is_stream: true, ..self.options };
         Replies::open(Attempts::new(self.node, self.body, options)?, self.decode).await
+    }
+}
+
+impl<R> Clone for Calling<R> {
+    fn clone(&self) -> Self {
+        let Self { node, body, options, decode } = self;
+        Self { node: node.clone(), body: body.clone(), options: options.clone(), decode: *decode }
+    }
+}
+
+/// The tower service that sends a [`Calling`], of any node and subject. Put the caller's layers
+/// around it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CallService;
+
+impl<R> tower_service::Service<Calling<R>> for CallService {
+    type Response = R;
+    type Error = RequestError;
+    type Future = Called<R>;
+
+    fn poll_ready(&mut self, _: &mut TaskContext<'_>) -> Poll<Result<(), RequestError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, call: Calling<R>) -> Called<R> {
+        call.into_future()
     }
 }
 

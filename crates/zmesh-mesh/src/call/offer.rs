@@ -131,7 +131,7 @@ impl Mesh {
         handler: F,
     ) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P, Sender<R>) -> Fut + Send + Sync + 'static,
+        F: FnOnce(Peer, P, Sender<R>) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
         R: Serialize + 'static,
@@ -160,7 +160,7 @@ impl On<'_> {
     /// [`RegisterError`]: nothing was registered.
     pub fn stream<P, R, E, F, Fut>(self, handler: F) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P, Sender<R>) -> Fut + Send + Sync + 'static,
+        F: FnOnce(Peer, P, Sender<R>) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
         R: Serialize + 'static,
@@ -169,8 +169,8 @@ impl On<'_> {
         let max = self.node().payload_bytes_max();
         self.addressed(addressed(move |call| {
             stream_sender::run(call.peer.clone(), max, |replies| {
-                let handling =
-                    decode_request(&call).map(|request| handler(call.peer, request, replies));
+                let handling = decode_request(&call)
+                    .map(|request| handler.clone()(call.peer, request, replies));
                 async move { handling?.await.map_err(Into::into) }
             })
         }))

@@ -31,7 +31,7 @@ use crate::shared::InFlight;
 use crate::trace::Span;
 
 /// What the caller has chosen.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Options {
     pub(super) subject: SmolStr,
     pub(super) timeout: Option<Duration>,

@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
-use zmesh_base::{RequestId, Time};
+use zmesh_base::{RequestId, SmallSet, Time};
 use zmesh_protocol::access::{self, Policy};
 use zmesh_protocol::pattern::Verb;
 use zmesh_protocol::payload::Format;
@@ -46,6 +46,9 @@ use crate::rights::permissions::cache::{CacheSlot, CheckCache};
 use crate::shared::{Shared, Ticket};
 use crate::trace::Span;
 
+/// For how many subjects a tick without a handler is logged.
+const UNHANDLED_SUBJECTS_MAX: usize = 256;
+
 /// Routes incoming messages to handlers and collects their outcomes.
 pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
@@ -65,6 +68,8 @@ pub(crate) struct Dispatcher {
     looked_up: Option<LookUp>,
     /// Reused for the handlers that differ from those.
     fresh: Vec<Found>,
+    /// The subjects of the ticks without a handler that were logged.
+    unhandled: SmallSet<Box<str>>,
 }
 
 /// A look-up of handlers, and the highest role that one of them needs.
@@ -98,6 +103,7 @@ impl Dispatcher {
             found: Vec::new(),
             looked_up: None,
             fresh: Vec::new(),
+            unhandled: SmallSet::new(),
         }
     }
 
@@ -289,6 +295,13 @@ impl Dispatcher {
     #[cold]
     fn unhandled(&mut self, delivery: &Inbound) {
         if delivery.request == RequestId::NONE {
+            let Inbound { peer, subject, .. } = delivery;
+            if !subject.is_system()
+                && self.unhandled.len() < UNHANDLED_SUBJECTS_MAX
+                && self.unhandled.insert(subject.as_str().into())
+            {
+                tracing::warn!(%subject, %peer, "dropped a tick that has no handler; further ones are only counted");
+            }
             return self.shared.with(|core, _| core.counters_mut().unhandled_ticks += 1);
         }
         let message = format!("no handler for {}", delivery.subject);

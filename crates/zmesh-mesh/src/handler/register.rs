@@ -7,16 +7,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tower_layer::Layer;
+use tower_service::Service;
 use zmesh_base::internals;
 use zmesh_base::limit::HANDLER_REQUESTS;
 use zmesh_protocol::access::{self, Denied};
 use zmesh_protocol::pattern::{InvalidPattern, Pattern, Verb};
+use zmesh_protocol::payload::Format;
 use zmesh_transport::keys::Role;
 
 use super::matching::AlreadyRegistered;
+use super::middleware::{self, HandlerService};
 use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
 use super::shortcut::Shortcut;
+use super::tick_outcome::TickOutcome;
 use crate::HandlerId;
 use crate::call::served::{Entry, ServerTerms};
 use crate::error::HandlerError;
@@ -33,6 +38,9 @@ impl Mesh {
     /// `Builder::queue` is refused with `BUSY`, and an expired
     /// request is not handled. Use [`on`](Self::on) for other limits, other ordering, or handlers
     /// of raw bytes.
+    ///
+    /// The handler is any async function or closure that returns a `Result` with any error. It is cloned
+    /// for each message, so let it capture its state in an `Arc`.
     ///
     /// On a multi-thread runtime, a handler may compute or call `block_in_place` without stalling
     /// the node or other handlers. On a current-thread runtime, that blocks the whole node.
@@ -62,7 +70,7 @@ impl Mesh {
         handler: F,
     ) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
+        F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<R, E>> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
         R: Serialize + Send + 'static,
@@ -91,7 +99,7 @@ impl Mesh {
         handler: F,
     ) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
+        F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<R, E>> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
         R: Serialize + Send + 'static,
@@ -113,8 +121,8 @@ impl Mesh {
     /// The same as for [`on_request`](Self::on_request).
     pub fn on_tick<P, F, Fut>(&self, pattern: &str, handler: F) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
+        F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output: TickOutcome> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
     {
         self.on(pattern).tick(handler)
@@ -162,6 +170,23 @@ impl Mesh {
         let added: Arc<dyn Middleware> = Arc::new(middleware);
         registry.revision += 1;
         registry.middleware = registry.middleware.iter().cloned().chain([added]).collect();
+    }
+
+    /// Like [`wrap`](Self::wrap), with a tower layer, and only for the subjects that match `pattern`.
+    /// They share the layer's limits.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidPattern`]: nothing was added.
+    pub fn layer<L>(&self, pattern: &str, layer: L) -> Result<(), InvalidPattern>
+    where
+        L: Layer<HandlerService>,
+        L::Service:
+            Service<Call, Response = (Format, Bytes), Error: Into<HandlerError>, Future: Send>,
+        L::Service: Send + 'static,
+    {
+        self.wrap(middleware::of_service(Pattern::new(pattern)?, layer.layer(HandlerService)));
+        Ok(())
     }
 }
 
@@ -261,7 +286,7 @@ impl On<'_> {
     /// [`RegisterError`]: nothing was registered.
     pub fn request<P, R, E, F, Fut>(self, handler: F) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
+        F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<R, E>> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
         R: Serialize + Send + 'static,
@@ -277,8 +302,8 @@ impl On<'_> {
     /// [`RegisterError`]: nothing was registered.
     pub fn tick<P, F, Fut>(self, handler: F) -> Result<HandlerId, RegisterError>
     where
-        F: Fn(Peer, P) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
+        F: FnOnce(Peer, P) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output: TickOutcome> + Send + 'static,
         P: DeserializeOwned + Send + 'static,
     {
         self.register(Verb::Tick, handler::typed_tick(handler))

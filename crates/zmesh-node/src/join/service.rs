@@ -62,7 +62,7 @@ async fn admit(call: Call, log_groups: u16) -> Result<Bytes, HandlerError> {
         let _is_applied = tokio::time::timeout(timeout, applied).await;
     }
     let admission = Admission { name, role, log_groups, members: super::members(&node) };
-    payload::encode(&admission).map(Bytes::from).map_err(|error| HandlerError::caused(&error))
+    payload::encode(&admission).map(Bytes::from).map_err(HandlerError::from)
 }
 
 /// Chooses the identity of an applicant, and checks it against the entries of the effective

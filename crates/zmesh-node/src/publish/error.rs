@@ -7,12 +7,11 @@ use std::time::Duration;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, NodeId};
 use zmesh_client::log;
-use zmesh_mesh::{HandlerError, InvalidMessage, RequestError, TickError};
+use zmesh_mesh::{InvalidMessage, RequestError, TickError};
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::pattern::InvalidPattern;
 
 use super::publisher::SUBSCRIPTIONS_MAX;
-use zmesh_mesh::internals::*;
 
 /// Why a message was not published. [`effect`](Self::effect) reports whether a subscriber may have
 /// received it.
@@ -63,12 +62,6 @@ impl PublishError {
             Self::Stopped => Effect::Unknown,
             Self::Via(error) => error.effect(),
         }
-    }
-}
-
-impl From<PublishError> for HandlerError {
-    fn from(error: PublishError) -> Self {
-        Self::caused(&error)
     }
 }
 
@@ -140,12 +133,6 @@ pub enum SubscribeError {
     /// This node's copy of the access policy has no rule that covers the whole pattern.
     #[error(transparent)]
     Denied(#[from] Denied),
-}
-
-impl From<SubscribeError> for HandlerError {
-    fn from(error: SubscribeError) -> Self {
-        Self::caused(&error)
-    }
 }
 
 impl SubscribeError {

@@ -131,6 +131,7 @@ impl Status {
             build,
             replica,
             log,
+            machines: BTreeMap::new(),
             peers: node.peers.into_iter().map(Peer::from).collect(),
             in_flight: node.in_flight,
             received: node.counters.received,

@@ -23,7 +23,7 @@ use zmesh_transport::keys;
 use super::answer::{ANSWERS_MAX, encode};
 use super::{
     Build, FailingTask, Follower, Overview, ReplicaStatus, ResourceStatus, Running, SUBJECT,
-    Status, StoreStatus,
+    Service, Status, StoreStatus,
 };
 use crate::Node;
 
@@ -71,7 +71,8 @@ impl Overview {
         build: Build,
     ) -> Self {
         let mut overview = Self::new(node, Status::of(node, replica, log, build).await);
-        for replica in replica.into_iter().chain(log) {
+        let machines = Vec::from_iter(own_machines(node).map(|(_, replica)| replica));
+        for replica in replica.into_iter().chain(log).chain(&machines) {
             let [commits, syncs, _] = replica.durations();
             let (service, failures) = replica.task_failures();
             overview.failing_tasks.extend(failures.iter().map(|failure| FailingTask {
@@ -118,6 +119,13 @@ impl Overview {
             resources.store_excess_bytes = store.bytes.saturating_sub(plan.store);
         }
     }
+}
+
+/// The replicas of a node other than those of the store and the log.
+fn own_machines(
+    node: &Node,
+) -> impl Iterator<Item = (&'static str, zmesh_member::Replica)> + use<> {
+    zmesh_member::replicas_of(node).into_iter().filter(|(name, _)| Service::named(name).is_none())
 }
 
 /// The members of the store, with the addresses of those that are up.
@@ -193,7 +201,11 @@ impl Status {
         for group in log {
             groups.push(group.status().await.into());
         }
-        Self::new(node.status(), replica, groups, build)
+        let mut status = Self::new(node.status(), replica, groups, build);
+        for (name, replica) in own_machines(node) {
+            status.machines.insert(name.to_owned(), replica.status().await.into());
+        }
+        status
     }
 }
 

@@ -157,8 +157,7 @@ impl Numbers {
     }
 
     fn replicas(&self, text: &mut MetricsText) {
-        let replicas =
-            Vec::from_iter(self.status.replicas().map(|(service, it)| (service.name(), it)));
+        let replicas = Vec::from_iter(self.status.services());
         if replicas.is_empty() {
             return;
         }
@@ -209,7 +208,7 @@ impl Numbers {
         }
         let help = "Whether the replica's disk or thread has been blocked for seconds.";
         let mut metric = text.gauge("zmesh_replica_stalled", help);
-        for name in self.status.replicas().map(|(service, _)| service.name()) {
+        for (name, _) in self.status.services() {
             metric.with(&[("service", name)], stalled.iter().any(|it| it == name));
         }
     }

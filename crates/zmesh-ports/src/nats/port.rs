@@ -104,7 +104,7 @@ impl Nats {
     async fn accept(&self, Connection { stream, caller, stop }: Connection<'_>) -> io::Result<()> {
         let offers_tls = self.shared.info.offers_tls;
         let mut transport = ClientTransport::Tcp;
-        if stream.is_at_second_address {
+        if stream.endpoint > 0 {
             transport = ClientTransport::WebSocket;
             if !offers_tls || stream.asks_for_tls(&stop).await? {
                 stream.start_tls(&stop).await?;

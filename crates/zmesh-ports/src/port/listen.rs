@@ -1,11 +1,13 @@
-//! Shell: Accepts the connections of a [`Port`], and closes them.
+//! Shell: Accepts or dials the connections of a [`Port`], and closes them.
 //!
 //! Each port has its own thread, so client load never delays the node's heartbeats.
 
+use std::future::poll_fn;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -14,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::future::boxed;
 use zmesh_mesh::internals::*;
 use zmesh_node::__private::report_certificate;
@@ -40,6 +43,26 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(20);
 /// The delay after `accept` fails.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The delay before an address is dialed again, and the time limit of one attempt.
+const REDIALS: ExponentialBackoff = ExponentialBackoff::from_millis(50, 1_000);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A program that restarts is back sooner.
+const DIALS_BEFORE_WARNING: u32 = 8;
+
+/// Where the connections of a port come from.
+pub(crate) enum Endpoint {
+    /// One connection to this `host:port`, which is dialed again when it ends.
+    Dial(String),
+    Listen(TcpListener),
+}
+
+/// What serves the connections of a port.
+struct Serving<P> {
+    port: Arc<P>,
+    gate: Arc<Gate>,
+    certificate: Option<Arc<Certificate>>,
+    stop: watch::Receiver<()>,
+}
 
 /// A running port of any protocol. Dropping it stops the port.
 #[derive(Debug)]
@@ -84,6 +107,18 @@ impl Listening {
         second: Option<TcpListener>,
         security: &Security,
     ) -> Result<Self, ListenError> {
+        let listeners = std::iter::once(bind(address).map_err(ListenError::Bind)?).chain(second);
+        Self::start_on(port, node, listeners.map(Endpoint::Listen).collect(), security)
+    }
+
+    /// Like [`start_with`](Self::start_with), for any endpoints. A port that only dials has the
+    /// unspecified address.
+    pub(crate) fn start_on<P: Port>(
+        port: impl FnOnce(SocketAddr, Caller) -> P,
+        node: &Node,
+        endpoints: Vec<Endpoint>,
+        security: &Security,
+    ) -> Result<Self, ListenError> {
         let certificate = Certificate::open(security, P::TLS_PROTOCOLS);
         let certificate = certificate.map_err(ListenError::Certificate)?.map(Arc::new);
         certificate.iter().for_each(|it| report_certificate(node, P::NAME, &it.expiry));
@@ -91,9 +126,12 @@ impl Listening {
             Tokens::open(&path, node.clock()).map_err(|error| ListenError::Tokens(path, error))
         });
         let issuer = Issuer::new(node, P::NAME, tokens.transpose()?, security.needs_token());
-        let listener = bind(address).map_err(ListenError::Bind)?;
-        let address = listener.local_addr().map_err(ListenError::Bind)?;
-        let second_address = second.as_ref().and_then(|it| it.local_addr().ok());
+        let mut addresses = endpoints.iter().filter_map(|endpoint| match endpoint {
+            Endpoint::Dial(_) => None,
+            Endpoint::Listen(listener) => listener.local_addr().ok(),
+        });
+        let address = addresses.next().unwrap_or_else(|| SocketAddr::from(([0_u8; 4], 0)));
+        let second_address = addresses.next();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ListenError::Start)?;
         let traffic = Traffic::new(P::NAME);
@@ -109,13 +147,10 @@ impl Listening {
             if let Some(certificate) = &certificate {
                 runtime.spawn(boxed(Arc::clone(certificate).follow(P::NAME)));
             }
-            runtime.block_on(async {
-                let listeners = std::iter::once(listener).chain(second);
-                match listeners.map(tokio::net::TcpListener::from_std).collect() {
-                    Ok(listeners) => accept(listeners, port, gate, certificate, stopping).await,
-                    Err(error) => tracing::error!(%error, port = P::NAME, "cannot start listening"),
-                }
-            });
+            let serving = Arc::new(Serving { port, gate, certificate, stop: stopping });
+            if let Err(error) = runtime.block_on(serving.run(endpoints)) {
+                tracing::error!(%error, port = P::NAME, "cannot start listening");
+            }
             drop(runtime);
             // The receiver may have been dropped.
             let _ = ended.send(());
@@ -160,49 +195,101 @@ pub(crate) fn bind(address: &Address) -> io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Accepts connections until the sender of `stop` is dropped.
-async fn accept<P: Port>(
-    listeners: Vec<tokio::net::TcpListener>,
-    port: Arc<P>,
-    gate: Arc<Gate>,
-    certificate: Option<Arc<Certificate>>,
-    mut stop: watch::Receiver<()>,
-) {
-    let mut connections = JoinSet::new();
-    loop {
-        let second = async { Some(listeners.get(1)?.accept().await) };
-        let (accepted, is_second) = tokio::select! {
-            _ = stop.changed() => break,
-            accepted = listeners[0].accept() => (accepted, false),
-            Some(accepted) = second => (accepted, true),
-            Some(_) = connections.join_next() => continue,
-        };
-        match accepted {
-            Ok((stream, address)) => {
-                tune(&stream);
-                let mut stream = ClientStream::new(stream, address, certificate.clone());
-                stream.is_at_second_address = is_second;
-                let (caller, evicted) = gate.enter();
-                connections.spawn(boxed(serve(
-                    Arc::clone(&port),
-                    stream,
-                    caller,
-                    evicted,
-                    stop.clone(),
-                )));
-            }
-            Err(error) if lacks_descriptors(&error) && gate.evict() => {}
-            Err(error) => {
-                tracing::warn!(%error, port = P::NAME, "cannot accept a connection");
-                sleep(RETRY_DELAY).await;
+impl<P: Port> Serving<P> {
+    /// Serves connections until the sender of `stop` is dropped.
+    async fn run(self: Arc<Self>, endpoints: Vec<Endpoint>) -> io::Result<()> {
+        let mut stop = self.stop.clone();
+        let mut connections = JoinSet::new();
+        let mut listeners = Vec::new();
+        for (number, endpoint) in endpoints.into_iter().enumerate() {
+            match endpoint {
+                Endpoint::Dial(address) => {
+                    connections.spawn(boxed(Arc::clone(&self).dial(address, number)));
+                }
+                Endpoint::Listen(listener) => {
+                    listeners.push((number, tokio::net::TcpListener::from_std(listener)?));
+                }
             }
         }
-        // Otherwise a flood could evict a connection before its first request is read.
-        yield_now().await;
+        loop {
+            let accepting = poll_fn(|cx| {
+                let mut polls = listeners
+                    .iter()
+                    .map(|(number, it)| it.poll_accept(cx).map_ok(|it| (*number, it)));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            let accepted = tokio::select! {
+                _ = stop.changed() => break,
+                accepted = accepting => accepted,
+                Some(_) = connections.join_next() => continue,
+            };
+            match accepted {
+                Ok((number, (stream, address))) => {
+                    connections.spawn(boxed(self.admit(stream, address, number)));
+                    listeners.rotate_left(1);
+                }
+                Err(error) if lacks_descriptors(&error) && self.gate.evict() => {}
+                Err(error) => {
+                    tracing::warn!(%error, port = P::NAME, "cannot accept a connection");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+            // Otherwise a flood could evict a connection before its first request is read.
+            yield_now().await;
+        }
+        drop(listeners);
+        let all = async { while connections.join_next().await.is_some() {} };
+        let _late = timeout(CLOSE_TIMEOUT, all).await;
+        Ok(())
     }
-    drop(listeners);
-    let all = async { while connections.join_next().await.is_some() {} };
-    let _late = timeout(CLOSE_TIMEOUT, all).await;
+
+    /// Gives a connection its slot, and returns the future that serves it.
+    fn admit(
+        &self,
+        stream: TcpStream,
+        address: SocketAddr,
+        endpoint: usize,
+    ) -> impl Future<Output = ()> + Send + use<P> {
+        tune(&stream);
+        let mut stream = ClientStream::new(stream, address, self.certificate.clone());
+        stream.endpoint = endpoint;
+        let (caller, evicted) = self.gate.enter();
+        serve(Arc::clone(&self.port), stream, caller, evicted, self.stop.clone())
+    }
+
+    /// Keeps one connection to `address` until the port stops.
+    async fn dial(self: Arc<Self>, address: String, endpoint: usize) {
+        let mut stop = self.stop.clone();
+        let mut failures = 0;
+        loop {
+            let dialing = async {
+                sleep(REDIALS.delay(failures, 0.0)).await;
+                let stream = timeout(DIAL_TIMEOUT, TcpStream::connect(&address)).await??;
+                // The system may give a connection the very port that it dials.
+                if stream.peer_addr()? == stream.local_addr()? {
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
+                io::Result::Ok((stream.peer_addr()?, stream))
+            };
+            let dialed = tokio::select! {
+                biased;
+                _ = stop.changed() => return,
+                dialed = dialing => dialed,
+            };
+            match dialed {
+                Ok((peer, stream)) => {
+                    failures = 0;
+                    self.admit(stream, peer, endpoint).await;
+                }
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    if failures == DIALS_BEFORE_WARNING {
+                        tracing::warn!(address, %error, port = P::NAME, "cannot connect; retrying");
+                    }
+                }
+            }
+        }
+    }
 }
 
 fn lacks_descriptors(error: &io::Error) -> bool {

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -27,8 +28,8 @@ pub(crate) struct ClientStream {
     layer: Layer,
     certificate: Option<Arc<Certificate>>,
     address: SocketAddr,
-    /// Whether the client has connected to the port's second address.
-    pub(crate) is_at_second_address: bool,
+    /// The number of the port's [endpoint](super::listen::Endpoint) that has the connection.
+    pub(crate) endpoint: usize,
 }
 
 /// A protocol that carries a byte stream over another.
@@ -49,7 +50,7 @@ impl ClientStream {
         certificate: Option<Arc<Certificate>>,
     ) -> Self {
         let layer = Layer::Plain(WriteTimeout::new(stream, PORT_WRITE_TIMEOUT));
-        Self { layer, certificate, address, is_at_second_address: false }
+        Self { layer, certificate, address, endpoint: 0 }
     }
 
     /// From now on, reads and writes through a framing of the present stream.
@@ -80,6 +81,13 @@ impl ClientStream {
         Ok(first == [HANDSHAKE_RECORD])
     }
 
+    /// Lets writes to a plaintext stream wait for as long as the client does not read.
+    pub(crate) fn wait_for_reader(&mut self) {
+        if let Layer::Plain(plain) = &mut self.layer {
+            plain.limit = Duration::MAX;
+        }
+    }
+
     /// Returns the client's address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
@@ -97,7 +105,7 @@ impl ClientStream {
     /// Returns the socket, if the client expects the port's own protocol in plaintext, and no write is waiting for it.
     pub(super) fn into_plain(self) -> Option<TcpStream> {
         match self.layer {
-            Layer::Plain(plain) if self.certificate.is_none() && !self.is_at_second_address => {
+            Layer::Plain(plain) if self.certificate.is_none() && self.endpoint == 0 => {
                 plain.into_unblocked()
             }
             Layer::Closed | Layer::Framed(_) | Layer::Plain(_) | Layer::Tls(_) => None,

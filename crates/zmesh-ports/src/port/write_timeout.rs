@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 #[derive(Debug)]
 pub(crate) struct WriteTimeout<S> {
     stream: S,
-    limit: Duration,
+    pub(super) limit: Duration,
     /// The timer that runs while writes are blocked.
     waiting: Option<Pin<Box<Sleep>>>,
 }

@@ -6,7 +6,6 @@ use bytes::{Bytes, BytesMut};
 use zmesh_base::limit::ZEROMQ_MESSAGE_BYTES;
 
 use crate::error::{Effect, ErrorCode};
-use crate::keys::KeyPair;
 use crate::memory::SMALL_BYTES_MAX;
 use crate::port::charge::FREE_BYTES;
 use crate::port::problem::Problem;
@@ -41,9 +40,8 @@ pub(super) enum ZmtpInput {
 }
 
 impl Decoder {
-    pub(super) fn new(keys: Option<KeyPair>) -> Result<Self, Problem> {
-        let codec = Codec::server(keys, ZEROMQ_MESSAGE_BYTES)?;
-        Ok(Self { codec, frames: Vec::new(), size: 0, has_heartbeats: false })
+    pub(super) fn new(codec: Codec) -> Self {
+        Self { codec, frames: Vec::new(), size: 0, has_heartbeats: false }
     }
 
     /// Consumes complete frames from `input`. After an error, the connection must be closed.

@@ -10,6 +10,7 @@ use super::decoder::{Decoder, ZmtpInput, size};
 use super::prefixes::pattern;
 use super::request::{Request, envelope_frames, error_frames, publication};
 use super::role::SocketRole;
+use crate::transport::zmtp::Codec;
 
 /// Decodes an unencrypted connection, and parses each message for every role. The first byte
 /// selects how the input is split.
@@ -48,7 +49,8 @@ pub fn fuzz(data: &[u8]) {
 
 /// Returns what `data` contains before its first error.
 fn decode(data: &[u8], chunk: usize) -> Vec<ZmtpInput> {
-    let mut decoder = Decoder::new(None).expect("only CURVE can fail");
+    let codec = Codec::server(None, ZEROMQ_MESSAGE_BYTES);
+    let mut decoder = Decoder::new(codec.expect("only CURVE can fail"));
     let mut input = BytesMut::new();
     let mut all = Vec::new();
     for chunk in data.chunks(chunk) {

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use zmesh_base::limit::{ZEROMQ_PAGE_BYTES, ZEROMQ_PAGE_ITEMS};
 use zmesh_protocol::payload::Format;
 
+use super::multipart::Multipart;
 use super::request::Request;
 use super::shared::Shared;
 use crate::call::Calling;
@@ -30,7 +31,7 @@ pub(super) async fn run(shared: &Shared, request: Request<'_>) -> Result<Reply, 
         Request::Call { subject, payload, timeout } => {
             let call = node.call_raw(subject, Format::Raw, payload);
             let reply = timeout.into_iter().fold(call, Calling::timeout).await?;
-            return Ok((reply.format, vec![reply.payload]));
+            return Ok((reply.format, Multipart::split(reply.payload, &reply.headers).body));
         }
         Request::Delete { key } => vec![number(kv.clear(key).await?.revision)],
         Request::Get { key } => {

@@ -1,19 +1,21 @@
 //! Shell: The messages of one connection, within the memory budget.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::{sleep_until, timeout_at};
 use zmesh_base::limit::PORT_REQUEST_TIMEOUT;
+use zmesh_protocol::payload::Format;
 
 use super::decoder::{Decoder, ZmtpInput};
 use crate::error::{Effect, ErrorCode};
-use crate::keys::KeyPair;
 use crate::memory::Priority;
 use crate::port::ClientStream;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
+use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::time::Time;
@@ -42,16 +44,12 @@ pub(super) struct ZmqPeer<'a> {
 }
 
 impl<'a> ZmqPeer<'a> {
-    pub(super) fn new(
-        stream: &'a mut ClientStream,
-        caller: &'a Caller,
-        keys: Option<KeyPair>,
-    ) -> Result<Self, Problem> {
+    pub(super) fn new(stream: &'a mut ClientStream, caller: &'a Caller, codec: Codec) -> Self {
         let address = stream.address().to_string();
         let socket = Socket::new(stream, caller);
-        let decoder = Decoder::new(keys)?;
+        let decoder = Decoder::new(codec);
         let (retained, charge, deadline) = Default::default();
-        Ok(Self { caller, address, socket, decoder, retained, charge, deadline, next_pong: None })
+        Self { caller, address, socket, decoder, retained, charge, deadline, next_pong: None }
     }
 
     /// Runs the handshake up to the port's READY.
@@ -63,7 +61,7 @@ impl<'a> ZmqPeer<'a> {
             // libzmq may disconnect as soon as it has read the port's mechanism.
             Err(Ended::Gone) if !self.socket.input().is_empty() => {
                 let message = "the socket left during the handshake: it must use CURVE exactly if \
-                               the node has keys";
+                               the node does";
                 Err(Problem::new(ErrorCode::Refused, Effect::None, message).into())
             }
             Err(ended) => Err(ended),
@@ -103,9 +101,19 @@ impl<'a> ZmqPeer<'a> {
         }
     }
 
-    /// Returns whether the socket has sent a ping.
-    pub(super) fn has_heartbeats(&self) -> bool {
-        self.decoder.has_heartbeats
+    /// Reads nothing until `work` is done, which is the backpressure of a socket that expects no
+    /// replies. One with heartbeats gets pongs meanwhile, or it would disconnect in the middle of a
+    /// message. No other does: if it has closed, its system would answer with a reset, and discard
+    /// what it has not sent.
+    pub(super) async fn hold_back<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        let has_heartbeats = self.decoder.has_heartbeats;
+        tokio::select! {
+            biased;
+            done = &mut work => done,
+            // What has arrived is still passed on, and reading then finds the end.
+            Err(_ended) = self.send_pongs(), if has_heartbeats => work.await,
+        }
     }
 
     /// Sends what is buffered. Cancel safe.
@@ -131,6 +139,18 @@ impl<'a> ZmqPeer<'a> {
                 out.share(body);
             }
         })
+    }
+
+    /// Like [`put`](Self::put), for the frames `head` and a `body` whose values are sent as JSON.
+    pub(super) fn put_converted(
+        &mut self,
+        head: &[Bytes],
+        format: Format,
+        body: Vec<Bytes>,
+    ) -> Result<(), Problem> {
+        let body = body.into_iter().map(|frame| for_client(self.caller, format, frame));
+        let frames: Result<Vec<_>, _> = head.iter().cloned().map(Ok).chain(body).collect();
+        self.put(&frames?)
     }
 
     /// Buffers what `encode` writes.

@@ -12,8 +12,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
+use zmesh_mesh::internals::*;
+use zmesh_mesh::{Call, HandlerError};
+use zmesh_node::Node;
 use zmesh_protocol::payload::Format;
 
+use super::multipart::Multipart;
+use crate::call::{Answer, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};
 use crate::port::problem::Problem;
 use crate::time::{Clock, Time};
@@ -40,7 +45,7 @@ struct WaitingCalls {
 
 /// Adds calls to a [`PatternPool`], without keeping it alive.
 #[derive(Clone)]
-pub(super) struct Submitter {
+struct Submitter {
     queue: mpsc::Sender<QueuePlace>,
     /// The latest deadline of the calls that have given up since the queue was empty. Such a call
     /// returns through the offers of the pool's other workers, and must not wait again.
@@ -51,12 +56,12 @@ pub(super) struct Submitter {
 pub(super) struct PoolJob {
     pub(super) subject: Bytes,
     pub(super) format: Format,
-    pub(super) payload: Bytes,
+    pub(super) message: Multipart,
     pub(super) deadline: Time,
 }
 
 /// Receives the worker's reply.
-pub(super) type Reply = oneshot::Sender<Result<Bytes, Problem>>;
+pub(super) type Reply = oneshot::Sender<Result<Answer, Problem>>;
 
 /// A place in a queue. The caller owns the job, so one that has left holds no payload here.
 struct QueuePlace {
@@ -83,8 +88,21 @@ impl Pools {
 }
 
 impl PatternPool {
-    pub(super) fn submitter(&self) -> Submitter {
-        self.submitter.clone()
+    /// Offers a pattern for one worker of this pool. A call that has waited `wait_max` for a worker
+    /// goes elsewhere.
+    pub(super) fn offer(
+        &self,
+        node: &Node,
+        pattern: &str,
+        wait_max: Duration,
+    ) -> Result<Offer, Problem> {
+        let submitter = self.submitter.clone();
+        let clock = node.clock();
+        // Calls wait in the pool, where any worker can take them.
+        let options = OfferOptions::new().concurrent(ZEROMQ_WAITING_CALLS);
+        let offer = node
+            .offer(pattern, options, move |call| submitter.clone().handle(clock, call, wait_max));
+        offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))
     }
 
     /// Waits for the next call whose caller still waits. If the worker `may_be_busy` by then, returns
@@ -111,9 +129,32 @@ impl PatternPool {
 }
 
 impl Submitter {
+    /// Handles a call from the mesh. This runs on the node's runtime.
+    async fn handle(
+        self,
+        clock: Clock,
+        call: Call,
+        wait_max: Duration,
+    ) -> Result<Answer, HandlerError> {
+        let Call { peer: caller, format, payload, .. } = call;
+        let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
+        let time_left = caller.time_left().unwrap_or(Duration::MAX).min(wait_max.saturating_mul(2));
+        let message = Multipart::split(payload, caller.headers());
+        let job = PoolJob { subject, format, message, deadline: clock.now() + time_left };
+        tokio::select! {
+            biased;
+            replied = self.call(clock, job) => {
+                replied.map_err(|Problem { code, message, .. }| HandlerError::new(code, message))
+            }
+            () = caller.cancelled() => {
+                Err(HandlerError::new(ErrorCode::RequestTimeout, "the ZeroMQ worker has not replied"))
+            }
+        }
+    }
+
     /// Returns a worker's reply. The call waits for a worker for half of its remaining time, which
     /// leaves the other half for another node.
-    pub(super) async fn call(&self, clock: Clock, job: PoolJob) -> Result<Bytes, Problem> {
+    async fn call(&self, clock: Clock, job: PoolJob) -> Result<Answer, Problem> {
         let now = clock.now();
         let deadline = job.deadline;
         let busy = || Problem::busy("no ZeroMQ worker was free");

@@ -131,7 +131,7 @@ fn front(payload: &mut Bytes, size: usize) -> Option<Bytes> {
     (size <= payload.len()).then(|| payload.split_to(size))
 }
 
-fn from_hex(text: &str) -> Option<Bytes> {
+pub(super) fn from_hex(text: &str) -> Option<Bytes> {
     (0..text.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok())

@@ -1,10 +1,4 @@
 //! Shell: Publishes the messages of a PUB or PUSH socket, in order.
-//!
-//! Nothing is read while a publication waits for a subscriber: that is the socket's backpressure. A
-//! socket with heartbeats gets pongs meanwhile, or it would disconnect in the middle of a message. No
-//! other does: if it has closed, its system would answer with a reset, and discard what it has not sent.
-
-use std::pin::pin;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -34,14 +28,7 @@ pub(super) async fn serve(
         };
         let ZmtpInput::Message(frames) = decoded else { continue };
         let started = clock.now();
-        let mut publishing = pin!(publish(shared, &frames));
-        let has_heartbeats = peer.has_heartbeats();
-        let published = tokio::select! {
-            biased;
-            published = &mut publishing => published,
-            // What has arrived is still published, and reading then finds the end.
-            Err(_ended) = peer.send_pongs(), if has_heartbeats => publishing.await,
-        };
+        let published = peer.hold_back(publish(shared, &frames)).await;
         let took = clock.now().saturating_since(started);
         peer.caller.traffic().count("publish", outcome(&published), took);
         if let Err(problem) = published {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use zmesh_base::limit::ZEROMQ_WAIT;
 use zmesh_protocol::subject::Subject;
 
+use super::multipart;
 use crate::error::{Effect, ErrorCode};
 use crate::log::Start;
 use crate::port::problem::Problem;
@@ -114,8 +115,7 @@ pub(super) fn envelope_frames(frames: &[Bytes]) -> usize {
     if describe(frames) != CALL {
         return 0;
     }
-    let before_last = &frames[..frames.len().saturating_sub(1)];
-    before_last.iter().position(Bytes::is_empty).map_or(0, |delimiter| delimiter + 1)
+    multipart::envelope_frames(frames)
 }
 
 /// Returns the subject and the payload of a message to publish.

@@ -14,6 +14,8 @@ use zmesh_base::limit::{STOP_GRACE, STOP_WAIT_GRACE, ZEROMQ_MESSAGE_BYTES, ZEROM
 use zmesh_mesh::internals::*;
 
 use super::decoder::{ZmtpInput, size};
+use super::delivery;
+use super::multipart::{self, Multipart};
 use super::operations::{self, Reply};
 use super::peer::{BATCH_BYTES, ZmqPeer};
 use super::request::{OK, Request, describe, envelope_frames, error_frames};
@@ -21,7 +23,6 @@ use super::shared::{Shared, outcome};
 use crate::memory::{Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
 use crate::port::grace;
-use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::time::Time;
@@ -29,6 +30,8 @@ use crate::time::Time;
 /// The pending requests of one socket.
 struct Requester<'a> {
     shared: &'a Arc<Shared>,
+    /// The subject of all requests of a socket that names none. Such a socket knows no error frames.
+    subject: Option<Arc<str>>,
     stop: watch::Receiver<()>,
     running: JoinSet<(PendingReply, Result<ReadyReply, Problem>)>,
     /// The requests that wait for their turn; `None` while no ordered request runs.
@@ -46,6 +49,8 @@ struct PendingReply {
 
 /// A reply that waits for the connection.
 struct ReadyReply {
+    /// The frames before those of the reply.
+    head: Vec<Bytes>,
     reply: Reply,
     is_read: bool,
     memory: Option<Reservation>,
@@ -55,14 +60,18 @@ struct ReadyReply {
 pub(super) async fn serve(
     shared: &Arc<Shared>,
     peer: &mut ZmqPeer<'_>,
+    subject: Option<Arc<str>>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let mut requester =
-        Requester { shared, stop: stop.clone(), running: JoinSet::new(), ordered: None };
+        Requester { shared, subject, stop: stop.clone(), running: JoinSet::new(), ordered: None };
     // An error in the input. It ends the connection once the earlier requests are answered.
-    let mut broken = None;
+    let mut broken: Option<Problem> = None;
     loop {
         if let Some(problem) = broken.take_if(|_| requester.running.is_empty()) {
+            if requester.subject.is_some() {
+                return Err(problem.into());
+            }
             // The rest of the message is missing, so its last frame may be the delimiter.
             let frames = [peer.partial(), &[Bytes::new()]].concat();
             peer.put(&[&frames[..envelope_frames(&frames)], &error_frames(&problem)].concat())?;
@@ -97,7 +106,9 @@ pub(super) async fn serve(
 
 impl Requester<'_> {
     fn accept(&mut self, peer: &mut ZmqPeer<'_>, mut frames: Vec<Bytes>) {
-        let envelope = envelope_frames(&frames);
+        let is_bridged = self.subject.is_some();
+        let envelope =
+            if is_bridged { multipart::envelope_frames(&frames) } else { envelope_frames(&frames) };
         let size = size(&frames);
         let retained = peer.retain(size).map(|()| size);
         if retained.is_err() {
@@ -117,8 +128,9 @@ impl Requester<'_> {
     fn start(&mut self, pending: PendingReply) {
         let shared = Arc::clone(self.shared);
         let stop = self.stop.clone();
+        let subject = self.subject.clone();
         self.running.spawn(async move {
-            let answered = pending.run(&shared, &stop).await;
+            let answered = pending.run(&shared, subject.as_deref(), &stop).await;
             (pending, answered)
         });
     }
@@ -131,13 +143,20 @@ impl Requester<'_> {
         answered: Result<ReadyReply, Problem>,
     ) -> Result<(), Ended> {
         let (envelope, body) = pending.frames.split_at(pending.envelope);
-        let sent = answered.and_then(|answered| answered.put(peer, envelope));
-        if let Err(problem) = &sent {
-            // A small reply always fits into an empty buffer.
-            peer.flush().await?;
-            peer.put(&[envelope, &error_frames(problem)].concat())?;
+        let sent = answered.and_then(|answered| answered.put(peer));
+        match (&sent, &self.subject) {
+            (Ok(()), _) => {}
+            (Err(problem), Some(_)) => {
+                self.shared.warn(peer, "a request of a ZeroMQ socket gets no reply", problem);
+            }
+            (Err(problem), None) => {
+                // A small reply always fits into an empty buffer.
+                peer.flush().await?;
+                peer.put(&[envelope, &error_frames(problem)].concat())?;
+            }
         }
         let took = peer.caller.clock().now().saturating_since(pending.received);
+        let body = if self.subject.is_some() { &[] } else { body };
         peer.caller.traffic().count(describe(body).0, outcome(&sent), took);
         if pending.is_ordered() {
             match self.ordered.as_mut().and_then(VecDeque::pop_front) {
@@ -164,10 +183,20 @@ impl PendingReply {
     async fn run(
         &self,
         shared: &Shared,
+        subject: Option<&str>,
         stop: &watch::Receiver<()>,
     ) -> Result<ReadyReply, Problem> {
         self.retained.clone()?;
-        let request = Request::parse(&self.frames[self.envelope..])?;
+        let (envelope, body) = self.frames.split_at(self.envelope);
+        if let Some(subject) = subject {
+            let request = Multipart { envelope: envelope.to_vec(), body: body.to_vec() };
+            let reply = delivery::call(shared, subject, &request, stop).await?;
+            let Multipart { envelope: kept, body } =
+                Multipart::split(reply.payload, &reply.headers);
+            let head = if kept.is_empty() { kept } else { request.envelope };
+            return ReadyReply::new(shared, head, (reply.format, body), false);
+        }
+        let request = Request::parse(body)?;
         if stop.has_changed().is_err() {
             return Err(grace::refusal());
         }
@@ -180,23 +209,30 @@ impl PendingReply {
                 reply = operations::run(shared, request) => reply?,
                 problem = interrupted => return Err(problem),
             };
-            let memory = Some(size(&reply.1)).filter(|size| *size > FREE_BYTES);
-            let memory = memory.map(|size| shared.node.budget().try_reserve(size, Priority::Reply));
-            let memory = memory.transpose().map_err(|error| Problem::from(error).in_part())?;
-            Ok(ReadyReply { reply, is_read, memory })
+            ReadyReply::new(shared, [envelope, &[OK]].concat(), reply, is_read)
         };
         answered.await.map_err(|problem| if is_read { problem.of_read() } else { problem })
     }
 }
 
 impl ReadyReply {
-    fn put(self, peer: &mut ZmqPeer<'_>, envelope: &[Bytes]) -> Result<(), Problem> {
-        let Self { reply: (format, body), is_read, memory } = self;
+    fn new(
+        shared: &Shared,
+        head: Vec<Bytes>,
+        reply: Reply,
+        is_read: bool,
+    ) -> Result<Self, Problem> {
+        let memory = Some(size(&reply.1)).filter(|size| *size > FREE_BYTES);
+        let memory = memory.map(|size| shared.node.budget().try_reserve(size, Priority::Reply));
+        let memory = memory.transpose().map_err(|error| Problem::from(error).in_part())?;
+        Ok(Self { head, reply, is_read, memory })
+    }
+
+    fn put(self, peer: &mut ZmqPeer<'_>) -> Result<(), Problem> {
+        let Self { head, reply: (format, body), is_read, memory } = self;
         // The output buffer has its own reservation.
         drop(memory);
-        let body = body.into_iter().map(|frame| for_client(peer.caller, format, frame));
-        let frames = envelope.iter().cloned().chain([OK]).map(Ok).chain(body);
-        let sent = frames.collect::<Result<Vec<_>, _>>().and_then(|frames| peer.put(&frames));
+        let sent = peer.put_converted(&head, format, body);
         sent.map_err(|problem| if is_read { problem } else { problem.in_part() })
     }
 }

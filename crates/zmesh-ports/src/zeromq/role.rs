@@ -8,8 +8,8 @@ use crate::transport::zmtp::Metadata;
 /// routing id is sent again after every reconnect.
 const WORKER_ID: &[u8] = b"zmesh.worker";
 /// The reason for which other sockets are refused.
-pub(super) const UNSUPPORTED: &str =
-    "this socket type is not served: use REQ, DEALER, REP, ROUTER, SUB, XSUB, PUB, XPUB or PUSH";
+pub(super) const UNSUPPORTED: &str = "this socket type is not served: use REQ, DEALER, REP, ROUTER, SUB, XSUB, PUB, XPUB or PUSH, \
+     or give a PULL socket its subject with --zmq-bind";
 
 /// What a socket does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -14,7 +14,7 @@ use crate::error::Effect;
 use crate::kv::Kv;
 use crate::log::Log;
 use crate::port::problem::Problem;
-use crate::transport::refusal_log::LogLimit;
+use crate::transport::refusal_log::{LogLimit, RefusalLog};
 
 /// The minimum interval between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,12 +25,14 @@ pub(super) struct Shared {
     pub(super) kv: Kv,
     pub(super) log: Log,
     pub(super) pools: Arc<Pools>,
+    pub(super) refusals: Arc<Mutex<RefusalLog>>,
     warnings: Arc<Mutex<SmallMap<&'static str, LogLimit>>>,
 }
 
 impl Shared {
     pub(super) fn new(node: &Node, kv: Kv, log: Log) -> Self {
-        Self { node: node.clone(), kv, log, pools: Arc::default(), warnings: Arc::default() }
+        let (pools, refusals, warnings) = Default::default();
+        Self { node: node.clone(), kv, log, pools, refusals, warnings }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
@@ -39,6 +41,7 @@ impl Shared {
             kv: self.kv.on_behalf_of(identity.clone()),
             log: self.log.on_behalf_of(identity.clone()),
             pools: Arc::clone(&self.pools),
+            refusals: Arc::clone(&self.refusals),
             warnings: Arc::clone(&self.warnings),
         }
     }

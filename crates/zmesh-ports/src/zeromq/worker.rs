@@ -9,9 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep_until;
 use zmesh_base::SmallSet;
-use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
 use zmesh_mesh::internals::*;
-use zmesh_mesh::{Call, HandlerError};
 use zmesh_protocol::payload::Format;
 
 use super::assignments::{
@@ -20,12 +18,11 @@ use super::assignments::{
 };
 use super::decoder::ZmtpInput;
 use super::peer::ZmqPeer;
-use super::pools::{PatternPool, PoolJob, Reply, Submitter};
+use super::pools::{PatternPool, PoolJob, Reply};
 use super::shared::{Shared, outcome};
 use crate::access::Verb;
-use crate::call::{Answer, Offer, OfferOptions};
+use crate::call::{Answer, Offer};
 use crate::error::{Effect, ErrorCode};
-use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::time::{Clock, Time};
@@ -110,13 +107,14 @@ pub(super) async fn serve(
 impl ZmqWorker<'_> {
     fn send(&mut self, peer: &mut ZmqPeer<'_>, job: PoolJob, reply: Reply) {
         self.served.rotate_left(1);
-        let PoolJob { subject, format, payload, deadline } = job;
+        let PoolJob { subject, format, message, deadline } = job;
         let now = self.clock.now();
         let id = self
             .assignments
             .assign(deadline, SentCall { subject: subject.clone(), at: now, reply });
-        let payload = for_client(peer.caller, format, payload);
-        if let Err(problem) = payload.and_then(|it| peer.put(&request_frames(id, subject, it)))
+        let [id_frame, delimiter, subject, _] = request_frames(id, subject, Bytes::new());
+        if let Err(problem) =
+            peer.put_converted(&[id_frame, delimiter, subject], format, message.body)
             && let Some(AnsweredItem::Request(unsent)) = self.assignments.answer(now, id)
         {
             let _caller_left = unsent.reply.send(Err(problem));
@@ -134,7 +132,7 @@ impl ZmqWorker<'_> {
                     outcome(&result),
                     now.saturating_since(sent.at),
                 );
-                let _caller_left = sent.reply.send(result);
+                let _caller_left = sent.reply.send(result.map(|it| Answer::new(Format::Raw, it)));
                 Ok(())
             }
             Some(AnsweredItem::Question) if !self.is_stopping => {
@@ -173,13 +171,7 @@ impl ZmqWorker<'_> {
 
     fn offer(&self, pattern: &str) -> Result<ServedPattern, Problem> {
         let pool = self.shared.pools.join(pattern);
-        let clock = self.clock;
-        let submitter = pool.submitter();
-        // Calls wait in the pool, where any worker can take them.
-        let options = OfferOptions::new().concurrent(ZEROMQ_WAITING_CALLS);
-        let handler = move |call| handle(submitter.clone(), clock, call);
-        let offer = self.shared.node.offer(pattern, options, handler);
-        let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;
+        let offer = pool.offer(&self.shared.node, pattern, Duration::MAX)?;
         Ok(ServedPattern { pattern: pattern.to_owned(), _offer: offer, pool })
     }
 }
@@ -195,22 +187,4 @@ async fn take(
         polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
-}
-
-/// Handles a call from the mesh. This runs on the node's runtime.
-async fn handle(submitter: Submitter, clock: Clock, call: Call) -> Result<Answer, HandlerError> {
-    let Call { peer: caller, format, payload, .. } = call;
-    let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
-    let deadline = clock.now() + caller.time_left().unwrap_or(Duration::MAX);
-    let job = PoolJob { subject, format, payload, deadline };
-    tokio::select! {
-        biased;
-        replied = submitter.call(clock, job) => match replied {
-            Ok(payload) => Ok(Answer::new(Format::Raw, payload)),
-            Err(Problem { code, message, .. }) => Err(HandlerError::new(code, message)),
-        },
-        () = caller.cancelled() => {
-            Err(HandlerError::new(ErrorCode::RequestTimeout, "the ZeroMQ worker has not replied"))
-        }
-    }
 }

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::time::Sleep;
+use zmesh_libzmq as _;
 
 mod contexts;
 mod handshakes;

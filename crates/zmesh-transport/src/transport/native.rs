@@ -29,6 +29,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Sleep;
 use zmesh_base::limit::{INBOUND_CONNECTIONS, INBOUND_HANDSHAKES};
 
@@ -96,7 +97,8 @@ pub struct NativeTransport {
 }
 
 struct Listener {
-    acceptor: Acceptor,
+    /// `None` once the address has been [released](Transport::address_release).
+    acceptor: Arc<Mutex<Option<Acceptor>>>,
     address: Address,
     keys: Option<KeyPair>,
     waker: Waker,
@@ -167,7 +169,9 @@ impl NativeTransport {
 
     fn accept(&mut self) -> Step {
         let Some(listener) = &self.listener else { return Step::Idle };
-        let accepted = listener.acceptor.poll_accept(&mut Context::from_waker(&listener.waker));
+        let mut cx = Context::from_waker(&listener.waker);
+        let accepted =
+            listener.acceptor.lock().as_ref().map_or(Poll::Pending, |it| it.poll_accept(&mut cx));
         match accepted {
             Poll::Pending => return Step::Idle,
             Poll::Ready(Ok(stream)) => {
@@ -525,7 +529,7 @@ impl Transport for NativeTransport {
         let (acceptor, bound) = Acceptor::bind(address).map_err(refused)?;
         let bound = bound.with_key(self.keys.as_ref().map(KeyPair::public));
         self.listener = Some(Listener {
-            acceptor,
+            acceptor: Arc::new(Mutex::new(Some(acceptor))),
             address: bound.clone(),
             keys: self.keys.clone(),
             waker: self.queue.waker(Key::Accept).into(),
@@ -540,6 +544,11 @@ impl Transport for NativeTransport {
     fn unbind(&mut self) {
         self.listener = None;
         self.connections.retain(|_, connection| connection.owner != ConnectionOwner::Listener);
+    }
+
+    fn address_release(&self) -> Option<Box<dyn Fn() + Send + Sync>> {
+        let acceptor = Arc::downgrade(&self.listener.as_ref()?.acceptor);
+        Some(Box::new(move || drop(acceptor.upgrade().and_then(|it| it.lock().take()))))
     }
 
     fn dial(

@@ -160,6 +160,21 @@ impl Codec {
         Ok(Self::new(None, keys.map(CurveSession::server).transpose()?, frame_bytes_max))
     }
 
+    /// Creates the codec of a socket of this type that has dialed. It is encrypted if there are
+    /// `keys`: its own, and that of the server.
+    ///
+    /// # Errors
+    ///
+    /// As [`server`](Self::server).
+    pub fn client(
+        socket_type: &str,
+        keys: Option<(KeyPair, PublicKey)>,
+        frame_bytes_max: usize,
+    ) -> Result<Self, WireError> {
+        let curve = keys.map(|(ours, server)| CurveSession::client(ours, server)).transpose()?;
+        Ok(Self::new(Some(properties(socket_type, b"")), curve, frame_bytes_max))
+    }
+
     /// Creates the codec of a client with these [`properties`], or else of a server.
     pub(super) fn new(
         client: Option<Bytes>,

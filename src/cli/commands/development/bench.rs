@@ -170,7 +170,7 @@ pub(crate) struct Args {
     #[arg(long)]
     encrypt: bool,
     /// Transport of the clients and the local cluster.
-    #[arg(long, value_name = "KIND", value_enum, default_value_t)]
+    #[arg(long, env = "ZMESH_TRANSPORT", value_name = "KIND", value_enum, default_value_t)]
     transport: Kind,
     /// Directory for the local cluster's data and logs, kept afterwards
     /// [default: a temporary directory].
@@ -440,7 +440,7 @@ impl BenchTarget {
 
     /// Starts a client node.
     fn client(&self, transport: Kind) -> Result<Node, Failure> {
-        client::start_over(transport, &self.cluster, &self.addresses, &self.access)
+        client::start_over(Some(transport), &self.cluster, &self.addresses, &self.access)
     }
 
     /// Returns the leader of the store, or the first node that responds if there is no store.

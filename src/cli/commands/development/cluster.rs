@@ -82,7 +82,7 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "PRESET", default_value = "low-latency")]
     preset: Preset,
     /// Transport of a new cluster: native, or libzmq with its I/O thread [default: native].
-    #[arg(long, value_name = "KIND", value_enum)]
+    #[arg(long, env = "ZMESH_TRANSPORT", value_name = "KIND", value_enum)]
     transport: Option<Kind>,
     /// Time to wait for the nodes to become ready and elect a leader.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = period_above_zero)]

@@ -40,7 +40,7 @@ const RATE: u32 = 1_000;
 pub(crate) struct Args {
     /// Demonstrate two sites instead: a shop linked to a cloud, and what each can do during a
     /// partition.
-    #[arg(long, conflicts_with_all = ["seconds", "kills", "writers", "rate", "value_bytes", "transport"])]
+    #[arg(long, conflicts_with_all = ["seconds", "kills", "writers", "rate", "value_bytes"])]
     sites: bool,
     /// Number of nodes per site; an odd number of at least 3 survives the loss of its leader.
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
@@ -49,7 +49,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Transport: native, or libzmq with its I/O thread [default: native].
-    #[arg(long, value_name = "KIND", value_enum)]
+    #[arg(long, env = "ZMESH_TRANSPORT", value_name = "KIND", value_enum)]
     transport: Option<Kind>,
     /// Seconds of load before each kill, and again before the dead node is restarted.
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds)]

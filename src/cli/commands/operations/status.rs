@@ -25,6 +25,7 @@ use crate::cli::commands::data::kv::WHEN_FULL;
 use crate::cli::commands::data::log::unattended_remarks;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::Failure;
+use crate::cli::output::terminal::one_line;
 use crate::cli::output::{Output, TableRow};
 use crate::cli::{Connect, Context};
 
@@ -155,6 +156,7 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
         return Ok(());
     }
     print_groups(rows.iter().map(|row| &row.status), out)?;
+    print_machines(rows, out)?;
     let missing = |row| {
         let Row { status, unlinked, .. }: &Row = row;
         unlinked.iter().map(|unlinked| (&status.node, unlinked))
@@ -299,6 +301,19 @@ pub(crate) fn print_groups<'a>(
     out.table_or_json(&groups)
 }
 
+/// Prints a table of the programs' own state machines on these nodes, if they run any.
+fn print_machines(rows: &[Row], out: Output) -> Result<(), Failure> {
+    let machines = Vec::from_iter(rows.iter().flat_map(|Row { status, .. }| {
+        let row = |(service, replica)| MachineRow { node: &status.node, service, replica };
+        status.machines.iter().map(row)
+    }));
+    if machines.is_empty() {
+        return Ok(());
+    }
+    out.text("")?;
+    out.table_or_json(&machines)
+}
+
 /// Returns the conditions that need an operator's attention.
 fn remarks(status: &Status) -> Vec<String> {
     let node = &status.node;
@@ -309,6 +324,10 @@ fn remarks(status: &Status) -> Vec<String> {
         let own =
             replica_remarks(replica).into_iter().filter(|remark| !store_remarks.contains(remark));
         remarks.extend(own.map(|remark| format!("{node} (log group {group}){remark}")));
+    }
+    for (service, replica) in &status.machines {
+        let own = replica_remarks(replica).into_iter();
+        remarks.extend(own.map(|remark| format!("{node} ({}){remark}", one_line(service))));
     }
     let store_remarks = store_remarks.into_iter().map(|remark| format!("{node}{remark}"));
     remarks.splice(0..0, store_remarks);
@@ -464,6 +483,27 @@ impl TableRow for RaftGroupRow<'_> {
         let node = self.node.to_string();
         let group = self.group.to_string();
         vec![node, group, role, term, commit, applied, entries, in_sync, lag]
+    }
+}
+
+/// The table row for a program's own state machine on one node.
+#[derive(Debug, Serialize)]
+struct MachineRow<'a> {
+    node: &'a NodeId,
+    service: &'a String,
+    #[serde(flatten)]
+    replica: &'a ReplicaStatus,
+}
+
+impl TableRow for MachineRow<'_> {
+    const COLUMNS: &'static [&'static str] =
+        &["node", "service", "role", "term", "leader", "commit", "applied", "in sync", "lag"];
+
+    fn cells(&self) -> Vec<String> {
+        let ReplicaCells { role, term, leader, commit, applied, in_sync, lag } =
+            ReplicaCells::of_replica(Some(self.replica));
+        let service = one_line(self.service).to_string();
+        vec![self.node.to_string(), service, role, term, leader, commit, applied, in_sync, lag]
     }
 }
 

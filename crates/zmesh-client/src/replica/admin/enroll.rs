@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use zmesh_base::internals;
 use zmesh_mesh::internals::*;
-use zmesh_protocol::replica::labels::{ENROLLS_LABEL, cluster_label, raft_id_label, role_label};
+use zmesh_protocol::replica::labels::{cluster_label, raft_id_label, role_label};
 use zmesh_protocol::replica::operation::{MemberVerb, OperationKind};
 
 use super::Admin;
@@ -24,11 +24,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[internals]
 impl Admin {
-    /// Makes this node a voter of the service in the background, unless it is one. Its replica also
-    /// joins a cluster that the other initial members have formed without it, instead of stopping.
+    /// Makes this node a voter of the service in the background, unless it is one.
     #[internal]
     pub(crate) fn enroll(mut self) {
-        self.node.set_system_label(ENROLLS_LABEL, Some("1".to_owned()));
         self.node = self.node.weak();
         self.node.clone().spawn_task(async move { self.become_voter().await });
     }

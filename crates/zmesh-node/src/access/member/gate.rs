@@ -53,10 +53,9 @@ impl PolicyGate {
             return Ok(None);
         };
         let turn = Arc::clone(&self.turn).lock_owned().await;
-        let query = GetStoredPolicy {}.request().map_err(|it| HandlerError::caused(&it))?;
+        let query = GetStoredPolicy {}.request()?;
         let stored = store.read(query, timeout).await.map_err(failed)?.response;
-        let before: StoredPolicy = <GetStoredPolicy as Row>::Reply::decode(stored)
-            .map_err(|it| HandlerError::caused(&it))?;
+        let before: StoredPolicy = <GetStoredPolicy as Row>::Reply::decode(stored)?;
         let time = now(&self.node);
         let level = store.agreed_level();
         // The state machine gives the reason for a change that is not possible.

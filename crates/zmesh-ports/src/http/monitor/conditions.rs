@@ -130,7 +130,7 @@ pub(super) fn elections(facts: &Facts<'_>) -> Vec<Finding> {
 /// The replicas of a node share its disk, so they give one finding.
 pub(super) fn disk_full(facts: &Facts<'_>) -> Vec<Finding> {
     of_nodes(facts, |report, _| {
-        let mut running = report.status.replicas().filter_map(|(_, it)| it.running());
+        let mut running = report.status.services().filter_map(|(_, it)| it.running());
         running.any(|it| !it.has_room).then(String::new)
     })
 }

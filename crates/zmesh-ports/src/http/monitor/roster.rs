@@ -135,14 +135,14 @@ impl NodeRoster {
     }
 
     /// Each replica of those nodes, with the names of its node and its Raft group.
-    pub(super) fn replicas(&self) -> impl Iterator<Item = (&NodeId, &'static str, &ReplicaStatus)> {
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (&NodeId, &str, &ReplicaStatus)> {
         self.reports().flat_map(|Overview { status, .. }| {
-            status.replicas().map(|(service, replica)| (&status.node, service.name(), replica))
+            status.services().map(|(service, replica)| (&status.node, service, replica))
         })
     }
 
     /// Like [`replicas`](Self::replicas), but only those that are running.
-    pub(super) fn running(&self) -> impl Iterator<Item = (&NodeId, &'static str, &Running)> {
+    pub(super) fn running(&self) -> impl Iterator<Item = (&NodeId, &str, &Running)> {
         self.replicas().filter_map(|(node, service, it)| Some((node, service, it.running()?)))
     }
 
@@ -244,6 +244,7 @@ fn trimmed(mut report: Overview, node: &NodeId) -> Overview {
     report.remote.iter_mut().for_each(|it| it.labels.clear());
     report.status.drops.retain(|_, count| *count > 0);
     report.status.log.truncate(usize::from(crate::log::GROUPS_MAX));
+    report.status.machines = report.status.machines.into_iter().take(ROWS_MAX).collect();
     report.served.truncate(ROWS_MAX);
     report.unlinked.truncate(ROWS_MAX);
     report

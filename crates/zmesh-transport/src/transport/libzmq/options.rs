@@ -8,7 +8,7 @@
 //!
 //! - If the connection then fails, the timer of a ZMTP heartbeat writes to it (libzmq issue 4767). So
 //!   heartbeats stay off. The mesh's own pings and TCP keepalive detect a dead connection. A peer's
-//!   ping can do the same, which `vendor/zmq-sys/unity.sh` prevents.
+//!   ping can do the same, which `zmesh-libzmq/unity.sh` prevents.
 //! - If the queue outlives the connection, the next connection is told to resume reading although it
 //!   has never stopped (issue 3937). With `ZMQ_IMMEDIATE`, each connection has a queue of its own.
 

@@ -90,7 +90,8 @@ pub(crate) async fn unattended_remarks(log: &Log) -> Vec<String> {
     remarks.sort();
     remarks.splice(..0, queues.iter().flat_map(stop_remarks));
     remarks.extend(queues.iter().filter(|it| it.dead > 0).map(|it| {
-        let (queue, jobs) = (&it.queue, counted(it.dead, "dead job"));
+        let queue = &it.queue;
+        let jobs = counted(it.dead, "dead job");
         format!("{queue} has {jobs}; see `zmesh job list {queue} --state dead`")
     }));
     if remarks.len() > REMARKS_MAX {

@@ -3,11 +3,9 @@
 use zmesh_base::Effect;
 use zmesh_base::error::ErrorCode;
 use zmesh_commands::log::consumers::Refusal;
-use zmesh_mesh::HandlerError;
 
 use crate::log::Error;
 use crate::replica::ClientError;
-use zmesh_mesh::internals::*;
 
 /// Why a consumer group operation failed. [`Self::effect`] reports whether it may have taken
 /// effect.
@@ -96,11 +94,4 @@ impl GroupError {
 /// The error of a consumer whose node is shutting down.
 pub(super) const fn node_stopped(effect: Effect) -> GroupError {
     GroupError::Log(Error::Client(ClientError::Stopped { effect }))
-}
-
-/// Allows `?` in handlers.
-impl From<GroupError> for HandlerError {
-    fn from(error: GroupError) -> Self {
-        Self::caused(&error)
-    }
 }

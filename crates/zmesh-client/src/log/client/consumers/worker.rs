@@ -130,10 +130,10 @@ impl WorkerBuilder {
     /// As [`ConsumerBuilder::join`](super::consumer::ConsumerBuilder::join).
     pub async fn start<H, F>(self, handler: H) -> Result<Worker, GroupError>
     where
-        H: Fn(Job) -> F + Send + Sync + 'static,
+        H: FnOnce(Job) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<(), JobError>> + Send + 'static,
     {
-        self.start_with(Arc::new(move |job| Box::pin(handler(job)))).await
+        self.start_with(Arc::new(move |job| Box::pin(handler.clone()(job)))).await
     }
 
     pub(crate) async fn start_with(self, handler: JobHandler) -> Result<Worker, GroupError> {

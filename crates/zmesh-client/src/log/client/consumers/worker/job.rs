@@ -15,7 +15,7 @@ use crate::log::client::consumers::delivery::Delivery;
 use crate::log::client::consumers::error::GroupError;
 
 /// Why the handler of a [`Worker`](super::Worker) failed. `?` converts any error to it.
-pub type JobError = Box<dyn std::error::Error + Send + Sync>;
+pub type JobError = zmesh_mesh::BoxError;
 
 /// A record for the handler of a [`Worker`](super::Worker). It dereferences to its [`Delivery`].
 ///

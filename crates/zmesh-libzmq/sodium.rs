@@ -69,7 +69,7 @@ const DEFINES: &str = "
 const LEFT_OUT: &str = "aead_aegis128l aead_aegis256 generichash_blake2b pwhash_argon2";
 
 /// Builds `libsodium.a` in `out_dir`.
-pub fn build(out_dir: &Path) -> LibLocation {
+pub(crate) fn build(out_dir: &Path) -> LibLocation {
     let unpacked = Command::new("tar").arg("-xzf").arg(archive()).arg("-C").arg(out_dir).status();
     assert!(unpacked.is_ok_and(|status| status.success()), "`tar` cannot unpack libsodium");
     let root = out_dir.join("libsodium-stable");

@@ -75,7 +75,8 @@ fn compile_as_one_file(out_dir: &Path) {
     let target = env::var("TARGET").unwrap_or_default();
     let kind = if env::var("HOST").is_ok_and(|host| host == target) { "HOST" } else { "TARGET" };
     let first = format!("CXX_{target}");
-    let names = [first.clone(), first.replace(['-', '.'], "_"), format!("{kind}_CXX"), "CXX".into()];
+    let names =
+        [first.clone(), first.replace(['-', '.'], "_"), format!("{kind}_CXX"), "CXX".into()];
     let given = names.iter().find_map(env::var_os).filter(|it| !it.is_empty());
     let found = || cc::Build::new().cpp(true).get_compiler().path().into();
     env::set_var("UNITY_CXX", given.unwrap_or_else(found));

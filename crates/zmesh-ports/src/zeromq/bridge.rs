@@ -1,0 +1,159 @@
+//! Shell: Bridges for unchanged ZeroMQ programs, as a [`Port`].
+//!
+//! A program that knows nothing of zmesh cannot name a subject, so the operator gives each subject an
+//! address: one that the node binds, or one of a program that it dials. The messages of a REQ, DEALER
+//! or PUSH socket become calls, and a REP, ROUTER or PULL socket is a server.
+
+mod pusher;
+mod server;
+mod socket_type;
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use zmesh_base::limit::ZEROMQ_MESSAGE_BYTES;
+use zmesh_node::Node;
+
+use self::socket_type::UNSUPPORTED;
+pub use self::socket_type::ZmqSocketType;
+use super::peer::ZmqPeer;
+use super::shared::Shared;
+use super::{admission, requester};
+use crate::keys::KeyPair;
+use crate::kv::Kv;
+use crate::log::Log;
+use crate::port::listen::{Endpoint, bind, host_and_port};
+use crate::port::problem::Problem;
+use crate::port::socket::Ended;
+use crate::port::{Connection, PerIdentity, Port};
+use crate::transport::Address;
+use crate::transport::zmtp::{Codec, WireError};
+
+/// A ROUTER gets one request at a time from each connection, because a frame with an id would change
+/// what it receives.
+const ROUTER_CONNECTIONS: usize = 16;
+
+/// An address whose ZeroMQ sockets call or serve one subject.
+#[derive(Clone, Debug)]
+pub struct ZmqBridge {
+    /// The subject.
+    pub subject: Arc<str>,
+    /// The address. That of a program has its key, if it is a CURVE server.
+    pub address: Address,
+    /// The type of the program's socket, if that has bound the address. Otherwise the node binds it.
+    pub dialed: Option<ZmqSocketType>,
+}
+
+/// The port of all bridges of a node.
+pub(crate) struct ZmqBridges {
+    shared: Shared,
+    of_callers: PerIdentity<Shared>,
+    /// By the number of their endpoint.
+    bridges: Vec<ZmqBridge>,
+    /// The keys for the addresses that the node binds.
+    server_keys: Option<KeyPair>,
+}
+
+impl ZmqBridges {
+    /// Binds the addresses. An error names the one that cannot be bound.
+    pub(crate) fn open(
+        node: &Node,
+        (kv, log): (Kv, Log),
+        bridges: &[ZmqBridge],
+        server_keys: Option<KeyPair>,
+    ) -> Result<(Self, Vec<Endpoint>), (String, io::Error)> {
+        let connections = |bridge: &ZmqBridge| {
+            let is_router = bridge.dialed == Some(ZmqSocketType::Router);
+            vec![bridge.clone(); if is_router { ROUTER_CONNECTIONS } else { 1 }]
+        };
+        let bridges = Vec::from_iter(bridges.iter().flat_map(connections));
+        let endpoint = |ZmqBridge { address, dialed, .. }: &ZmqBridge| {
+            let text = host_and_port(&address.clone().with_key(None));
+            match dialed {
+                Some(_) => Ok(Endpoint::Dial(text)),
+                None => bind(address).map(Endpoint::Listen).map_err(|error| (text, error)),
+            }
+        };
+        let endpoints = bridges.iter().map(endpoint).collect::<Result<_, _>>()?;
+        let shared = Shared::new(node, kv, log);
+        Ok((Self { shared, of_callers: PerIdentity::default(), bridges, server_keys }, endpoints))
+    }
+
+    fn codec(&self, bridge: &ZmqBridge) -> Result<Codec, WireError> {
+        let Some(dialed) = bridge.dialed else {
+            return Codec::server(self.server_keys.clone(), ZEROMQ_MESSAGE_BYTES);
+        };
+        let keys = self.shared.node.keys().cloned().zip(bridge.address.key());
+        Codec::client(dialed.counterpart(), keys, ZEROMQ_MESSAGE_BYTES)
+    }
+
+    async fn serve_peer(
+        &self,
+        bridge: &ZmqBridge,
+        peer: &mut ZmqPeer<'_>,
+        mut stop: watch::Receiver<()>,
+    ) -> Result<(), Ended> {
+        let metadata = admission::handshake(peer, &mut stop).await?;
+        let credentials =
+            admission::admit(&self.shared, peer, metadata.key.or_else(|| bridge.address.key()))?;
+        let found = str::from_utf8(&metadata.socket_type).ok().and_then(|it| it.parse().ok());
+        let socket_type: ZmqSocketType = match (found, bridge.dialed) {
+            (Some(found), None) => found,
+            (Some(found), Some(dialed)) if found == dialed => found,
+            (None, None) => return Err(admission::refuse_type(peer, UNSUPPORTED)),
+            (_, Some(dialed)) => {
+                let found = metadata.socket_type.escape_ascii();
+                return Err(
+                    admission::refused(format!("it is a {found:.16}, not a {dialed}")).into()
+                );
+            }
+        };
+        if bridge.dialed.is_none() {
+            admission::welcome(peer, socket_type.counterpart())?;
+        }
+        let shared =
+            &self.of_callers.get(credentials.identity(), |it| self.shared.on_behalf_of(it));
+        let subject = &bridge.subject;
+        let caller = peer.caller;
+        let served = async {
+            match socket_type {
+                ZmqSocketType::Dealer | ZmqSocketType::Req => {
+                    requester::serve(shared, peer, Some(Arc::clone(subject)), stop).await
+                }
+                ZmqSocketType::Push => pusher::serve(shared, peer, subject, stop).await,
+                ZmqSocketType::Pull | ZmqSocketType::Rep | ZmqSocketType::Router => {
+                    server::serve(shared, peer, subject, socket_type, stop).await
+                }
+            }
+        };
+        tokio::select! {
+            served = served => served,
+            problem = admission::revoked(caller, &credentials) => Err(problem.into()),
+        }
+    }
+}
+
+impl Port for ZmqBridges {
+    const NAME: &'static str = "zmq-bridge";
+    const THREAD: &'static str = "zmesh-bridges";
+
+    async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
+        let bridge = &self.bridges[stream.endpoint];
+        // A program that pauses must find its messages afterwards.
+        stream.wait_for_reader();
+        let mut peer = match self.codec(bridge) {
+            Ok(codec) => ZmqPeer::new(stream, caller, codec),
+            Err(problem) => return tracing::error!(%problem, "cannot start a CURVE handshake"),
+        };
+        if let Err(Ended::Refused(problem)) = self.serve_peer(bridge, &mut peer, stop).await {
+            self.shared.warn(&peer, "disconnected a ZeroMQ socket", &problem);
+        }
+        let _gone = peer.flush().await;
+    }
+
+    fn refusal(&self, _: &Problem) -> Bytes {
+        Bytes::new()
+    }
+}
