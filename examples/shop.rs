@@ -138,7 +138,7 @@ async fn post(address: std::net::SocketAddr, user: &str, count: u32) -> anyhow::
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(3).await?;
+    let cluster = TestCluster::builder(3).log_groups(1).start().await?;
     let member = cluster.node(0).address().context("not bound")?;
     let cluster_name = cluster.node(0).status().cluster;
     let start =

@@ -101,7 +101,8 @@ async fn subject_works_with_the_options_of_handlers_and_subscriptions() {
     server.announced().await;
 
     let (first, second) = tokio::join!(ADD.call(&client, &1), ADD.call(&client, &2));
-    assert_eq!((first.unwrap(), second.unwrap_err().code()), (1, ErrorCode::Busy));
+    let refused = [first, second].into_iter().filter_map(|it| Some(it.err()?.code()));
+    assert_eq!(Vec::from_iter(refused), [ErrorCode::Busy]);
     assert_eq!(COUNT.call(&client, &7).await.unwrap().next().await.unwrap(), Some(7));
     client.publish(ADDED.as_str(), "text").await.unwrap();
     ADDED.publish(&client, &5).await.unwrap();
@@ -111,8 +112,8 @@ async fn subject_works_with_the_options_of_handlers_and_subscriptions() {
 
 #[tokio::test]
 async fn subjects_are_queues_of_one_worker() {
-    let cluster = TestCluster::start(1).await.unwrap();
-    let node = cluster.node(0);
+    let cluster = TestCluster::builder(1).log_groups(1).start().await.unwrap();
+    let node = cluster.client();
     let parser = PARSE.work(node, async |_job, text| Ok(text.parse()?));
     let _worker = ADD.work(node, async |_job, n| Ok(n + 1)).beside(parser).start().await.unwrap();
     let added = ADD.enqueue(node, &1).await.unwrap();

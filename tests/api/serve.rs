@@ -212,5 +212,5 @@ async fn own_state_machine_joins_and_replaces_a_lost_disk() {
     assert!(reported.await.unwrap().status.machines["tickets"].running().is_some());
     second.stop().await;
     let client = Client::new(first.node(), "tickets").with_timeout(DEADLINE);
-    assert_eq!(client.command(Bytes::new()).await.unwrap().1.response, [1][..]);
+    assert_eq!(client.command("next".into()).await.unwrap().1.response, [1][..]);
 }

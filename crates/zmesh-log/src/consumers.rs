@@ -11,6 +11,7 @@
 //! Pure and deterministic: equal commands produce equal states and snapshots. Time enters as log
 //! time or, below feature level 4, through [alarms](GroupAlarm).
 
+mod applied_policy;
 mod attempts;
 mod cancellations;
 mod cancelling;
@@ -29,6 +30,7 @@ mod job_notes;
 mod job_policy;
 mod job_states;
 mod key_turns;
+mod key_usage;
 pub(crate) mod keys;
 mod legacy;
 mod machine;

@@ -22,7 +22,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zmesh_base::error::ErrorCode;
@@ -34,7 +33,6 @@ use zmesh_protocol::payload::{self, Format};
 use zmesh_protocol::subject::Subject;
 use zmesh_protocol::value;
 use zmesh_transport::transport::Route;
-use zmesh_transport::transport::refusal_log::LogLimit;
 
 use self::context::Context;
 pub use self::middleware::{BoxedOutcome, HandlerService, Middleware, Next};
@@ -43,9 +41,6 @@ use crate::error::HandlerError;
 use crate::mesh::{Extends, Handle, Mesh};
 use crate::message::{Inbound, LOOPBACK};
 use crate::rights::permissions::Principal;
-
-/// The least time between two warnings about failed ticks.
-const FAILED_TICKS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A type-erased handler, which decodes its own payload.
 pub type HandlerFn = Arc<dyn Fn(Call) -> HandlerFuture + Send + Sync>;
@@ -304,25 +299,11 @@ where
     P: DeserializeOwned + Send + 'static,
 {
     Arc::new(move |call| {
-        let subject = call.peer.subject.clone();
         let handling = decode(&call).map(|payload| handler.clone()(call.peer, payload));
         Box::pin(async move {
-            match handling.map_err(|error| failed_tick(&subject, error))?.await.into_error() {
-                None => Ok((Format::Raw, Bytes::new())),
-                Some(error) => Err(failed_tick(&subject, error)),
-            }
+            handling?.await.into_error().map_or(Ok((Format::Raw, Bytes::new())), Err)
         }) as HandlerFuture
     })
-}
-
-/// Logs an error of which the sender of a tick never learns.
-#[cold]
-fn failed_tick(subject: &Subject, error: HandlerError) -> HandlerError {
-    static LOG: Mutex<LogLimit> = Mutex::new(LogLimit::new());
-    if let Some(ticks) = LOG.lock().count(FAILED_TICKS_INTERVAL) {
-        tracing::warn!(%subject, %error, ticks, "the handler of a tick has failed");
-    }
-    error
 }
 
 /// Wraps a handler of raw bytes.

@@ -169,7 +169,8 @@ impl Server {
         without_keys: bool,
     ) -> Result<Self, ServerError> {
         let keys = node.keys().cloned().filter(|_| !without_keys);
-        let (port, endpoints) = ZmqBridges::open(node, Host::clients(host, node), bridges, keys)
+        let (kv, log) = Host::clients(host, node);
+        let (port, endpoints) = ZmqBridges::open(node, kv, log, bridges, keys)
             .map_err(|(address, source)| ServerError::Bind { address, source })?;
         let started = Listening::start_on(|_, _| port, node, endpoints, &Security::default());
         Self::new(started, &Address::tcp("*", 0))

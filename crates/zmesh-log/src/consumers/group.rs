@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use zmesh_commands::internals::*;
 
+use super::applied_policy::AppliedPolicy;
 use super::attempts::QueueNotes;
 use super::cancellations::Cancellations;
 use super::clock::{GroupClock, GroupTimer};
 use super::failure::JobFailure;
 use super::fields::GroupText;
-use super::job_policy::AppliedPolicy;
-use super::key_turns::KeyTurns;
+use super::key_usage::KeyTurns;
 use super::offset_map::OffsetMap;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX, PENDING_MAX};
 use super::order::KeyOrder;
@@ -613,12 +613,12 @@ impl GroupState {
     /// Has a record wait for its redelivery.
     pub(super) fn make_available(&mut self, offset: u64, tried: DeliveryHistory) {
         self.available.insert(offset, tried);
-        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried, true));
+        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried.delivery, true));
     }
 
     pub(super) fn take_available(&mut self, offset: u64) -> Option<DeliveryHistory> {
         let tried = self.available.remove(&offset)?;
-        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried, false));
+        self.key_turns.iter_mut().for_each(|turns| turns.set_due(offset, tried.delivery, false));
         Some(tried)
     }
 

@@ -11,25 +11,13 @@
 //! not done; `running` and `due` agree with the consumer group; nothing is delivered while a scan
 //! has yet to find the key of one of those records.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::group::{DeliveryHistory, GroupState};
+use super::group::GroupState;
+use super::key_usage::KeyTurns;
 use super::keys::{NO_KEY, ScannedKeys};
 use super::offset_map::OffsetMap;
 use crate::position::{SHARED_KEY, mix};
-
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct KeyTurns {
-    /// By offset.
-    pub(super) keys: OffsetMap<u64>,
-    /// The key that has had the last turn.
-    pub(super) last: u64,
-    /// The number of records in flight, by key.
-    running: BTreeMap<u64, u32>,
-    /// The records that wait for a redelivery: each with its key, its last delivery and its offset.
-    due: BTreeSet<(u64, u64, u64)>,
-}
 
 /// A record that may be delivered.
 #[derive(Clone, Copy)]
@@ -37,36 +25,6 @@ pub(super) struct Turn {
     key: u64,
     offset: u64,
     is_again: bool,
-}
-
-impl KeyTurns {
-    pub(super) fn running(&self, key: u64) -> u32 {
-        self.running.get(&key).copied().unwrap_or(0)
-    }
-
-    pub(super) fn started(&mut self, offset: u64) {
-        *self.running.entry(self.key_of(offset)).or_default() += 1;
-    }
-
-    pub(super) fn ended(&mut self, offset: u64) {
-        let key = self.key_of(offset);
-        if let Some(running @ 2..) = self.running.remove(&key) {
-            self.running.insert(key, running - 1);
-        }
-    }
-
-    pub(super) fn set_due(&mut self, offset: u64, tried: DeliveryHistory, is_due: bool) {
-        let entry = (self.key_of(offset), tried.delivery, offset);
-        if is_due {
-            self.due.insert(entry);
-        } else {
-            self.due.remove(&entry);
-        }
-    }
-
-    pub(super) fn key_of(&self, offset: u64) -> u64 {
-        self.keys.get(&offset).copied().unwrap_or(SHARED_KEY)
-    }
 }
 
 impl GroupState {
@@ -82,7 +40,9 @@ impl GroupState {
     pub(super) fn resume_key_turns(&mut self, keys: OffsetMap<u64>, last: u64) {
         let mut turns = KeyTurns { keys, last, ..KeyTurns::default() };
         self.in_flight.keys().for_each(|offset| turns.started(*offset));
-        self.available.iter().for_each(|(offset, tried)| turns.set_due(*offset, *tried, true));
+        self.available
+            .iter()
+            .for_each(|(offset, tried)| turns.set_due(*offset, tried.delivery, true));
         self.key_turns = Some(turns.into());
     }
 
@@ -104,10 +64,10 @@ impl GroupState {
             let running = self.in_flight.get(&offset);
             let due = self.available.get(&offset);
             running.inspect(|_| turns.ended(offset));
-            due.inspect(|tried| turns.set_due(offset, **tried, false));
+            due.inspect(|tried| turns.set_due(offset, tried.delivery, false));
             turns.keys.insert(offset, scanned.records[at].1);
             running.inspect(|_| turns.started(offset));
-            due.inspect(|tried| turns.set_due(offset, **tried, true));
+            due.inspect(|tried| turns.set_due(offset, tried.delivery, true));
         }
         scanned
     }

@@ -41,12 +41,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zmesh_commands::internals::*;
 
 use super::Groups;
+use super::applied_policy::AppliedPolicy;
 use super::attempts::QueueNotes;
 use super::cancellations::Cancellations;
 use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::group::{ANYONE, GroupMap, GroupState, Revocations};
-use super::job_policy::AppliedPolicy;
 use super::offset_map::OffsetMap;
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;

@@ -60,7 +60,8 @@ impl ZmqBridges {
     /// Binds the addresses. An error names the one that cannot be bound.
     pub(crate) fn open(
         node: &Node,
-        (kv, log): (Kv, Log),
+        kv: Kv,
+        log: Log,
         bridges: &[ZmqBridge],
         server_keys: Option<KeyPair>,
     ) -> Result<(Self, Vec<Endpoint>), (String, io::Error)> {

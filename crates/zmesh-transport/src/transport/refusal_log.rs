@@ -61,11 +61,6 @@ pub struct LogLimit {
 }
 
 impl LogLimit {
-    /// A limit that lets the first line pass.
-    pub const fn new() -> Self {
-        Self { logged: None, unreported: 0 }
-    }
-
     /// Counts an event. If the last line is at least `interval` old, returns the number of events
     /// for the next line to report.
     #[expect(clippy::disallowed_methods, reason = "a shell; no decision depends on it")]
