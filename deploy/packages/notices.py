@@ -119,10 +119,13 @@ def native(crate: Crate, crates: dict[str, Crate]) -> list[Component]:
             if licence := archive.extractfile("libsodium-stable/LICENSE"):
                 return [Component("libsodium (ISC)", [licence.read().decode()])]
     if crate.links == "zmesh_libzmq":
-        (source,) = (other for other in crates.values() if other.name == "zeromq-src" and "+4.3.5" in other.version)
+        (source,) = (
+            other for other in crates.values() if other.name == "zeromq-src" and "+4.3.5" in other.version
+        )
         release, vendor = source.version.split("+")[1], source.directory / "vendor"
         note = (
-            "With the two corrections in crates/zmesh-libzmq/unity.sh. You may obtain its source code under the Mozilla Public License 2.0 from "
+            "With the two corrections in crates/zmesh-libzmq/unity.sh. "
+            "You may obtain its source code under the Mozilla Public License 2.0 from "
             f"https://github.com/zeromq/libzmq/releases/tag/v{release}. The exact files are the "
             f"directory vendor of https://crates.io/crates/zeromq-src/{source.version}."
         )

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::prelude::*;
 use zmesh::ErrorCode;
 use zmesh::jobs::Prepared;
-use zmesh::jobs::{self, BatchProgress, Enqueue, JobStatus, PeriodicStatus, Rate, Timing};
+use zmesh::jobs::{self, BatchProgress, Enqueue, PeriodicStatus, Rate, Timing};
 use zmesh::kv::Kv;
 use zmesh::log::groups::Group;
 use zmesh_client::internals::*;
@@ -17,6 +17,7 @@ use crate::convert::{Once, Seconds, seconds};
 use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
+use crate::job_rows::{batch_rows, job_row};
 use crate::log::{Backoff, Delivery, Log, NewRecord, ServedGroup, Supervisor, within};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
@@ -73,14 +74,6 @@ enum Enqueueing {
     One(Enqueue),
     Many(Enqueue<Vec<jobs::JobHandle>>),
 }
-
-/// The fields of a `zmesh.JobStatus`: its id, state, tries, worker, error and traceback; its times; and
-/// its payload and result, encoded.
-type JobRow = (
-    (String, &'static str, u32, Option<String>, Option<String>, Option<String>),
-    [Option<f64>; 3],
-    [Option<Data>; 2],
-);
 
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
@@ -331,19 +324,6 @@ impl TopicJobs {
             Ok(Vec::from_iter(jobs.periodic_jobs().await?.into_iter().map(row)))
         })
     }
-}
-
-pub(crate) async fn batch_rows(batch: jobs::Batch) -> Result<Vec<JobRow>, Failure> {
-    Ok(batch.jobs().await?.into_iter().map(job_row).collect())
-}
-
-fn job_row(it: JobStatus) -> JobRow {
-    let error = it.failure.map(|it| it.error);
-    (
-        (it.id, it.state.name(), it.tries, it.worker, error, it.traceback),
-        [it.time, it.enqueued, it.started].map(|time| time.map(seconds)),
-        [it.record.map(|it| Data(it.record.value)), it.result.map(Data)],
-    )
 }
 
 fn row(it: PeriodicStatus) -> PeriodicRow {

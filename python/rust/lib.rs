@@ -16,6 +16,7 @@ mod error;
 mod events;
 mod feed;
 mod handlers;
+mod job_rows;
 mod jobs;
 mod log;
 mod messages;

@@ -63,6 +63,7 @@ impl<'a> BridgeSetting<'a> {
             Ok(parsed @ Address::Tcp { port: 1.., .. }) => {
                 Ok(Self { subject, dialed, address: parsed })
             }
+            Err(error) if address.contains('#') => Err(format!("{error}")),
             Ok(_) | Err(_) => Err(expected(address, &format!("a TCP host and port in {form}"))),
         }
     }

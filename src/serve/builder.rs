@@ -96,6 +96,10 @@ impl ServerBuilder {
 
     fn resolve(&self) -> Result<(Config, Option<Enrollment>), Error> {
         let mut written = self.settings.clone();
+        let transport = &mut written.settings_mut().node.transport;
+        if transport.is_none() {
+            *transport = zmesh_mesh::options::transport_from_env()?;
+        }
         let enrollment = self.entitlement.complete(written.settings_mut())?;
         let config = written.resolve()?;
         config.check_disk()?;

@@ -193,6 +193,26 @@ async fn subjects_share_the_limits_of_a_layer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_that_a_layer_sheds_or_holds_too_long_never_runs() {
+    let (server, client) = pair().await;
+    server.layer("shed", ServiceBuilder::new().load_shed().concurrency_limit(1)).unwrap();
+    server.layer("held", ServiceBuilder::new().concurrency_limit(1)).unwrap();
+    let runs = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&runs);
+    let slow = async move |_, (): ()| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        sleep(SECOND * 2).await;
+        anyhow::Ok(())
+    };
+    server.serve("*", slow).unwrap();
+    let ask = |subject| client.request::<_, ()>("server", subject, &()).timeout(SECOND);
+    let (_, shed, _, _) = tokio::join!(ask("shed"), ask("shed"), ask("held"), ask("held"));
+    assert_eq!(shed.unwrap_err().code(), ErrorCode::Busy);
+    sleep(SECOND * 10).await;
+    assert_eq!(runs.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn caller_has_layers_too() {
     let (server, client) = pair().await;
     serve_hanging(&server, "sum.add", 2);

@@ -37,7 +37,11 @@ mod token;
 const PAYLOAD_BYTES_MAX_MAX: usize = 1024 * 1024 * 1024;
 
 /// The transport that `ZMESH_TRANSPORT` selects, unless that is unset or empty.
-fn transport_from_env() -> Result<Option<transport::Kind>, StartError> {
+///
+/// # Errors
+///
+/// The variable names no transport.
+pub fn transport_from_env() -> Result<Option<transport::Kind>, StartError> {
     match std::env::var_os("ZMESH_TRANSPORT").unwrap_or_default().to_string_lossy().trim() {
         "" => Ok(None),
         "libzmq" => Ok(Some(transport::Kind::Libzmq)),

@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -49,6 +50,8 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
     const THREAD: &'static str;
     /// The maximum number of authenticated connections.
     const CONNECTIONS_MAX: usize = zmesh_base::limit::PORT_CONNECTIONS;
+    /// How long the connections may take to end when the port stops.
+    const CLOSE_TIMEOUT: Duration = grace::CLOSE_TIMEOUT;
     /// The application protocols that the port offers in a TLS handshake (ALPN).
     const TLS_PROTOCOLS: &'static [&'static [u8]] = &[];
 

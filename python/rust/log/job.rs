@@ -24,7 +24,7 @@ use super::rows::{Record, record};
 use crate::convert::Seconds;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
-use crate::jobs::batch_rows;
+use crate::job_rows::batch_rows;
 use crate::operation::Operation;
 
 /// A record that is assigned to the consumer.

@@ -31,12 +31,14 @@ def free_address() -> str:
     raise AssertionError
 
 
-def conversation(client: str, server: str) -> tuple[Messages, Messages]:
+def conversation(library: str, client: str, server: str) -> tuple[Messages, Messages]:
     """Requests and replies of all shapes that the two sockets accept."""
     rng = random.Random(client + server)
+    # The REP socket of pyomq takes every empty frame for a delimiter.
+    sizes = [1, 5, 300, 70_000] + [0, 0] * (library != "pyomq" or server != "REP")
 
     def frames() -> list[str]:
-        return [rng.randbytes(rng.choice([0, 0, 1, 5, 300, 70_000])).hex() for _ in range(rng.randint(1, 5))]
+        return [rng.randbytes(rng.choice(sizes)).hex() for _ in range(rng.randint(1, 5))]
 
     requests, replies = [], []
     for _ in range(60):
@@ -74,8 +76,8 @@ def seen_by(*programs: subprocess.Popen[bytes]) -> list[Messages]:
     return seen
 
 
-def directly(world: World, client: str, server: str) -> list[Messages]:
-    address, (requests, replies) = free_address(), conversation(client, server)
+def directly(world: World, library: str, client: str, server: str) -> list[Messages]:
+    address, (requests, replies) = free_address(), conversation(library, client, server)
     serving = program(world, "zmq", server, True, address, replies)
     return seen_by(serving, program(world, "zmq", client, False, address, requests))
 
@@ -90,12 +92,14 @@ def bridge(subject: str, kind: str, binds: bool, address: str) -> str:
 def test_programs_see_the_frames_of_a_direct_connection(
     world: World, library: str, client: str, server: str, server_binds: bool
 ) -> None:
-    front, back, (requests, replies) = free_address(), free_address(), conversation(client, server)
+    if (library, client, server_binds) == ("pyomq", "REQ", False):
+        pytest.skip("while it waits for a peer, it repeats its delimiter, also on a direct connection")
+    front, back, (requests, replies) = free_address(), free_address(), conversation(library, client, server)
     first = world.node(bridge("hello", client, not server_binds, front))
     calling = program(world, library, client, not server_binds, front, requests)
     world.node(f"--peer={first.address}", bridge("hello", server, server_binds, back))
     serving = program(world, library, server, server_binds, back, replies)
-    assert seen_by(serving, calling) == directly(world, client, server)
+    assert seen_by(serving, calling) == directly(world, library, client, server)
 
 
 def key_pair(world: World, name: str) -> tuple[str, str]:
@@ -114,14 +118,14 @@ def as_z85(key: str) -> str:
 def test_programs_with_curve_see_them_too(world: World, library: str, client: str, server: str) -> None:
     (own, _), (public, secret) = key_pair(world, "node"), key_pair(world, "program")
     world.zmesh("key", "allow", "program", public, "--allow-list=node.allow")
-    front, back, (requests, replies) = free_address(), free_address(), conversation(client, server)
+    front, back, (requests, replies) = free_address(), free_address(), conversation(library, client, server)
     bridges = bridge("hello", client, False, front), bridge("hello", server, True, f"{back}#{public}")
     world.node("--key-file=node.key", "--allow-list=node.allow", *bridges)
     keys = {"curve_publickey": as_z85(public), "curve_secretkey": as_z85(secret)}
     program(world, "zmq", client, False, front, [["", "ff"]])  # It has no key, and so is never heard.
     serving = program(world, library, server, True, back, replies, curve_server=1, **keys)
     calling = program(world, library, client, False, front, requests, curve_serverkey=as_z85(own), **keys)
-    assert seen_by(serving, calling) == directly(world, client, server)
+    assert seen_by(serving, calling) == directly(world, library, client, server)
 
 
 def plain(world: World, kind: int, address: str, binds: bool = False, **options: int) -> zmq.Socket[bytes]:
@@ -196,3 +200,48 @@ def test_pipeline_blocks_and_loses_nothing_while_its_sink_pauses(world: World) -
     received = [sink.recv_multipart() for _ in range(sent)]
     assert sorted(int(it[0]) for it in received) == list(range(sent))
     assert {it[2] for it in received} == {b"a", b"b", b"c"}
+
+
+@pytest.mark.parametrize("count", [1, 50, 1_000])
+def test_requests_of_a_client_that_closes_arrive(world: World, count: int) -> None:
+    front, back = free_address(), free_address()
+    server = plain(world, zmq.ROUTER, back, binds=True)
+    world.node(bridge("last", "dealer", False, front), bridge("last", "router", True, back))
+    with zmq.Context() as context, context.socket(zmq.DEALER) as client:
+        client.connect(f"tcp://{front}")
+        for number in range(count):
+            client.send(b"%d" % number)
+    for number in range(count):
+        peer, message = server.recv_multipart()
+        assert message == b"%d" % number
+        server.send_multipart([peer, b"thanks"])
+
+
+def test_second_reply_of_a_router_reaches_no_other_client(world: World) -> None:
+    front, back = free_address(), free_address()
+    server = plain(world, zmq.ROUTER, back, binds=True)
+    world.node(bridge("chat", "req", False, front), bridge("chat", "router", True, back))
+    earlier: list[bytes] = []
+    for _ in range(40):
+        client = plain(world, zmq.REQ, front)
+        client.send(b"hello")
+        peer = server.recv_multipart()[0]
+        for other in earlier:
+            server.send_multipart([other, b"", b"for another"])
+        server.send_multipart([peer, b"", b"yours"])
+        assert client.recv() == b"yours"
+        earlier.append(peer)
+
+
+def test_node_that_stops_passes_on_what_was_pushed(world: World) -> None:
+    front, back = free_address(), free_address()
+    sink = plain(world, zmq.PULL, back, binds=True)
+    node = world.node(bridge("tasks", "push", False, front), bridge("tasks", "pull", True, back))
+    with zmq.Context() as context, context.socket(zmq.PUSH) as source:
+        source.connect(f"tcp://{front}")
+        for number in range(500):
+            source.send(b"%d" % number)
+    received = [sink.recv()]
+    node.process.terminate()
+    received += [sink.recv() for _ in range(499)]
+    assert received == [b"%d" % number for number in range(500)]

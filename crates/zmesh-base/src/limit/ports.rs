@@ -264,6 +264,12 @@ limits! {
         "calls that wait for a worker, per pattern and node": "{}, each for half of its timeout",
             ZEROMQ_WAITING_CALLS: usize = Count(10_000)
             => "Tried elsewhere, then `BUSY`.";
+        "time for a stopping node to pass on the messages of its bridges": "{}",
+            ZEROMQ_BRIDGE_STOP: Duration = Time(Duration::from_secs(8))
+            => "The rest is lost, and that is logged.";
+        "wait of a bridge for a reply after its caller has left, and for a server after its client has closed": "{}",
+            ZEROMQ_BRIDGE_WAIT: Duration = Time(Duration::from_secs(30))
+            => "The server is disconnected; the client's requests are dropped.";
         "queued messages per SUB socket": "64 MiB"
             => "The oldest are dropped and counted.";
     }

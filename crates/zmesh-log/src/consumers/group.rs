@@ -311,7 +311,9 @@ impl GroupState {
             skipped += 1;
         }
         if let Some(turns) = &mut self.key_turns {
-            self.available.range(..first).for_each(|(at, tried)| turns.set_due(*at, *tried, false));
+            self.available
+                .range(..first)
+                .for_each(|(at, tried)| turns.set_due(*at, tried.delivery, false));
             turns.keys.cut(first);
         }
         self.job_policy.iter_mut().for_each(|applied| _ = applied.deaths.cut(first));

@@ -4,10 +4,12 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::sync::Mutex;
 use tower_service::Service;
+use zmesh_base::error::ErrorCode;
 use zmesh_base::internals;
 use zmesh_protocol::pattern::Pattern;
 
@@ -99,12 +101,20 @@ impl Service<Call> for HandlerService {
 
     /// One service has the limits of all handlers, so each call carries its own way on.
     fn call(&mut self, call: Call) -> Self::Future {
-        let next = call.peer.extension::<Next>().cloned();
+        let rest = call.peer.extension::<LayerRest>().cloned();
         Box::pin(async move {
-            let next = next.ok_or("a layer has replaced the peer of a call")?;
-            next.run(call).await.map_err(HandlerError::into_boxed)
+            let rest = rest.ok_or("a layer has replaced the peer of a call")?;
+            rest.is_reached.store(true, Ordering::Relaxed);
+            rest.next.run(call).await.map_err(HandlerError::into_boxed)
         })
     }
+}
+
+/// What follows a layer, for one call.
+#[derive(Clone)]
+struct LayerRest {
+    next: Next,
+    is_reached: Arc<AtomicBool>,
 }
 
 /// Passes the messages that match `pattern` through a layered [`HandlerService`].
@@ -118,14 +128,36 @@ where
         if !pattern.matches(call.peer.subject()) {
             return next.run(call);
         }
-        call.peer.extend(next);
+        let is_reached = Arc::new(AtomicBool::new(false));
+        call.peer.extend(LayerRest { next, is_reached: Arc::clone(&is_reached) });
         let service = Arc::clone(&service);
         Box::pin(async move {
-            let mut ready = service.lock().await;
-            poll_fn(|cx| ready.poll_ready(cx).map_err(Into::<HandlerError>::into)).await?;
-            let handling = ready.call(call);
-            drop(ready);
-            handling.await.map_err(Into::<HandlerError>::into)
+            run(&service, call).await.map_err(|error| {
+                // The layer has shed the call, which may therefore go to another server.
+                let is_shed =
+                    error.code == ErrorCode::HandlerError && !is_reached.load(Ordering::Relaxed);
+                if is_shed { HandlerError::new(ErrorCode::Busy, error.message) } else { error }
+            })
         })
     }
+}
+
+/// Waits until the service is ready, unless the caller leaves first, and calls it.
+async fn run<S>(service: &Mutex<S>, call: Call) -> Outcome
+where
+    S: Service<Call, Response = Answer, Error: Into<HandlerError>, Future: Send> + Send,
+{
+    let readying = async {
+        let mut ready = service.lock().await;
+        poll_fn(|cx| ready.poll_ready(cx).map_err(Into::<HandlerError>::into)).await?;
+        Ok::<_, HandlerError>(ready)
+    };
+    let mut ready = tokio::select! {
+        biased;
+        () = call.peer.cancelled() => return Err("the caller has left".into()),
+        ready = readying => ready?,
+    };
+    let handling = ready.call(call);
+    drop(ready);
+    handling.await.map_err(Into::into)
 }

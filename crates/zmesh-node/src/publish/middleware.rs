@@ -7,6 +7,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,8 +17,12 @@ use zmesh_mesh::lifecycle::panic_message;
 use zmesh_mesh::{Call, Mesh, Middleware, Next, Peer};
 use zmesh_protocol::pattern::Verb;
 use zmesh_protocol::payload::Format;
+use zmesh_transport::transport::refusal_log::LogLimit;
 
 use super::message::{Loss, Message};
+
+/// The least time between two warnings about the refusals of one subscription.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The next message or loss of a subscription; `None` at its end.
 pub(super) type NextItem = Option<Result<Message, Loss>>;
@@ -29,11 +34,12 @@ pub(super) struct MiddlewareFilter {
     node: Mesh,
     /// The message that is in the middleware. The mutex only makes a subscription `Sync`.
     running: Option<Mutex<MiddlewareRun>>,
+    refusals: Arc<Mutex<LogLimit>>,
 }
 
 impl MiddlewareFilter {
     pub(super) fn new(node: &Mesh) -> Self {
-        Self { node: node.weak(), running: None }
+        Self { node: node.weak(), running: None, refusals: Arc::default() }
     }
 
     /// Returns the next item of `source` that is not refused.
@@ -53,7 +59,8 @@ impl MiddlewareFilter {
             let item = ready!(source(cx));
             match (item, self.node.middleware()) {
                 (Some(Ok(message)), Some(middleware)) => {
-                    let running = pass(self.node.clone(), middleware, message);
+                    let running =
+                        pass(self.node.clone(), middleware, message, Arc::clone(&self.refusals));
                     self.running = Some(Mutex::new(Box::pin(running)));
                 }
                 (item, _) => return Poll::Ready(item),
@@ -73,6 +80,7 @@ async fn pass(
     node: Mesh,
     middleware: Arc<[Arc<dyn Middleware>]>,
     message: Message,
+    refusals: Arc<Mutex<LogLimit>>,
 ) -> Option<Message> {
     let Message { from, sender, subject, headers, format, payload, .. } = message.clone();
     let peer = Peer::publisher(&node, from, sender, subject, headers);
@@ -84,16 +92,16 @@ async fn pass(
         Box::pin(std::future::ready(Ok((Format::Raw, Bytes::new()))))
     });
     let subject = message.subject();
-    match catch_panic(async { Next::new(middleware, handler).run(call).await }).await {
+    let reason = match catch_panic(async { Next::new(middleware, handler).run(call).await }).await {
         Ok(Ok(_reply)) => {
             let (format, payload) = passed.lock().take()?;
             return Some(Message { format, payload, ..message });
         }
-        Ok(Err(error)) => tracing::debug!(subject, %error, "a middleware refused a publication"),
-        Err(panic) => {
-            let panic = panic_message(panic.as_ref());
-            tracing::debug!(subject, %panic, "a middleware panicked at a publication");
-        }
+        Ok(Err(error)) => error.to_string(),
+        Err(panic) => format!("it panicked: {}", panic_message(panic.as_ref())),
+    };
+    if let Some(publications) = refusals.lock().count(WARNING_INTERVAL) {
+        tracing::warn!(subject, reason, publications, "a middleware refused a publication");
     }
     None
 }

@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::future::boxed;
 use zmesh_mesh::internals::*;
@@ -24,7 +24,6 @@ use zmesh_node::Node;
 
 use super::caller::{Caller, Gate};
 use super::credentials::Issuer;
-use super::grace::CLOSE_TIMEOUT;
 use super::problem::Problem;
 use super::tls::Certificate;
 use super::tokens::Tokens;
@@ -45,7 +44,7 @@ const SHUTDOWN_LINGER_TIMEOUT: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The delay before an address is dialed again, and the time limit of one attempt.
 const REDIALS: ExponentialBackoff = ExponentialBackoff::from_millis(50, 1_000);
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A program that restarts is back sooner.
 const DIALS_BEFORE_WARNING: u32 = 8;
 
@@ -239,7 +238,7 @@ impl<P: Port> Serving<P> {
         }
         drop(listeners);
         let all = async { while connections.join_next().await.is_some() {} };
-        let _late = timeout(CLOSE_TIMEOUT, all).await;
+        let _late = timeout(P::CLOSE_TIMEOUT, all).await;
         Ok(())
     }
 
@@ -260,7 +259,7 @@ impl<P: Port> Serving<P> {
     /// Keeps one connection to `address` until the port stops.
     async fn dial(self: Arc<Self>, address: String, endpoint: usize) {
         let mut stop = self.stop.clone();
-        let mut failures = 0;
+        let mut failures = 0_u32;
         loop {
             let dialing = async {
                 sleep(REDIALS.delay(failures, 0.0)).await;
@@ -278,8 +277,11 @@ impl<P: Port> Serving<P> {
             };
             match dialed {
                 Ok((peer, stream)) => {
-                    failures = 0;
+                    let began = Instant::now();
                     self.admit(stream, peer, endpoint).await;
+                    // A peer that is refused would otherwise be dialed without a pause.
+                    let has_lasted = began.elapsed() > DIAL_TIMEOUT;
+                    failures = if has_lasted { 0 } else { failures.saturating_add(1) };
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);
@@ -296,7 +298,7 @@ fn lacks_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-fn tune(stream: &TcpStream) {
+pub(crate) fn tune(stream: &TcpStream) {
     // Responses are written whole, so Nagle's algorithm would only delay them.
     let _best_effort = stream.set_nodelay(true);
     // Pooled connections, subscribers and blocked clients may stay idle indefinitely.

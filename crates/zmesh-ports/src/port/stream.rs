@@ -53,6 +53,12 @@ impl ClientStream {
         Self { layer, certificate, address, endpoint: 0 }
     }
 
+    /// A plaintext stream that the port has dialed.
+    pub(crate) fn dialed(stream: TcpStream) -> io::Result<Self> {
+        let address = stream.peer_addr()?;
+        Ok(Self::new(stream, address, None))
+    }
+
     /// From now on, reads and writes through a framing of the present stream.
     pub(crate) fn frame(&mut self, framing: impl FnOnce(Self) -> Box<dyn Framing>) {
         let layer = std::mem::replace(&mut self.layer, Layer::Closed);

@@ -5,19 +5,22 @@
 //! or PUSH socket become calls, and a REP, ROUTER or PULL socket is a server.
 
 mod pusher;
+mod router;
 mod server;
 mod socket_type;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
-use zmesh_base::limit::ZEROMQ_MESSAGE_BYTES;
+use tokio::sync::{RwLock, watch};
+use zmesh_base::limit::{ZEROMQ_BRIDGE_STOP, ZEROMQ_MESSAGE_BYTES};
 use zmesh_node::Node;
 
 use self::socket_type::UNSUPPORTED;
 pub use self::socket_type::ZmqSocketType;
+use super::delivery::BridgedClient;
 use super::peer::ZmqPeer;
 use super::shared::Shared;
 use super::{admission, requester};
@@ -30,10 +33,6 @@ use crate::port::socket::Ended;
 use crate::port::{Connection, PerIdentity, Port};
 use crate::transport::Address;
 use crate::transport::zmtp::{Codec, WireError};
-
-/// A ROUTER gets one request at a time from each connection, because a frame with an id would change
-/// what it receives.
-const ROUTER_CONNECTIONS: usize = 16;
 
 /// An address whose ZeroMQ sockets call or serve one subject.
 #[derive(Clone, Debug)]
@@ -54,6 +53,8 @@ pub(crate) struct ZmqBridges {
     bridges: Vec<ZmqBridge>,
     /// The keys for the addresses that the node binds.
     server_keys: Option<KeyPair>,
+    /// Each socket that calls holds this for reading.
+    calling: RwLock<()>,
 }
 
 impl ZmqBridges {
@@ -65,11 +66,6 @@ impl ZmqBridges {
         bridges: &[ZmqBridge],
         server_keys: Option<KeyPair>,
     ) -> Result<(Self, Vec<Endpoint>), (String, io::Error)> {
-        let connections = |bridge: &ZmqBridge| {
-            let is_router = bridge.dialed == Some(ZmqSocketType::Router);
-            vec![bridge.clone(); if is_router { ROUTER_CONNECTIONS } else { 1 }]
-        };
-        let bridges = Vec::from_iter(bridges.iter().flat_map(connections));
         let endpoint = |ZmqBridge { address, dialed, .. }: &ZmqBridge| {
             let text = host_and_port(&address.clone().with_key(None));
             match dialed {
@@ -79,7 +75,11 @@ impl ZmqBridges {
         };
         let endpoints = bridges.iter().map(endpoint).collect::<Result<_, _>>()?;
         let shared = Shared::new(node, kv, log);
-        Ok((Self { shared, of_callers: PerIdentity::default(), bridges, server_keys }, endpoints))
+        let (of_callers, calling) = Default::default();
+        Ok((
+            Self { shared, of_callers, bridges: bridges.to_vec(), server_keys, calling },
+            endpoints,
+        ))
     }
 
     fn codec(&self, bridge: &ZmqBridge) -> Result<Codec, WireError> {
@@ -88,6 +88,12 @@ impl ZmqBridges {
         };
         let keys = self.shared.node.keys().cloned().zip(bridge.address.key());
         Codec::client(dialed.counterpart(), keys, ZEROMQ_MESSAGE_BYTES)
+    }
+
+    /// The last messages of the sockets that call may need the servers of this very node.
+    async fn callers_stopped(&self, mut stop: watch::Receiver<()>) {
+        let _stopped = stop.changed().await;
+        drop(self.calling.write().await);
     }
 
     async fn serve_peer(
@@ -118,14 +124,24 @@ impl ZmqBridges {
             &self.of_callers.get(credentials.identity(), |it| self.shared.on_behalf_of(it));
         let subject = &bridge.subject;
         let caller = peer.caller;
+        let client = BridgedClient::new(shared, subject);
         let served = async {
             match socket_type {
                 ZmqSocketType::Dealer | ZmqSocketType::Req => {
-                    requester::serve(shared, peer, Some(Arc::clone(subject)), stop).await
+                    let _calling = self.calling.read().await;
+                    requester::serve(shared, peer, Some(client), stop).await
                 }
-                ZmqSocketType::Push => pusher::serve(shared, peer, subject, stop).await,
+                ZmqSocketType::Push => {
+                    let _calling = self.calling.read().await;
+                    pusher::serve(shared, peer, &client, stop).await
+                }
+                ZmqSocketType::Router if bridge.dialed.is_some() => {
+                    let codec = || self.codec(bridge);
+                    router::serve(shared, peer, subject, codec, self.callers_stopped(stop)).await
+                }
                 ZmqSocketType::Pull | ZmqSocketType::Rep | ZmqSocketType::Router => {
-                    server::serve(shared, peer, subject, socket_type, stop).await
+                    server::serve(shared, peer, subject, socket_type, self.callers_stopped(stop))
+                        .await
                 }
             }
         };
@@ -139,6 +155,7 @@ impl ZmqBridges {
 impl Port for ZmqBridges {
     const NAME: &'static str = "zmq-bridge";
     const THREAD: &'static str = "zmesh-bridges";
+    const CLOSE_TIMEOUT: Duration = ZEROMQ_BRIDGE_STOP.saturating_add(Duration::from_millis(300));
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
         let bridge = &self.bridges[stream.endpoint];

@@ -16,6 +16,8 @@ const FRAMES_HEADER: &str = "zmesh-zeromq-parts";
 /// The frames of the envelope in hexadecimal, each followed by a dot; `-` for none. It is omitted for
 /// the usual envelope, which is one empty frame.
 const ENVELOPE_HEADER: &str = "zmesh-zeromq-envelope";
+/// Tells apart the sockets that call through one node.
+pub(super) const CLIENT_HEADER: &str = "zmesh-zeromq-client";
 /// The most bytes of routing frames, counting one more for each. A longer start is no envelope.
 const ENVELOPE_BYTES_MAX: usize = 1_024;
 

@@ -60,8 +60,8 @@ impl<'a> ZmqPeer<'a> {
             Ok(_) => Err(Problem::from(WireError::Early).into()),
             // libzmq may disconnect as soon as it has read the port's mechanism.
             Err(Ended::Gone) if !self.socket.input().is_empty() => {
-                let message = "the socket left during the handshake: it must use CURVE exactly if \
-                               the node does";
+                let message = "the socket left during the handshake: it must have the expected type, \
+                               and use CURVE exactly if the node does";
                 Err(Problem::new(ErrorCode::Refused, Effect::None, message).into())
             }
             Err(ended) => Err(ended),
@@ -119,6 +119,11 @@ impl<'a> ZmqPeer<'a> {
     /// Sends what is buffered. Cancel safe.
     pub(super) async fn flush(&mut self) -> Result<(), Ended> {
         self.socket.flush().await
+    }
+
+    /// Closes the sending side, so that the socket sends no more than is already on its way.
+    pub(super) async fn half_close(&mut self) -> Result<(), Ended> {
+        self.socket.half_close().await
     }
 
     /// Buffers a message, or nothing if the memory budget is exhausted.

@@ -11,13 +11,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
+use zmesh_base::NodeId;
 use zmesh_base::limit::ZEROMQ_WAITING_CALLS;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{Call, HandlerError};
 use zmesh_node::Node;
 use zmesh_protocol::payload::Format;
 
-use super::multipart::Multipart;
+use super::multipart::{CLIENT_HEADER, Multipart};
+use crate::access::Identity;
 use crate::call::{Answer, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};
 use crate::port::problem::Problem;
@@ -52,8 +54,12 @@ struct Submitter {
     given_up: Arc<Mutex<Option<Time>>>,
 }
 
+/// The node of a caller, its identity, and its socket if it has one.
+pub(super) type ClientId = (NodeId, Option<Identity>, Option<String>);
+
 /// A call for a worker.
 pub(super) struct PoolJob {
+    pub(super) client: ClientId,
     pub(super) subject: Bytes,
     pub(super) format: Format,
     pub(super) message: Multipart,
@@ -140,7 +146,9 @@ impl Submitter {
         let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
         let time_left = caller.time_left().unwrap_or(Duration::MAX).min(wait_max.saturating_mul(2));
         let message = Multipart::split(payload, caller.headers());
-        let job = PoolJob { subject, format, message, deadline: clock.now() + time_left };
+        let socket = caller.headers().get(CLIENT_HEADER).map(str::to_owned);
+        let client = (caller.id().clone(), caller.identity().cloned(), socket);
+        let job = PoolJob { client, subject, format, message, deadline: clock.now() + time_left };
         tokio::select! {
             biased;
             replied = self.call(clock, job) => {

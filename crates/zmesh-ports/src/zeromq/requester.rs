@@ -2,19 +2,24 @@
 //!
 //! Requests with routing frames run concurrently, because those frames identify the reply. The
 //! others run one after another, so that their replies are in order. Input is read meanwhile, to
-//! answer pings; while too much is pending for that, the port sends pongs unasked. A disconnect cancels the requests that are pending.
+//! answer pings; while too much is pending for that, the port sends pongs unasked. A disconnect cancels the requests that are pending,
+//! except at a bridge.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use zmesh_base::limit::{STOP_GRACE, STOP_WAIT_GRACE, ZEROMQ_MESSAGE_BYTES, ZEROMQ_REQUESTS};
+use tokio::time::timeout;
+use zmesh_base::limit::{
+    STOP_GRACE, STOP_WAIT_GRACE, ZEROMQ_BRIDGE_WAIT, ZEROMQ_MESSAGE_BYTES, ZEROMQ_REQUESTS,
+};
 use zmesh_mesh::internals::*;
 
 use super::decoder::{ZmtpInput, size};
-use super::delivery;
+use super::delivery::BridgedClient;
 use super::multipart::{self, Multipart};
 use super::operations::{self, Reply};
 use super::peer::{BATCH_BYTES, ZmqPeer};
@@ -30,8 +35,8 @@ use crate::time::Time;
 /// The pending requests of one socket.
 struct Requester<'a> {
     shared: &'a Arc<Shared>,
-    /// The subject of all requests of a socket that names none. Such a socket knows no error frames.
-    subject: Option<Arc<str>>,
+    /// Set if the socket names no subjects. It then knows no error frames either.
+    bridged: Option<BridgedClient>,
     stop: watch::Receiver<()>,
     running: JoinSet<(PendingReply, Result<ReadyReply, Problem>)>,
     /// The requests that wait for their turn; `None` while no ordered request runs.
@@ -60,53 +65,101 @@ struct ReadyReply {
 pub(super) async fn serve(
     shared: &Arc<Shared>,
     peer: &mut ZmqPeer<'_>,
-    subject: Option<Arc<str>>,
+    bridged: Option<BridgedClient>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let mut requester =
-        Requester { shared, subject, stop: stop.clone(), running: JoinSet::new(), ordered: None };
-    // An error in the input. It ends the connection once the earlier requests are answered.
-    let mut broken: Option<Problem> = None;
-    loop {
-        if let Some(problem) = broken.take_if(|_| requester.running.is_empty()) {
-            if requester.subject.is_some() {
-                return Err(problem.into());
-            }
-            // The rest of the message is missing, so its last frame may be the delimiter.
-            let frames = [peer.partial(), &[Bytes::new()]].concat();
-            peer.put(&[&frames[..envelope_frames(&frames)], &error_frames(&problem)].concat())?;
-            return Err(problem.into());
-        }
-        let may_read = broken.is_none()
-            && requester.pending() < ZEROMQ_REQUESTS
-            && peer.retained() < ZEROMQ_MESSAGE_BYTES;
-        let next = async {
-            if may_read {
-                return peer.next().await;
-            }
-            match peer.send_pongs().await? {}
-        };
-        let is_idle = requester.running.is_empty();
-        tokio::select! {
-            biased;
-            Some(done) = requester.running.join_next() => {
-                let (pending, answered) = done.map_err(|_panicked| Ended::Gone)?;
-                requester.finish(peer, pending, answered).await?;
-            }
-            decoded = next => match decoded {
-                Ok(ZmtpInput::Message(frames)) => requester.accept(peer, frames),
-                Ok(_) => {}
-                Err(Ended::Gone) => return Err(Ended::Gone),
-                Err(Ended::Refused(problem)) => broken = Some(problem),
-            },
-            _ = stop.changed(), if is_idle => return Ok(()),
-        }
+        Requester { shared, bridged, stop: stop.clone(), running: JoinSet::new(), ordered: None };
+    let served = requester.serve(peer, &mut stop).await;
+    if requester.bridged.is_some() {
+        requester.pass_on_pending(peer).await;
     }
+    served
 }
 
 impl Requester<'_> {
+    async fn serve(
+        &mut self,
+        peer: &mut ZmqPeer<'_>,
+        stop: &mut watch::Receiver<()>,
+    ) -> Result<(), Ended> {
+        // An error in the input. It ends the connection once the earlier requests are answered.
+        let mut broken: Option<Problem> = None;
+        loop {
+            if let Some(problem) = broken.take_if(|_| self.running.is_empty()) {
+                if self.bridged.is_none() {
+                    // The rest of the message is missing, so its last frame may be the delimiter.
+                    let frames = [peer.partial(), &[Bytes::new()]].concat();
+                    peer.put(
+                        &[&frames[..envelope_frames(&frames)], &error_frames(&problem)].concat(),
+                    )?;
+                }
+                return Err(problem.into());
+            }
+            let may_read = broken.is_none()
+                && self.pending() < ZEROMQ_REQUESTS
+                && peer.retained() < ZEROMQ_MESSAGE_BYTES;
+            let is_bridged = self.bridged.is_some();
+            let next = async {
+                if may_read {
+                    return peer.next().await;
+                }
+                if is_bridged {
+                    peer.flush().await?;
+                    return peer.hold_back(std::future::pending()).await;
+                }
+                match peer.send_pongs().await? {}
+            };
+            let is_idle = self.running.is_empty();
+            tokio::select! {
+                biased;
+                Some(done) = self.running.join_next() => {
+                    let (pending, answered) = done.map_err(|_panicked| Ended::Gone)?;
+                    self.finish(peer, pending, answered).await?;
+                }
+                decoded = next => match decoded {
+                    Ok(ZmtpInput::Message(frames)) => self.accept(peer, frames),
+                    Ok(_) => {}
+                    Err(Ended::Gone) => return Err(Ended::Gone),
+                    Err(Ended::Refused(problem)) => broken = Some(problem),
+                },
+                _ = stop.changed(), if is_idle => return Ok(()),
+            }
+        }
+    }
+
+    /// A program may close its socket right after it has sent, and expects its messages to arrive.
+    async fn pass_on_pending(&mut self, peer: &mut ZmqPeer<'_>) {
+        // Replies are discarded from now on.
+        let _gone = peer.half_close().await;
+        loop {
+            if self.pending() < ZEROMQ_REQUESTS
+                && let Some(Ok(decoded)) = peer.next().now_or_never()
+            {
+                if let ZmtpInput::Message(frames) = decoded {
+                    self.accept(peer, frames);
+                }
+                continue;
+            }
+            match timeout(ZEROMQ_BRIDGE_WAIT, self.running.join_next()).await {
+                Ok(Some(Ok((pending, answered)))) => {
+                    drop(self.finish(peer, pending, answered).await)
+                }
+                Ok(Some(Err(_)) | None) => return,
+                Err(_late) => {
+                    let problem = Problem::busy(format!("{} were unanswered", self.pending()));
+                    return self.shared.warn(
+                        peer,
+                        "dropped the requests of a closed socket",
+                        &problem,
+                    );
+                }
+            }
+        }
+    }
+
     fn accept(&mut self, peer: &mut ZmqPeer<'_>, mut frames: Vec<Bytes>) {
-        let is_bridged = self.subject.is_some();
+        let is_bridged = self.bridged.is_some();
         let envelope =
             if is_bridged { multipart::envelope_frames(&frames) } else { envelope_frames(&frames) };
         let size = size(&frames);
@@ -128,9 +181,9 @@ impl Requester<'_> {
     fn start(&mut self, pending: PendingReply) {
         let shared = Arc::clone(self.shared);
         let stop = self.stop.clone();
-        let subject = self.subject.clone();
+        let bridged = self.bridged.clone();
         self.running.spawn(async move {
-            let answered = pending.run(&shared, subject.as_deref(), &stop).await;
+            let answered = pending.run(&shared, bridged.as_ref(), &stop).await;
             (pending, answered)
         });
     }
@@ -144,7 +197,7 @@ impl Requester<'_> {
     ) -> Result<(), Ended> {
         let (envelope, body) = pending.frames.split_at(pending.envelope);
         let sent = answered.and_then(|answered| answered.put(peer));
-        match (&sent, &self.subject) {
+        match (&sent, &self.bridged) {
             (Ok(()), _) => {}
             (Err(problem), Some(_)) => {
                 self.shared.warn(peer, "a request of a ZeroMQ socket gets no reply", problem);
@@ -156,7 +209,7 @@ impl Requester<'_> {
             }
         }
         let took = peer.caller.clock().now().saturating_since(pending.received);
-        let body = if self.subject.is_some() { &[] } else { body };
+        let body = if self.bridged.is_some() { &[] } else { body };
         peer.caller.traffic().count(describe(body).0, outcome(&sent), took);
         if pending.is_ordered() {
             match self.ordered.as_mut().and_then(VecDeque::pop_front) {
@@ -183,14 +236,14 @@ impl PendingReply {
     async fn run(
         &self,
         shared: &Shared,
-        subject: Option<&str>,
+        bridged: Option<&BridgedClient>,
         stop: &watch::Receiver<()>,
     ) -> Result<ReadyReply, Problem> {
         self.retained.clone()?;
         let (envelope, body) = self.frames.split_at(self.envelope);
-        if let Some(subject) = subject {
+        if let Some(client) = bridged {
             let request = Multipart { envelope: envelope.to_vec(), body: body.to_vec() };
-            let reply = delivery::call(shared, subject, &request, stop).await?;
+            let reply = client.call(shared, &request, stop).await?;
             let Multipart { envelope: kept, body } =
                 Multipart::split(reply.payload, &reply.headers);
             let head = if kept.is_empty() { kept } else { request.envelope };

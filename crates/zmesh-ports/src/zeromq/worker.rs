@@ -107,7 +107,7 @@ pub(super) async fn serve(
 impl ZmqWorker<'_> {
     fn send(&mut self, peer: &mut ZmqPeer<'_>, job: PoolJob, reply: Reply) {
         self.served.rotate_left(1);
-        let PoolJob { subject, format, message, deadline } = job;
+        let PoolJob { subject, format, message, deadline, .. } = job;
         let now = self.clock.now();
         let id = self
             .assignments

@@ -220,7 +220,8 @@ impl Codec {
         }
         let Some((flags, body)) = self.frame(input)? else { return Ok(None) };
         let (flags, body) = match (&mut self.curve, self.state) {
-            (Some(curve), State::Traffic) => match (flags & !LONG, curve.open(body)?) {
+            // The flags are in the box. Some peers repeat MORE outside, which libzmq ignores.
+            (Some(curve), State::Traffic) => match (flags & COMMAND, curve.open(body)?) {
                 (0, (flags, body)) if flags & BOXED_COMMAND != 0 => (COMMAND, body),
                 (0, (flags, body)) => (flags & MORE, body),
                 (flags, _) => return Err(WireError::Flags(flags)),

@@ -3,11 +3,12 @@
 //! The socket sees no frame of ours, so only the order tells which request a reply belongs to. After
 //! a caller has given up, the connection therefore stays busy until that reply, or is closed.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
 use tokio::time::sleep;
+use zmesh_base::limit::ZEROMQ_BRIDGE_WAIT;
 use zmesh_protocol::payload::Format;
 
 use super::socket_type::ZmqSocketType;
@@ -23,22 +24,20 @@ use crate::zeromq::pools::{PoolJob, Reply};
 use crate::zeromq::shared::{Shared, outcome};
 
 /// How long a call waits for the sockets of one node before it tries another.
-const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a reply is awaited after its caller has given up.
-const LATE_REPLY_MAX: Duration = Duration::from_secs(30);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Serves the socket until it disconnects, or until the port stops and no reply is outstanding.
+/// Serves the socket until it disconnects, or until `stop` completes and no reply is outstanding.
 pub(super) async fn serve(
     shared: &Shared,
     peer: &mut ZmqPeer<'_>,
     subject: &str,
     socket_type: ZmqSocketType,
-    mut stop: watch::Receiver<()>,
+    stop: impl Future<Output = ()>,
 ) -> Result<(), Ended> {
-    let clock = peer.caller.clock();
     let pool = shared.pools.join(subject);
     let _offer = pool.offer(&shared.node, subject, WAIT_MAX)?;
     let mut changes = peer.caller.changes();
+    let mut stop = pin!(stop);
     loop {
         // A socket that does not read gets no further call.
         peer.flush().await?;
@@ -47,46 +46,64 @@ pub(super) async fn serve(
             peer.caller.credentials().require(Verb::Serve, subject.as_bytes())?;
         }
         // Input is first, so that no call goes to a socket whose disconnect has arrived.
-        let (job, mut reply) = tokio::select! {
+        let (job, reply) = tokio::select! {
             biased;
             () = changes.arrival() => continue,
-            decoded = peer.next() => {
-                if let ZmtpInput::Message(_) = decoded? {
-                    let problem = Problem::invalid("a bridge takes one reply for each request");
-                    shared.warn(peer, "ignored a message of a ZeroMQ server", &problem);
-                }
-                continue;
-            }
-            _ = stop.changed() => return Ok(()),
+            ended = idle(shared, peer) => return Err(ended),
+            () = &mut stop => return Ok(()),
             Some(taken) = pool.take(|| false) => taken,
         };
-        let started = clock.now();
-        let PoolJob { format, message: Multipart { envelope, body }, .. } = job;
-        let envelope = match socket_type {
-            ZmqSocketType::Pull => Vec::new(),
-            ZmqSocketType::Router => envelope,
-            ZmqSocketType::Rep | _ => vec![Bytes::new()],
-        };
-        let answer = match peer.put_converted(&envelope, format, body) {
-            Err(problem) => Err(problem),
-            Ok(()) if socket_type == ZmqSocketType::Pull => Ok(Answer::new(Format::Raw, "null")),
-            Ok(()) => match receive(peer, &mut reply).await {
-                Ok(frames) => Ok(answer_of(frames, &envelope)),
-                Err(ended) => {
-                    let message = "the ZeroMQ server disconnected before it replied";
-                    let lost = Problem::new(ErrorCode::PeerLost, Effect::Unknown, message);
-                    let _caller_left = reply.send(Err(lost));
-                    return Err(ended);
-                }
-            },
-        };
-        peer.caller.traffic().count(
-            "serve",
-            outcome(&answer),
-            clock.now().saturating_since(started),
-        );
-        let _caller_left = reply.send(answer);
+        exchange(peer, socket_type, job, reply).await?;
     }
+}
+
+/// Reads from a socket that owes no reply, until it ends. Cancel safe.
+pub(super) async fn idle(shared: &Shared, peer: &mut ZmqPeer<'_>) -> Ended {
+    loop {
+        match peer.next().await {
+            Ok(ZmtpInput::Message(_)) => {
+                let problem = Problem::invalid("a bridge takes one reply for each request");
+                shared.warn(peer, "ignored a message of a ZeroMQ server", &problem);
+            }
+            Ok(_) => {}
+            Err(ended) => return ended,
+        }
+    }
+}
+
+/// Sends a call to the socket, and its reply to the caller.
+pub(super) async fn exchange(
+    peer: &mut ZmqPeer<'_>,
+    socket_type: ZmqSocketType,
+    job: PoolJob,
+    mut reply: Reply,
+) -> Result<(), Ended> {
+    let clock = peer.caller.clock();
+    let started = clock.now();
+    let PoolJob { format, message: Multipart { envelope, body }, .. } = job;
+    let envelope = match socket_type {
+        ZmqSocketType::Pull => Vec::new(),
+        ZmqSocketType::Router => envelope,
+        ZmqSocketType::Dealer | ZmqSocketType::Push | ZmqSocketType::Rep | ZmqSocketType::Req => {
+            vec![Bytes::new()]
+        }
+    };
+    let answer = match peer.put_converted(&envelope, format, body) {
+        Err(problem) => Err(problem),
+        Ok(()) if socket_type == ZmqSocketType::Pull => Ok(Answer::new(Format::Raw, "null")),
+        Ok(()) => match receive(peer, &mut reply).await {
+            Ok(frames) => Ok(answer_of(frames, &envelope)),
+            Err(ended) => {
+                let message = "the ZeroMQ server disconnected before it replied";
+                let lost = Problem::new(ErrorCode::PeerLost, Effect::Unknown, message);
+                let _caller_left = reply.send(Err(lost));
+                return Err(ended);
+            }
+        },
+    };
+    peer.caller.traffic().count("serve", outcome(&answer), clock.now().saturating_since(started));
+    let _caller_left = reply.send(answer);
+    Ok(())
 }
 
 /// Waits for the next message, which is the reply.
@@ -100,12 +117,12 @@ async fn receive(peer: &mut ZmqPeer<'_>, reply: &mut Reply) -> Result<Vec<Bytes>
     };
     let abandoned = async {
         reply.closed().await;
-        sleep(LATE_REPLY_MAX).await;
+        sleep(ZEROMQ_BRIDGE_WAIT).await;
     };
     tokio::select! {
         frames = receiving => frames,
         () = abandoned => {
-            let message = format!("it has not replied {LATE_REPLY_MAX:?} after its caller gave up");
+            let message = format!("it has not replied {ZEROMQ_BRIDGE_WAIT:?} after its caller gave up");
             Err(Problem::new(ErrorCode::RequestTimeout, Effect::Unknown, message).into())
         }
     }
