@@ -1,11 +1,10 @@
 //! Shell: Typed jobs, their results, and periodic jobs.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use zmesh::ErrorCode;
-use zmesh::jobs::Prepared;
-use zmesh::jobs::{self, BatchProgress, Enqueue, PeriodicStatus, Rate, Timing};
+use zmesh::jobs::{self, BatchProgress, PeriodicStatus, Rate, Timing};
 use zmesh::kv::Kv;
 use zmesh::log::groups::Group;
 use zmesh_client::internals::*;
@@ -13,12 +12,13 @@ use zmesh_client::jobs::{QueuePolicy, workers_of};
 use zmesh_commands::log::consumers::JobPolicy;
 use zmesh_commands::log::typed::split as split_job_payload;
 
-use crate::convert::{Once, Seconds, seconds};
+use crate::convert::{Seconds, seconds};
 use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
 use crate::job_rows::{batch_rows, job_row};
 use crate::log::{Backoff, Delivery, Log, NewRecord, ServedGroup, Supervisor, within};
+use crate::new_jobs::{Enqueueing, NewJobs};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::store::Store;
@@ -55,26 +55,6 @@ struct RateRow {
     per: Seconds,
 }
 
-/// A `zmesh._jobs.NewJobs`: the arguments of one call that enqueues.
-#[derive(FromPyObject)]
-pub(crate) struct NewJobs {
-    queue: String,
-    records: Vec<NewRecord>,
-    keep_result: Seconds,
-    once: Option<Once>,
-    after: Option<Seconds>,
-    at: Option<Seconds>,
-    id: Option<String>,
-    /// The queue and the record of the job that follows them.
-    follower: Option<(String, NewRecord)>,
-}
-
-/// Jobs that are about to be enqueued.
-enum Enqueueing {
-    One(Enqueue),
-    Many(Enqueue<Vec<jobs::JobHandle>>),
-}
-
 /// The fields of a `zmesh.PeriodicJob`.
 type PeriodicRow =
     (String, Option<f64>, Option<String>, Option<String>, bool, Option<f64>, u64, u64, u64);
@@ -89,49 +69,6 @@ impl From<Policy> for QueuePolicy {
             announces_deaths: it.has_hook,
         };
         Self { tries: it.tries.map(|it| it.0), backoff: it.backoff.map(|it| it.0), jobs }
-    }
-}
-
-impl NewJobs {
-    /// Makes the jobs ready for a transaction.
-    pub(crate) async fn prepare(self, kv: &Kv, log: &zmesh::log::Log) -> Result<Prepared, Failure> {
-        Ok(match self.enqueueing(kv, log)? {
-            Enqueueing::One(job) => job.prepare().await?,
-            Enqueueing::Many(jobs) => jobs.prepare().await?,
-        })
-    }
-
-    fn enqueueing(mut self, kv: &Kv, log: &zmesh::log::Log) -> Result<Enqueueing, Failure> {
-        let queue = |name: &str| jobs::Jobs::of(kv, &log.topic(name)).into_queue();
-        let mut records = Vec::from_iter(self.records.drain(..).map(|it| it.0));
-        let own = queue(&self.queue);
-        if let Some((name, NewRecord(follower))) = self.follower.take() {
-            let batch = own.enqueue_records(records).keep_result(self.keep_result.0);
-            // The caller follows the batch through that job, so it has a status in any case.
-            let follower = queue(&name).enqueue_record(follower);
-            let follower = if self.keep_result.0.is_zero() {
-                follower
-            } else {
-                follower.keep_result(self.keep_result.0)
-            };
-            let job = batch.then(follower);
-            return Ok(Enqueueing::One(self.once.into_iter().fold(job, |it, key| it.once(key.0))));
-        }
-        Ok(match self.id.take().and_then(|id| Some((id, records.pop()?))) {
-            Some((id, record)) => {
-                Enqueueing::One(self.with_options(own.enqueue_record(record).id(id))?)
-            }
-            None => Enqueueing::Many(self.with_options(own.enqueue_records(records))?),
-        })
-    }
-
-    fn with_options<H>(self, jobs: Enqueue<H>) -> Result<Enqueue<H>, Failure> {
-        let far = || Failure::new(ErrorCode::InvalidPayload, "the time is too far ahead");
-        let at = self.at.map(|it| UNIX_EPOCH.checked_add(it.0).ok_or_else(far)).transpose()?;
-        let jobs = jobs.keep_result(self.keep_result.0);
-        let jobs = self.after.into_iter().fold(jobs, |it, delay| it.after(delay.0));
-        let jobs = at.into_iter().fold(jobs, Enqueue::at);
-        Ok(self.once.into_iter().fold(jobs, |it, key| it.once(key.0)))
     }
 }
 

@@ -20,6 +20,7 @@ mod job_rows;
 mod jobs;
 mod log;
 mod messages;
+mod new_jobs;
 mod node;
 mod operation;
 mod payload;

@@ -171,8 +171,8 @@ async fn hundred_concurrent_clients_each_read_what_they_wrote() {
     }
     let leader = cluster.leader().await.unwrap();
     let waiting = status(cluster.replica(leader)).await.waiting;
-    // The reads are the long polls of the outbox's relay and of the scheduler.
-    assert_eq!((waiting.proposals, waiting.bytes, waiting.reads), (0, 0, 2));
+    // The reads are the long polls of the outbox's relay, of the scheduler and of the held jobs.
+    assert_eq!((waiting.proposals, waiting.bytes, waiting.reads), (0, 0, 3));
 }
 
 /// A single-member cluster is its own quorum and persists its writes.

@@ -17,8 +17,8 @@ use crate::convert::Seconds;
 use crate::data::{Data, Unsigned};
 use crate::engine::Engine;
 use crate::error::Failure;
-use crate::jobs::NewJobs;
 use crate::log::{Delivery, Job, NewRecord};
+use crate::new_jobs::NewJobs;
 
 /// How long a transaction outlasts its timeout, so that a request that times out can give its reason.
 const REPORT_TIME: Duration = Duration::from_millis(50);
