@@ -96,10 +96,12 @@ async fn authenticate(mut call: Call, next: Next) -> Outcome {
 async fn place(from: Peer, order: Order) -> Result<String, HandlerError> {
     let node = from.node();
     let User(user) = from.extension().ok_or("no user")?;
-    TAKE.call(&node, &order).await.map_err(|error| match error {
-        RequestError::Handler { code, message, .. } => HandlerError::new(code, message),
-        other => other.into(),
-    })?;
+    match TAKE.call(&node, &order).await {
+        Err(RequestError::Handler { code, message, .. }) => {
+            return Err(HandlerError::new(code, message));
+        }
+        taken => taken?,
+    };
     let number = Kv::new(&node).add("orders", 1).await?;
     let placed = (user.clone(), order);
     BILL.enqueue(&node, &placed).await?;

@@ -30,6 +30,7 @@ const START_LAG: Duration = Duration::from_millis(300);
 
 /// A document, and the number of one of its pages.
 type Page = (u32, u32);
+type PageOutcome = (JobState, Option<u32>);
 
 /// What the handlers of all workers have seen.
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ struct Seen {
     running: BTreeMap<u8, usize>,
     running_max: usize,
     /// The job of each attempt of a join, with the states of its pages, by document.
-    joins: BTreeMap<u32, Vec<(String, Vec<(JobState, Option<u32>)>)>>,
+    joins: BTreeMap<u32, Vec<(String, Vec<PageOutcome>)>>,
     /// The ids of the pages for which the hook has run.
     mourned: BTreeSet<String>,
 }
@@ -203,9 +204,8 @@ async fn each_join_fires_once_and_no_limit_is_exceeded_through_kills_and_failove
         for (document, (join, count)) in (0..).zip(&joins) {
             join.result::<()>(MINUTE * 5).await.unwrap();
             let pages = join.batch().await.unwrap().jobs().await.unwrap();
-            let expected = (0..*count).zip(&pages).map(|(number, page)| match page.state {
-                JobState::Done => (JobState::Done, Some(number * 10)),
-                state => (state, None),
+            let expected = (0..*count).zip(&pages).map(|(number, page)| {
+                (page.state, (page.state == JobState::Done).then_some(number * 10))
             });
             let expected = (join.id(), Vec::from_iter(expected));
             let attempts = seen.lock().joins[&document].clone();

@@ -49,7 +49,7 @@ pub(super) struct NewJobs {
     pub(super) due: Option<Due>,
     pub(super) id: Option<String>,
     /// The jobs that its only job follows.
-    pub(super) batch: Option<Box<NewJobs>>,
+    pub(super) batch: Option<Box<Self>>,
 }
 
 impl Jobs {

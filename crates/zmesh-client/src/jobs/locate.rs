@@ -21,6 +21,7 @@ use crate::log::{self, request};
 const RELAY_CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
 
 /// Where a job is.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and taken apart at once")]
 pub(super) enum Location {
     Held(Held),
     Log(JobReport),
@@ -51,7 +52,7 @@ impl JobHandle {
     #[erased]
     pub(super) async fn report(&self, with_record: bool) -> Result<Option<JobReport>, log::Error> {
         let JobId { token, place, .. } = self.id;
-        let Some(place) = place.or(token.map(JobPlace::of_token)) else { return Ok(None) };
+        let Some(place) = place.or_else(|| token.map(JobPlace::of_token)) else { return Ok(None) };
         let topic = &self.jobs.topic;
         let query = GetJob { topic: topic.valid_name()?, place, token, with_record };
         let report = match request::query(&*topic.client().await?, query).await {

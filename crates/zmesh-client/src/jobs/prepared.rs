@@ -229,7 +229,7 @@ fn due_time(due: Option<Due>, now: u64) -> Result<u64, log::Error> {
         None => now,
     };
     let is_near = Duration::from_millis(time.saturating_sub(now)) <= log::SCHEDULE_DELAY_MAX;
-    is_near.then_some(time).ok_or(Refusal::ScheduleTooFar.into())
+    is_near.then_some(time).ok_or_else(|| Refusal::ScheduleTooFar.into())
 }
 
 /// The records that one write takes, and their size.

@@ -26,7 +26,6 @@
 //! without a head has an overflow and an empty queue; `heads`, `hungry` and `behind` agree with the
 //! subqueues.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -404,11 +403,7 @@ impl KeyOrder {
 
     /// Changes a subqueue, gives it a head if it can have one, and updates the derived fields.
     fn change(&mut self, key: u64, change: impl FnOnce(&mut Subqueue)) {
-        let mut entry = match self.subqueues.entry(key) {
-            Entry::Occupied(entry) => entry,
-            Entry::Vacant(entry) => entry.insert_entry(Subqueue::default()),
-        };
-        let subqueue = entry.get_mut();
+        let subqueue = self.subqueues.entry(key).or_default();
         let head = subqueue.head;
         let hunger = subqueue.hunger();
         let behind = subqueue.behind();
@@ -436,7 +431,7 @@ impl KeyOrder {
             "a low queue with an overflow awaits a scan"
         );
         if subqueue.head.is_none() && subqueue.overflow.is_none() {
-            entry.remove();
+            self.subqueues.remove(&key);
         }
         debug_assert!(self.heads.len() <= self.subqueues.len(), "a key has at most one head");
         debug_assert!(self.hungry.len() <= self.subqueues.len(), "a key awaits at most one scan");
