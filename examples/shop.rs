@@ -4,7 +4,7 @@
 //! tower's middleware. Each service could be a process of its own.
 //!
 //! ```text
-//! ada orders 2 tea: 200 "order 1 of ada"
+//! ada orders 2 tea: 200 order 1 of ada
 //! audit: ada has 2 tea
 //! billed: 2 tea for ada, at attempt 2
 //! bob orders 2 tea: 409 out of stock
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use axum::extract::{Json, State};
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -112,11 +112,11 @@ async fn place(from: Peer, order: Order) -> Result<String, HandlerError> {
 async fn front(
     State(node): State<Node>,
     headers: HeaderMap,
-    Json(order): Json<Order>,
-) -> Result<Json<String>, (StatusCode, String)> {
+    Path(order): Path<Order>,
+) -> Result<String, (StatusCode, String)> {
     let user = headers.get("user").and_then(|name| name.to_str().ok()).unwrap_or_default();
     match PLACE.call(&node, &order).header("user", user).await {
-        Ok(confirmation) => Ok(Json(confirmation)),
+        Ok(confirmation) => Ok(confirmation),
         Err(RequestError::Handler { message, .. }) => Err((StatusCode::CONFLICT, message)),
         Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
@@ -124,12 +124,9 @@ async fn front(
 
 /// Orders tea as a browser would.
 async fn post(address: std::net::SocketAddr, user: &str, count: u32) -> anyhow::Result<()> {
-    let body = format!(r#"{{"item":"tea","count":{count}}}"#);
-    let head = format!("POST /orders HTTP/1.0\r\nuser: {user}\r\ncontent-type: application/json");
+    let request = format!("POST /orders/tea/{count} HTTP/1.0\r\nuser: {user}\r\n\r\n");
     let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes())
-        .await?;
+    stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
     let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
@@ -165,7 +162,7 @@ async fn main() -> anyhow::Result<()> {
 
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let router = axum::Router::new().route("/orders", axum::routing::post(front));
+    let router = axum::Router::new().route("/orders/{item}/{count}", axum::routing::post(front));
     tokio::spawn(axum::serve(listener, router.with_state(orders.clone())).into_future());
 
     post(address, "ada", 2).await?;

@@ -21,7 +21,7 @@
 //! schedule in the store, whose leader appends its runs through the outbox.
 
 pub use zmesh_client::jobs::{
-    Batch, BatchProgress, DeadJob, Enqueue, Error, JobHandle, JobPage, JobPages, JobState,
-    JobStatus, Jobs, Periodic, PeriodicStatus, Prepared, QueueStop, QueueSummary, QueueWorker,
-    Rate, StopReason, Timing, decode, encode,
+    Batch, BatchProgress, DeadJob, Enqueue, Error, JobHandle, JobPage, JobPages, JobSearch,
+    JobState, JobStatus, Jobs, Periodic, PeriodicStatus, Prepared, QueueStop, QueueSummary,
+    QueueWorker, Rate, StopReason, Timing, decode, encode,
 };

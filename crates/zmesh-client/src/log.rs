@@ -23,7 +23,9 @@ pub mod groups {
 
 pub use bookmark::{Bookmark, InvalidBookmark};
 pub use client::consumers::claim::Claim;
-pub use client::consumers::worker::{HandlerReturn, JobHandler, WorkerLane, start_worker};
+pub use client::consumers::worker::{
+    HandlerReturn, JobHandler, WorkerLane, WorkerRoster, WorkerStatus, start_worker,
+};
 pub use client::{
     Accepted, Appended, Appending, Cursor, Discarding, Lag, Log, OnLag, ReadLimits, Records,
     ScheduleCommand, Scheduled, ScheduledRecord, Scheduling, Stored, Tail, Topic, define_subjects,

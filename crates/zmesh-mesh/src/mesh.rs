@@ -86,7 +86,7 @@ pub(crate) struct Handle {
     pub(crate) own_keys: Arc<crate::rights::credentials::OwnKeys>,
     pub(crate) finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
-    pub(crate) attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 9]>,
+    pub(crate) attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 10]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     pub(crate) weak: Option<Arc<Self>>,
     /// Frees the node's address, which the driver would do only later. The twin has none.
@@ -258,6 +258,19 @@ impl Mesh {
         self.handle.shared.with(|core, _| {
             core.peers().views(|route| core.queues().peek(route).map_or(0, SendQueue::queued))
         })
+    }
+
+    /// The number of messages to each node on the current links and tunnels, modulo 2³².
+    #[internal]
+    pub(crate) fn sent_to(&self) -> std::collections::BTreeMap<NodeId, u32> {
+        let mut sent = std::collections::BTreeMap::<NodeId, u32>::new();
+        self.handle.shared.read(|core| {
+            for (peer, count) in core.queues().sequences() {
+                let total = sent.entry(peer.clone()).or_default();
+                *total = total.wrapping_add(count);
+            }
+        });
+        sent
     }
 
     /// Whether any peer has joined.

@@ -40,6 +40,7 @@ pub use policy::PolicyStatus;
 #[cfg(feature = "replica")]
 pub use replicas::serve;
 pub use resources::ResourceStatus;
+pub use zmesh_client::log::WorkerStatus;
 
 /// The subject of the request; its payload is ignored.
 pub const SUBJECT: &str = "_mesh.status";
@@ -176,6 +177,15 @@ pub struct Overview {
     /// The services whose replica on this node has a leader, but has not caught up with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_replicas: Vec<String>,
+    /// The number of messages to each node on the current links, direct or relayed, modulo 2³².
+    #[serde(default)]
+    pub sent_to: BTreeMap<NodeId, u32>,
+    /// Up to 100 workers that run in the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<WorkerStatus>,
+    /// The number of attempts that its workers have ended since the start.
+    #[serde(default)]
+    pub attempts: u64,
 }
 
 /// A task that a leader runs in the background, and that has failed repeatedly or panicked. It is

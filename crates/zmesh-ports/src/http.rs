@@ -20,6 +20,7 @@ use crate::status::Build;
 use crate::transport::Address;
 
 mod access;
+mod actions;
 mod api;
 mod conditions;
 mod consumers;

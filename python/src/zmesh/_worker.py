@@ -79,7 +79,9 @@ class Worker:
                 for jobs, it in zip(self._jobs, self._lanes)
             ]
             log, name = self._log._native, self._place[2]
-            started = _native.TopicJobs.worker(log, lanes, name, self._concurrency, self._supervisor, self._crash)
+            started = _native.TopicJobs.worker(
+                log, lanes, name, self._concurrency, self._supervisor, self._crash
+            )
             native = await self._runtime.wait(started)
         except BaseException:
             self._log._free_name(self._place)

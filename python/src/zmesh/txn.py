@@ -225,7 +225,9 @@ def enqueue(
     >>> node.queue("mails").job(outcome.results[1]).status().state
     'waiting'
     """
-    return Enqueueing("enqueue", b"", subject=new_jobs(queue, [payload], key, headers, keep_result, after, at))
+    return Enqueueing(
+        "enqueue", b"", subject=new_jobs(queue, [payload], key, headers, keep_result, after, at)
+    )
 
 
 def fan_out(

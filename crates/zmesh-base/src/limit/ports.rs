@@ -91,9 +91,15 @@ limits! {
             => "The rest are omitted.";
         "nodes in the console": "{}, of which {} have figures, and {} that have left",
             CONSOLE_NODES: usize = Count(2_000),
-            CONSOLE_SURVEYED_NODES: usize = Count(256),
+            CONSOLE_SURVEYED_NODES: usize = Count(512),
             CONSOLE_LEFT_NODES: usize = Count(256)
             => "Members come first.";
+        "links in the console's picture of the mesh": "{}",
+            CONSOLE_LINKS: usize = Count(10_000)
+            => "The busiest are shown, and all of a selected node.";
+        "actions in the consoles of one node, in ten minutes": "{}",
+            CONSOLE_ACTIONS: usize = Count(4_096)
+            => "`BUSY`, because the node remembers each for its retries.";
         "served subjects in a node's status": "{}",
             STATUS_SUBJECTS: usize = Count(100)
             => "The rest are omitted.";

@@ -83,6 +83,7 @@ impl Held {
             enqueued: Some(self.enqueued),
             batch: BatchName::of(&self.record.headers),
             record: Some(self.record.clone()),
+            is_delayed: true,
             ..JobStatus::default()
         }
     }

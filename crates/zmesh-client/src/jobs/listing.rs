@@ -75,7 +75,7 @@ impl Jobs {
     }
 
     #[erased]
-    async fn page(
+    pub(super) async fn page(
         &self,
         state: JobState,
         from: Option<&str>,

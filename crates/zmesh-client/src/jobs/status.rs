@@ -45,6 +45,8 @@ pub struct JobStatus {
     /// The [encoded](super::encode) result, until it expires.
     pub result: Option<Bytes>,
     pub(super) batch: Option<BatchName>,
+    /// Whether it has yet to enter its queue, because it waits for its time or its batch.
+    pub(super) is_delayed: bool,
 }
 
 impl JobStatus {
@@ -124,6 +126,7 @@ impl JobStatus {
             traceback: traceback.filter(|it| !it.is_empty()),
             record,
             result: None,
+            is_delayed: state == JobState::Waiting && offset.is_none(),
         }
     }
 
@@ -135,6 +138,8 @@ impl JobStatus {
             "id": self.id, "state": self.state, "tries": self.tries, "time": self.time,
             "enqueued": self.enqueued, "started": self.started,
             "worker": self.worker, "failure": self.failure, "traceback": self.traceback, "key": key,
+            "delayed": self.is_delayed.then_some(true),
+            "follows_batch": self.follows_batch().then_some(true),
         });
         fields.as_object_mut().into_iter().for_each(|it| it.retain(|_, value| !value.is_null()));
         let mut text = fields.to_string();
@@ -161,6 +166,17 @@ pub fn payload_to_json(bytes: &[u8]) -> String {
         Some(text) => text.replace(['\n', '\r'], " ").split('\t').map(str::trim_start).collect(),
         None => String::from_utf8_lossy(&json::to_text(format, bytes)).into_owned(),
     }
+}
+
+/// Returns the JSON of a value that is an [encoded](super::encode) payload in MessagePack, and any
+/// other value as it is.
+pub fn readable(value: &Bytes) -> Bytes {
+    let (format, packed) = typed::split(value);
+    let mut text = Vec::new();
+    if format == Format::Raw || json::write(format, packed, &mut text).is_err() {
+        return value.clone();
+    }
+    text.into()
 }
 
 impl Delivery {

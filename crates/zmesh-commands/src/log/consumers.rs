@@ -12,7 +12,7 @@ pub mod refusal;
 pub mod response;
 pub mod table;
 
-pub use job_policy::{JobPolicy, Rate};
+pub use job_policy::{JobPolicy, Obstacle, Rate};
 pub use legacy::WheelKind;
 pub use options::{
     BATCH_MAX, Bounds, GROUPS_MAX, GroupOptions, MEMBERS_MAX, PENDING_MAX, Start, TIMEOUT_MAX,

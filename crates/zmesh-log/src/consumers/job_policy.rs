@@ -2,6 +2,8 @@
 //!
 //! Pure and deterministic. Invariant: `deaths` has only dead letters.
 
+use zmesh_commands::log::consumers::Obstacle;
+
 use super::group::GroupState;
 use super::offset_map::OffsetMap;
 use super::table::SetJobPolicy;
@@ -44,9 +46,16 @@ impl GroupState {
     }
 
     pub(super) fn may_start_key(&self, key: u64) -> bool {
-        let (Some(applied), Some(turns)) = (&self.job_policy, &self.key_turns) else { return true };
-        applied.policy.key_concurrency.is_none_or(|limit| turns.running(key) < limit)
-            && applied.key_starts.allows(applied.policy.key_rate, key)
+        self.limit_of_key(key).is_none()
+    }
+
+    /// The limit that a key has reached.
+    fn limit_of_key(&self, key: u64) -> Option<Obstacle> {
+        let (applied, turns) = self.job_policy.as_ref().zip(self.key_turns.as_ref())?;
+        let JobPolicy { key_concurrency, key_rate, .. } = applied.policy;
+        let concurrency = key_concurrency.filter(|limit| turns.running(key) >= *limit);
+        let rate = || key_rate.filter(|_| !applied.key_starts.allows(key_rate, key));
+        concurrency.map(Obstacle::KeyConcurrency).or_else(|| rate().map(Obstacle::KeyRate))
     }
 
     /// Counts a delivery against the rates.
@@ -79,6 +88,19 @@ impl GroupState {
 }
 
 impl Groups {
+    /// What keeps a consumer group from starting a job with this hash of its key.
+    pub(crate) fn obstacle(&self, name: &str, key_hash: u64) -> Result<Option<Obstacle>, Refusal> {
+        let group = self.groups.get(name).ok_or(Refusal::NoGroup)?;
+        let rate = group.job_policy.as_ref().and_then(|it| it.policy.rate);
+        let obstacles = [
+            self.is_paused(name).then_some(Obstacle::Paused),
+            group.members.is_empty().then_some(Obstacle::NoWorker),
+            group.limit_of_key(group.ordered_as(key_hash)),
+            rate.filter(|_| !group.may_start()).map(Obstacle::Rate),
+        ];
+        Ok(obstacles.into_iter().flatten().next())
+    }
+
     /// The policy of a consumer group, and the first deaths that it has yet to announce.
     pub(crate) fn job_policy(
         &self,

@@ -132,6 +132,9 @@ impl LogMachine {
             ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
             ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
             ConsumerQuery::GetJobPolicy(it) => it.answer(|it| groups.job_policy(&it.group, it.max)),
+            ConsumerQuery::GetObstacle(it) => {
+                it.answer(|it| groups.obstacle(&it.group, it.key_hash))
+            }
             ConsumerQuery::HasRecords(it) => it.answer(|it| {
                 Ok(groups.is_ready(&it.group, it.member, bounds)? && self.delivers(name))
             }),

@@ -638,6 +638,11 @@ impl SendQueues {
         self.queues.values().map(|link| link.queued() - link.tally.system).sum()
     }
 
+    /// The peer of each link and tunnel, with the number of messages on it modulo 2³².
+    pub fn sequences(&self) -> impl Iterator<Item = (&NodeId, u32)> {
+        self.queues.values().filter_map(|link| Some((link.peer.as_ref()?, link.sequence_out)))
+    }
+
     /// Whether a frame is ready for the transport.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::limit::STATUS_SUBJECTS;
 use zmesh_base::time::histogram::Durations;
+use zmesh_client::log::WorkerRoster;
 use zmesh_mesh::internals::*;
 use zmesh_mesh::{FarView, HandlerError, NodeStatus, PeerView, RegisterError};
 use zmesh_protocol::access::{Rights, Verb};
@@ -43,6 +44,8 @@ pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), Register
 
 impl Overview {
     pub(super) fn new(node: &Node, status: Status) -> Self {
+        let (mut workers, attempts) = WorkerRoster::of(node);
+        workers.truncate(STATUS_SUBJECTS);
         let mut overview = Self {
             status,
             unlinked: node.unlinked(),
@@ -64,17 +67,24 @@ impl Overview {
             unlinked_members: Vec::new(),
             stalled_replicas: Vec::new(),
             lagging_replicas: Vec::new(),
+            sent_to: node.sent_to(),
+            workers,
+            attempts,
         };
         overview.count("handler", &node.handled());
         overview
     }
 
-    /// Removes the served patterns that have no subject which `rights` allow in some way, and
+    /// Removes the served patterns and the queues on which `rights` allow nothing, and
     /// the errors of tasks unless the rights are unrestricted.
     #[must_use]
     pub fn seen_with(mut self, rights: &Rights) -> Self {
         let verbs = [Verb::Call, Verb::Publish, Verb::Serve, Verb::Subscribe];
         self.served.retain(|pattern| verbs.iter().any(|verb| rights.overlaps(*verb, pattern)));
+        let verbs = [Verb::Append, Verb::Consume, Verb::Manage];
+        for worker in &mut self.workers {
+            worker.queues.retain(|queue| verbs.iter().any(|verb| rights.allows(*verb, queue)));
+        }
         if !rights.is_unrestricted() {
             self.failing_tasks.iter_mut().for_each(|task| task.error = None);
             self.resources.iter_mut().for_each(|it| it.growing_topics.clear());

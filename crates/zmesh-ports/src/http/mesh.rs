@@ -18,6 +18,7 @@ use zmesh_node::Node;
 use zmesh_protocol::codec::Row;
 use zmesh_server::internals::*;
 
+use super::actions::ConsoleActions;
 use super::feed::WatchFeed;
 use super::monitor::Monitor;
 use super::output::ReplyBudget;
@@ -50,6 +51,7 @@ pub(super) struct Mesh {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) feed: Arc<WatchFeed>,
     pub(super) monitor: Arc<Monitor>,
+    pub(super) actions: Arc<ConsoleActions>,
     pub(super) replies: ReplyBudget,
     /// This semaphore and the next two enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
@@ -83,6 +85,7 @@ impl Mesh {
             node: node.clone(),
             host: host.cloned(),
             feed: Arc::new(WatchFeed::new(kv.clone(), replies.clone())),
+            actions: Arc::new(ConsoleActions::new(node, replies.clone())),
             replies,
             monitor: Arc::new(Monitor::new(node, host, build.clone())),
             own: Arc::new(Own { node: node.clone(), kv: kv.clone() }),

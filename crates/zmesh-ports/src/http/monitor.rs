@@ -10,6 +10,7 @@ mod conditions;
 mod figures;
 pub(super) mod history;
 mod lags;
+mod links;
 mod roster;
 pub(super) mod rules;
 mod survey;
@@ -123,10 +124,13 @@ impl Monitor {
         let found = timeout(SURVEY_TIMEOUT, self.surveyor.topics()).await;
         let now = self.clock.now();
         let mut state = self.state();
-        let Ok(consumers) = found else {
-            *fresh = now + SURVEY_TIMEOUT;
+        let Ok(Some((consumers, is_current))) = found else {
+            *fresh = now + if found.is_ok() { FRESH } else { SURVEY_TIMEOUT };
             return;
         };
+        if is_current {
+            state.lags.confirmed = Some(now);
+        }
         *fresh = now + freshness(consumers.topics.len());
         state.lags.update(now, consumers);
         state.check(now, self.wall.unix_ms());

@@ -66,6 +66,14 @@ impl hyper::body::Body for Body {
 }
 
 impl Body {
+    /// Returns the whole body, or the start of a stream.
+    pub(super) fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Buffered(bytes) => bytes,
+            Self::Streaming(output, _) | Self::Written(output) => output.flatten().collect(),
+        }
+    }
+
     /// Charges a buffered body to the budget until it is sent. Such a body is a value that exists
     /// already, or a report of limited size.
     pub(super) fn hold(&mut self, replies: &ReplyBudget) -> Result<(), ReplyDropped> {

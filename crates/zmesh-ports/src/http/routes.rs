@@ -85,6 +85,7 @@ routes! {
     "/v1/mirrors" => Mirrors [get(&[])]
     "/v1/mirrors/promotion" => Promotion [post(&[])]
     "/v1/monitor/history" => MonitorHistory [get(&["node", "topic", "group"])]
+    "/v1/monitor/links" => MonitorLinks [get(&["node"])]
     "/v1/monitor/nodes" => MonitorNodes [get(&[])]
     "/v1/monitor/rules" => MonitorRules [get(&[])]
     "/v1/monitor/topics" => MonitorTopics [get(&[])]
@@ -98,14 +99,15 @@ routes! {
         post(&["topic"]).body(),
     ]
     "/v1/queues" => Queues [get(&[])]
+    "/v1/queues/{queue}" => JobQueue { queue } [get(&[])]
     "/v1/queues/{queue}/jobs" => QueuedJobs { queue } [
-        get(&["state", "from", "limit", "bytes"]),
+        get(&["search", "state", "from", "limit", "bytes"]),
         post(&["id", "key", "keep_result", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
     ]
     "/v1/queues/{queue}/jobs/{id}" => QueuedJob { queue, id } [
         get(&["wait"]),
-        post(&[]),
-        delete(&["stop"]),
+        post(&["enqueued"]),
+        delete(&["stop", "enqueued"]),
     ]
     "/v1/requests/{subject}" => Request { subject } [post(&["to", "any", "timeout"]).body()]
     "/v1/status" => Status [get(&["all"])]
@@ -119,7 +121,7 @@ routes! {
         delete(&[]),
     ]
     "/v1/topics/{topic}/groups/{group}/dead" => DeadLetters { topic, group } [
-        get(&["from", "limit", "bytes"]),
+        get(&["from", "limit", "bytes", "records", "decode"]),
         post(&["offsets", "all"]),
         delete(&["offsets", "all"]),
     ]
@@ -147,12 +149,12 @@ routes! {
     ]
     "/v1/topics/{topic}/queue" => Queue { topic } [get(&[]), put(QUEUE_OPTIONS), delete(&[])]
     "/v1/topics/{topic}/records" => Records { topic } [
-        get(&["from", "limit", "bytes"]).stream(&["from"]),
+        get(&["from", "limit", "bytes", "decode"]).stream(&["from"]),
         post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
     ]
-    "/v1/topics/{topic}/records/{offset}" => Record { topic, offset } [get(&[])]
+    "/v1/topics/{topic}/records/{offset}" => Record { topic, offset } [get(&["decode"])]
     "/v1/topics/{topic}/scheduled" => Schedule { topic } [
-        get(&["after", "limit", "bytes", "records"]),
+        get(&["after", "limit", "bytes", "records", "decode"]),
     ]
     "/v1/topics/{topic}/scheduled/{id}" => Scheduled { topic, id } [delete(&[])]
     "/v1/transactions" => Transactions [post(&[]).guards(IDEMPOTENT).body()]

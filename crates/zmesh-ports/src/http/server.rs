@@ -251,9 +251,10 @@ impl HttpServer {
         } else {
             half_close.expect_briefly();
         }
+        let handling = api::handle(&mesh, &self.traffic, route, &request);
         let mut response = tokio::select! {
             biased;
-            response = api::handle(&mesh, &self.traffic, route, &request) => response?,
+            response = mesh.actions.once(&request, handling) => response?,
             problem = cut_off(stop, STOP_WAIT_GRACE), if waits => return Err(problem.into()),
         };
         // The other routes serve static files and probes.

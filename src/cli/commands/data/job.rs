@@ -1,4 +1,4 @@
-//! `zmesh job`: enqueues, lists, shows, cancels, stops and requeues background jobs.
+//! `zmesh job`: enqueues, lists, finds, shows, cancels, stops and requeues background jobs.
 
 mod payload;
 mod print;
@@ -12,10 +12,12 @@ use zmesh::log::Record;
 use zmesh::log::groups::Outcome;
 use zmesh::{Effect, ErrorCode};
 use zmesh_base::timestamp::parse_due;
+use zmesh_client::jobs::JobDetails;
 
 use super::log::{LogFailure, LogSession, mistyped};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::failure::{Exit, Failure, note_change};
+use crate::cli::output::progress::ProgressMeter;
 use crate::cli::output::terminal::one_line;
 use crate::cli::{Connect, Context};
 
@@ -26,6 +28,8 @@ pub(crate) enum Command {
     Enqueue(EnqueueArgs),
     /// List the queues with the numbers of their jobs, or the jobs of one queue.
     List(ListArgs),
+    /// Find jobs by their id, key, payload, result or error; exits with 1 if there is none.
+    Find(FindArgs),
     /// Show the state of a job, with its payload, attempts, and result or error.
     Show(ShowArgs),
     /// Cancel jobs that are not running or done; exits with 1 if one is.
@@ -73,6 +77,23 @@ pub(crate) struct ListArgs {
     state: Option<JobState>,
     /// List at most this many jobs of each state [default: all].
     #[arg(long, value_name = "N", requires = "queue")]
+    limit: Option<usize>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FindArgs {
+    /// Queue name.
+    queue: String,
+    /// The text to find. Case and spaces are ignored.
+    #[arg(allow_negative_numbers = true)]
+    text: String,
+    /// Only the jobs that are waiting, running, retrying, done, dead or cancelled.
+    #[arg(long)]
+    state: Option<JobState>,
+    /// Stop after this many jobs [default: all].
+    #[arg(long, value_name = "N")]
     limit: Option<usize>,
     #[command(flatten)]
     connect: Connect,
@@ -131,6 +152,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             change(JobAction::Cancel, queue, ids, connect, context).await
         }
         Command::Enqueue(args) => enqueue(args, context).await,
+        Command::Find(args) => find(args, context).await.map_err(Failure::unread),
         Command::List(args) => list(args, context).await.map_err(Failure::unread),
         Command::Requeue(args) if args.all => requeue_all(args, context).await,
         Command::Requeue(RequeueArgs { queue, ids, connect, .. }) => {
@@ -197,6 +219,35 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     table.finish()
 }
 
+async fn find(args: &FindArgs, context: &Context) -> Result<(), Failure> {
+    let session = LogSession::open(&args.connect).await?;
+    let jobs = session.long_running_jobs(&args.queue);
+    let log = session.long_running();
+    let mut search = jobs.search(&args.text).state(args.state).limit(args.limit);
+    let mut table = print::JobTable::new(context.out);
+    let mut found = 0;
+    let searching = async {
+        jobs.topic().view().await?;
+        let queue = log.queues().await?.into_iter().find(|it| it.queue == args.queue);
+        let total = queue.map_or(0, |it| it.waiting + it.delayed + it.retrying + it.dead);
+        let mut progress = ProgressMeter::at_terminal(context.out);
+        while let Some(page) = search.next_page().await? {
+            progress.set("searching", search.searched(), total.max(search.searched()));
+            found += page.len();
+            if let Err(failure) = page.iter().try_for_each(|job| table.add(job)) {
+                return Ok(Err(failure));
+            }
+        }
+        Ok::<_, Error>(Ok(()))
+    };
+    session.read(searching).await??;
+    if found == 0 {
+        let message = format!("none of {} jobs has {:?}", search.searched(), args.text);
+        return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message));
+    }
+    table.finish()
+}
+
 async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
     let jobs = session.long_running_jobs(&args.queue);
@@ -208,14 +259,11 @@ async fn show(args: &ShowArgs, context: &Context) -> Result<(), Failure> {
         {
             return Err(error);
         }
-        let status = job.status().await?;
-        // The caller may have no right on the queue of the batch, or that may be gone.
-        let progress = async { job.batch().await?.progress().await };
-        let progress = if status.follows_batch() { progress.await.ok() } else { None };
-        Ok((status, progress))
+        JobDetails::of(&job).await
     });
-    let (status, progress) = status.await?;
-    print::job(&status, progress, context.out)?;
+    let details = status.await?;
+    print::job(&details, context.out)?;
+    let status = details.status;
     let message = format!("the job is {}", status.state);
     match args.wait {
         Some(_) if !status.state.is_over() => {

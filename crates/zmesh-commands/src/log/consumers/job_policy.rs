@@ -33,6 +33,26 @@ pub struct Rate {
     period_ms: u64,
 }
 
+/// What keeps a consumer group from starting a job, other than busy workers.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub enum Obstacle {
+    /// The consumer group is paused.
+    #[wire(tag = 0)]
+    Paused,
+    /// It has no consumer.
+    #[wire(tag = 1)]
+    NoWorker,
+    /// It has started as many attempts as this rate allows.
+    #[wire(tag = 2)]
+    Rate(Rate),
+    /// The same for the key of the job.
+    #[wire(tag = 3)]
+    KeyRate(Rate),
+    /// This many jobs of its key are running, which is the limit.
+    #[wire(tag = 4)]
+    KeyConcurrency(u32),
+}
+
 impl JobPolicy {
     /// Checks that every limit lets some job start.
     ///

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::failure::{FailedDelivery, JobFailure, OldestJobs, RecordState};
 use super::failure::{StopReason, TRACEBACK_BYTES_MAX};
 use super::fields::{GroupText, RoundedUp};
-use super::job_policy::JobPolicy;
+use super::job_policy::{JobPolicy, Obstacle};
 use super::legacy::WheelKind;
 use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
 use super::policy::{GroupPolicy, PolicyStatus};
@@ -172,6 +172,9 @@ zmesh_protocol::table! {
     /// query, it waits until there is one.
     [102] JobPipelines => GetJobPolicy { group: String as GroupText, max: u32 }
         -> (JobPolicy, Vec<Settlement>) as Tagged<102, (Plain, Plain)>;
+    /// What keeps a waiting job with this hash of its key from starting.
+    [103] JobPipelines => GetObstacle { group: String as GroupText, key_hash: u64 }
+        -> Option<Obstacle> as Tagged<103>;
 }
 
 /// The state of a record in a consumer group, for a transaction that acknowledges it.
@@ -296,6 +299,7 @@ impl ConsumerQuery {
             Self::CheckJob(CheckJob { group, .. })
             | Self::GetGroup(GetGroup { group })
             | Self::GetJobPolicy(GetJobPolicy { group, .. })
+            | Self::GetObstacle(GetObstacle { group, .. })
             | Self::HasRecords(HasRecords { group, .. })
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })

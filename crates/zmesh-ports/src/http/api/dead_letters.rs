@@ -5,7 +5,7 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
 
-use super::topics::fields;
+use super::topics::{Decoding, fields};
 use crate::error::{Effect, ErrorCode};
 use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
@@ -30,7 +30,8 @@ pub(super) async fn one(
     };
     if request.is_read() {
         let dead = group.dead_record(offset).await?.ok_or_else(not_dead)?;
-        return Ok(response::written(&mesh.replies, |writer| write(writer, &dead))?);
+        let decoding = Decoding::of(request)?;
+        return Ok(response::written(&mesh.replies, |writer| write(writer, &dead, decoding))?);
     }
     match settle(request, &group, &[offset]).await?[..] {
         [(_, Outcome::Done)] => Ok(response::empty(StatusCode::NO_CONTENT)),
@@ -83,12 +84,21 @@ async fn list(
     let parameters = request.query()?;
     let mut next = parameters.parsed("from")?.unwrap_or(0);
     let limits = PageLimits::of(&parameters)?;
-    let mut letters = group.dead_records(next, limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
+    if parameters.get("records")?.is_some() && !parameters.flag("records")? {
+        let letters = group.dead_letters(next).limit(limits.items).await?;
+        body.extend(&letters, |writer, it| {
+            writer.json(&json!({ "offset": it.offset, "tries": it.tries }))
+        })?;
+        let next = letters.last().map_or(next, |last| last.offset + 1);
+        return body.respond("records", &json!({ "next": next }));
+    }
+    let decoding = Decoding::of(request)?;
+    let mut letters = group.dead_records(next, limits.items);
     while limits.allows(body.bytes())
         && let Some(page) = letters.next_page().await.map_err(|it| body.problem(it))?
     {
-        body.extend(&page, write)?;
+        body.extend(&page, |writer, dead| write(writer, dead, decoding))?;
         next = page.last().map_or(next, |last| last.offset + 1);
     }
     body.respond("records", &json!({ "next": next }))
@@ -107,7 +117,7 @@ async fn settle(
     Ok(offsets.iter().copied().zip(outcomes).collect())
 }
 
-fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
+fn write(writer: &mut Writer<'_>, dead: &DeadRecord, decoding: Decoding) {
     let removed = || json!({ "offset": dead.offset, "removed": true });
     let mut json = dead.stored.as_ref().map_or_else(removed, |it| fields(it, &dead.headers));
     json["tries"] = dead.tries.into();
@@ -115,7 +125,7 @@ fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
         json["failure"] = json!(failure);
     }
     match &dead.stored {
-        Some(stored) => writer.valued(json, stored.value()),
+        Some(stored) => writer.valued(json, &decoding.apply(stored.value())),
         None => writer.json(&json),
     }
 }

@@ -1,4 +1,4 @@
-//! Handlers for what the [monitor](crate::http::monitor) knows: nodes, topics, history and rules.
+//! Handlers for what the [monitor](crate::http::monitor) knows: nodes, links, topics, history and rules.
 //!
 //! A topic, with its consumer groups, graphs and warnings, is visible to a caller that has any
 //! right on it.
@@ -6,6 +6,7 @@
 use hyper::{Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
+use zmesh_base::limit::CONSOLE_LINKS;
 use zmesh_mesh::internals::*;
 
 use crate::access::Verb;
@@ -27,7 +28,8 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
     let rights = request.credentials.rights();
     let state = mesh.monitor.state();
     let fields = json!({
-        "node": mesh.node.id(), "figures": state.roster.totals(),
+        "node": mesh.node.id(), "age_ms": milliseconds(now - state.roster.surveyed),
+        "figures": state.roster.totals(),
         "warnings": state.warnings.to_json(now, |topic| is_visible(&rights, topic)),
     });
     Ok(response::written(&mesh.replies, |writer| {
@@ -44,6 +46,22 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
     })?)
 }
 
+/// Returns the busiest links of the mesh, or all links of one node.
+#[erased]
+pub(super) async fn links(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
+    let parameters = request.query()?;
+    let node = parameters.get("node")?;
+    mesh.monitor.attend();
+    mesh.monitor.survey_nodes().await;
+    let state = mesh.monitor.state();
+    let mut links = state.roster.links(node);
+    let fields = json!({ "total": links.len() });
+    links.truncate(CONSOLE_LINKS);
+    Ok(response::written(&mesh.replies, |writer| {
+        writer.object(&fields, "links", |writer| writer.list(&links, |out, it| out.json(it)));
+    })?)
+}
+
 /// Returns the topics with their consumer groups.
 #[erased]
 pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
@@ -52,7 +70,7 @@ pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Bo
     let now = mesh.node.clock().now();
     let rights = request.credentials.rights();
     let state = mesh.monitor.state();
-    let age = milliseconds(now - state.lags.surveyed);
+    let age = state.lags.confirmed.map(|it| milliseconds(now - it));
     let fields = json!({ "is_cut": state.lags.is_cut, "age_ms": age });
     let topics = state.lags.topics().filter(|it| is_visible(&rights, &it.topic));
     Ok(response::written(&mesh.replies, |writer| {

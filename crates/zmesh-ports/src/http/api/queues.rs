@@ -1,11 +1,14 @@
-//! Handlers for queues: their numbers, and enqueueing, listing, showing, cancelling and requeuing jobs.
+//! Handlers for queues: their numbers, and enqueueing, listing, finding, showing, cancelling and requeuing jobs.
+
+use std::time::Duration;
 
 use hyper::{Method, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use zmesh_base::erased;
-use zmesh_client::jobs::{Error, Jobs};
+use zmesh_client::jobs::{Error, JobDetails, Jobs, QueueDetails};
 use zmesh_commands::log::jobs::{JobState, QueueSummary};
+use zmesh_mesh::internals::*;
 use zmesh_protocol::json::Shape;
 
 use super::idempotency;
@@ -23,6 +26,9 @@ use crate::log::Record;
 /// What the id of a job cannot have in a path.
 const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
+/// How long a search for one page runs, so that a client can show its progress.
+const SEARCH_TURN: Duration = Duration::from_secs(1);
+
 /// Lists the queues with the numbers of their jobs.
 #[erased]
 pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
@@ -34,7 +40,14 @@ pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     })?)
 }
 
-/// Lists the jobs in a state, or enqueues one.
+/// Describes one queue.
+#[erased]
+pub(super) async fn one(mesh: &Mesh, queue: &str) -> Result<Response<Body>, HttpProblem> {
+    let details = QueueDetails::of(&named(mesh, queue)?.into_queue()).await.map_err(problem)?;
+    Ok(response::json(StatusCode::OK, &details.to_json()))
+}
+
+/// Lists the jobs in a state, finds some, or enqueues one.
 #[erased]
 pub(super) async fn jobs(
     mesh: &Mesh,
@@ -48,7 +61,10 @@ pub(super) async fn jobs(
     let parameters = request.query()?;
     let state =
         parameters.get("state")?.map(str::parse).transpose().map_err(HttpProblem::invalid)?;
-    let state: JobState = state.unwrap_or_default();
+    if let Some(text) = parameters.get("search")? {
+        return search(mesh, request, &jobs, text, state).await;
+    }
+    let state = state.unwrap_or_default();
     let limits = PageLimits::of(&parameters)?;
     let mut pages = jobs.list_pages(state, parameters.get("from")?, limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
@@ -63,6 +79,39 @@ pub(super) async fn jobs(
         request.link(&format!("/v1/queues/{queue}/jobs?state={state}{limit}&from={from}"))
     });
     body.respond("jobs", &json!({ "next": next }))
+}
+
+#[erased]
+async fn search(
+    mesh: &Mesh,
+    request: &Request,
+    jobs: &Jobs,
+    text: &str,
+    state: Option<JobState>,
+) -> Result<Response<Body>, HttpProblem> {
+    let parameters = request.query()?;
+    let limits = PageLimits::of(&parameters)?;
+    let mut search = jobs.search(text).state(state).limit(limits.items);
+    if let Some(from) = parameters.get("from")? {
+        search = search.from(from).map_err(problem)?;
+    }
+    let clock = mesh.node.clock();
+    let end = clock.now() + SEARCH_TURN;
+    let mut body = ListBody::new(&mesh.replies)?;
+    while let Some(page) = search.next_page().await.map_err(|it| body.problem(problem(it)))? {
+        body.extend(&page, |writer, job| writer.text(job.to_json()))?;
+        if !limits.allows(body.bytes()) || limits.items.is_some() && clock.now() >= end {
+            break;
+        }
+    }
+    let next = search.rest().map(|from| {
+        let queue = jobs.topic().name();
+        let text = utf8_percent_encode(text, NON_ALPHANUMERIC);
+        let state = state.map(|it| format!("&state={it}")).unwrap_or_default();
+        let limit = limits.query();
+        request.link(&format!("/v1/queues/{queue}/jobs?search={text}{state}{limit}&from={from}"))
+    });
+    body.respond("jobs", &json!({ "next": next, "searched": search.searched() }))
 }
 
 /// The body is the payload itself.
@@ -111,6 +160,14 @@ pub(super) async fn job(
     {
         return Err(problem(error));
     }
+    // A chosen id stands for the last job that has it, which need not be the one that the caller saw.
+    if let Some(seen) = request.query()?.parsed::<u64>("enqueued")?
+        && job.status().await.map_err(problem)?.enqueued != Some(seen)
+    {
+        let message = "this id no longer stands for the job that was enqueued at that time";
+        return Err(HttpProblem::new(ErrorCode::CasFailed, Effect::None, message)
+            .next("read its status, then decide whether to retry"));
+    }
     let refusal = match request.method {
         Method::DELETE if request.query()?.flag("stop")? => {
             if job.stop().await.map_err(problem)? {
@@ -122,8 +179,8 @@ pub(super) async fn job(
         Method::POST if !job.requeue().await.map_err(problem)? => "cannot be requeued",
         Method::DELETE | Method::POST => return Ok(response::empty(StatusCode::NO_CONTENT)),
         _ => {
-            let status = job.status().await.map_err(problem)?;
-            return Ok(response::written(&mesh.replies, |writer| writer.text(status.to_json()))?);
+            let details = JobDetails::of(&job).await.map_err(problem)?;
+            return Ok(response::written(&mesh.replies, |writer| writer.text(details.to_json()))?);
         }
     };
     let state = job.status().await.map_err(problem)?.state;

@@ -8,6 +8,7 @@ use zmesh_base::erased;
 use zmesh_base::timestamp::parse_due;
 
 use super::idempotency;
+use super::topics::Decoding;
 use crate::error::{Effect, ErrorCode};
 use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;
@@ -89,22 +90,23 @@ pub(super) async fn list(
     let mut pending = pending.limit(limits.items);
     let mut body = ListBody::new(&mesh.replies)?;
     let mut last = None;
+    let decoding = Decoding::of(request)?;
     while limits.allows(body.bytes())
         && let Some(page) = pending.next_page().await.map_err(|it| body.problem(it))?
     {
         last = page.last().map(|last| last.id);
-        body.extend(page, write)?;
+        body.extend(page, |writer, found| write(writer, found, decoding))?;
     }
     let next = last.map(|after| {
-        let query = format!("after={after}{}&records={records}", limits.query());
+        let query = format!("after={after}{}&records={records}", limits.query() + decoding.query());
         request.link(&format!("/v1/topics/{}/scheduled?{query}", topic.name()))
     });
     body.respond("scheduled", &json!({ "next": next }))
 }
 
-fn write(writer: &mut Writer<'_>, mut found: ScheduledRecord) {
+fn write(writer: &mut Writer<'_>, mut found: ScheduledRecord, decoding: Decoding) {
     match found.record.as_mut().map(|it| std::mem::take(&mut it.record.value)) {
-        Some(value) => writer.valued(found.to_json(), &value),
+        Some(value) => writer.valued(found.to_json(), &decoding.apply(&value)),
         None => writer.json(&found.to_json()),
     }
 }

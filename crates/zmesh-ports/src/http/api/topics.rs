@@ -3,9 +3,11 @@
 use std::future::pending;
 use std::pin::pin;
 
+use bytes::Bytes;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use zmesh_base::erased;
+use zmesh_client::jobs::readable;
 use zmesh_protocol::headers::Headers;
 
 use super::events::{self, EventSender, event, last_event_id};
@@ -143,10 +145,11 @@ pub(super) async fn record(
         let message = format!("no record at offset {offset}; the end offset is {}", page.end);
         return Err(HttpProblem::new(ErrorCode::NotFound, Effect::None, message));
     };
+    let value = Decoding::of(request)?.apply(found.value());
     Ok(match request.form() {
-        Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
+        Form::Bytes => response::buffered(StatusCode::OK, BYTES, value),
         Form::Events | Form::Json => {
-            response::written(&mesh.replies, |it| it.valued(fields(found, headers), found.value()))?
+            response::written(&mesh.replies, |it| it.valued(fields(found, headers), &value))?
         }
     })
 }
@@ -177,6 +180,26 @@ pub(super) fn fields(found: &Stored, headers: &Headers) -> Value {
     found.to_json_with(headers)
 }
 
+/// How a response shows the values of records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Decoding(bool);
+
+impl Decoding {
+    pub(super) fn of(request: &Request) -> Result<Self, HttpProblem> {
+        request.query()?.flag("decode").map(Self)
+    }
+
+    /// Returns the value, or with `decode` the JSON of a payload in MessagePack.
+    pub(super) fn apply(self, value: &Bytes) -> Bytes {
+        if self.0 { readable(value) } else { value.clone() }
+    }
+
+    /// The parameter for the link to the next page.
+    pub(super) const fn query(self) -> &'static str {
+        if self.0 { "&decode" } else { "" }
+    }
+}
+
 async fn read(
     mesh: &Mesh,
     request: &Request,
@@ -198,8 +221,9 @@ async fn read(
             topic.read_with_headers(from, first).await?
         }
     };
+    let decoding = Decoding::of(request)?;
     let record = |writer: &mut Writer<'_>, (found, headers): (Stored, Headers)| {
-        writer.valued(fields(&found, &headers), found.value());
+        writer.valued(fields(&found, &headers), &decoding.apply(found.value()));
     };
     let mut next = page.records.last().map(|last| last.offset + 1);
     let mut body = ListBody::new(&mesh.replies)?;
@@ -213,7 +237,7 @@ async fn read(
         body.extend(records, record)?;
     }
     let next = next.and_then(|next| topic.bookmark(next)).map(|next| {
-        let limit = limits.query();
+        let limit = limits.query() + decoding.query();
         request.link(&format!("/v1/topics/{}/records?from={next}{limit}", topic.name()))
     });
     body.respond("records", &json!({ "first": page.first, "end": page.end, "next": next }))

@@ -24,7 +24,9 @@ pub(super) fn describe(request: &Request) -> Result<Response<Body>, HttpProblem>
         parameters.bytes(parameter).is_some_and(|name| rights.allows(*verb, name))
     });
     let may = Vec::from_iter(allowed.map(|(_, verb)| verb.to_string()));
-    let caller =
-        json!({ "name": identity.name(), "role": identity.role().to_string(), "may": may });
+    let caller = json!({
+        "name": identity.name(), "role": identity.role().to_string(), "may": may,
+        "is_restricted": !rights.is_unrestricted(),
+    });
     Ok(response::json(StatusCode::OK, &caller))
 }

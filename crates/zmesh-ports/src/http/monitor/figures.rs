@@ -33,6 +33,7 @@ pub(super) fn of(report: &Overview, before: &Overview) -> NamedFigures {
     put("received", rate(now.received, old.received));
     put("sent", rate(now.sent, old.sent));
     put("errors", rate(report.handler_errors, before.handler_errors));
+    put("jobs", rate(report.attempts, before.attempts).filter(|_| !report.workers.is_empty()));
     let mut lost = 0;
     for (cause, count) in now.drops.iter().filter(|(_, count)| **count > 0) {
         let new = count.saturating_sub(old.drops.get(cause).copied().unwrap_or(0));

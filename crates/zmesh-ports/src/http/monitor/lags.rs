@@ -24,8 +24,8 @@ pub(in crate::http) struct Lags {
     pub(super) stops: Vec<(String, QueueStop)>,
     /// Whether some topics or consumer groups are omitted.
     pub(in crate::http) is_cut: bool,
-    /// When the last survey ended.
-    pub(in crate::http) surveyed: Time,
+    /// When a survey last had the confirmation of a quorum.
+    pub(in crate::http) confirmed: Option<Time>,
     /// The records appended to each topic, and acknowledged by each consumer group.
     counts: LagCounts,
     /// The counts of the last two steps, older first. Rates are measured from the oldest count.
@@ -58,7 +58,6 @@ impl Lags {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, found: Consumers) {
         self.is_cut = found.is_cut;
-        self.surveyed = now;
         self.unattended = found.unattended;
         self.ages = found.ages;
         self.stops = found.stops;

@@ -12,6 +12,7 @@ use zmesh_protocol::labels::Labels;
 
 use super::figures::{self, TERM};
 use super::history::NamedFigures;
+use super::links::NodeLinks;
 use crate::id::NodeId;
 use crate::status::{Overview, ReplicaStatus, Running};
 use crate::time::Time;
@@ -72,9 +73,23 @@ pub(in crate::http) struct RosterNode {
     /// When it was last up.
     #[serde(skip)]
     pub(in crate::http) seen: Option<Time>,
+    /// Its links according to the last report.
+    #[serde(skip)]
+    links: NodeLinks,
     /// The reports of the last two steps, older first. Rates are measured from the older one.
     #[serde(skip)]
     earlier: Vec<Overview>,
+}
+
+/// The link between two nodes.
+#[derive(Debug, Serialize)]
+pub(in crate::http) struct RosterLink<'a> {
+    nodes: [&'a NodeId; 2],
+    /// The messages per second that each of them sends to the other.
+    rates: [f64; 2],
+    /// The first relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    via: Option<&'a NodeId>,
 }
 
 /// All known nodes.
@@ -83,11 +98,14 @@ pub(in crate::http) struct NodeRoster {
     nodes: BTreeMap<NodeId, RosterNode>,
     /// The members according to the most recent replica of the store that has responded.
     members: BTreeSet<NodeId>,
+    /// When the last survey ended.
+    pub(in crate::http) surveyed: Time,
 }
 
 impl NodeRoster {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, sightings: Vec<Sighting>) {
+        self.surveyed = now;
         for known in self.nodes.values_mut() {
             known.presence = Presence::Gone;
             known.figures = NamedFigures::new();
@@ -108,7 +126,10 @@ impl NodeRoster {
             if known.is_member || known.presence != Presence::Gone {
                 return true;
             }
-            let has_served = known.status.as_ref().is_some_and(|it| !it.served.is_empty());
+            let has_served = known
+                .status
+                .as_ref()
+                .is_some_and(|it| !it.served.is_empty() || !it.workers.is_empty());
             let is_kept = has_served && known.seen.is_some_and(|seen| now - seen < LEFT_KEPT);
             left += usize::from(is_kept);
             is_kept && left <= CONSOLE_LEFT_NODES
@@ -121,12 +142,34 @@ impl NodeRoster {
             let Some(report) = known.report().cloned() else { continue };
             known.earlier.drain(..known.earlier.len().saturating_sub(1));
             known.earlier.push(report);
+            known.links.step();
             known.measure();
         }
     }
 
     pub(in crate::http) fn nodes(&self) -> impl Iterator<Item = &RosterNode> {
         self.nodes.values()
+    }
+
+    /// The links between listed nodes, or those of one node, the busiest first.
+    pub(in crate::http) fn links(&self, of: Option<&str>) -> Vec<RosterLink<'_>> {
+        let mut links = BTreeMap::new();
+        for known in self.nodes().filter(|it| it.report().is_some()) {
+            for (peer, via, rate) in known.links.rates() {
+                let mut nodes = [&known.node, peer];
+                let is_wanted = of.is_none_or(|name| nodes.iter().any(|it| it.as_str() == name));
+                if is_wanted && self.nodes.contains_key(peer) {
+                    nodes.sort();
+                    let link = RosterLink { nodes, rates: [0.0; 2], via };
+                    let sender = usize::from(nodes[0] == peer);
+                    links.entry(nodes).or_insert(link).rates[sender] = (rate * 10.0).round() / 10.0;
+                }
+            }
+        }
+        let mut links = Vec::from_iter(links.into_values());
+        let total = |link: &RosterLink<'_>| link.rates[0] + link.rates[1];
+        links.sort_by(|one, other| total(other).total_cmp(&total(one)));
+        links
     }
 
     /// The reports of the nodes that have responded to the last survey.
@@ -190,6 +233,7 @@ impl NodeRoster {
             status: None,
             relayed: 0,
             seen: None,
+            links: NodeLinks::default(),
             earlier: Vec::new(),
         })
     }
@@ -208,6 +252,7 @@ impl RosterNode {
         self.status = match answer {
             Answer::Report(report) => {
                 self.relayed = report.remote.iter().filter(|it| !it.is_in_other_site()).count();
+                self.links.update(&report);
                 Some(trimmed(*report, &self.node))
             }
             Answer::Silent => {
@@ -238,6 +283,8 @@ impl RosterNode {
 fn trimmed(mut report: Overview, node: &NodeId) -> Overview {
     report.status.node = node.clone();
     report.status.peers = Vec::new();
+    report.sent_to.clear();
+    report.workers.truncate(ROWS_MAX);
     report.remote.retain(|it| !it.is_in_other_site());
     report.remote.truncate(RELAYED_MAX);
     report.remote.shrink_to_fit();

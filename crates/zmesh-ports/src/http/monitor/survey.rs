@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use zmesh_base::erased;
 use zmesh_base::limit::{CONSOLE_NODES, CONSOLE_SURVEYED_NODES};
@@ -93,18 +94,24 @@ impl Surveyor {
         reports.into_iter().map(fact).collect()
     }
 
-    /// Returns the topics and consumer groups of the whole log.
-    pub(super) async fn topics(&self) -> Consumers {
+    /// Returns the topics and consumer groups of the whole log, and whether a quorum has confirmed
+    /// them. Without a quorum, only a member knows any.
+    pub(super) async fn topics(&self) -> Option<(Consumers, bool)> {
         let local = self.host.as_ref().map(Host::log).unwrap_or_default();
         let mut sources: Vec<_> = local.iter().cloned().map(GroupSource::Local).collect();
         if sources.is_empty() {
             let count = Log::new(&self.node).with_timeout(PEER_TIMEOUT).group_count().await;
-            let clients = (0..count.unwrap_or(0)).map(|group| {
+            let clients = (0..count.ok()?).map(|group| {
                 Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT)
             });
             sources.extend(clients.map(Box::new).map(GroupSource::Remote));
         }
-        Consumers::of(&sources, self.node.wall().unix_ms()).await
+        let confirmations = join_all(sources.iter().map(|it| it.is_current(PEER_TIMEOUT))).await;
+        let is_current = confirmations.into_iter().all(|it| it);
+        if local.is_empty() && !is_current {
+            return None;
+        }
+        Some((Consumers::of(&sources, self.node.wall().unix_ms()).await, is_current))
     }
 }
 

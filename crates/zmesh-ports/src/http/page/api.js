@@ -1,6 +1,6 @@
 // Requests to the gateway. Paths are relative, because a proxy may serve it under a sub-path.
 
-import { query, quote } from "./bytes.js";
+import { query, quote } from "./text.js";
 
 const TIMEOUT_MS = 15_000;
 /** The size at which a page of large records ends. */
@@ -15,32 +15,26 @@ export const token = {
 };
 
 /** A template tag that percent-encodes the names in a path. */
-export function path(parts, ...names) {
-  if (names.some((name) => name === "." || name === "..")) {
-    throw new Error('A browser cannot request the name "." or "..": use the command line.');
-  }
-  return String.raw(parts, ...names.map(quote));
-}
+export const path = (parts, ...names) => String.raw(parts, ...names.map(quote));
 
 /** Converts the `next` link of a response to a relative path. */
 export const relative = (link) => link.slice(link.lastIndexOf("/v1/") + 1);
 
 /** Returns the JSON of a response. */
-export const get = async (to, parameters) => (await send("GET", to + query(parameters))).json;
+export const get = async (to, parameters) => (await request("GET", to + query(parameters))).json;
 
-/** Like `get`, but returns null for something that does not exist. */
-export function find(to, parameters) {
-  return get(to, parameters).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
-}
+/** Makes null of the error for something that does not exist. */
+export const orNull = (error) => (error.status === 404 ? null : Promise.reject(error));
 
-/** Keeps the digits of integers that a number would round, for `JSON.stringify`. */
-export function exactly(_name, value, context) {
-  const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
-  return isRounded && context?.source && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
-}
-
-/** Sends a request. Throws an error with the `status` and `effect` of a failed one. */
-export async function send(method, to, { headers, body, reviver } = {}) {
+/**
+ * Sends a request, and returns the `json`, `text`, `status` and `tag` of its response. The error of
+ * a failed one has `effect`, and if the gateway has responded `status`, `code` and `next`.
+ */
+export async function request(method, to, { headers, body } = {}) {
+  if (/\/\.\.?(\/|$)/.test(to.split("?")[0])) {
+    const error = new Error('a browser cannot request the name "." or ".."; use the command line');
+    throw Object.assign(error, { status: 400, effect: "none" });
+  }
   const authorization = token.get() && { authorization: `Bearer ${token.get()}` };
   const options = { method, body, headers: { ...headers, ...authorization } };
   const effect = method === "GET" ? "none" : "unknown";
@@ -51,10 +45,11 @@ export async function send(method, to, { headers, body, reviver } = {}) {
   } catch {
     throw Object.assign(new Error("the node does not respond"), { effect });
   }
+  const { status } = response;
   const isJson = response.headers.get("content-type")?.startsWith("application/json");
-  const json = isJson && text ? JSON.parse(text, reviver) : null;
+  const json = isJson && text ? JSON.parse(text) : null;
   // A proxy that compresses responses marks their tags as weak.
-  if (response.ok) return { json, tag: response.headers.get("etag")?.replace(/^W\//, "") };
-  const error = new Error(json?.message ?? `the response is HTTP ${response.status}`);
-  throw Object.assign(error, { status: response.status, effect: json?.effect ?? effect });
+  if (response.ok) return { json, text, status, tag: response.headers.get("etag")?.replace(/^W\//, "") };
+  const error = new Error(json?.message ?? `the response is HTTP ${status}`);
+  throw Object.assign(error, { status, code: json?.code, next: json?.next, effect: json?.effect ?? effect });
 }

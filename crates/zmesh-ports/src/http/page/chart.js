@@ -1,37 +1,38 @@
 // Graphs of the history that the node keeps: up to an hour, ending now.
 
 import { get } from "./api.js";
-import { h } from "./dom.js";
-import { clock, duration } from "./format.js";
+import { h, redraw } from "./dom.js";
+import { age, clock } from "./format.js";
+import { live } from "./live.js";
+import { query } from "./text.js";
 
 /** The least number of steps on the time axis. */
 const STEPS_MIN = 30;
-const RELOAD_MS = 5_000;
+const RELOAD_MS = 3_000;
 
 /**
- * The graphs of the mesh, or of a `subject` such as { node }.
+ * Returns the function that draws graphs of the mesh, or of a `subject` such as { node }.
  * A graph is [title, format, ...lines], and a line is [figure, label, tone].
  */
-export function charts(app, subject) {
-  let history = { series: {}, step_ms: 10_000, end: Date.now(), loaded: 0 };
+export function charts(subject) {
   /** The number of steps before the end at which the pointer is. */
   let pointed = null;
 
-  function chart([title, format, ...lines]) {
+  function chart(history, [title, format, ...lines]) {
     const steps = Math.max(STEPS_MIN, ...Object.values(history.series).map((it) => it.length - 1));
     const points = lines.map(([figure]) => history.series[figure] ?? []);
     const peak = Math.max(0, ...points.flat());
     const point = (event) => {
       const { right, width } = event.currentTarget.getBoundingClientRect();
       pointed = event.type === "pointerleave" ? null : Math.round(((right - event.clientX) / width) * steps);
-      app.redraw();
+      redraw();
     };
     const legend = lines.map(([, label, tone], at) => {
       const value = format(points[at].at(-1 - (pointed ?? 0)));
       return h("span.legend", { class: tone }, h("b", null, value), label);
     });
     const svg = { viewBox: `${-steps} -105 ${steps} 106`, preserveAspectRatio: "none", role: "img" };
-    const label = `${title}: at most ${format(peak)} in ${duration((steps * history.step_ms) / 1000)}`;
+    const label = `${title}: at most ${format(peak)} in ${age(steps * history.step_ms)}`;
     return h("figure.card.chart", null,
       h("figcaption", null, h("h3", null, title), h("div", null, legend)),
       h("svg", { ...svg, "aria-label": label, onpointermove: point, onpointerleave: point },
@@ -44,14 +45,13 @@ export function charts(app, subject) {
         h("span", null, pointed === null ? "now" : clock(history.end - pointed * history.step_ms))));
   }
 
-  return {
-    async load() {
-      if (Date.now() - history.loaded < RELOAD_MS) return;
-      const found = await get("v1/monitor/history", subject);
-      history = { ...found, end: Date.now() - found.age_ms, loaded: Date.now() };
-    },
-    render: (...graphs) => h("div.charts", null, graphs.filter(Boolean).map(chart)),
-  };
+  async function load() {
+    const { age_ms, ...history } = await get("v1/monitor/history", subject);
+    return { ...history, end: Date.now() - age_ms };
+  }
+
+  return (...graphs) => live(`history${query(subject)}`, load, () => RELOAD_MS)
+    .show((history) => h("div.charts", null, graphs.filter(Boolean).map((it) => chart(history, it))));
 }
 
 /** Draws the area and the line of a series, with a gap where a point is missing. */

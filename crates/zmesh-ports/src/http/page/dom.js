@@ -4,9 +4,13 @@
 // Strings only ever become text nodes: nothing in the console is parsed as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
-const SVG_TAGS = new Set(["svg", "path", "line"]);
 /** The description from which each element was last drawn. */
 const drawn = new WeakMap();
+let drawPage;
+
+/** Sets the function that draws the whole page, which `redraw` calls. */
+export const onRedraw = (draw) => (drawPage = draw);
+export const redraw = () => drawPage();
 
 /**
  * Describes an element. `selector` is a tag with classes, such as "td.number".
@@ -29,7 +33,7 @@ export function render(parent, content) {
   }
   wanted.forEach((it, at) => {
     let current = parent.childNodes[at];
-    const node = update(keyed.get(it.props?.key) ?? current, it);
+    const node = update(keyed.get(it.props?.key) ?? current, it, parent instanceof SVGElement);
     // Remove what is in the way, because moving `node` would take its focus.
     while (current && current !== node && keyOf(current) === undefined) {
       current.remove();
@@ -43,7 +47,7 @@ export function render(parent, content) {
 const keyOf = (node) => drawn.get(node)?.props.key;
 
 /** Returns `node` changed to match `wanted`, or a new node if it is of another kind. */
-function update(node, wanted) {
+function update(node, wanted, isInSvg) {
   if (!wanted.tag) {
     if (node?.nodeType !== Node.TEXT_NODE) return document.createTextNode(wanted);
     if (node.data !== String(wanted)) node.data = wanted;
@@ -53,7 +57,7 @@ function update(node, wanted) {
   if (before === wanted) return node;
   if (before?.tag !== wanted.tag || before.props.key !== wanted.props.key) {
     const { tag } = wanted;
-    node = SVG_TAGS.has(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
+    node = isInSvg || tag === "svg" ? document.createElementNS(SVG, tag) : document.createElement(tag);
     before = { props: {} };
   }
   for (const name of Object.keys({ ...before.props, ...wanted.props })) {
@@ -62,6 +66,8 @@ function update(node, wanted) {
     if (name.startsWith("on")) node[name] = value || null;
     else if (value === false) node.removeAttribute(name);
     else node.setAttribute(name, value === true ? "" : value);
+    // The attribute is only the initial value, once the user has typed.
+    if (name === "value") node.value = value || "";
   }
   drawn.set(node, wanted);
   render(node, wanted.children);

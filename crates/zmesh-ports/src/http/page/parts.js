@@ -1,10 +1,11 @@
 // The building blocks of the views.
 
-import { query } from "./bytes.js";
-import { h, render } from "./dom.js";
+import { h, redraw } from "./dom.js";
+import { pageOf } from "./paging.js";
+import { query } from "./text.js";
 
-/** The number of rows in a table, beyond which a filter has to narrow it. */
-const ROWS_MAX = 200;
+/** The number of rows on one page of a table. */
+const ROWS_MAX = 50;
 
 export const href = (view, parameters) => `#/${view}${query(parameters)}`;
 export const link = (view, parameters, ...content) => h("a", { href: href(view, parameters) }, content);
@@ -32,6 +33,19 @@ export function card(title, tools, ...content) {
   return h("section.card", { "aria-label": title }, head, content);
 }
 
+/** The details of a selected row, beside its list. `key` identifies the row, and `close` is an address. */
+export function details(key, title, close, tools, ...content) {
+  const head = h("header", null, h("h2", { tabindex: -1 }, title),
+    h("div.tools", null, tools, h("a.button.close", { href: close }, "Close")));
+  return h("section.card.details", { key: `details ${key}`, "aria-label": title }, head, content);
+}
+
+/** The text of an empty list, in which the access policy may hide something. */
+export function none({ caller }, things, hint = "") {
+  return caller.is_restricted ? `${caller.name} sees no ${things}. It sees only those on which it has a right.`
+    : `No ${things} found. ${hint}`;
+}
+
 /** A row of large figures, each [label, value, note, address]. */
 export function tiles(...all) {
   const tile = ([label, value, note, href]) =>
@@ -50,44 +64,36 @@ export function table(rows, key, columns, ifEmpty) {
   if (!rows.length) return empty(ifEmpty);
   const head = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
   const cells = (row) => columns.map(([, cell, kind]) => h("td", { class: kind }, cell(row)));
-  const body = rows.slice(0, ROWS_MAX).map((row) => h("tr", { key: key(row) }, cells(row)));
-  return h("div.scroll", null,
-    h("table", null, h("thead", null, h("tr", null, head)), h("tbody", null, body)),
-    rows.length > ROWS_MAX && empty(`The first ${ROWS_MAX} of ${rows.length} rows are shown.`));
+  const [page, pager] = pageOf(rows, columns.map(([title]) => title).join(), ROWS_MAX);
+  const body = page.map((row) => h("tr", { key: key(row) }, cells(row)));
+  return [h("div.scroll", null, h("table", null, h("thead", null, h("tr", null, head)), h("tbody", null, body))), pager];
 }
 
 /** A search box, and the test of whether some texts contain its input. */
-export function filter(app, label) {
+export function filter(label) {
   let wanted = "";
   const oninput = (event) => {
     wanted = event.target.value.trim().toLowerCase();
-    app.redraw();
+    redraw();
   };
   return {
     input: h("input", { key: label, type: "search", placeholder: label, "aria-label": label, oninput }),
+    isEmpty: () => !wanted,
     matches: (...texts) => texts.flat().some((text) => text.toLowerCase().includes(wanted)),
   };
 }
 
-/** A form that passes its fields to `submit`. */
+/** A form that passes its fields and its element to `submit`. */
 export function form(props, submit, ...content) {
   const onsubmit = (event) => {
     event.preventDefault();
-    submit(Object.fromEntries(new FormData(event.target)));
+    submit(Object.fromEntries(new FormData(event.target)), event.target);
   };
   return h("form", { ...props, onsubmit }, content);
 }
 
-/** Asks before something that cannot be undone. Resolves to whether the user has agreed. */
-export function confirmed(question, action, refusal = "Cancel") {
-  const dialog = document.getElementById("question");
-  render(dialog, [
-    h("p", { id: "question-text" }, question),
-    h("div.tools", null,
-      button(refusal, () => dialog.close()),
-      button(action, () => dialog.close("yes"), { class: "danger" })),
-  ]);
-  dialog.returnValue = "";
-  dialog.showModal();
-  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
-}
+/** An input with its label above it. */
+export const field = (label, input) => h("label", null, label, input);
+
+/** An input in a row of tools, whose label is its placeholder. */
+export const input = (name, label, props) => h("input", { name, placeholder: label, "aria-label": label, ...props });

@@ -1,30 +1,54 @@
-// Shows the value of a key or a record: formatted JSON, text, or a hex dump.
+// Shows the value of a key, a record or a job in the same way: formatted JSON, text, or a hex dump.
 
-import { bytesOf, textOf } from "./bytes.js";
 import { h } from "./dom.js";
 import { size } from "./format.js";
+import { printable, textOf } from "./text.js";
 
 const TEXT_MAX = 200_000;
 const DUMP_MAX = 4_096;
+const EXCERPT_MAX = 200;
 const DEPTH_MAX = 40;
-const TOKENS = /"(?:[^"\\]|\\.)*"(\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s{}[\],]+/g;
-/** Formatting is costly, and the console redraws twice a second. */
-const formatted = new WeakMap();
+const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"(\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s{}[\],]+/g;
+/** The last value with each label. Formatting is costly, and the console redraws twice a second. */
+const formatted = new Map();
 
 /** Shows an entry or a record of the API in full. */
-export function valueOf(item) {
-  if (!formatted.has(item)) {
-    formatted.set(item, h("pre.value", { tabindex: 0, role: "region", "aria-label": item.label ?? "Value" }, content(item)));
-  }
-  return formatted.get(item);
+export function valueOf({ value, encoding }, label = "Value") {
+  const last = formatted.get(label);
+  if (last?.value === value && last.encoding === encoding) return last.element;
+  const element = h("pre.value", { tabindex: 0, role: "region", "aria-label": label }, content(value, encoding));
+  formatted.set(label, { value, encoding, element });
+  return element;
 }
 
 /** Returns the start of a value as one line. */
 export function excerpt({ value, encoding }) {
-  return encoding === "base64" ? textOf(bytesOf(value.slice(0, 120), encoding)) : value.slice(0, 200);
+  const start = textOf(value.slice(0, 2 * EXCERPT_MAX), encoding);
+  const line = /^\s*[{["]/.test(start) ? start.replace(/[\r\n\t]\s*/g, "") : start;
+  return printable([...line].slice(0, EXCERPT_MAX).join(""));
 }
 
-function content({ value, encoding }) {
+/**
+ * Parses JSON, but leaves the values of the fields with these names as text. Parsing them would round
+ * large numbers, drop a ".0", and sort numeric keys.
+ */
+export function parseAround(text, ...names) {
+  let [result, copied, start, depth] = ["", 0, null, 0];
+  for (const { 0: token, 1: colon, index } of text.matchAll(TOKENS)) {
+    const end = index + token.length;
+    if (start === null) {
+      if (colon && names.includes(token.slice(1, -colon.length - 1))) start = end;
+      continue;
+    }
+    depth += token === "{" || token === "[" ? 1 : token === "}" || token === "]" ? -1 : 0;
+    if (depth > 0) continue;
+    result += text.slice(copied, start) + JSON.stringify(text.slice(start, end).trim());
+    [copied, start] = [end, null];
+  }
+  return JSON.parse(result + text.slice(copied));
+}
+
+function content(value, encoding) {
   const cut = (shown) => h("span.quiet", null, `\n… only the first ${size(shown)} are shown`);
   if (value === "") return h("span.quiet", null, "(empty)");
   if (encoding === "base64") {

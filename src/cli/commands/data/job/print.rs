@@ -1,13 +1,12 @@
 //! Prints queues and jobs.
 
 use serde::Serialize;
-use serde_json::json;
 use zmesh::jobs::{BatchProgress, JobState, JobStatus, QueueSummary};
 use zmesh::log::Log;
-use zmesh_client::jobs::payload_to_json;
+use zmesh_client::jobs::{JobDetails, limits_of, payload_to_json};
 use zmesh_commands::log::jobs::WORKERS;
 
-use crate::cli::commands::data::log::print::{limits_of, stop_remarks, time};
+use crate::cli::commands::data::log::print::{stop_remarks, time};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal::{escaped, one_line};
 use crate::cli::output::{ListOutput, Output, TableRow};
@@ -36,25 +35,18 @@ pub(super) async fn queues(
     Ok(())
 }
 
-/// `batch` is the progress of the batch that the job follows.
-pub(super) fn job(
-    job: &JobStatus,
-    batch: Option<BatchProgress>,
-    out: Output,
-) -> Result<(), Failure> {
+pub(super) fn job(details: &JobDetails, out: Output) -> Result<(), Failure> {
     if out.is_json() {
-        let mut text = job.to_json();
-        if let Some(batch) = batch {
-            text.insert_str(text.len() - 1, &format!(",\"batch\":{}", json!(batch)));
-        }
-        return out.raw((text + "\n").as_bytes());
+        return out.raw((details.to_json() + "\n").as_bytes());
     }
+    let JobDetails { status: job, batch, reason } = details;
     let is_due = matches!(job.state, JobState::Retrying | JobState::Waiting);
     let record = job.record.as_ref().map(|it| &it.record);
     let failure = job.failure.as_ref();
     let fields = [
         ("id", Some(job.id.clone())),
         ("state", Some(job.state.to_string())),
+        ("reason", reason.clone()),
         ("tries", Some(job.tries.to_string())),
         ("batch", batch.map(progress)),
         ("enqueued", job.enqueued.map(time)),
@@ -105,7 +97,7 @@ impl JobTable {
 
     pub(super) fn add(&mut self, status: &JobStatus) -> Result<(), Failure> {
         if self.out.is_json() {
-            return job(status, None, self.out);
+            return self.out.raw((status.to_json() + "\n").as_bytes());
         }
         let payload = status.record.as_ref().map(|it| payload_to_json(&it.record.value));
         let outcome = status.result.as_deref().map(payload_to_json);

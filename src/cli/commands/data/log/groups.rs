@@ -11,12 +11,12 @@ use zmesh::log::groups::{
     PolicyStatus, Start,
 };
 use zmesh::log::subjects::SubjectFilter;
+use zmesh_client::jobs::limits_of;
 use zmesh_client::log::{Discarding, discarding};
 
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;
 use super::group_options::{self, GroupOptionArgs};
-use super::print::limits_of;
 use super::unprocessed::{self, Consent};
 use super::{ErrorCode, LogSession, count, topics};
 use crate::cli::commands::data::kv::review;

@@ -3,11 +3,9 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use zmesh::Headers;
-use zmesh::config::Period;
-use zmesh::jobs::{QueueSummary, Rate};
-use zmesh::log::groups::Group;
+use zmesh::jobs::QueueSummary;
 use zmesh::log::{Bookmark, Record, Stored};
-use zmesh_client::internals::*;
+use zmesh_client::jobs::readable;
 
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;
@@ -40,7 +38,8 @@ pub(super) fn records(
 /// Returns a record as one line for a terminal: offset, time, key and value.
 fn for_terminal(stored: &Stored) -> String {
     let key = stored.key().map_or_else(|| "-".into(), |key| one_line(key).to_string());
-    let value = one_line(stored.value());
+    let value = readable(stored.value());
+    let value = one_line(&value);
     format!("{:>8}  {}  {key}  {value}", stored.offset, time(stored.timestamp))
 }
 
@@ -55,7 +54,7 @@ pub(crate) fn time(unix_ms: u64) -> String {
 pub(super) fn fields(record: &Record, headers: &Headers) -> Vec<String> {
     let key = record.key.iter().map(|key| format!("key     {}", one_line(key)));
     let headers = headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
-    key.chain(headers).chain([format!("value   {}", one_line(&record.value))]).collect()
+    key.chain(headers).chain([format!("value   {}", one_line(&readable(&record.value)))]).collect()
 }
 
 /// A warning for each cause that keeps a queue from working.
@@ -63,16 +62,4 @@ pub(in crate::cli::commands::data) fn stop_remarks(
     queue: &QueueSummary,
 ) -> impl Iterator<Item = String> {
     queue.stops.iter().map(|stop| format!("warning: queue {} has stopped: {stop}", queue.queue))
-}
-
-/// Describes the limits on the jobs of a consumer group, if it has any that the caller may read.
-pub(in crate::cli::commands::data) async fn limits_of(group: &Group) -> Option<String> {
-    let (policy, _) = group.job_policy(0).await.ok()?;
-    let rate = |it: Rate| format!("{} in {}", it.jobs(), Period(it.period()));
-    let limits = [
-        policy.rate.map(rate),
-        policy.key_rate.map(|it| rate(it) + " for each key"),
-        policy.key_concurrency.map(|jobs| format!("{jobs} at a time for each key")),
-    ];
-    Some(Vec::from_iter(limits.into_iter().flatten()).join(", ")).filter(|it| !it.is_empty())
 }

@@ -8,12 +8,13 @@ use zmesh::ErrorCode;
 use zmesh::log::groups::GroupError;
 use zmesh::log::subjects::SubjectStatus;
 use zmesh::log::{Error, Log, Topic};
+use zmesh_client::jobs::limits_of;
 use zmesh_client::log::{Discarding, discarded_by};
 use zmesh_commands::log::PAGE_ROWS_MAX;
 use zmesh_node::__private::health_of;
 
 use super::LogSession;
-use super::print::{limits_of, stop_remarks};
+use super::print::stop_remarks;
 use crate::cli::commands::data::kv::review;
 use crate::cli::output::failure::Failure;
 

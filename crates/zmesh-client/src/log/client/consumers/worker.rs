@@ -7,6 +7,7 @@ mod lease;
 mod pool;
 mod prefetch;
 mod queue;
+mod roster;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ pub use lease::HandlerReturn;
 use pool::{PoolMode, WorkerPool};
 use queue::JobLimits;
 pub use queue::{JobHandler, WorkerLane};
+pub use roster::{WorkerRoster, WorkerStatus};
 use tokio::sync::Notify;
 use zmesh_base::error::ErrorCode;
 use zmesh_base::{Effect, erased, watch};
@@ -185,6 +187,7 @@ async fn start(
     let (ends, ended) = watch::channel(None);
     let control = Arc::new(WorkerControl { mode, ended });
     node.take_part(&control);
+    let listed = node.attached_or_default::<WorkerRoster>().add(&name, limits.concurrency, &lanes);
     let pool = WorkerPool::new(node.clone(), lanes, limits, priorities);
     pool.follow_rates(have_rates);
     let own_node = node.clone();
@@ -193,6 +196,7 @@ async fn start(
         // A drain of the node also waits for a worker whose handle was dropped.
         let _participant = participant;
         let ended = own_node.internal(pool.run(&mut members, modes)).await;
+        drop(listed);
         let ended = ended.unwrap_or(Err(node_stopped(Effect::Unknown)));
         for member in members {
             if let (Err(error), Ok(())) = (member.leave().await, &ended) {

@@ -1,30 +1,17 @@
 // The identities, tokens, rules and quotas of the access policy.
 
-import { get } from "../api.js";
-import { count, duration, size } from "../format.js";
-import { badge, card, code, empty, filter, heading, quiet, table } from "../parts.js";
+import { age, count, size } from "../format.js";
+import { live } from "../live.js";
+import { badge, card, code, filter, heading, quiet, table } from "../parts.js";
 
 const NOTICE_SECONDS = 7 * 86_400;
 
-export function access(app) {
-  let policy, isDenied;
-  const search = filter(app, "Filter by name");
+export function access() {
+  const search = filter("Filter by name");
 
-  async function load() {
-    try {
-      policy = await get("v1/access");
-    } catch (error) {
-      isDenied = error.status === 403;
-      if (!isDenied) throw error;
-    }
-  }
-
-  function render() {
-    if (!policy) return [heading("Access"), empty(isDenied ? "Only an administrator can see the access policy." : app.placeholder())];
+  function content(policy) {
     const named = (all, name) => all.filter((it) => search.matches(name(it) ?? ""));
     return [
-      heading("Access", policy.enforced ? badge("enforced", "good") : badge("not enforced", "warning"),
-        quiet(`revision ${policy.revision}`), search.input),
       card("Identities", null,
         table(named(policy.identities, (it) => it.name), (it) => it.name, [
           ["Name", (it) => it.name],
@@ -56,11 +43,21 @@ export function access(app) {
     ];
   }
 
-  return { load, render };
+  return () => {
+    const source = live("v1/access");
+    const policy = source.data;
+    return [
+      heading("Access", policy && [
+        policy.enforced ? badge("enforced", "good") : badge("not enforced", "warning"),
+        quiet(`revision ${policy.revision}`),
+      ], search.input),
+      source.show(content),
+    ];
+  };
 }
 
 function expiry({ seconds_left: seconds }) {
   if (seconds === null) return quiet("never");
   if (seconds === 0) return badge("expired", "critical");
-  return seconds <= NOTICE_SECONDS ? badge(`in ${duration(seconds)}`, "warning") : `in ${duration(seconds)}`;
+  return seconds <= NOTICE_SECONDS ? badge(`in ${age(seconds * 1000)}`, "warning") : `in ${age(seconds * 1000)}`;
 }

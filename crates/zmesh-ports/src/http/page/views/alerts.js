@@ -1,8 +1,8 @@
 // The warnings that hold now, and the alert rules behind them.
 
-import { get } from "../api.js";
 import { h } from "../dom.js";
-import { duration, plural } from "../format.js";
+import { age, duration, plural } from "../format.js";
+import { live } from "../live.js";
 import { badge, card, code, heading, href, link, quiet, table } from "../parts.js";
 
 /** The number of cases of one alert that a summary lists. */
@@ -33,7 +33,7 @@ export function warningList(warnings, casesMax = CASES_MAX) {
 function line({ summary, detail, labels, seconds, is_firing }) {
   return h("p", null,
     h("a", { href: subjectOf(labels) }, summary), detail && quiet(` ${detail}`),
-    h("span.since", null, `${is_firing ? "firing" : "pending"} · ${duration(seconds)}`));
+    h("span.since", null, `${is_firing ? "firing" : "pending"} · ${age(seconds * 1000)}`));
 }
 
 function subjectOf({ topic, group, instance, reason }) {
@@ -43,27 +43,21 @@ function subjectOf({ topic, group, instance, reason }) {
 }
 
 export function alerts(app) {
-  let rules = [];
   const state = ({ alert, severity }) => {
     const cases = app.mesh.warnings.filter((it) => it.alert === alert);
     if (!cases.length) return badge("ok", "good");
     return badge(cases.some((it) => it.is_firing) ? "firing" : "pending", severity);
   };
-  return {
-    async load() {
-      if (!rules.length) ({ rules } = await get("v1/monitor/rules"));
-    },
-    render: () => [
-      heading("Alerts", quiet(plural(app.mesh.warnings.length, "warning"))),
-      app.mesh.warnings.length > 0 && h("section.card", null, warningList(app.mesh.warnings, 200)),
-      card("Rules", quiet("The same as in deploy/alerts.yml"),
-        table(rules, (it) => it.alert, [
-          ["State", state],
-          ["Alert", (it) => it.alert],
-          ["Severity", (it) => it.severity],
-          ["Fires after", (it) => duration(it.for_seconds || null), "number"],
-          ["Condition", (it) => code(it.expr), "wrap"],
-        ], app.placeholder())),
-    ],
-  };
+  const list = ({ rules }) => table(rules, (it) => it.alert, [
+    ["State", state],
+    ["Alert", (it) => it.alert],
+    ["Severity", (it) => it.severity],
+    ["Fires after", (it) => duration(it.for_seconds * 1000 || null), "number"],
+    ["Condition", (it) => code(it.expr), "wrap"],
+  ]);
+  return () => [
+    heading("Alerts", quiet(plural(app.mesh.warnings.length, "warning"))),
+    app.mesh.warnings.length > 0 && h("section.card", null, warningList(app.mesh.warnings, 200)),
+    card("Rules", quiet("The same as in deploy/alerts.yml"), live("v1/monitor/rules", undefined, () => Infinity).show(list)),
+  ];
 }

@@ -1,12 +1,23 @@
 // All consumer groups, those with the highest lag first.
 
+import { get } from "../api.js";
 import { h } from "../dom.js";
-import { count, duration, rate } from "../format.js";
-import { empty, filter, groupLink, heading, table, toned, topicLink } from "../parts.js";
+import { count, rate } from "../format.js";
+import { live } from "../live.js";
+import { empty, filter, groupLink, heading, none, table, toned, topicLink } from "../parts.js";
+
+/** The source of all topics with their consumer groups. */
+export function logSurvey() {
+  return live("topics", async () => {
+    const log = await get("v1/monitor/topics");
+    if (log.age_ms === null && !log.topics.length) throw new Error("no quorum of the log responds");
+    return log;
+  });
+}
 
 /** Returns each consumer group with its `topic` and the topic's `scheduled` records. */
-export function groupsOf(app) {
-  const all = app.log?.topics.flatMap(({ topic, scheduled, groups }) =>
+export function groupsOf(log) {
+  const all = log?.topics.flatMap(({ topic, scheduled, groups }) =>
     groups.map((group) => ({ ...group, topic, scheduled })));
   // Rows would jump if small differences counted.
   return (all ?? []).sort((a, b) => Math.floor(b.lag / 100) - Math.floor(a.lag / 100));
@@ -25,23 +36,14 @@ export function groupTable(app, groups) {
     ["Dead letters", (it) => toned(count(it.dead), it.dead && "warning"), "number"],
     ["Consumers", (it) => toned(count(it.members), it.lag && !it.members && "warning"), "number"],
     ["Processed", (it) => rate(it.figures.acked), "number"],
-  ], app.log ? "No consumer groups found." : app.placeholder());
+  ], none(app, "consumer groups"));
 }
 
-/** Says so if the list of topics and consumer groups is incomplete or old. */
-export function caveats({ log }) {
-  return [
-    log?.is_cut && empty("Only the first 1,000 topics and 1,000 consumer groups are listed."),
-    log?.age_ms > 10_000 && empty(`The log does not respond: this is ${duration(log.age_ms / 1000)} old.`),
-  ];
-}
+/** Says so if the list of topics and consumer groups is incomplete. */
+export const caveat = (log) => log.is_cut && empty("Only the first 1,000 topics and 1,000 consumer groups are listed.");
 
 export function groups(app) {
-  const search = filter(app, "Filter by group or topic");
-  const render = () => [
-    heading("Consumer groups", search.input),
-    h("section.card", null, groupTable(app, groupsOf(app).filter((it) => search.matches(it.name, it.topic)))),
-    caveats(app),
-  ];
-  return { render };
+  const search = filter("Filter by group or topic");
+  const list = (log) => [groupTable(app, groupsOf(log).filter((it) => search.matches(it.name, it.topic))), caveat(log)];
+  return () => [heading("Consumer groups", search.input), h("section.card", null, logSurvey().show(list))];
 }

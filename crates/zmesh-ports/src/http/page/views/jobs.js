@@ -1,41 +1,44 @@
-// The queues, and the jobs of one queue by state.
+// The queues, and the jobs of one queue: by state, or as a search finds them.
 
-import { PAGE_BYTES, exactly, get, path, relative, send } from "../api.js";
-import { query } from "../bytes.js";
+import { PAGE_BYTES, get, path } from "../api.js";
 import { h } from "../dom.js";
-import { count, moment } from "../format.js";
-import { badge, card, filter, form, heading, href, link, quiet, table, toned, topicLink } from "../parts.js";
-import { actions, details, shortId } from "./job.js";
+import { clock, count, moment, plural, rate, sentence } from "../format.js";
+import { live } from "../live.js";
+import { cursorPager } from "../paging.js";
+import {
+  badge, button, card, filter, form, heading, href, input, link, nodeLink, none, quiet, table, toned, topicLink,
+} from "../parts.js";
+import { parseQuery, printable, query } from "../text.js";
+import { excerpt } from "../value.js";
+import { batchProgress, jobActions, jobDetails, keyOf, newJob, readJobs, stateBadge, workerLink } from "./job.js";
 
 const PAGE = 50;
-/** Each state with the title of its time. */
-const STATES = { waiting: "Due", running: "Started", retrying: "Next attempt", done: null, dead: "Died", cancelled: "Cancelled" };
-
-const read = async (to) => (await send("GET", to, { reviver: exactly })).json;
-const excerpt = (value) => (value === undefined ? "–" : JSON.stringify(value).slice(0, 200));
-const stopText = (it) => `${it.message[0].toUpperCase()}${it.message.slice(1)}.`;
+/** The most waiting jobs of a page whose reason is requested. */
+const REASONS_MAX = 10;
+/** Each tab with the title of its time. */
+const TABS = {
+  waiting: "Since", delayed: "Due", running: "Started", retrying: "Next attempt", done: "Ended", dead: "Died", cancelled: "Cancelled",
+};
+/** The node lists the delayed jobs after the other waiting ones, from this place on. */
+const FIRST_DELAYED = "s0";
 
 export const jobs = (app, parameters) => (parameters.queue ? oneQueue(app, parameters) : allQueues(app));
 
 function allQueues(app) {
-  const search = filter(app, "Filter by queue");
-  let queues;
+  const search = filter("Filter by queue");
   const number = (title, state, tone) => [title, (it) =>
     it[state] ? link("jobs", { queue: it.queue, state }, toned(count(it[state]), tone)) : quiet("0"), "number"];
-  const render = () => [
-    heading("Jobs", search.input),
-    h("section.card", null, table((queues ?? []).filter((it) => search.matches(it.queue)), (it) => it.queue, [
-      ["Queue", (it) => link("jobs", { queue: it.queue }, it.queue), "name"],
-      ["Condition", condition],
-      number("Waiting", "waiting"),
-      ["Delayed", (it) => (it.delayed ? count(it.delayed) : quiet("0")), "number"],
-      number("Running", "running"),
-      number("Retrying", "retrying", "warning"),
-      number("Dead", "dead", "critical"),
-      ["Workers", (it) => count(it.workers), "number"],
-    ], queues ? "No queues found. The first job or worker creates one." : app.placeholder())),
-  ];
-  return { load: async () => ({ queues } = await get("v1/queues")), render };
+  const list = ({ queues }) => table(queues.filter((it) => search.matches(it.queue)), (it) => it.queue, [
+    ["Queue", (it) => link("jobs", { queue: it.queue }, it.queue), "name"],
+    ["Condition", condition],
+    number("Waiting", "waiting"),
+    number("Delayed", "delayed"),
+    number("Running", "running"),
+    number("Retrying", "retrying", "warning"),
+    number("Dead", "dead", "critical"),
+    ["Workers", (it) => count(it.workers), "number"],
+  ], none(app, "queues", "The first job or worker creates one."));
+  return () => [heading("Jobs", search.input), h("section.card", null, live("v1/queues").show(list))];
 }
 
 function condition({ stops, is_paused, waiting, workers }) {
@@ -44,65 +47,117 @@ function condition({ stops, is_paused, waiting, workers }) {
   return waiting && !workers ? badge("no worker", "warning") : badge("ok", "good");
 }
 
-function oneQueue(app, { queue, state = "waiting", from, id }) {
-  const base = () => path`v1/queues/${queue}/jobs`;
-  let summary, page, selected, may = [];
+const cursorOf = (next) => (next ? parseQuery(next).from : null);
 
-  async function load() {
-    const [{ queues }, caller] = await Promise.all([get("v1/queues"), get("v1/whoami", { topic: queue })]);
-    [summary, may] = [queues.find((it) => it.queue === queue), caller.may];
-    const found = id && (await read(base() + path`/${id}`).catch((it) => (it.status === 404 ? null : Promise.reject(it))));
-    // Formatting is costly, so an unchanged job stays the same object.
-    if (JSON.stringify(found) !== JSON.stringify(selected)) selected = found;
-    const wanted = query({ state, from, limit: PAGE, bytes: PAGE_BYTES });
-    page = may.includes("consume") ? await read(base() + wanted) : { jobs: [] };
+function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
+  const state = Object.hasOwn(TABS, tab) ? tab : "waiting";
+  const base = path`v1/queues/${queue}/jobs`;
+  const list = search ? { queue, search } : { queue, state };
+  const address = (parameters) => href("jobs", { ...list, from, at, ...parameters });
+  const pager = (page, total) => cursorPager((position) => href("jobs", { ...list, ...position }), { from, at },
+    { shown: page?.jobs.length, next: page?.next, total });
+
+  async function loadQueue() {
+    const [summary, { may }] = await Promise.all([get(path`v1/queues/${queue}`), get("v1/whoami", { topic: queue })]);
+    return { ...summary, delayed: summary.delayed + summary.held, may };
   }
 
-  const enqueue = ({ payload, after }) => app.act(async () => {
-    const options = { headers: { "content-type": "application/json" }, body: payload.trim() || "null" };
-    const { json } = await send("POST", base() + query({ deliver_after: after.trim() || null }), options);
-    location.hash = href("jobs", { queue, state, id: json.id });
-    return "Enqueued.";
-  });
-
-  function tabs() {
-    const total = (name) => (name === "waiting" ? summary?.waiting + summary?.delayed : summary?.[name]);
-    const tab = (name) => h("a.button", { href: href("jobs", { queue, state: name }), "aria-current": name === state && "page" },
-      name, Number.isFinite(total(name)) && quiet(` ${count(total(name))}`));
-    return h("div.tools.tabs", null, Object.keys(STATES).map(tab));
+  async function loadPage(summary) {
+    const wanted = state === "delayed" ? { state: "waiting", from: from ?? FIRST_DELAYED } : { state, from };
+    const page = await readJobs(base + query({ ...wanted, limit: PAGE, bytes: PAGE_BYTES }));
+    const next = cursorOf(page.next);
+    const jobs = page.jobs.filter((it) => state !== "waiting" || !it.delayed);
+    // The waiting jobs of one key have the same reason.
+    const causeOf = (it) => (it.follows_batch && it.delayed ? it.id : state === "waiting" && summary.limits && `key ${keyOf(it)}`);
+    const examples = [...new Map(jobs.filter(causeOf).map((it) => [causeOf(it), it]))].slice(0, REASONS_MAX);
+    const explain = async ([cause, job]) => [cause, await readJobs(base + path`/${job.id}`).catch(() => null)];
+    const explained = new Map(await Promise.all(examples.map(explain)));
+    const withReason = (it) => ({ ...it, reason: explained.get(causeOf(it))?.reason, batch: it.delayed && explained.get(causeOf(it))?.batch });
+    return { jobs: jobs.map(withReason), next: state === "waiting" && !/^\d+$/.test(next) ? null : next };
   }
 
-  function list() {
-    const next = page?.next && new URLSearchParams(relative(page.next).split("?")[1]).get("from");
-    const hasErrors = state === "retrying" || state === "dead";
-    const ifEmpty = may.includes("consume") ? `No jobs are ${state}.` : "Listing jobs needs the right to consume.";
-    return h("section.card", { "aria-label": "Jobs" },
-      h("header", null, tabs(), h("div.tools", null,
-        from && link("jobs", { queue, state }, "First page"),
-        next && link("jobs", { queue, state, from: next }, "Next page"))),
-      table(page?.jobs ?? [], (it) => it.id, [
-        ["Job", (it) => link("jobs", { queue, state, from, id: it.id }, shortId(it.id)), "mono"],
-        STATES[state] && [STATES[state], (it) => moment(it.time)],
-        state === "done" ? ["Result", (it) => excerpt(it.result), "excerpt mono"]
-          : ["Payload", (it) => excerpt(it.payload), `excerpt mono ${hasErrors ? "half" : ""}`],
-        hasErrors && ["Last error", (it) => it.failure?.error ?? "–", "excerpt half"],
-        state === "running" && ["Worker", (it) => it.worker ?? "–", "name"],
-        ["Tries", (it) => count(it.tries), "number"],
-        ["waiting", "retrying", "dead"].includes(state) && ["Actions", (it) => h("div.tools", null, actions(app, base(), it, may)), "number"],
-      ].filter(Boolean), page ? ifEmpty : app.placeholder()));
+  /** Continues a search for a second. */
+  async function loadMatches(before) {
+    const { jobs, next, searched } = before?.isOver === false ? before : { jobs: [], next: from, searched: 0 };
+    const page = await readJobs(base + query({ search, from: next, limit: PAGE - jobs.length }));
+    const all = [...new Map([...jobs, ...page.jobs].map((it) => [it.id, it])).values()];
+    return { jobs: all, next: cursorOf(page.next), searched: searched + page.searched, isOver: !page.next || all.length === PAGE };
   }
 
-  const render = () => [
-    heading(queue, summary && condition(summary), quiet(`workers: ${count(summary?.workers)} · topic `, topicLink(queue))),
-    summary?.stops.map((it) => h("p.banner.critical", { role: "alert" }, `The queue has stopped. ${stopText(it)}`)),
-    id && selected !== undefined && card("Job", [selected && actions(app, base(), selected, may), link("jobs", { queue, state, from }, "Close")],
-      details(selected)),
-    list(),
-    may.includes("append") && card("Enqueue", null, form({ class: "fields" }, enqueue,
-      h("textarea", { name: "payload", rows: 3, placeholder: 'Payload as JSON, such as {"to": "ada@example.com"}', "aria-label": "Payload" }),
-      h("div.tools", null,
-        h("input", { name: "after", placeholder: "Delay, such as 10min", "aria-label": "Delay" }),
-        h("button.primary", null, "Enqueue")))),
-  ];
-  return { load, render };
+  const idColumn = ["Job", (it) => h("a", { href: address({ id: it.id }), "aria-current": it.id === id && "true" }, printable(it.id)), "mono id"];
+  const keyColumn = (jobs) => jobs.some(keyOf) && ["Key", (it) => keyOf(it) ?? "–", "mono key"];
+  const valueColumn = (title, name) => [title, (it) => (it[name] === undefined ? "–" : excerpt({ value: it[name] })), "excerpt mono"];
+
+  function tabs(summary) {
+    const item = (name) =>
+      h("a.button", { href: href("jobs", { queue, state: name }), "aria-current": !search && name === state && "page" },
+        name, name in summary && quiet(` ${count(summary[name])}`));
+    return h("nav.tools.tabs", { "aria-label": "States" }, Object.keys(TABS).map(item));
+  }
+
+  function stateList(summary) {
+    const source = live(address(), () => loadPage(summary));
+    const rows = ({ jobs }) => table(jobs, (it) => it.id, [
+      idColumn,
+      [TABS[state], (it) => (it.follows_batch && it.delayed ? "after its batch" : moment(it.time))],
+      keyColumn(jobs),
+      valueColumn("Payload", "payload"),
+      state === "done" && valueColumn("Result", "result"),
+      (state === "retrying" || state === "dead") && ["Last error", (it) => printable(it.failure?.error ?? "–"), "excerpt"],
+      jobs.some((it) => it.reason) && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason)],
+      state === "running" && ["Worker", (it) => workerLink(app, it.worker), "name"],
+      !["waiting", "delayed"].includes(state) && ["Tries", (it) => count(it.tries), "number"],
+      !["done", "cancelled"].includes(state) && !id &&
+        ["Actions", (it) => h("div.tools", null, jobActions(base, it, summary.may)), "number"],
+    ].filter(Boolean), `No ${from ? "further " : ""}jobs are ${state}.`);
+    return [pager(source.data, summary[state]), source.show(rows)];
+  }
+
+  function matchList(summary) {
+    const source = live(address(), loadMatches, (it) => (it.isOver ? Infinity : 0));
+    const total = summary.waiting + summary.delayed + summary.running + summary.retrying + summary.dead;
+    const rows = ({ jobs, searched, isOver }) => [
+      h("p.tools.summary-line", null, isOver
+        ? [quiet(`Found at ${clock(source.time)}${searched ? `, among ${plural(searched, "job")}` : ""}.`),
+          button("Search again", () => source.refresh())]
+        : [h("progress", { value: searched, max: Math.max(total, searched), "aria-label": "Search" }),
+          quiet(`Searching: ${plural(searched, "job")} so far…`)]),
+      (isOver || jobs.length > 0) && table(jobs, (it) => it.id, [
+        idColumn, ["State", stateBadge], ["Time", (it) => moment(it.time)], keyColumn(jobs), valueColumn("Payload", "payload"),
+      ].filter(Boolean), `No ${from ? "further " : ""}job has “${printable(search)}” in its id, key, payload, result or error.`),
+    ];
+    return [pager(source.data?.isOver ? source.data : null), source.show(rows)];
+  }
+
+  function content(summary) {
+    const [pages, rows] = search ? matchList(summary) : stateList(summary);
+    const workers = app.mesh.nodes.filter((it) => it.presence === "up").flatMap((node) =>
+      (node.status?.workers ?? []).filter((it) => it.queues.includes(queue)).map((it) => ({ ...it, node })));
+    return [
+      summary.stops.map((it) => h("p.banner.critical", { role: "alert" }, `The queue has stopped. ${sentence(it.message)}`)),
+      summary.limits && h("p", null, `Its jobs are limited to ${summary.limits}.`),
+      h("section.card", { key: "jobs", "aria-label": "Jobs" }, h("header", null, tabs(summary), pages), rows),
+      workers.length > 0 && card("Workers", null, table(workers, (it) => `${it.node.node} ${it.name}`, [
+        ["Worker", (it) => it.name, "name"],
+        ["Node", (it) => nodeLink(it.node.node)],
+        ["Concurrency", (it) => count(it.concurrency), "number"],
+        ["Jobs of the node", (it) => rate(it.node.figures.jobs), "number"],
+      ])),
+    ];
+  }
+
+  const find = (fields) => (location.hash = href("jobs", { queue, search: fields.search.trim() || null }));
+  return () => {
+    const source = live(`queue ${queue}`, loadQueue);
+    const summary = source.data;
+    return [
+      heading(queue, summary && condition(summary), summary && quiet(`${plural(summary.workers, "worker")} · topic `, topicLink(queue)),
+        form({ class: "tools", role: "search" }, find,
+          input("search", "Find a job by id, key or payload", { type: "search", value: search }),
+          h("button", null, "Find"),
+          summary?.may.includes("append") && h("a.button", { href: address({ create: 1 }) }, "New job"))),
+      source.show(content),
+      create ? newJob(base, address) : id && jobDetails(app, base, id, summary?.may ?? [], address()),
+    ];
+  };
 }

@@ -1,57 +1,53 @@
-// The keys as a tree, beside the selected key. A folder is loaded when it opens, a page at a time.
+// The keys as a tree, beside the selected key. The open folders are polled, as far as they are shown.
 
 import { get, relative } from "../api.js";
-import { bytesOf, textOf } from "../bytes.js";
-import { h } from "../dom.js";
-import { count, duration, plural, size } from "../format.js";
-import { badge, button, card, empty, form, heading, href, quiet } from "../parts.js";
+import { h, redraw } from "../dom.js";
+import { age, count, plural, size } from "../format.js";
+import { live } from "../live.js";
+import { badge, button, card, empty, form, heading, href, input, none, quiet } from "../parts.js";
+import { printable, textOf } from "../text.js";
 import { keyPanel } from "./key.js";
 
 const PAGE = 100;
 /** The member reads the values for their sizes, and ends a page after so many bytes. */
 const VALUE_BYTES = 16 << 20;
 
-/** The open folders by prefix, each { rows, next }, or null until it is loaded. */
+/** The number of pages that are shown of each open folder. They stay open when a key is selected. */
 const folders = new Map();
 
+async function loadFolder(prefix) {
+  const pages = [await get("v1/tree", { prefix, limit: PAGE, bytes: VALUE_BYTES })];
+  while (pages.at(-1).next && pages.length < folders.get(prefix)) pages.push(await get(relative(pages.at(-1).next)));
+  return { rows: pages.flatMap((it) => it.rows), hasMore: Boolean(pages.at(-1).next) };
+}
+
 export function keys(app, { prefix = "", key, create }) {
-  const reload = () => folders.forEach((_, folder) => folders.set(folder, null));
-  const panel = keyPanel(app, { prefix, key, create }, reload);
-  // Keep the tree while the user moves within it.
-  if (key === undefined && create === undefined) folders.clear();
+  const panel = keyPanel({ prefix, key, create });
   const ends = [...(key?.startsWith(prefix) ? key : "").matchAll(/[/:]/g)].map((it) => it.index + 1);
-  for (const folder of [prefix, ...ends.filter((end) => end > prefix.length).map((end) => key.slice(0, end))]) {
-    if (!folders.has(folder)) folders.set(folder, null);
+  for (const folder of [prefix, ...ends.map((end) => key.slice(0, end))]) {
+    if (!folders.has(folder)) folders.set(folder, 1);
   }
 
-  async function load() {
-    const missing = [...folders].filter(([, page]) => !page).map(async ([folder]) => {
-      const page = await get("v1/tree", { prefix: folder, limit: PAGE, bytes: VALUE_BYTES });
-      if (folders.has(folder)) folders.set(folder, page);
-    });
-    await Promise.all([...missing, panel.load()]);
+  function toggle(folder) {
+    if (!folders.delete(folder)) folders.set(folder, 1);
+    redraw();
   }
 
-  const toggle = (folder) => app.act(() => void (folders.delete(folder) || folders.set(folder, null)));
-  const more = (page) => app.act(async () => {
-    const link = page.next;
-    const { rows, next } = await get(relative(link));
-    if (page.next === link) Object.assign(page, { rows: [...page.rows, ...rows], next });
-  });
-
-  /** Lists a folder. Names are shown without their first `depth` bytes. */
+  /** Lists a folder. Names are shown without their first `depth` characters. */
   function branch(folder, depth) {
-    const page = folders.get(folder);
-    if (!page) return empty(app.placeholder());
-    if (!page.rows.length && !page.next) return empty("No keys found.");
-    return h("ul.tree", null,
-      page.rows.map((it) => row(it, depth)),
-      page.next && h("li", { key: "" }, button("Show more", () => more(page), { class: "row more" })));
+    const source = live(`folder ${folder}`, () => loadFolder(folder));
+    const more = () => {
+      folders.set(folder, folders.get(folder) + 1);
+      source.refresh();
+    };
+    return source.show(({ rows, hasMore }) => (!rows.length && !hasMore ? empty(none(app, "keys")) : h("ul.tree", null,
+      rows.map((it) => row(it, depth)),
+      hasMore && h("li", { key: "" }, button(`Show more than these ${count(rows.length)}`, more, { class: "row more" })))));
   }
 
   function row(it, depth) {
-    const name = bytesOf(it.key, it.key_encoding);
-    const label = h("span.label", null, textOf(name.slice(depth)) || "(this prefix)");
+    const name = textOf(it.key, it.key_encoding);
+    const label = h("span.label", null, printable(name.slice(depth)) || "(this prefix)");
     if (it.type === "folder") {
       const keys = quiet(it.has_more ? `${count(it.keys)}+ keys` : plural(it.keys, "key"));
       const props = { class: "row", "aria-expanded": String(folders.has(name)) };
@@ -61,22 +57,19 @@ export function keys(app, { prefix = "", key, create }) {
     return h("li", { key: name },
       h("a.row", { href: href("keys", { prefix, key: name }), "aria-current": name === key && "true" },
         label,
-        it.ttl_ms !== undefined && badge(`TTL ${duration(it.ttl_ms / 1000)}`, "accent"),
+        it.ttl_ms !== undefined && badge(`TTL ${age(it.ttl_ms)}`, "accent"),
         it.lease !== undefined && badge("leased", "accent"),
         badge(it.type),
         h("span.quiet.size", null, it.type === "string" ? size(it.bytes) : plural(it.length, "item"))));
   }
 
-  const search = (fields) => (location.hash = href("keys", { prefix: bytesOf(fields.prefix) }));
-  const input = { name: "prefix", type: "search", placeholder: "Prefix", "aria-label": "Prefix" };
-  const render = () => [
-    heading("Keys",
-      form({ class: "tools" }, search, h("input", { ...input, value: textOf(prefix) }), h("button", null, "Find"))),
+  const search = (fields) => (location.hash = href("keys", { prefix: fields.prefix }));
+  return () => [
+    heading("Keys", form({ class: "tools", role: "search" }, search,
+      input("prefix", "Prefix", { type: "search", value: printable(prefix) }), h("button", null, "Find"))),
     h("div.split", null,
-      card("Tree",
-        [button("Refresh", () => app.act(reload)), h("a.button", { href: href("keys", { prefix, create: 1 }) }, "New key")],
+      card("Tree", h("a.button", { href: href("keys", { prefix, create: 1 }) }, "New key"),
         h("div.scroll.tall", null, branch(prefix, 0))),
-      panel.render()),
+      panel()),
   ];
-  return { load, render };
 }

@@ -1,7 +1,7 @@
 // The members of the cluster, and their Raft groups.
 
 import { charts } from "../chart.js";
-import { count, duration, latency, moment, rate, size } from "../format.js";
+import { age, count, latency, moment, rate, size } from "../format.js";
 import { badge, card, heading, nodeLink, quiet, table, toned } from "../parts.js";
 
 export const membersOf = (app) => app.mesh.nodes.filter((it) => it.is_member);
@@ -26,7 +26,7 @@ export function presence({ presence, is_member, seen_ms_ago, labels, status }) {
     return [state, status?.insecure && [" ", badge("no keys", "warning")]];
   }
   const state = presence === "silent" ? "silent" : is_member ? "down" : "left";
-  const since = seen_ms_ago !== null && quiet(` for ${duration(seen_ms_ago / 1000)}`);
+  const since = seen_ms_ago !== null && quiet(` for ${age(seen_ms_ago)}`);
   return [badge(state, is_member ? "critical" : "warning"), since];
 }
 
@@ -41,7 +41,7 @@ export function memberTable(members) {
     ["Commit p99", (it) => latency(it.figures.commit_p99), "number"],
     ["Sync p99", (it) => latency(it.figures.sync_p99), "number"],
     ["Disk free", (it) => size(it.figures.disk_spare_bytes ?? it.figures.disk_free_bytes), "number"],
-    ["Uptime", (it) => duration(reportOf(it)?.uptime_seconds), "number"],
+    ["Uptime", (it) => age(reportOf(it)?.uptime_seconds * 1000), "number"],
     ["Version", (it) => it.status?.version ?? "–"],
   ], "This node has found no member.");
 }
@@ -73,10 +73,10 @@ function backup(members) {
 }
 
 export function members(app) {
-  const graphs = charts(app);
-  const render = () => [
+  const graphs = charts();
+  return () => [
     heading("Members", backup(membersOf(app))),
-    graphs.render(
+    graphs(
       ["Writes", rate, ["commits", "committed"]],
       ["Commit latency", latency, ["commit_p99", "p99"]],
       ["Store", size, ["store_bytes", `of ${size(storeOf(app)?.bytes_max)}`]],
@@ -84,5 +84,4 @@ export function members(app) {
     card("Members", null, memberTable(membersOf(app))),
     card("Raft groups", null, raftTable(membersOf(app))),
   ];
-  return { load: graphs.load, render };
 }

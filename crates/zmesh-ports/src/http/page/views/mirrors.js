@@ -1,8 +1,9 @@
 // The mirrors whose target is this cluster, and their promotion.
 
-import { get, send } from "../api.js";
-import { count, duration, plural } from "../format.js";
-import { badge, button, card, code, confirmed, heading, table, topicLink } from "../parts.js";
+import { actionButton } from "../actions.js";
+import { age, count, plural } from "../format.js";
+import { live } from "../live.js";
+import { badge, card, code, heading, none, table, topicLink } from "../parts.js";
 
 const STATES = {
   copying: ["copying", "warning"],
@@ -12,40 +13,35 @@ const STATES = {
 };
 
 export function mirrors(app) {
-  let all = [], promotion;
+  let promotion;
 
-  async function load() {
-    all = (await get("v1/mirrors")).mirrors;
-  }
+  const promote = (standby) => async (action) => {
+    const question = `Stop all mirrors of this cluster for good, which are ${count(standby.length)} now, and make their keys and topics writable?`;
+    await action.confirm(question, "Promote");
+    promotion = (await action.send("POST", "v1/mirrors/promotion")).json;
+    const result = promotion.consistent ? "The data is one state of the source." : "The data is not consistent.";
+    return `Promoted ${plural(promotion.mirrors.length, "mirror")}. ${result}`;
+  };
 
-  async function promote() {
-    const question = "Stop all mirrors for good, and make their keys and topics writable?";
-    if (!(await confirmed(question, "Promote"))) return;
-    await app.act(async () => {
-      promotion = (await send("POST", "v1/mirrors/promotion")).json;
-      const result = promotion.consistent ? "The data is one state of the source." : "The data is not consistent.";
-      return `Promoted ${plural(promotion.mirrors.length, "mirror")}. ${result}`;
-    });
-  }
+  const list = ({ mirrors }) => table(mirrors, (it) => `${it.kind} ${it.name}`, [
+    ["Data", (it) => (it.kind === "topic" ? topicLink(it.name) : ["keys ", code(`${it.name}*`)])],
+    ["State", (it) => (it.lacks_space ? badge("disk full", "critical") : badge(...(STATES[it.state] ?? [it.state])))],
+    ["Lag", (it) => (it.state === "no_contact" ? "unknown" : count(it.lag)), "number"],
+    ["Behind", (it) => (it.lag_seconds == null ? "" : age(it.lag_seconds * 1000)), "number"],
+    ["Last contact", (it) => `${age(it.silent_seconds * 1000)} ago`, "number"],
+  ], none(app, "mirrors"));
 
-  function render() {
-    const isStandby = all.some((it) => it.state !== "promoted");
+  return () => {
+    const source = live("v1/mirrors");
+    const standby = source.data?.mirrors.filter((it) => it.state !== "promoted") ?? [];
     return [
       heading("Mirrors"),
       promotion?.consistent === false && card("What the promotion lacks", null,
         table(lacking(promotion), (it) => it.join(), [["Data", (it) => it[0]], ["Problem", (it) => it[1]]])),
-      card("Copies in this cluster", isStandby && button("Promote all", promote, { class: "danger" }),
-        table(all, (it) => `${it.kind} ${it.name}`, [
-          ["Data", (it) => (it.kind === "topic" ? topicLink(it.name) : ["keys ", code(`${it.name}*`)])],
-          ["State", (it) => (it.lacks_space ? badge("disk full", "critical") : badge(...(STATES[it.state] ?? [it.state])))],
-          ["Lag", (it) => (it.state === "no_contact" ? "unknown" : count(it.lag)), "number"],
-          ["Behind", (it) => (it.lag_seconds == null ? "" : duration(it.lag_seconds)), "number"],
-          ["Last contact", (it) => `${duration(it.silent_seconds)} ago`, "number"],
-        ], "This cluster mirrors nothing.")),
+      card("Copies in this cluster", standby.length > 0 && actionButton("Promote all", promote(standby), { class: "danger" }),
+        source.show(list)),
     ];
-  }
-
-  return { load, render };
+  };
 }
 
 /** Pairs of the data and its problem. */

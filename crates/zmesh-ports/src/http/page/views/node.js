@@ -2,11 +2,11 @@
 
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
-import { count, duration, latency, rate, size } from "../format.js";
-import { badge, card, chips, code, empty, facts, heading, nodeLink, table } from "../parts.js";
+import { age, count, latency, rate, size } from "../format.js";
+import { badge, card, chips, code, empty, facts, heading, link, nodeLink, table } from "../parts.js";
 import { warningList } from "./alerts.js";
 import { presence, replicasOf, reportOf } from "./members.js";
-import { labelsOf, relayTable } from "./services.js";
+import { labelsOf, queueLinks, relayTable } from "./services.js";
 
 /** The meaning of each cause of loss, and its remedy. */
 const CAUSES = {
@@ -31,17 +31,18 @@ const CAUSES = {
 };
 
 export function node(app, { name = "" }) {
-  const graphs = charts(app, { node: name });
-  const find = () => app.mesh?.nodes.find((it) => it.node === name);
-  const render = () => {
-    const it = find();
+  const graphs = charts({ node: name });
+  return () => {
+    const it = app.mesh.nodes.find((it) => it.node === name);
     if (!it) return [heading(name), empty("This node is not in the mesh.")];
     const warnings = app.mesh.warnings.filter(({ labels }) => labels.instance === name);
     return [
-      heading(name, presence(it)),
+      heading(name, presence(it), link("mesh", { node: name }, "Show its links")),
       warnings.length > 0 && h("section.card", null, warningList(warnings)),
       h("section.card", null, details(it)),
-      it.via ? empty("This node is in another site. The console of that site has its figures.") : graphs.render(
+      it.status?.workers && card("Workers", null, workerTable(it.status.workers)),
+      it.via ? empty("This node is in another site. The console of that site has its figures.") : graphs(
+        it.status?.workers && ["Jobs", rate, ["jobs", "attempts"]],
         ["Requests", rate, ["requests", "handled"], ["errors", "failed", "critical"]],
         ["Handler latency", latency, ["handler_p99", "p99"], ["handler_p50", "p50", "second"]],
         ["Messages", rate, ["received", "received"], ["sent", "sent", "second"]],
@@ -58,13 +59,6 @@ export function node(app, { name = "" }) {
       it.status && card("Lost messages", null, lossTable(it)),
     ];
   };
-  return {
-    load: graphs.load,
-    render,
-    get section() {
-      return find()?.is_member ? "members" : find()?.via ? "sites" : "services";
-    },
-  };
 }
 
 function details(node) {
@@ -74,10 +68,18 @@ function details(node) {
     ["Reached through", via && nodeLink(via)],
     ["Version", status?.version],
     ["Transport", status && `${status.transport}, ${status.encrypted ? "encrypted" : "not encrypted"}`],
-    ["Uptime", reportOf(node) && duration(status.uptime_seconds)],
+    ["Uptime", reportOf(node) && age(status.uptime_seconds * 1000)],
     ["Requests in flight", reportOf(node)?.in_flight],
     ["Labels", labelsOf(node).length > 0 && chips(labelsOf(node))],
     ["Serves", status?.served.length > 0 && chips(status.served)]);
+}
+
+function workerTable(workers) {
+  return table(workers, (it) => `${it.name} ${it.queues}`, [
+    ["Worker", (it) => it.name, "name"],
+    ["Queues", (it) => queueLinks([it]), "wrap"],
+    ["Concurrency", (it) => count(it.concurrency), "number"],
+  ]);
 }
 
 function replicaTable(replicas) {

@@ -1,7 +1,8 @@
-// The programs in this site of the mesh, and the subjects that they serve.
+// The programs in this site of the mesh, with the subjects and the queues that they serve.
 
+import { h } from "../dom.js";
 import { count, latency, rate } from "../format.js";
-import { card, chips, code, empty, filter, heading, nodeLink, quiet, table, toned } from "../parts.js";
+import { card, chips, code, empty, filter, heading, link, nodeLink, none, quiet, table, toned } from "../parts.js";
 import { presence } from "./members.js";
 
 const SUBJECTS_SHOWN = 4;
@@ -11,7 +12,7 @@ export function labelsOf({ labels }) {
   return Object.entries(labels).filter(([name]) => !name.startsWith("_")).map((it) => it.join("="));
 }
 
-const withSubjects = (node) => ({ ...node, served: node.status?.served ?? [] });
+const withSubjects = (node) => ({ ...node, served: node.status?.served ?? [], workers: node.status?.workers ?? [] });
 
 export const servicesOf = (app) => app.mesh.nodes.filter((it) => !it.is_member && !it.via).map(withSubjects);
 
@@ -39,17 +40,28 @@ export function relayTable({ node, relayed, status }) {
   ], "All its peers in this site are direct."), rest];
 }
 
+/** The queues of some workers, as links. */
+export function queueLinks(workers) {
+  return h("span.chips", null, [...new Set(workers.flatMap((it) => it.queues))].map((queue) => link("jobs", { queue }, code(queue))));
+}
+
 export function serviceTable(services) {
-  const subjects = ({ served }) => [
+  const names = ({ node, workers }) => {
+    const others = workers.map((it) => it.name).filter((it) => it !== node);
+    return others.length ? [link("node", { name: node }, others.join(", ")), h("div.quiet", null, node)] : nodeLink(node);
+  };
+  const subjects = ({ served, workers }) => [
+    workers.length > 0 && h("div", null, quiet("jobs of "), queueLinks(workers)),
     chips(served.slice(0, SUBJECTS_SHOWN)),
     served.length > SUBJECTS_SHOWN && quiet(` and ${served.length - SUBJECTS_SHOWN} more`),
   ];
   return table(services, (it) => it.node, [
-    ["Service", (it) => nodeLink(it.node)],
+    ["Service", names, "name"],
     ["State", presence],
     ["Reaches", routes],
     ["Labels", (it) => chips(labelsOf(it)), "wrap"],
     ["Serves", subjects, "wrap"],
+    ["Jobs", (it) => rate(it.figures.jobs), "number"],
     ["Requests", (it) => rate(it.figures.requests), "number"],
     ["Errors", (it) => toned(rate(it.figures.errors), it.figures.errors && "critical"), "number"],
     ["p50", (it) => latency(it.figures.handler_p50), "number"],
@@ -58,9 +70,9 @@ export function serviceTable(services) {
 }
 
 /** Lists each subject with its servers. Members can serve subjects too, for the clients of a port. */
-function subjectTable(nodes, search) {
+function subjectTable(app, search) {
   const servers = new Map();
-  for (const node of nodes.map(withSubjects)) {
+  for (const node of app.mesh.nodes.map(withSubjects)) {
     for (const subject of node.served.filter((it) => search.matches(it, node.node))) {
       if (!servers.has(subject)) servers.set(subject, []);
       if (node.presence === "up") servers.get(subject).push(node.node);
@@ -70,16 +82,15 @@ function subjectTable(nodes, search) {
     ["Subject", ([subject]) => code(subject)],
     ["Servers", ([, names]) => toned(count(names.length), !names.length && "critical"), "number"],
     ["Served by", ([, names]) => names.map((name) => [nodeLink(name), " "]), "wrap"],
-  ], "No subjects found.");
+  ], none(app, "subjects"));
 }
 
 export function services(app) {
-  const search = filter(app, "Filter by name, label or subject");
-  const matches = (it) => search.matches(it.node, labelsOf(it), it.served);
-  const render = () => [
+  const search = filter("Filter by name, label, subject or queue");
+  const matches = (it) => search.matches(it.node, labelsOf(it), it.served, it.workers.flatMap(({ name, queues }) => [name, ...queues]));
+  return () => [
     heading("Services", search.input),
     card("Services", null, serviceTable(servicesOf(app).filter(matches))),
-    card("Subjects", null, subjectTable(app.mesh.nodes, search)),
+    card("Subjects", null, subjectTable(app, search)),
   ];
-  return { render };
 }

@@ -13,7 +13,7 @@ const UPLINKS = {
 };
 
 export function sites(app) {
-  const render = () => {
+  return () => {
     const { nodes } = app.mesh;
     const linking = nodes.map(reportOf).filter((it) => it?.uplink || it?.gateways);
     const vias = [...new Set(nodes.map((it) => it.via).filter(Boolean))].sort();
@@ -25,7 +25,6 @@ export function sites(app) {
       card("This site", quiet(`as ${app.mesh.node} sees it`), nodeTable(nodes.filter((it) => !it.via))),
     ];
   };
-  return { render };
 }
 
 function linkTable(reports) {

@@ -81,10 +81,11 @@ impl WorkerPool {
         priorities: Arc<Notify>,
     ) -> Self {
         let clock = node.clock();
+        let queue = JobQueue::new(clock, limits, &lanes, node.attached_or_default());
         Self {
             node,
             clock,
-            queue: Arc::new(Mutex::new(JobQueue::new(clock, limits, &lanes))),
+            queue: Arc::new(Mutex::new(queue)),
             lanes: lanes.into(),
             priorities,
             tasks: JoinSet::new(),

@@ -21,6 +21,7 @@ use zmesh_mesh::trace::Span;
 use super::job::{Job, JobError};
 use super::lease::JobLease;
 use super::prefetch::{Prefetch, WAIT_MAX};
+use super::roster::WorkerRoster;
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::client::consumers::group::Group;
 
@@ -58,6 +59,7 @@ pub(super) struct JobLimits {
 pub(super) struct JobQueue {
     clock: Clock,
     limits: JobLimits,
+    roster: Arc<WorkerRoster>,
     pub(super) lanes: Vec<LaneQueue>,
     /// The numbers of the lanes by priority, and then by how long ago each has got records.
     pub(super) turns: Vec<usize>,
@@ -105,7 +107,12 @@ impl LaneQueue {
 }
 
 impl JobQueue {
-    pub(super) fn new(clock: Clock, limits: JobLimits, lanes: &[WorkerLane]) -> Self {
+    pub(super) fn new(
+        clock: Clock,
+        limits: JobLimits,
+        lanes: &[WorkerLane],
+        roster: Arc<WorkerRoster>,
+    ) -> Self {
         let mut turns = Vec::from_iter(0..lanes.len());
         turns.sort_by_key(|lane| Reverse(lanes[*lane].priority));
         let queue =
@@ -113,6 +120,7 @@ impl JobQueue {
         Self {
             clock,
             limits,
+            roster,
             lanes: lanes.iter().map(queue).collect(),
             turns,
             running: BTreeMap::new(),
@@ -178,6 +186,7 @@ impl JobQueue {
     /// Records that the job of this task, if it has one, has ended.
     pub(super) fn finish(&mut self, task: task::Id, now: Time) {
         if let Some(running) = self.running.remove(&task) {
+            self.roster.count_attempt();
             self.lanes[running.lane].prefetch.observe(now.saturating_since(running.started));
         }
     }
