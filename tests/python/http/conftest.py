@@ -48,6 +48,7 @@ class Mesh:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: dict[str, Node] = {}
+        self.others: list[subprocess.Popen[bytes]] = []
 
     def start(self, name: str, *flags: str, http: str = "127.0.0.1:0") -> Node:
         command = [
@@ -121,6 +122,6 @@ def page() -> Iterator[Page]:
 def mesh(tmp_path: Path) -> Iterator[Mesh]:
     mesh = Mesh(tmp_path)
     yield mesh
-    for node in mesh.nodes.values():
-        node.process.kill()
-        node.process.wait()
+    for process in [*mesh.others, *(node.process for node in mesh.nodes.values())]:
+        process.kill()
+        process.wait()

@@ -2,30 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
 import time
 from urllib.parse import quote
 
-from conftest import NAME, Mesh, Node, nginx
-from playwright.sync_api import Locator, Page, expect
-
-HTML = "<img src=x onerror=alert(1)>"
-expect.set_options(timeout=30_000)
-
-
-def zmesh(node: Node, *words: str, stdin: str = "") -> str:
-    command = [os.environ["ZMESH"], *words, "--connect", node.address, "--cluster", NAME, "--timeout=30s"]
-    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
-
-
-def row(page: Page, card: str, text: str) -> Locator:
-    return page.get_by_role("region", name=card, exact=True).get_by_role("row").filter(has_text=text)
-
-
-def press(page: Page, name: str) -> None:
-    page.get_by_role("button", name=name, exact=True).last.press("Enter")
+from conftest import NAME, Mesh, nginx
+from console import HTML, press, row, zmesh
+from playwright.sync_api import Page, expect
 
 
 def test_killed_leader_is_seen_within_a_second_and_stays_listed(mesh: Mesh, page: Page) -> None:
@@ -43,7 +26,7 @@ def test_killed_leader_is_seen_within_a_second_and_stays_listed(mesh: Mesh, page
         expect(row(page, "Members", name)).to_contain_text("down for")
         expect(row(page, "Members", "kv")).to_contain_text("up")
         own.process.kill()
-        expect(page.get_by_role("alert")).to_contain_text("No current data")
+        expect(page.locator("main > .banner")).to_contain_text("No current data")
         for member in members:
             member.process.kill()
         return took
@@ -79,12 +62,14 @@ def test_warning_leads_to_the_consumer_group_its_dead_letters_and_its_records(me
     node.ask("POST", "/v1/topics/orders/records", f"record {HTML}")
     newest = row(page, "Records", f"record {HTML}")
     appended = newest.get_by_role("cell").nth(1).inner_text()
-    for position, first in [("7", '{"order":7}'), (appended, f"record {HTML}")]:
+    for position, first in [("7", '{"order":7}'), ("-10", '{"order":11992}'), (appended, f"record {HTML}")]:
         page.get_by_label("Offset or time").fill(position)
         press(page, "Seek")
         expect(row(page, "Records", "").nth(1)).to_contain_text(first)
     newest.get_by_role("link").press("Enter")
     expect(page.locator("pre")).to_have_text(f"record {HTML}")
+    expect(page.locator(".details h2")).to_be_focused()
+    page.keyboard.press("Escape")
     expect(newest.get_by_role("link")).to_be_focused()
     expect(page.locator("main img")).to_have_count(0)
 
@@ -98,7 +83,7 @@ def test_keys_are_browsed_and_edited_by_keyboard_on_a_dark_phone(mesh: Mesh, pag
     page.emulate_media(color_scheme="dark")
     page.goto(f"{node.url}/#/keys")
     page.get_by_role("button", name="app/").press("Enter")
-    expect(page.get_by_role("link", name=HTML)).to_contain_text(re.compile("TTL 59 min.*string.*37 B"))
+    expect(page.get_by_role("link", name=HTML)).to_contain_text(re.compile("TTL 59m.*string.*37 B"))
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     expect(page.locator("pre")).to_contain_text("id")
@@ -123,7 +108,7 @@ def test_keys_are_browsed_and_edited_by_keyboard_on_a_dark_phone(mesh: Mesh, pag
     expect(page.locator("body")).to_have_css("background-color", "rgb(15, 17, 23)")
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
-    page.get_by_role("link", name="\\xff\\x00").press("Enter")
+    page.get_by_role("link", name="\\xff\\u0000").press("Enter")
     expect(page.locator("pre")).to_have_text("binary")
     press(page, "Delete")
     expect(page.get_by_role("dialog")).to_be_visible()
@@ -160,7 +145,7 @@ def test_services_sites_and_locks_are_listed(mesh: Mesh, page: Page) -> None:
         ("Members", "kv.*hub.*1 of 1"),
         ("Alerts", "ok.*ZmeshNoLeader"),
     ]:
-        page.get_by_role("navigation").get_by_role("link", name=view).click()
+        page.get_by_role("navigation", name="Views").get_by_role("link", name=view).click()
         expect(page.get_by_role("row").filter(has_text=re.compile(text))).to_be_visible()
 
 
@@ -182,9 +167,14 @@ def test_token_under_a_sub_path_shows_and_offers_only_what_it_may(mesh: Mesh, pa
         requests: list[str] = []
         page.on("request", lambda request: requests.append(request.url))
         page.goto(f"{url}/zmesh/#/keys?key=mine%2f1")
+        page.get_by_label("Token").fill("zmj_abc")
+        press(page, "Sign in")
+        expect(page.get_by_role("alert")).to_contain_text("that is a join token")
+        expect(page.locator("form")).to_contain_text("zmesh access token issue")
+        expect(page.get_by_role("button")).to_have_text(["Sign in"])
         page.get_by_label("Token").fill("wrong")
         press(page, "Sign in")
-        expect(page.get_by_role("alert")).to_contain_text("Sign-in failed")
+        expect(page.get_by_role("alert")).to_contain_text("Sign-in failed: the token is not valid")
         page.get_by_label("Token").fill(token)
         press(page, "Sign in")
         expect(page.locator("pre")).to_have_text("value")

@@ -191,9 +191,10 @@ impl JobHandle {
         let members = topic.client().await?.replicas();
         let member =
             usize::try_from(node.unique_id() >> 32).unwrap_or(0).checked_rem(members.len());
-        let member = member.ok_or_else(|| HandlerError::failed("no member is connected"))?;
+        // The only member of a cluster has no peer that is one.
+        let member = member.map_or(node.id(), |at| &members[at]);
         let payload = Bytes::from(format!("{offset} {}", topic.name()));
-        let reply = node.system_request(&members[member], SUBJECT, payload).await?;
+        let reply = node.system_request(member, SUBJECT, payload).await?;
         Ok(reply[..] == [1])
     }
 }

@@ -9,6 +9,8 @@ use zmesh_commands::log::jobs::{HELD_PREFIX, WORKERS};
 
 use super::{Batch, BatchProgress, Error, JobHandle, JobState, JobStatus, Jobs};
 use super::{QueueSummary, Rate};
+use crate::kv::Kv;
+use crate::log::Log;
 use crate::log::groups::Group;
 
 /// The status of a job, and why it has not started.
@@ -26,8 +28,8 @@ pub struct JobDetails {
 #[derive(Clone, Debug)]
 pub struct QueueDetails {
     summary: QueueSummary,
-    /// The jobs that wait in the store, if the caller may count them.
-    held: Option<u64>,
+    /// The jobs that wait in the store, as far as the caller may see them.
+    held: u64,
     limits: Option<String>,
 }
 
@@ -69,6 +71,22 @@ impl JobDetails {
 }
 
 impl QueueDetails {
+    /// Describes all queues, without their limits.
+    ///
+    /// # Errors
+    ///
+    /// As [`Log::queues`].
+    pub async fn all(kv: &Kv, log: &Log) -> Result<Vec<Self>, Error> {
+        let queues = log.queues().await?;
+        let are_held = kv.count(KeyRange::prefix(HELD_PREFIX)).await.is_ok_and(|count| count > 0);
+        let mut all = Vec::new();
+        for summary in queues {
+            let held = if are_held { held_of(kv, &summary.queue).await } else { 0 };
+            all.push(Self { summary, held, limits: None });
+        }
+        Ok(all)
+    }
+
     /// Describes a queue.
     ///
     /// # Errors
@@ -81,7 +99,7 @@ impl QueueDetails {
         let summary = topic.log().queues().await?.into_iter().find(|it| it.queue == name);
         Ok(Self {
             summary: summary.unwrap_or_else(|| QueueSummary::new(name.to_owned())),
-            held: kv.count(KeyRange::prefix(format!("{HELD_PREFIX}{name}/"))).await.ok(),
+            held: held_of(kv, name).await,
             limits: limits_of(&topic.group(WORKERS)).await,
         })
     }
@@ -90,7 +108,9 @@ impl QueueDetails {
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = self.summary.to_json();
         json["held"] = json!(self.held);
-        json["limits"] = json!(self.limits);
+        if let Some(limits) = &self.limits {
+            json["limits"] = json!(limits);
+        }
         json
     }
 }
@@ -104,6 +124,10 @@ pub async fn limits_of(group: &Group) -> Option<String> {
         policy.key_concurrency.map(|jobs| format!("{jobs} at a time for each key")),
     ];
     Some(Vec::from_iter(limits.into_iter().flatten()).join(", ")).filter(|it| !it.is_empty())
+}
+
+async fn held_of(kv: &Kv, queue: &str) -> u64 {
+    kv.count(KeyRange::prefix(format!("{HELD_PREFIX}{queue}/"))).await.unwrap_or(0)
 }
 
 async fn obstacle(job: &JobHandle) -> Option<Obstacle> {

@@ -2,7 +2,7 @@
 //!
 //! The cluster does that for writes with an `Idempotency-Key`. Requests such as a requeue take
 //! several steps and have no such key, so the gateway remembers their responses. The header
-//! `Zmesh-Action` has a random name and the number of the request within that action. A retry adds
+//! `Console-Action` has a random name and the number of the request within that action. A retry adds
 //! the incarnation of the node that got the first attempt, because no other knows its outcome.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use super::response::Body;
 use crate::error::{Effect, ErrorCode};
 use crate::time::{Clock, Time};
 
-const HEADER: HeaderName = HeaderName::from_static("zmesh-action");
+const HEADER: HeaderName = HeaderName::from_static("console-action");
 /// As long as the cluster remembers an idempotency key.
 const KEPT: Duration = Duration::from_secs(600);
 /// The console's requests have smaller responses.
@@ -69,7 +69,7 @@ impl ConsoleActions {
         };
         let (name, number, incarnation) =
             header.to_str().ok().and_then(parse).ok_or_else(|| {
-                HttpProblem::invalid("the header Zmesh-Action is reserved for the console")
+                HttpProblem::invalid("the header Console-Action is reserved for the console")
             })?;
         let last = self.last_of(request.credentials.identity().name().clone(), name)?;
         let mut last = last.lock().await;

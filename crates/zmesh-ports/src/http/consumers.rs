@@ -1,7 +1,6 @@
 //! Topic sizes and consumer lag, for the metrics and the console.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::erased;
@@ -59,14 +58,10 @@ pub(super) enum GroupSource {
 }
 
 impl GroupSource {
-    /// Whether a quorum confirms that it has all committed entries.
-    pub(super) async fn is_current(&self, timeout: Duration) -> bool {
+    /// Whether it responds.
+    pub(super) async fn responds(&self) -> bool {
         let query = ListTopics { prefix: NamePrefix::EMPTY, after: NamePrefix::EMPTY, limit: 1 };
-        let Ok(query) = query.request() else { return false };
-        match self {
-            Self::Local(replica) => replica.read(query, timeout).await.is_ok(),
-            Self::Remote(client) => client.query(query).await.is_ok(),
-        }
+        self.query(query).await.is_some()
     }
 
     async fn query<R: Row>(&self, row: R) -> Option<R::Response> {

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use zmesh_base::erased;
 use zmesh_client::jobs::{Error, JobDetails, Jobs, QueueDetails};
-use zmesh_commands::log::jobs::{JobState, QueueSummary};
+use zmesh_commands::log::jobs::JobState;
 use zmesh_mesh::internals::*;
 use zmesh_protocol::json::Shape;
 
@@ -32,10 +32,10 @@ const SEARCH_TURN: Duration = Duration::from_secs(1);
 /// Lists the queues with the numbers of their jobs.
 #[erased]
 pub(super) async fn list(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
-    let queues = mesh.log.queues().await?;
+    let queues = QueueDetails::all(&mesh.kv, &mesh.log).await.map_err(problem)?;
     Ok(response::written(&mesh.replies, |writer| {
         writer.object(&json!({}), "queues", |writer| {
-            writer.list(&queues, |writer, queue: &QueueSummary| writer.json(&queue.to_json()));
+            writer.list(&queues, |writer, queue| writer.json(&queue.to_json()));
         });
     })?)
 }

@@ -1,6 +1,6 @@
 //! The links of one node, with the rate of its messages on each.
 //!
-//! Pure. Any two nodes of a site can reach each other, so a relayed link exists only while it is in use.
+//! Pure.
 
 use std::collections::BTreeMap;
 

@@ -168,6 +168,8 @@ impl NodeRoster {
         }
         let mut links = Vec::from_iter(links.into_values());
         let total = |link: &RosterLink<'_>| link.rates[0] + link.rates[1];
+        // Any two nodes of a site can reach each other, so a relayed link counts only while it is in use.
+        links.retain(|link| link.via.is_none() || total(link) > 0.0);
         links.sort_by(|one, other| total(other).total_cmp(&total(one)));
         links
     }

@@ -98,19 +98,21 @@ impl Surveyor {
     /// them. Without a quorum, only a member knows any.
     pub(super) async fn topics(&self) -> Option<(Consumers, bool)> {
         let local = self.host.as_ref().map(Host::log).unwrap_or_default();
-        let mut sources: Vec<_> = local.iter().cloned().map(GroupSource::Local).collect();
-        if sources.is_empty() {
-            let count = Log::new(&self.node).with_timeout(PEER_TIMEOUT).group_count().await;
-            let clients = (0..count.ok()?).map(|group| {
-                Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT)
-            });
-            sources.extend(clients.map(Box::new).map(GroupSource::Remote));
-        }
-        let confirmations = join_all(sources.iter().map(|it| it.is_current(PEER_TIMEOUT))).await;
-        let is_current = confirmations.into_iter().all(|it| it);
-        if local.is_empty() && !is_current {
-            return None;
-        }
+        let count = match u16::try_from(local.len()) {
+            Ok(count @ 1..) => count,
+            _ => Log::new(&self.node).with_timeout(PEER_TIMEOUT).group_count().await.ok()?,
+        };
+        let leaders = Vec::from_iter((0..count).map(|group| {
+            let client = Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT);
+            GroupSource::Remote(Box::new(client))
+        }));
+        let is_current =
+            !join_all(leaders.iter().map(GroupSource::responds)).await.contains(&false);
+        let sources = if local.is_empty() {
+            is_current.then_some(leaders)?
+        } else {
+            local.iter().cloned().map(GroupSource::Local).collect()
+        };
         Some((Consumers::of(&sources, self.node.wall().unix_ms()).await, is_current))
     }
 }

@@ -115,7 +115,7 @@ class Action {
     const slow = setTimeout(() => notify("Waiting for the node…", "accent"), 1_000);
     for (let retries = 0; ; retries++) {
       const name = takesKey ? { "idempotency-key": sent.name }
-        : { "zmesh-action": sent.isUnknown ? `${sent.name} ${sent.incarnation}` : sent.name };
+        : { "console-action": sent.isUnknown ? `${sent.name} ${sent.incarnation}` : sent.name };
       try {
         const response = await request(method, to, { body, headers: { ...headers, ...name } });
         unsettled.delete(content);

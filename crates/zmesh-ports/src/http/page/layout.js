@@ -23,8 +23,8 @@ function labelOf({ node, via, status }) {
   return queue ? `${queue} workers` : serviceOf(node);
 }
 
-/** A node alone has its own name, or that of its worker. */
-const alone = (it) => ({ label: (!it.is_member && it.status?.workers?.[0]?.name) || it.node, nodes: [it] });
+/** A node alone has its own name. If that is random, the name of its worker says more. */
+const alone = (it) => ({ label: (/-[\da-f]{8}$/.test(it.node) && it.status?.workers?.[0]?.name) || it.node, nodes: [it] });
 
 function groupsOf(nodes) {
   if (nodes.length <= GROUPS_MAX) return nodes.toSorted((a, b) => labelOf(a).localeCompare(labelOf(b))).map(alone);

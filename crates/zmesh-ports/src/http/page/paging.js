@@ -15,9 +15,10 @@ function pager(start, shown, total, steps) {
   const step = ([text, props]) =>
     h("a.button", props || { tabindex: -1, role: "link", "aria-disabled": "true" }, text);
   const range = shown > 0 && `${count(start + 1)}–${count(start + shown)}`;
+  const isAlone = shown > 0 && !Object.values(steps).some(Boolean);
   return h("nav.tools.pager", { "aria-label": "Pages" },
     h("span.quiet", null, range, range && total >= start + shown && ` of ${count(total)}`),
-    Object.entries(steps).map(step));
+    !isAlone && Object.entries(steps).map(step));
 }
 
 /** Returns one page of `rows`, and its pager if there are more. `name` identifies the list. */

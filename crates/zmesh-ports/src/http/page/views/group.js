@@ -129,7 +129,7 @@ export function group(app, { topic = "", group = "", from, at, offset }) {
         ["Oldest waiting", age(it.oldest_waiting_ms), `oldest running: ${age(it.oldest_running_ms)}`],
         ["Retrying", count(it.available + it.delayed), `${count(it.delayed)} in backoff`],
         ["Scheduled", count(surveyed?.scheduled), "in the topic", href("topic", { topic })],
-        ["Dead letters", count(it.dead), `after ${count(it.options.tries_max)} tries`]),
+        ["Dead letters", count(it.dead), `after ${plural(it.options.tries_max, "attempt")}`]),
       graphs(
         ["Lag", count, ["lag", "records"]],
         ["Processed", rate, ["acked", "acknowledged"]],

@@ -24,11 +24,14 @@ const FIRST_DELAYED = "s0";
 
 export const jobs = (app, parameters) => (parameters.queue ? oneQueue(app, parameters) : allQueues(app));
 
+/** The jobs that wait in the store are delayed too. */
+const withHeld = (queue) => ({ ...queue, delayed: queue.delayed + queue.held });
+
 function allQueues(app) {
   const search = filter("Filter by queue");
   const number = (title, state, tone) => [title, (it) =>
     it[state] ? link("jobs", { queue: it.queue, state }, toned(count(it[state]), tone)) : quiet("0"), "number"];
-  const list = ({ queues }) => table(queues.filter((it) => search.matches(it.queue)), (it) => it.queue, [
+  const list = ({ queues }) => table(queues.map(withHeld).filter((it) => search.matches(it.queue)), (it) => it.queue, [
     ["Queue", (it) => link("jobs", { queue: it.queue }, it.queue), "name"],
     ["Condition", condition],
     number("Waiting", "waiting"),
@@ -59,7 +62,7 @@ function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
 
   async function loadQueue() {
     const [summary, { may }] = await Promise.all([get(path`v1/queues/${queue}`), get("v1/whoami", { topic: queue })]);
-    return { ...summary, delayed: summary.delayed + summary.held, may };
+    return { ...withHeld(summary), may };
   }
 
   async function loadPage(summary) {
@@ -104,7 +107,7 @@ function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
       valueColumn("Payload", "payload"),
       state === "done" && valueColumn("Result", "result"),
       (state === "retrying" || state === "dead") && ["Last error", (it) => printable(it.failure?.error ?? "–"), "excerpt"],
-      jobs.some((it) => it.reason) && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason)],
+      jobs.some((it) => it.reason) && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason), jobs.some((it) => it.batch) && "wrap"],
       state === "running" && ["Worker", (it) => workerLink(app, it.worker), "name"],
       !["waiting", "delayed"].includes(state) && ["Tries", (it) => count(it.tries), "number"],
       !["done", "cancelled"].includes(state) && !id &&

@@ -124,7 +124,8 @@ function dot(node, { x, y, radius, group }, isFaded, isSelected) {
 function groupLabel({ label, nodes, x, y, radius }) {
   const [node] = nodes;
   const note = nodes.length > 1 ? `× ${count(nodes.filter((it) => it.presence !== "gone").length)}`
-    : node.presence !== "up" ? node.presence : node.status?.replica?.role === "leader" && "leader";
+    : node.presence !== "up" ? node.presence
+    : node.status?.replica?.role === "leader" ? "leader" : node.status?.workers && "worker";
   return h("text", { x, y: y < -1 ? y - radius - 7 : y + radius + 16 }, shortened(label), note && h("tspan", null, ` ${note}`));
 }
 

@@ -52,7 +52,7 @@ export function serviceTable(services) {
   };
   const subjects = ({ served, workers }) => [
     workers.length > 0 && h("div", null, quiet("jobs of "), queueLinks(workers)),
-    chips(served.slice(0, SUBJECTS_SHOWN)),
+    served.length > 0 && chips(served.slice(0, SUBJECTS_SHOWN)),
     served.length > SUBJECTS_SHOWN && quiet(` and ${served.length - SUBJECTS_SHOWN} more`),
   ];
   return table(services, (it) => it.node, [
@@ -86,7 +86,7 @@ function subjectTable(app, search) {
 }
 
 export function services(app) {
-  const search = filter("Filter by name, label, subject or queue");
+  const search = filter("Filter by name, subject or queue");
   const matches = (it) => search.matches(it.node, labelsOf(it), it.served, it.workers.flatMap(({ name, queues }) => [name, ...queues]));
   return () => [
     heading("Services", search.input),
