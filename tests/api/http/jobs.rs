@@ -1,5 +1,8 @@
 //! Periodic jobs, results and failures over HTTP, and the metrics of jobs.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use zmesh::jobs::Jobs;
 
@@ -114,4 +117,89 @@ async fn queued_job_is_listed_cancelled_and_requeued() {
     let job = job["status"].as_str().unwrap();
     assert_eq!(ask("DELETE", &format!("{job}?stop=true"), "").await.0, 204);
     assert_eq!(ask("GET", job, "").await.1["payload"], 1);
+}
+
+/// Follows the links of a search, and returns the ids that it finds.
+async fn search(served: &Served, query: &str) -> Vec<String> {
+    let mut ids = Vec::new();
+    let mut next = Some(format!("/v1/queues/q/jobs?{query}"));
+    while let Some(path) = next {
+        let page = get(served, &path).await.json();
+        let jobs = page["jobs"].as_array().unwrap_or_else(|| panic!("{path}: {page}"));
+        ids.extend(jobs.iter().map(|job| job["id"].as_str().unwrap().to_owned()));
+        next = page["next"].as_str().map(str::to_owned);
+    }
+    ids
+}
+
+#[tokio::test]
+async fn search_finds_each_matching_job_once_at_any_page_size() {
+    let served = serve(None).await;
+    let jobs = Jobs::queue(&served.nodes[0], "q");
+    let mut random = fastrand::Rng::with_seed(7);
+    let mut word = || String::from_iter((0..5).map(|_| random.choice(['x', 'y', 'z']).unwrap()));
+    let words = Vec::from_iter((0..2_300).map(|_| word()));
+    let handles = jobs.enqueue_many(&words).await.unwrap();
+    let mut model = Vec::from_iter(handles.iter().map(|job| job.id()).zip(words));
+    for number in 0..90 {
+        let word = word();
+        let job = jobs.enqueue(&word).after(Duration::from_secs(3_600));
+        let job = if number % 3 == 0 { job.id(format!("chosen-{number}")) } else { job };
+        model.push((job.await.unwrap().id(), word));
+    }
+    for job in &handles[1..20] {
+        assert!(job.cancel().await.unwrap());
+    }
+    for (text, limit) in [("xyz", ""), ("XY", "&limit=333"), ("zzzz", "&limit=7"), ("w", "")] {
+        let matching = model.iter().filter(|(_, word)| word.contains(&text.to_lowercase()));
+        let mut expected = Vec::from_iter(matching.map(|(id, _)| id.clone()));
+        let mut found = search(&served, &format!("search={text}{limit}")).await;
+        expected.sort();
+        found.sort();
+        assert_eq!(found, expected, "{text}");
+    }
+    for (id, _) in [&model[5], &model[2_000], &model[2_387]] {
+        assert_eq!(search(&served, &format!("search={id}")).await, std::slice::from_ref(id));
+    }
+}
+
+#[tokio::test]
+async fn search_sees_through_escapes_and_message_pack() {
+    let served = serve(None).await;
+    let escaped =
+        request(&served, "POST", "/v1/queues/q/jobs", &[], br#"{"to": "Zo\u00eb"}"#).await;
+    let jobs = Jobs::queue(&served.nodes[0], "q");
+    let packed = jobs.enqueue(&BTreeMap::from([(7, "zoë")])).key("tenant").await.unwrap().id();
+    let escaped = escaped.json()["id"].as_str().unwrap().to_owned();
+    assert_eq!(search(&served, "search=zo%C3%AB").await, [escaped.clone(), packed.clone()]);
+    assert_eq!(search(&served, "search=%22to%22:%22z").await, [escaped]);
+    assert_eq!(search(&served, "search=tenant&state=waiting").await, [packed]);
+    assert_eq!(search(&served, "search=tenant&state=dead").await, [""; 0]);
+    let record = get(&served, "/v1/topics/q/records/1?decode").await.json();
+    assert_eq!(record["value"], r#"{"7":"zoë"}"#);
+}
+
+#[tokio::test]
+async fn repeated_action_of_the_console_gets_its_first_response() {
+    let served = serve(None).await;
+    let bury = async || {
+        let fetched = call(&served, "POST", "groups/g/deliveries?member=ada&wait=30s", "").await.1;
+        let delivery = fetched["records"][0]["delivery"].as_str().unwrap();
+        call(&served, "POST", &format!("{delivery}?verdict=bury"), "").await;
+    };
+    let requeue = async |name| {
+        let headers = [("console-action", name)];
+        request(&served, "POST", "/v1/topics/t/groups/g/dead?offsets=0", &headers, b"").await
+    };
+    let dead = async || call(&served, "GET", "groups/g", "").await.1["dead"].clone();
+    call(&served, "POST", "records", "1").await;
+    call(&served, "PUT", "groups/g?from=first", "").await;
+    bury().await;
+    let first = requeue("a7 0").await.json();
+    bury().await;
+    assert_eq!((requeue("a7 0").await.json(), dead().await), (first, json!(1)));
+    let elsewhere = requeue("b8 0 another-incarnation").await.json();
+    assert_eq!((&elsewhere["effect"], dead().await), (&json!("unknown"), json!(1)));
+    requeue("a7 1").await;
+    assert_eq!(dead().await, 0);
 }

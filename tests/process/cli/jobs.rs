@@ -166,3 +166,16 @@ fn chosen_id_is_unique_and_status_counts_dead_jobs() {
     assert_eq!(served.run(&["job", "stop", "t", "17"]), done("stopped 1 of 1\n"));
     assert_eq!(served.json(&["job", "show", "t", "17"])["state"], "cancelled");
 }
+
+#[test]
+fn job_is_found_by_its_payload_and_says_why_it_waits() {
+    let served = serve();
+    served.run(&["job", "enqueue", "mails", r#"{"to": "bob"}"#]);
+    served.run(&["job", "enqueue", "mails", r#"{"to": "Ada"}"#, "--id", "welcome"]);
+    assert_eq!(served.json(&["job", "find", "mails", "ada"])["id"], "welcome");
+    assert_says(&served.run(&["job", "find", "mails", "eve"]), 1, "none of 2 jobs has");
+    assert_eq!(
+        served.json(&["job", "show", "mails", "welcome"])["reason"],
+        "the queue has no worker"
+    );
+}

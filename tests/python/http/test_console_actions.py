@@ -259,9 +259,10 @@ def start(page: Page, case: Case) -> None:
 def lose_responses(page: Page) -> None:
     def lose(route: Route) -> None:
         if route.request.method == "GET":
-            return route.continue_()
-        route.fetch()
-        route.abort()
+            route.continue_()
+        else:
+            route.fetch()
+            route.abort()
 
     page.route("**/v1/**", lose)
 
