@@ -185,16 +185,21 @@ impl Context {
 
 /// Runs the command line `args`, whose first element is the program name.
 pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
-    let mut command = command();
+    let mut command = definition();
     // Usage errors occur before the flags are parsed, so detect `--json` by hand.
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
     if let Err(failure) = variables::check(&command) {
         failure.report(json, ColorChoice::Never);
         return failure.exit_code();
     }
-    let parsed = command.try_get_matches_from_mut(&args).and_then(|matches| {
-        let cli = Cli::from_arg_matches(&matches)?;
-        Ok((cli, matches))
+    let parse = |command: &mut clap::Command| {
+        let matches = command.try_get_matches_from_mut(&args)?;
+        Ok((Cli::from_arg_matches(&matches)?, matches))
+    };
+    // Laying out the help takes longer than most commands, and only a failure shows it.
+    let parsed = parse(&mut command).or_else(|_: clap::Error| {
+        command = self::command();
+        parse(&mut command)
     });
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -219,8 +224,13 @@ pub(crate) fn run(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Returns the command-line definition, with the settings common to all arguments applied.
+/// Returns the command-line definition with its help.
 fn command() -> clap::Command {
+    help::lay_out(definition())
+}
+
+/// Returns the command-line definition, with the settings common to all arguments applied.
+fn definition() -> clap::Command {
     fn adapt(command: clap::Command) -> clap::Command {
         let command = command.mut_args(|arg| {
             let duration = arg.get_value_names().is_some_and(|names| names == ["DURATION"]);
@@ -233,7 +243,7 @@ fn command() -> clap::Command {
         });
         command.mut_subcommands(adapt)
     }
-    help::lay_out(adapt(Cli::command()))
+    adapt(Cli::command())
 }
 
 fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {

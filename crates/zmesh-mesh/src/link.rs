@@ -24,6 +24,7 @@ pub(crate) mod table;
 pub mod tick_count;
 pub mod trust;
 pub(crate) mod unlinked;
+pub mod view;
 mod wiring;
 
 /// Which side of a link dialed.

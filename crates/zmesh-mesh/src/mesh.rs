@@ -260,17 +260,11 @@ impl Mesh {
         })
     }
 
-    /// The number of messages to each node on the current links and tunnels, modulo 2³².
+    /// The traffic to each node with which this one has a link or a tunnel.
     #[internal]
-    pub(crate) fn sent_to(&self) -> std::collections::BTreeMap<NodeId, u32> {
-        let mut sent = std::collections::BTreeMap::<NodeId, u32>::new();
-        self.handle.shared.read(|core| {
-            for (peer, count) in core.queues().sequences() {
-                let total = sent.entry(peer.clone()).or_default();
-                *total = total.wrapping_add(count);
-            }
-        });
-        sent
+    pub(crate) fn links(&self) -> std::collections::BTreeMap<NodeId, crate::link::view::LinkView> {
+        let now = self.clock().now();
+        self.handle.shared.read(|core| core.link_views(now))
     }
 
     /// Whether any peer has joined.

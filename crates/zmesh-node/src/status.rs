@@ -41,6 +41,7 @@ pub use policy::PolicyStatus;
 pub use replicas::serve;
 pub use resources::ResourceStatus;
 pub use zmesh_client::log::WorkerStatus;
+pub use zmesh_mesh::link::view::LinkView;
 
 /// The subject of the request; its payload is ignored.
 pub const SUBJECT: &str = "_mesh.status";
@@ -177,9 +178,9 @@ pub struct Overview {
     /// The services whose replica on this node has a leader, but has not caught up with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_replicas: Vec<String>,
-    /// The number of messages to each node on the current links, direct or relayed, modulo 2³².
+    /// The traffic to each node with which it has a direct or a relayed link.
     #[serde(default)]
-    pub sent_to: BTreeMap<NodeId, u32>,
+    pub links: BTreeMap<NodeId, LinkView>,
     /// Up to 100 workers that run in the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<WorkerStatus>,

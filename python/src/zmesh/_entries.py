@@ -71,6 +71,15 @@ class Entry:
         """The value as text."""
         return self.value.decode()
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Revision:
+            # Few callers read the revisions of a listing, and each costs more than its entry.
+            if name not in ("revision", "created"):
+                raise AttributeError(f"'Entry' object has no attribute {name!r}")
+            cluster, revision, created = self._revisions
+            return Revision(revision if name == "revision" else created, cluster)
+
 
 @dataclass(frozen=True)
 class Change:
@@ -107,5 +116,19 @@ class Outcome:
 
 def entry_of(row: _EntryRow) -> Entry:
     """Builds an entry from the tuple that the extension module returns."""
-    cluster = row[0]
-    return Entry(row[1], row[2], Revision(row[3], cluster), Revision(row[4], cluster), *row[5:])
+    cluster, key, value, revision, created, version, lease, kind, length, ttl, expires_at = row
+    # The constructor of a frozen dataclass makes a slow call for each field.
+    entry = object.__new__(Entry)
+    fields = {
+        "key": key,
+        "value": value,
+        "version": version,
+        "lease": lease,
+        "kind": kind,
+        "length": length,
+        "ttl": ttl,
+        "expires_at": expires_at,
+        "_revisions": (cluster, revision, created),
+    }
+    object.__setattr__(entry, "__dict__", fields)
+    return entry

@@ -527,3 +527,7 @@ class _Listing:
                 raise StopAsyncIteration
             self._ready.extend(page)
         return entry_of(self._ready.popleft())
+
+    def next_ready(self) -> Entry | None:
+        """Returns the next entry if it has arrived."""
+        return entry_of(self._ready.popleft()) if self._ready else None

@@ -20,6 +20,7 @@ from ._peers import Event
 from ._records import Record
 from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._settings import AllowList
+from ._store import _Listing
 from ._subscription import Publication
 from ._time import Duration
 
@@ -60,6 +61,15 @@ class Steps(Generic[T]):
             return run(self._steps.__anext__())  # type: ignore[arg-type]
         except StopAsyncIteration:
             raise StopIteration from None
+
+
+class Entries(Steps[Entry]):
+    """A blocking iterator over the entries of a listing."""
+
+    _steps: _Listing
+
+    def __next__(self) -> Entry:
+        return self._steps.next_ready() or super().__next__()
 
 
 class _Entered(_Counterpart[C]):
@@ -307,7 +317,7 @@ class Kv(_Counterpart[aio.Kv]):
     get = blocking(aio.Kv.get)
     get_many = blocking(aio.Kv.get_many)
     lease = wrapping(aio.Kv.lease, Lease)
-    list = wrapping(aio.Kv.list, Steps[Entry])
+    list = wrapping(aio.Kv.list, Entries)
     lock = wrapping(aio.Kv.lock, Lock)
     persist = blocking(aio.Kv.persist)
     set = blocking(aio.Kv.set)

@@ -147,7 +147,8 @@ async fn search_finds_each_matching_job_once_at_any_page_size() {
         let job = if number % 3 == 0 { job.id(format!("chosen-{number}")) } else { job };
         model.push((job.await.unwrap().id(), word));
     }
-    for job in &handles[1..20] {
+    // The queue discards these, so that only the store has them.
+    for job in &handles[..20] {
         assert!(job.cancel().await.unwrap());
     }
     for (text, limit) in [("xyz", ""), ("XY", "&limit=333"), ("zzzz", "&limit=7"), ("w", "")] {

@@ -37,7 +37,9 @@ def test_job_is_found_among_many_and_pages_lead_back(mesh: Mesh, page: Page) -> 
         press(page, "Find")
         expect(page.get_by_text("Found at")).to_be_visible()
         expect(page.locator("tbody tr")).to_have_text([re.compile(found)])
-    page.get_by_label("Find a job").fill("user-43")
+    page.goto(f"{node.url}/#/jobs?queue=mails")
+    # The page is redrawn several times meanwhile.
+    page.get_by_label("Find a job").press_sequentially("user-43", delay=200)
     press(page, "Find")
     for first, last in [(1, 50), (51, 100), (101, 111)]:
         expect(pages).to_contain_text(f"{first}{DASH}{last}")
@@ -100,6 +102,9 @@ def test_picture_has_direct_and_relayed_traffic_and_marks_a_silent_node(mesh: Me
         expect(page.locator(".node.gone")).to_have_text("billing: gone")
         page.locator(".node", has_text="till").press("Enter")
         expect(page.locator(".heading")).to_contain_text("till")
+        edge.process.send_signal(signal.SIGSTOP)
+        expect(page.locator(".node.warning")).to_have_text(["edge: silent", "till: silent"])
+        expect(page.locator(".node.gone")).to_have_text(["billing: gone", "edge: gone"])
 
 
 def test_picture_of_300_nodes_has_no_labels_that_overlap(mesh: Mesh, page: Page) -> None:

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_base::feature::Feature;
+use zmesh_base::limit::OPERATIONS;
 use zmesh_commands::kv::{Entry, KeyRange};
-use zmesh_commands::log::job_keys::{ended_key, held_key, result_key};
-use zmesh_commands::log::jobs::{HELD_PREFIX, RESULT_PREFIX, parse_token};
+use zmesh_commands::log::job_keys::{EndedJob, cancelled_key, ended_key, held_key, result_key};
+use zmesh_commands::log::jobs::{RESULT_PREFIX, parse_token, token_and_keep};
 use zmesh_commands::log::table::{ListJobs, ListQueues};
 use zmesh_commands::log::{NamePrefix, PAGE_ROWS_MAX};
 
@@ -39,8 +40,8 @@ pub struct JobPages {
 impl Jobs {
     /// Lists the jobs in a state: all of them, or the first `limit`. `from` is the
     /// [`next`](JobPage::next) of an earlier call. The jobs are in the order of the queue, followed
-    /// by the delayed ones and those that follow a batch. Those that are done are known by their results, and the newest come
-    /// first.
+    /// by the delayed ones and those that follow a batch. Those that are done or cancelled are known by
+    /// their stored status, and of those that are done the newest come first.
     ///
     /// # Errors
     ///
@@ -86,7 +87,7 @@ impl Jobs {
             return self.result_page(from.and_then(|it| it.token), limit).await;
         }
         if let Some(JobId { token: Some(token), place: None, .. }) = from {
-            return self.held_page(token, limit.into()).await;
+            return self.stored_page(state, token, limit.into()).await;
         }
         let from = from.and_then(|it| it.place).unwrap_or_default();
         let topic = self.topic.valid_name().map_err(log::Error::from)?;
@@ -94,30 +95,58 @@ impl Jobs {
         let page = request::query(&client, ListJobs { topic, state, from, limit }).await?;
         let next = page.next.map(|place| JobId { place: Some(place), ..JobId::default() });
         let mut jobs = Vec::from_iter(page.reports.into_iter().map(JobStatus::of));
-        let may_hold = Feature::JobPipelines.is_enabled_at(client.agreed_level());
-        if next.is_some() || state != JobState::Waiting || !may_hold {
+        let has_pipelines = Feature::JobPipelines.is_enabled_at(client.agreed_level());
+        if has_pipelines && state == JobState::Cancelled {
+            jobs = self.without_stored(jobs).await?;
+        }
+        let is_in_store = has_pipelines && matches!(state, JobState::Cancelled | JobState::Waiting);
+        if next.is_some() || !is_in_store {
             return Ok(JobPage { jobs, next: next.map(|id| id.to_string()) });
         }
-        let held = self.held_page(0, usize::from(limit).saturating_sub(jobs.len())).await?;
-        jobs.extend(held.jobs);
-        Ok(JobPage { jobs, ..held })
+        let stored =
+            self.stored_page(state, 0, usize::from(limit).saturating_sub(jobs.len())).await?;
+        jobs.extend(stored.jobs);
+        Ok(JobPage { jobs, ..stored })
     }
 
-    /// Lists some jobs that wait in the store, from a token on.
-    async fn held_page(&self, from: u128, limit: usize) -> Result<JobPage, Error> {
-        let prefix = format!("{HELD_PREFIX}{}/", self.topic.name());
-        let start = held_key(self.topic.name(), from);
-        let range = KeyRange { start: start.into(), ..KeyRange::prefix(prefix.clone()) };
-        let keys = u32::try_from(limit + 1).unwrap_or(u32::MAX);
-        let Some(mut page) = self.kv.list(range).limit(keys).pages().next().await? else {
-            return Ok(JobPage::default());
+    /// Removes the cancelled jobs that the store lists, and those of which the log has only the place.
+    async fn without_stored(&self, mut jobs: Vec<JobStatus>) -> Result<Vec<JobStatus>, Error> {
+        jobs.retain(|job| job.record.is_some());
+        let key = |job: &JobStatus| {
+            let token = job.record.as_ref().and_then(|it| token_and_keep(&it.headers));
+            cancelled_key(self.topic.name(), token.map_or(0, |(token, _)| token))
         };
+        let mut stored = Vec::new();
+        for jobs in jobs.chunks(OPERATIONS) {
+            stored.extend(self.kv.get_many(jobs.iter().map(key)).await?);
+        }
+        Ok(jobs.into_iter().zip(stored).filter(|it| it.1.is_none()).map(|it| it.0).collect())
+    }
+
+    /// Lists some of the waiting or cancelled jobs that the store has, from a token on.
+    async fn stored_page(
+        &self,
+        state: JobState,
+        from: u128,
+        limit: usize,
+    ) -> Result<JobPage, Error> {
+        let key = if state == JobState::Cancelled { cancelled_key } else { held_key };
+        let [start, end] = [from, u128::MAX].map(|token| key(self.topic.name(), token));
+        let keys = u32::try_from(limit + 1).unwrap_or(u32::MAX);
+        let mut pages = self.kv.list(KeyRange::between(start, end)).limit(keys).pages();
+        let Some(mut page) = pages.next().await? else { return Ok(JobPage::default()) };
         let next = page.entries.get(limit).map(|it| it.key.clone()).or(page.next);
         page.entries.truncate(limit);
         let token =
-            |key: Bytes| Some(str::from_utf8(key.get(prefix.len()..)?.get(..32)?).ok()?.to_owned());
-        let held = page.entries.into_iter().filter_map(|entry| Held::of(self, entry).ok());
-        Ok(JobPage { jobs: held.map(|it| it.status()).collect(), next: next.and_then(token) })
+            |key: &Bytes| parse_token(str::from_utf8(key).ok()?.rsplit('/').next()?.get(..32)?);
+        let status = |entry: Entry| match state {
+            JobState::Cancelled => {
+                Some(JobStatus::ended(state, token(&entry.key)?, EndedJob::decode(&entry.value)))
+            }
+            _ => Held::of(self, entry).ok().map(|it| it.status()),
+        };
+        let next = next.as_ref().and_then(token).map(|it| JobId::of_token(it).to_string());
+        Ok(JobPage { jobs: page.entries.into_iter().filter_map(status).collect(), next })
     }
 
     /// Lists some jobs with a result whose tokens are below `before`.

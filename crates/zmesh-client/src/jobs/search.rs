@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use zmesh_base::erased;
 use zmesh_commands::log::jobs::token_and_keep;
 use zmesh_commands::log::{PAGE_ROWS_MAX, WithHeaders};
@@ -164,17 +165,18 @@ impl JobSearch {
 /// Whether any part of a job contains a [folded] text.
 fn matches(job: &JobStatus, text: &str) -> bool {
     let contains = |part: &[u8]| folded(&unescaped(part)).contains(text);
+    // JSON shows bytes in base64, although they may be mostly text.
+    let is_in_value = |value: &Bytes| {
+        let json = readable(value);
+        contains(&json) || json != value && contains(value)
+    };
     let record = job.record.as_ref().map(|it| &it.record);
     let is_generated = || job.id.parse::<JobId>().is_ok();
     let is_part_of_id = || text.len() >= ID_PART_BYTES_MIN || !is_generated();
     job.id == text
         || folded(&job.id).contains(text) && is_part_of_id()
         || record.and_then(|it| it.key.as_deref()).is_some_and(contains)
-        || record
-            .map(|it| &it.value)
-            .into_iter()
-            .chain(&job.result)
-            .any(|it| contains(&readable(it)))
+        || record.map(|it| &it.value).into_iter().chain(&job.result).any(is_in_value)
         || job.failure.as_ref().is_some_and(|it| contains(it.error.as_bytes()))
 }
 

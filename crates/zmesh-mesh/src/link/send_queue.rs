@@ -638,9 +638,9 @@ impl SendQueues {
         self.queues.values().map(|link| link.queued() - link.tally.system).sum()
     }
 
-    /// The peer of each link and tunnel, with the number of messages on it modulo 2³².
-    pub fn sequences(&self) -> impl Iterator<Item = (&NodeId, u32)> {
-        self.queues.values().filter_map(|link| Some((link.peer.as_ref()?, link.sequence_out)))
+    /// All queues, including those of tunnels and those whose peer has not joined.
+    pub fn all(&self) -> impl Iterator<Item = (Route, &SendQueue)> {
+        self.queues.keys().filter_map(|route| Some((route, self.peek(route)?)))
     }
 
     /// Whether a frame is ready for the transport.

@@ -67,7 +67,7 @@ impl Overview {
             unlinked_members: Vec::new(),
             stalled_replicas: Vec::new(),
             lagging_replicas: Vec::new(),
-            sent_to: node.sent_to(),
+            links: node.links(),
             workers,
             attempts,
         };

@@ -233,6 +233,11 @@ impl Tunnels {
         })
     }
 
+    /// The link on which the packets of a tunnel leave.
+    pub(crate) fn link_of(&self, id: u64) -> Option<Route> {
+        self.all.get(&id)?.link
+    }
+
     /// The link on which messages to a node leave, and the number of their relays.
     pub(crate) fn current_path(&self, to: &NodeId) -> Option<(Route, usize)> {
         let tunnel = self.all.get(self.dialed.get(to)?)?;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::id::NodeId;
-use crate::status::Overview;
+use crate::status::{LinkView, Overview};
 
 /// The links of a node.
 #[derive(Debug, Default)]
@@ -33,14 +33,11 @@ impl NodeLinks {
             known.clear();
         }
         self.uptime = report.status.uptime_seconds;
-        let direct = report.status.peers.iter().map(|it| (&it.node, None));
-        let relayed = report.remote.iter().filter(|it| report.sent_to.contains_key(&it.node));
-        for (peer, via) in direct.chain(relayed.map(|it| (&it.node, Some(it.via.clone())))) {
-            let sent = report.sent_to.get(peer).copied().unwrap_or(0);
+        for (peer, LinkView { sent, via, .. }) in report.links.clone() {
             // A new link counts from 0.
-            let before = known.remove(peer).filter(|it| it.sent <= sent);
+            let before = known.remove(&peer).filter(|it| it.sent <= sent);
             let earlier = before.map_or([(self.uptime, sent); 2], |it| it.earlier);
-            self.links.insert(peer.clone(), LinkCounts { via, sent, earlier });
+            self.links.insert(peer, LinkCounts { via, sent, earlier });
         }
     }
 
@@ -52,10 +49,10 @@ impl NodeLinks {
     }
 
     /// Each peer, the relay that leads to it, and the messages per second to it.
-    pub(super) fn rates(&self) -> impl Iterator<Item = (&NodeId, Option<&NodeId>, f64)> {
+    pub(super) fn rates(&self) -> impl Iterator<Item = (&NodeId, Option<&NodeId>, Option<f64>)> {
         self.links.iter().map(|(peer, LinkCounts { via, sent, earlier: [(then, before), _] })| {
             let seconds = self.uptime - then;
-            let rate = if seconds > 0.0 { f64::from(sent - before) / seconds } else { 0.0 };
+            let rate = (seconds > 0.0).then(|| f64::from(sent - before) / seconds);
             (peer, via.as_ref(), rate)
         })
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh_base::limit::CONSOLE_LEFT_NODES;
 use zmesh_client::backup;
+use zmesh_mesh::peers::{SUBSCRIBES_LABEL, UPLINK_LABEL};
 use zmesh_protocol::labels::Labels;
 
 use super::figures::{self, TERM};
@@ -85,8 +86,8 @@ pub(in crate::http) struct RosterNode {
 #[derive(Debug, Serialize)]
 pub(in crate::http) struct RosterLink<'a> {
     nodes: [&'a NodeId; 2],
-    /// The messages per second that each of them sends to the other.
-    rates: [f64; 2],
+    /// The messages per second that each of them sends to the other, if it reports that.
+    rates: [Option<f64>; 2],
     /// The first relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     via: Option<&'a NodeId>,
@@ -110,7 +111,13 @@ impl NodeRoster {
             known.presence = Presence::Gone;
             known.figures = NamedFigures::new();
         }
-        for sighting in sightings {
+        let silent = silent_peers(&sightings);
+        for mut sighting in sightings {
+            let is_silent =
+                sighting.via.iter().chain([&sighting.node]).any(|it| silent.contains(it));
+            if is_silent && matches!(sighting.answer, Answer::Unavailable) {
+                sighting.answer = Answer::Silent;
+            }
             self.entry(&sighting.node).update(now, sighting);
         }
         if let Some(members) = self.membership() {
@@ -126,11 +133,8 @@ impl NodeRoster {
             if known.is_member || known.presence != Presence::Gone {
                 return true;
             }
-            let has_served = known
-                .status
-                .as_ref()
-                .is_some_and(|it| !it.served.is_empty() || !it.workers.is_empty());
-            let is_kept = has_served && known.seen.is_some_and(|seen| now - seen < LEFT_KEPT);
+            let is_kept =
+                known.is_service() && known.seen.is_some_and(|seen| now - seen < LEFT_KEPT);
             left += usize::from(is_kept);
             is_kept && left <= CONSOLE_LEFT_NODES
         });
@@ -160,14 +164,15 @@ impl NodeRoster {
                 let is_wanted = of.is_none_or(|name| nodes.iter().any(|it| it.as_str() == name));
                 if is_wanted && self.nodes.contains_key(peer) {
                     nodes.sort();
-                    let link = RosterLink { nodes, rates: [0.0; 2], via };
+                    let link = RosterLink { nodes, rates: [None; 2], via };
                     let sender = usize::from(nodes[0] == peer);
-                    links.entry(nodes).or_insert(link).rates[sender] = (rate * 10.0).round() / 10.0;
+                    links.entry(nodes).or_insert(link).rates[sender] =
+                        rate.map(|it| (it * 10.0).round() / 10.0);
                 }
             }
         }
         let mut links = Vec::from_iter(links.into_values());
-        let total = |link: &RosterLink<'_>| link.rates[0] + link.rates[1];
+        let total = |link: &RosterLink<'_>| link.rates.iter().flatten().sum::<f64>();
         // Any two nodes of a site can reach each other, so a relayed link counts only while it is in use.
         links.retain(|link| link.via.is_none() || total(link) > 0.0);
         links.sort_by(|one, other| total(other).total_cmp(&total(one)));
@@ -274,6 +279,13 @@ impl RosterNode {
         self.measure();
     }
 
+    /// Whether others depend on it, unlike on a script that only calls.
+    fn is_service(&self) -> bool {
+        let serves = |it: &Overview| !it.served.is_empty() || !it.workers.is_empty();
+        self.status.as_ref().is_some_and(serves)
+            || [SUBSCRIBES_LABEL, UPLINK_LABEL].iter().any(|it| self.labels.contains_key(*it))
+    }
+
     fn measure(&mut self) {
         if let Some((report, before)) = self.status.as_ref().zip(self.earlier.first()) {
             self.figures = figures::of(report, before);
@@ -281,11 +293,24 @@ impl RosterNode {
     }
 }
 
+/// The nodes that are silent on all their links to the nodes that have reported. A survey does not
+/// ask those of other sites.
+fn silent_peers(sightings: &[Sighting]) -> BTreeSet<NodeId> {
+    let mut is_silent = BTreeMap::new();
+    for sighting in sightings {
+        let Answer::Report(report) = &sighting.answer else { continue };
+        for (peer, link) in report.links.iter().filter(|(_, link)| link.via.is_none()) {
+            *is_silent.entry(peer).or_insert(true) &= link.is_silent;
+        }
+    }
+    is_silent.into_iter().filter(|it| it.1).map(|(peer, _)| peer.clone()).collect()
+}
+
 /// Removes from the report of `node` what grows with the size of the mesh, and any other name.
 fn trimmed(mut report: Overview, node: &NodeId) -> Overview {
     report.status.node = node.clone();
     report.status.peers = Vec::new();
-    report.sent_to.clear();
+    report.links.clear();
     report.workers.truncate(ROWS_MAX);
     report.remote.retain(|it| !it.is_in_other_site());
     report.remote.truncate(RELAYED_MAX);

@@ -54,6 +54,8 @@ export function leaveView() {
 async function act(run) {
   if (isRunning) return;
   const action = new Action();
+  const row = document.activeElement.closest("tr");
+  const neighbour = row?.nextElementSibling ?? row?.previousElementSibling;
   setRunning(true);
   notify();
   try {
@@ -65,6 +67,10 @@ async function act(run) {
   }
   await Promise.race([refreshAll(), sleep(REFRESH_MS)]);
   setRunning(false);
+  if (document.activeElement !== document.body) return;
+  // The action has removed its own button.
+  const next = neighbour?.isConnected && neighbour.querySelector("a");
+  (next || document.querySelector(".details h2") || document.querySelector("h1")).focus({ preventScroll: true });
 }
 
 function setRunning(value) {

@@ -62,7 +62,7 @@ function update(node, wanted, isInSvg) {
   }
   for (const name of Object.keys({ ...before.props, ...wanted.props })) {
     const value = wanted.props[name] ?? false;
-    if (name === "key" || value === before.props[name]) continue;
+    if (name === "key" || value === (before.props[name] ?? false)) continue;
     if (name.startsWith("on")) node[name] = value || null;
     else if (value === false) node.removeAttribute(name);
     else node.setAttribute(name, value === true ? "" : value);

@@ -13,7 +13,7 @@ addEventListener("hashchange", () => starts.clear(), { capture: true });
  */
 function pager(start, shown, total, steps) {
   const step = ([text, props]) =>
-    h("a.button", props || { tabindex: -1, role: "link", "aria-disabled": "true" }, text);
+    h("a.button", props ? { tabindex: 0, ...props } : { tabindex: -1, role: "link", "aria-disabled": "true" }, text);
   const range = shown > 0 && `${count(start + 1)}–${count(start + shown)}`;
   const isAlone = shown > 0 && !Object.values(steps).some(Boolean);
   return h("nav.tools.pager", { "aria-label": "Pages" },

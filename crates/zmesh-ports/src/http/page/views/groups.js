@@ -10,7 +10,7 @@ import { empty, filter, groupLink, heading, none, table, toned, topicLink } from
 export function logSurvey() {
   return live("topics", async () => {
     const log = await get("v1/monitor/topics");
-    if (log.age_ms === null && !log.topics.length) throw new Error("no quorum of the log responds");
+    if (log.age_ms === null && !log.topics.length) throw new Error("no quorum of the log responds, or this site has no log");
     return log;
   });
 }

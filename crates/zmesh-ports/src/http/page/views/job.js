@@ -3,7 +3,7 @@
 import { actionButton, actionForm, submitButton } from "../actions.js";
 import { orNull, path, request } from "../api.js";
 import { h } from "../dom.js";
-import { count, moment, sentence } from "../format.js";
+import { count, moment } from "../format.js";
 import { live } from "../live.js";
 import { badge, code, details, empty, facts, field, link, quiet } from "../parts.js";
 import { printable, query, textOf } from "../text.js";
@@ -75,7 +75,7 @@ function describe(app, job) {
     facts(
       ["Id", code(printable(id))],
       ["State", stateBadge(job)],
-      ["Waits because", reason && sentence(reason)],
+      ["Waits because", reason],
       ["Batch", batch && batchProgress(batch)],
       ["Tries", count(tries)],
       ["Enqueued", enqueued && moment(enqueued)],

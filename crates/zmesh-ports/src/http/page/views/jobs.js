@@ -10,6 +10,7 @@ import {
 } from "../parts.js";
 import { parseQuery, printable, query } from "../text.js";
 import { excerpt } from "../value.js";
+import { groupsOf, logSurvey } from "./groups.js";
 import { batchProgress, jobActions, jobDetails, keyOf, newJob, readJobs, stateBadge, workerLink } from "./job.js";
 
 const PAGE = 50;
@@ -107,7 +108,7 @@ function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
       valueColumn("Payload", "payload"),
       state === "done" && valueColumn("Result", "result"),
       (state === "retrying" || state === "dead") && ["Last error", (it) => printable(it.failure?.error ?? "–"), "excerpt"],
-      jobs.some((it) => it.reason) && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason), jobs.some((it) => it.batch) && "wrap"],
+      jobs.some((it) => it.reason) && !id && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason), jobs.some((it) => it.batch) && "wrap"],
       state === "running" && ["Worker", (it) => workerLink(app, it.worker), "name"],
       !["waiting", "delayed"].includes(state) && ["Tries", (it) => count(it.tries), "number"],
       !["done", "cancelled"].includes(state) && !id &&
@@ -139,6 +140,8 @@ function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
     return [
       summary.stops.map((it) => h("p.banner.critical", { role: "alert" }, `The queue has stopped. ${sentence(it.message)}`)),
       summary.limits && h("p", null, `Its jobs are limited to ${summary.limits}.`),
+      !search && state === "dead" && groupsOf(logSurvey().data).filter((it) => it.topic === queue && it.dead > 0).map((it) =>
+        h("p", null, link("group", { topic: queue, group: it.name }, `Requeue or discard all dead jobs of ${it.name}`))),
       h("section.card", { key: "jobs", "aria-label": "Jobs" }, h("header", null, tabs(summary), pages), rows),
       workers.length > 0 && card("Workers", null, table(workers, (it) => `${it.node.node} ${it.name}`, [
         ["Worker", (it) => it.name, "name"],

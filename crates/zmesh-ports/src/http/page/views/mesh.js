@@ -62,7 +62,8 @@ function picture(nodes, links, selected, search) {
   const { groups, places, viewBox } = layout(nodes);
   const isAbout = (it) => !selected || it.nodes.includes(selected);
   // A node of another site reports no links. It is reached through a hub or a gateway.
-  const distant = nodes.filter((it) => it.via && it.via !== it.node).map((it) => ({ nodes: [it.node, it.via], rates: [0, 0], via: it.via }));
+  const isDistant = (it) => it.via && it.via !== it.node && it.presence !== "gone";
+  const distant = nodes.filter(isDistant).map((it) => ({ nodes: [it.node, it.via], rates: [0, 0], via: it.via }));
   const known = [...links, ...distant].filter((it) => isAbout(it) && it.nodes.every((name) => places.has(name)));
   const lines = linesOf(known, places, Boolean(selected));
   const peers = new Set(known.flatMap((it) => it.nodes));
@@ -77,7 +78,7 @@ function picture(nodes, links, selected, search) {
     h("g", { key: "nodes" }, nodes.map((it) => dot(it, places.get(it.node), isFaded(it), it.node === selected))),
     h("g.labels", { key: "labels" },
       groups.map(groupLabel),
-      lines.filter((it) => it.isBusy).slice(-LABELS_MAX).map(({ middle: [x, y], total }) => h("text.rate", { x, y }, rate(total))),
+      apart(lines.filter((it) => it.isBusy), groups).map(({ middle: [x, y], total }) => h("text.rate", { x, y }, rate(total))),
       inGroups.filter(isNamed).slice(0, LABELS_MAX).map((it) =>
         h("text.named", { x: places.get(it.node).x, y: places.get(it.node).y - 10, class: toneOf(it) }, shortened(it.node)))));
 }
@@ -96,6 +97,15 @@ function linesOf(links, places, isExact) {
     line.isBusy ||= totalOf(link) > IDLE_RATE;
   }
   return [...lines.values()].sort((a, b) => a.isBusy - b.isBusy || a.total - b.total);
+}
+
+/** Returns the busiest lines whose labels are clear of each other and of the nodes. */
+function apart(lines, groups) {
+  const taken = groups.map(({ x, y }) => [x, y]);
+  return lines.toReversed().filter(({ middle: [x, y] }) => {
+    const isClear = taken.every(([otherX, otherY]) => Math.abs(x - otherX) > 55 || Math.abs(y - otherY) > 26);
+    return isClear && taken.push([x, y]);
+  }).slice(0, LABELS_MAX);
 }
 
 /** A relayed link bends towards its relay. */
@@ -125,7 +135,7 @@ function groupLabel({ label, nodes, x, y, radius }) {
   const [node] = nodes;
   const note = nodes.length > 1 ? `× ${count(nodes.filter((it) => it.presence !== "gone").length)}`
     : node.presence !== "up" ? node.presence
-    : node.status?.replica?.role === "leader" ? "leader" : node.status?.workers && "worker";
+    : node.via ? "other site" : node.status?.replica?.role === "leader" ? "leader" : node.status?.workers && "worker";
   return h("text", { x, y: y < -1 ? y - radius - 7 : y + radius + 16 }, shortened(label), note && h("tspan", null, ` ${note}`));
 }
 

@@ -17,7 +17,8 @@ export function mirrors(app) {
 
   const promote = (standby) => async (action) => {
     const question = `Stop all mirrors of this cluster for good, which are ${count(standby.length)} now, and make their keys and topics writable?`;
-    await action.confirm(question, "Promote");
+    const behind = Math.max(...standby.map((it) => it.lag_seconds ?? it.silent_seconds));
+    await action.confirm(`${question} They are up to ${age(behind * 1000)} behind: later writes to the source will be missing.`, "Promote");
     promotion = (await action.send("POST", "v1/mirrors/promotion")).json;
     const result = promotion.consistent ? "The data is one state of the source." : "The data is not consistent.";
     return `Promoted ${plural(promotion.mirrors.length, "mirror")}. ${result}`;

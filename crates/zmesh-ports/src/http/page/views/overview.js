@@ -47,7 +47,7 @@ function figures(app, members, services, log) {
   const up = (nodes) => nodes.filter((it) => it.presence === "up").length;
   const [store, dead] = [storeOf(app), sum(groups, (it) => it.dead)];
   const [down, gone] = [members.length - up(members), services.length - up(services)];
-  const ofLog = (value) => count(log && value);
+  const ofLog = (value) => count(log && (groups.length || !app.caller.is_restricted) ? value : null);
   return tiles(
     ["Members", toned(`${up(members)} of ${members.length}`, down && "critical"),
       down ? `${down} down` : "up", href("members")],
