@@ -187,7 +187,9 @@ async fn start(
     let (ends, ended) = watch::channel(None);
     let control = Arc::new(WorkerControl { mode, ended });
     node.take_part(&control);
-    let listed = node.attached_or_default::<WorkerRoster>().add(&name, limits.concurrency, &lanes);
+    let queues = lanes.iter().map(|lane| lane.group.topic().name().to_owned()).collect();
+    let status = WorkerStatus { name: name.clone(), queues, concurrency: limits.concurrency };
+    let listed = node.attached_or_default::<WorkerRoster>().add(status);
     let pool = WorkerPool::new(node.clone(), lanes, limits, priorities);
     pool.follow_rates(have_rates);
     let own_node = node.clone();

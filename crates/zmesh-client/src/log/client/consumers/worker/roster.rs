@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 use zmesh_mesh::Mesh;
 use zmesh_mesh::internals::*;
 
-use super::queue::WorkerLane;
-
 /// A worker that runs in a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -39,14 +37,8 @@ impl WorkerRoster {
     }
 
     /// Lists a worker until the result is dropped.
-    pub(super) fn add(
-        &self,
-        name: &str,
-        concurrency: usize,
-        lanes: &[WorkerLane],
-    ) -> Arc<WorkerStatus> {
-        let queues = lanes.iter().map(|lane| lane.group.topic().name().to_owned()).collect();
-        let worker = Arc::new(WorkerStatus { name: name.to_owned(), queues, concurrency });
+    pub(super) fn add(&self, worker: WorkerStatus) -> Arc<WorkerStatus> {
+        let worker = Arc::new(worker);
         let mut workers = self.workers.lock();
         workers.retain(|it| it.strong_count() > 0);
         workers.push(Arc::downgrade(&worker));
