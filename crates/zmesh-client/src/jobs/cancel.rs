@@ -192,7 +192,7 @@ impl JobHandle {
         let member =
             usize::try_from(node.unique_id() >> 32).unwrap_or(0).checked_rem(members.len());
         // The only member of a cluster has no peer that is one.
-        let member = member.map_or(node.id(), |at| &members[at]);
+        let member = member.map_or_else(|| node.id(), |at| &members[at]);
         let payload = Bytes::from(format!("{offset} {}", topic.name()));
         let reply = node.system_request(member, SUBJECT, payload).await?;
         Ok(reply[..] == [1])

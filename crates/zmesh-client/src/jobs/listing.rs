@@ -139,11 +139,11 @@ impl Jobs {
         page.entries.truncate(limit);
         let token =
             |key: &Bytes| parse_token(str::from_utf8(key).ok()?.rsplit('/').next()?.get(..32)?);
-        let status = |entry: Entry| match state {
-            JobState::Cancelled => {
-                Some(JobStatus::ended(state, token(&entry.key)?, EndedJob::decode(&entry.value)))
+        let status = |entry: Entry| {
+            if state == JobState::Waiting {
+                return Held::of(self, entry).ok().map(|it| it.status());
             }
-            _ => Held::of(self, entry).ok().map(|it| it.status()),
+            Some(JobStatus::ended(state, token(&entry.key)?, EndedJob::decode(&entry.value)))
         };
         let next = next.as_ref().and_then(token).map(|it| JobId::of_token(it).to_string());
         Ok(JobPage { jobs: page.entries.into_iter().filter_map(status).collect(), next })
