@@ -38,8 +38,13 @@ def twice(number: int) -> int:
     return 2 * number
 
 
+def total(results: list[int]) -> int:
+    """The job that follows a batch."""
+    return sum(results)
+
+
 double = app.task(name="double")(twice)
-add_up = app.task(name="add_up")(lambda results: sum(results))
+add_up = app.task(name="add_up")(total)
 
 Enqueue = Callable[[int], Callable[[], Any]]
 """Enqueues a job, and returns what waits for its result."""
