@@ -140,7 +140,7 @@ def test_decorated_handler_and_optional_parameter_get_their_payloads(cluster: Cl
         return name
 
     async def main() -> list[object]:
-        handlers = greet, timed(greet), functools.wraps(greet)(timed(greet))
+        handlers: list[Callable[..., Any]] = [greet, timed(greet), functools.wraps(greet)(timed(greet))]
         results = []
         async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name) as node:
             for number, handler in enumerate(handlers):
@@ -171,9 +171,9 @@ def test_verdict_without_await_does_not_finish_the_job(cluster: Cluster) -> None
         return len(calls)
 
     async def main() -> object:
-        async with zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name) as node:
-            async with node.worker(forget):
-                return await (await node.queue("forgetful").enqueue()).result(30)
+        node = zmesh.aio.Node(connect=cluster.addresses, cluster=cluster.name)
+        async with node, node.worker(forget):
+            return await (await node.queue("forgetful").enqueue()).result(30)
 
     assert asyncio.run(main()) == 2
 

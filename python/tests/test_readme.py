@@ -56,7 +56,7 @@ GUIDES = Path(__file__).parents[2] / "docs" / "guide"
 # test_servers.py runs the applications with which this page begins.
 FIRST_BLOCK = {"python-servers.md": 2}
 # The suites in tests/python run these pages, whose programs use other clients.
-OTHER_CLIENTS = {"jetstream.md", "nats.md", "redis.md", "zeromq.md"}
+OTHER_CLIENTS = {"jetstream.md", "nats.md", "redis.md", "zeromq.md", "zeromq-bridges.md"}
 PAGES = sorted(page.name for page in GUIDES.glob("*.md") if blocks(page) and page.name not in OTHER_CLIENTS)
 
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from . import _native, txn
 from ._connection import Owner
 from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
-from ._job_values import NewJobs
 from ._idempotency import IdempotencyKey, once
+from ._job_values import NewJobs
 from ._locks import Lease, Lock
 from ._native import encoded
 from ._stream import Stream

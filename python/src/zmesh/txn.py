@@ -92,7 +92,7 @@ class Enqueueing(Operation):
 
     @functools.cached_property
     def id(self) -> str:
-        """The id of its job, before the commit. Once this is read, use the operation in one transaction only."""
+        """The id of its job, before the commit. Once it is read, only one transaction may use this."""
         return f"{time.time_ns() // 1_000_000 << 84 | secrets.randbits(84):032x}"
 
 
