@@ -122,6 +122,7 @@ def test_picture_of_300_nodes_has_no_labels_that_overlap(mesh: Mesh, page: Page)
         page.goto(f"{hub.url}/#/mesh")
         expect(page.locator(".picture a.node")).to_have_count(301, timeout=120_000)
         expect(page.locator(".labels")).to_contain_text(re.compile("web . 120"))
+        expect(page.locator(".node", has_text=": up")).to_have_count(301, timeout=120_000)
         rectangles = "all => all.map((it) => it.getBoundingClientRect().toJSON())"
         boxes = page.locator(".labels text:not(.rate, .named)").evaluate_all(rectangles)
     for at, one in enumerate(boxes):

@@ -14,6 +14,7 @@ use super::routes::{HttpRoute, contract};
 
 mod conditional;
 mod dead_letters;
+mod decoding;
 mod dot_names;
 pub(super) mod events;
 mod groups;

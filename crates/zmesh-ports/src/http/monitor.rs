@@ -22,7 +22,7 @@ use conditions::Facts;
 use history::{FigureHistory, STEP, SeriesSubject};
 use lags::Lags;
 use parking_lot::{Mutex, MutexGuard};
-use roster::NodeRoster;
+use roster::{Answer, NodeRoster};
 use survey::Surveyor;
 use tokio::time::{sleep_until, timeout};
 use warnings::Warnings;
@@ -33,7 +33,7 @@ use crate::host::Host;
 use crate::status::Build;
 use crate::time::{Clock, Time, Wall};
 
-/// How long a survey is fresh, plus [`FRESH_PER_ROW`] for each node or topic that it has found.
+/// How long a survey is fresh, plus [`FRESH_PER_ROW`] for each report or topic that it has read.
 const FRESH: Duration = Duration::from_millis(250);
 const FRESH_PER_ROW: Duration = Duration::from_millis(10);
 /// The timeout of a survey. The previous result is kept after it.
@@ -109,7 +109,8 @@ impl Monitor {
         let Ok((sightings, mirrors)) = timeout(SURVEY_TIMEOUT, survey).await else { return };
         let now = self.clock.now();
         let mut state = self.state();
-        *fresh = now + freshness(sightings.len());
+        let reports = sightings.iter().filter(|it| matches!(it.answer, Answer::Report(_)));
+        *fresh = now + freshness(reports.count());
         state.roster.update(now, sightings);
         state.mirrors = mirrors;
         state.check(now, self.wall.unix_ms());

@@ -5,7 +5,8 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::json;
 use zmesh_base::erased;
 
-use super::topics::{Decoding, fields};
+use super::decoding::Decoding;
+use super::topics::fields;
 use crate::error::{Effect, ErrorCode};
 use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;

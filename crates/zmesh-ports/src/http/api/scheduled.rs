@@ -7,8 +7,8 @@ use serde_json::json;
 use zmesh_base::erased;
 use zmesh_base::timestamp::parse_due;
 
+use super::decoding::Decoding;
 use super::idempotency;
-use super::topics::Decoding;
 use crate::error::{Effect, ErrorCode};
 use crate::http::list::{ListBody, PageLimits};
 use crate::http::mesh::Mesh;

@@ -3,13 +3,12 @@
 use std::future::pending;
 use std::pin::pin;
 
-use bytes::Bytes;
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use zmesh_base::erased;
-use zmesh_client::jobs::readable;
 use zmesh_protocol::headers::Headers;
 
+use super::decoding::Decoding;
 use super::events::{self, EventSender, event, last_event_id};
 use super::idempotency;
 use super::scheduled::{self, When};
@@ -178,26 +177,6 @@ pub(super) fn fields(found: &Stored, headers: &Headers) -> Value {
     let mut found = found.clone();
     found.record.value.clear();
     found.to_json_with(headers)
-}
-
-/// How a response shows the values of records.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Decoding(bool);
-
-impl Decoding {
-    pub(super) fn of(request: &Request) -> Result<Self, HttpProblem> {
-        request.query()?.flag("decode").map(Self)
-    }
-
-    /// Returns the value, or with `decode` the JSON of a payload in MessagePack.
-    pub(super) fn apply(self, value: &Bytes) -> Bytes {
-        if self.0 { readable(value) } else { value.clone() }
-    }
-
-    /// The parameter for the link to the next page.
-    pub(super) const fn query(self) -> &'static str {
-        if self.0 { "&decode" } else { "" }
-    }
 }
 
 async fn read(

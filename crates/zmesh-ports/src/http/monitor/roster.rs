@@ -39,8 +39,10 @@ pub(super) struct Sighting {
 #[derive(Debug)]
 pub(super) enum Answer {
     Report(Box<Overview>),
+    /// It is not its turn, so its last answer stands.
+    NotAsked,
     Silent,
-    /// It was not asked, or has no status.
+    /// It is never asked, or has no status.
     Unavailable,
 }
 
@@ -71,6 +73,9 @@ pub(in crate::http) struct RosterNode {
     pub(in crate::http) status: Option<Overview>,
     /// The number of its relayed peers in this site, of which `status` lists the first.
     relayed: usize,
+    /// Whether the survey before the last has found it silent.
+    #[serde(skip)]
+    was_silent: bool,
     /// When it was last up.
     #[serde(skip)]
     pub(in crate::http) seen: Option<Time>,
@@ -108,6 +113,7 @@ impl NodeRoster {
     pub(super) fn update(&mut self, now: Time, sightings: Vec<Sighting>) {
         self.surveyed = now;
         for known in self.nodes.values_mut() {
+            known.was_silent = known.presence == Presence::Silent;
             known.presence = Presence::Gone;
             known.figures = NamedFigures::new();
         }
@@ -115,7 +121,7 @@ impl NodeRoster {
         for mut sighting in sightings {
             let is_silent =
                 sighting.via.iter().chain([&sighting.node]).any(|it| silent.contains(it));
-            if is_silent && matches!(sighting.answer, Answer::Unavailable) {
+            if is_silent && matches!(sighting.answer, Answer::NotAsked | Answer::Unavailable) {
                 sighting.answer = Answer::Silent;
             }
             self.entry(&sighting.node).update(now, sighting);
@@ -239,6 +245,7 @@ impl NodeRoster {
             figures: NamedFigures::new(),
             status: None,
             relayed: 0,
+            was_silent: false,
             seen: None,
             links: NodeLinks::default(),
             earlier: Vec::new(),
@@ -262,7 +269,8 @@ impl RosterNode {
                 self.links.update(&report);
                 Some(trimmed(*report, &self.node))
             }
-            Answer::Silent => {
+            Answer::NotAsked if !self.was_silent => self.status.take(),
+            Answer::NotAsked | Answer::Silent => {
                 self.presence = Presence::Silent;
                 return;
             }

@@ -1,5 +1,6 @@
 //! Shell: Asks the nodes of this site for their status, and the log for its topics.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -21,6 +22,9 @@ use crate::status::{AskError, Build, Overview, overview};
 
 /// The timeout for a peer's response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A report grows with the mesh, so beyond this many nodes, those that are no members take turns.
+/// All at once would delay each other until they count as silent.
+const ASKED_MAX: usize = 32;
 /// The label of a node that has a replica.
 const MEMBER_LABEL: &str = "_members";
 /// The label of a command of the CLI, which is no service.
@@ -32,11 +36,12 @@ pub(super) struct Surveyor {
     node: Node,
     host: Option<Host>,
     build: Build,
+    surveys: AtomicUsize,
 }
 
 impl Surveyor {
     pub(super) fn new(node: &Node, host: Option<&Host>, build: Build) -> Self {
-        Self { node: node.clone(), host: host.cloned(), build }
+        Self { node: node.clone(), host: host.cloned(), build, surveys: AtomicUsize::new(0) }
     }
 
     /// Returns this node and those that it reaches. Nodes of other sites are not queried.
@@ -58,9 +63,17 @@ impl Surveyor {
             .iter()
             .cloned()
             .map(|it| (it.is_in_other_site().then_some(it.via), it.node, it.labels));
-        for (via, node, labels) in linked.chain(remote) {
-            let is_asked = via.is_none() && queries.len() < CONSOLE_SURVEYED_NODES;
-            let sighting = Sighting { node, labels, via, answer: Answer::Unavailable };
+        let all = Vec::from_iter(linked.chain(remote));
+        let of_site = all.iter().filter(|it| it.0.is_none()).count().min(CONSOLE_SURVEYED_NODES);
+        let turns = of_site.div_ceil(ASKED_MAX).max(1);
+        let turn = self.surveys.fetch_add(1, Ordering::Relaxed) % turns;
+        let mut numbers = 0..of_site;
+        for (via, node, labels) in all {
+            let number = if via.is_none() { numbers.next() } else { None };
+            let is_asked =
+                number.is_some_and(|it| it % turns == turn || labels.contains_key(MEMBER_LABEL));
+            let answer = if number.is_some() { Answer::NotAsked } else { Answer::Unavailable };
+            let sighting = Sighting { node, labels, via, answer };
             if is_asked {
                 queries.spawn(ask(self.node.clone(), sighting));
             } else {

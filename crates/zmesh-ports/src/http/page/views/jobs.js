@@ -108,7 +108,7 @@ function oneQueue(app, { queue, state: tab, search, from, at, id, create }) {
       valueColumn("Payload", "payload"),
       state === "done" && valueColumn("Result", "result"),
       (state === "retrying" || state === "dead") && ["Last error", (it) => printable(it.failure?.error ?? "–"), "excerpt"],
-      jobs.some((it) => it.reason) && !id && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason), jobs.some((it) => it.batch) && "wrap"],
+      jobs.some((it) => it.reason) && !id && ["Waits because", (it) => (it.batch ? batchProgress(it.batch) : it.reason), jobs.some((it) => it.batch) && "error"],
       state === "running" && ["Worker", (it) => workerLink(app, it.worker), "name"],
       !["waiting", "delayed"].includes(state) && ["Tries", (it) => count(it.tries), "number"],
       !["done", "cancelled"].includes(state) && !id &&

@@ -50,7 +50,7 @@ export function mesh(app, { node: selected }) {
       heading("Mesh", chosen, search.input),
       silent.length > 0 && h("p.banner.warning", { role: "status" },
         `${plural(silent.length, "node")} ${silent.length > 1 ? "are" : "is"} silent, and will be dropped after the ghost timeout: `,
-        silent.slice(0, LABELS_MAX).map((it, at) => [at > 0 && ", ", select(it.node), ` (${age(it.seen_ms_ago)})`]),
+        silent.slice(0, LABELS_MAX).map((it, at) => [at > 0 && ", ", select(it.node), it.seen_ms_ago !== null && ` (${age(it.seen_ms_ago)})`]),
         silent.length > LABELS_MAX && " and others"),
       h("figure.card.picture", { key: "picture" }, picture(nodes, source.data?.links ?? [], selected, search), legend()),
       card(selected ? `Links of ${selected}` : "Links", quiet("messages, the busiest first"), source.show(linkTable)),
@@ -78,8 +78,8 @@ function picture(nodes, links, selected, search) {
     h("g", { key: "nodes" }, nodes.map((it) => dot(it, places.get(it.node), isFaded(it), it.node === selected))),
     h("g.labels", { key: "labels" },
       groups.map(groupLabel),
-      apart(lines.filter((it) => it.isBusy), groups).map(({ middle: [x, y], total }) => h("text.rate", { x, y }, rate(total))),
-      inGroups.filter(isNamed).slice(0, LABELS_MAX).map((it) =>
+      apart(lines.filter((it) => it.isBusy).reverse(), (it) => it.middle, groups).map(({ middle: [x, y], total }) => h("text.rate", { x, y }, rate(total))),
+      apart(inGroups.filter(isNamed), ({ node }) => [places.get(node).x, places.get(node).y]).map((it) =>
         h("text.named", { x: places.get(it.node).x, y: places.get(it.node).y - 10, class: toneOf(it) }, shortened(it.node)))));
 }
 
@@ -99,10 +99,11 @@ function linesOf(links, places, isExact) {
   return [...lines.values()].sort((a, b) => a.isBusy - b.isBusy || a.total - b.total);
 }
 
-/** Returns the busiest lines whose labels are clear of each other and of the nodes. */
-function apart(lines, groups) {
+/** Returns the first items whose labels are clear of each other, and of the `groups`. */
+function apart(items, placeOf, groups = []) {
   const taken = groups.map(({ x, y }) => [x, y]);
-  return lines.toReversed().filter(({ middle: [x, y] }) => {
+  return items.filter((item) => {
+    const [x, y] = placeOf(item);
     const isClear = taken.every(([otherX, otherY]) => Math.abs(x - otherX) > 55 || Math.abs(y - otherY) > 26);
     return isClear && taken.push([x, y]);
   }).slice(0, LABELS_MAX);
@@ -122,7 +123,7 @@ function path({ d, isRelayed, isBusy, total, links }) {
 }
 
 function dot(node, { x, y, radius, group }, isFaded, isSelected) {
-  const state = node.presence === "up" && !node.status && !node.via ? "not surveyed" : node.presence;
+  const state = node.presence === "up" && !node.status && !node.via ? "not surveyed yet" : node.presence;
   const classes = [toneOf(node), isFaded && "faded", isSelected && "selected"].filter(Boolean).join(" ");
   // The table of links leads the keyboard to the nodes of a group.
   const props = { key: node.node, href: href("mesh", { node: isSelected ? null : node.node }), tabindex: group.nodes.length > 1 && -1 };
