@@ -134,6 +134,7 @@ def test_decorated_handler_and_optional_parameter_get_their_payloads(cluster: Cl
         async def wrapper(*arguments: object, **options: object) -> object:
             return await function(*arguments, **options)
 
+        wrapper.__annotations__.clear()
         return wrapper
 
     async def greet(job: zmesh.aio.Delivery, name: str = "nobody") -> str:

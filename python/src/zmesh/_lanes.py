@@ -89,7 +89,7 @@ class Lane:
         if self._payload and self._payload.is_ambiguous and not self.is_queue:
             raise TypeError(
                 f"the second parameter of {self.handler!r} would get the value of each record: annotate "
-                "it with that type, or make it keyword-only; a decorator needs `functools.wraps`"
+                "it with that type, or make it keyword-only"
             )
 
     def hooks(self) -> list[Lane]:
@@ -101,7 +101,9 @@ class Lane:
 
     def arguments(self, record: Record) -> list[object]:
         """Returns what follows the job in the call of the handler."""
-        return self._payload.arguments(record) if self._payload else []
+        if not self._payload or (self._payload.is_hidden and not self.is_queue and not _is_job(record)):
+            return []
+        return self._payload.arguments(record)
 
 
 def handler(
@@ -181,7 +183,10 @@ class _Payload:
         self._read = job_reader(self._annotation)
         self._is_optional = is_optional
         *_, parameter = list(signature_of(function).parameters.values())[:2]
-        self.is_ambiguous = is_optional and parameter.annotation is parameter.empty
+        is_unknown = is_optional and parameter.annotation is parameter.empty
+        self.is_hidden = is_unknown and parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        """Whether it is the `*args` of a decorator without `functools.wraps`."""
+        self.is_ambiguous = is_unknown and not self.is_hidden
         """Whether it may be a dependency or a flag instead, as in `lambda job, db=db`."""
 
     @classmethod
@@ -200,10 +205,9 @@ class _Payload:
 
     def arguments(self, record: Record) -> list[object]:
         """A job without a payload leaves a default in place."""
-        is_job = not _JOB_HEADERS.isdisjoint(record.headers)
         if self._is_optional and record.value in (b"", b"null"):
             return []
-        return [self._read(record.value) if is_job else self._read_appended(record.value)]
+        return [self._read(record.value) if _is_job(record) else self._read_appended(record.value)]
 
     def _read_appended(self, value: bytes) -> object:
         """Text that was appended as it is has no quotes."""
@@ -213,6 +217,10 @@ class _Payload:
             if bare(self._annotation) is not str or value.decode(errors="ignore").encode() != value:
                 raise
             return value.decode()
+
+
+def _is_job(record: Record) -> bool:
+    return not _JOB_HEADERS.isdisjoint(record.headers)
 
 
 def _binds(signature: inspect.Signature, *arguments: object) -> bool:
