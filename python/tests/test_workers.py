@@ -75,8 +75,10 @@ def test_default_stays_only_without_a_payload(node: zmesh.Node) -> None:
 def test_record_never_replaces_a_default_that_may_be_a_flag(node: zmesh.Node) -> None:
     with pytest.raises(TypeError, match="keyword-only"):
         node.log.worker("flags", "g", lambda job, dry_run=False: None)
-    with pytest.raises(TypeError, match="a decorator"):
-        node.log.worker("flags", "g", lambda *arguments: None)
+    counts: list[int] = []
+    with node.log.worker("flags", "g", lambda *arguments: counts.append(len(arguments))):
+        node.log.append("flags", "true")
+        wait_until(lambda: counts == [1])
 
 
 @pytest.mark.parametrize("api", ["node", "log"])
