@@ -21,7 +21,7 @@ use crate::log::{self, request};
 const RELAY_CHECKS: ExponentialBackoff = ExponentialBackoff::from_millis(1, 200);
 
 /// Where a job is.
-#[expect(clippy::large_enum_variant, reason = "it is only returned, and taken apart at once")]
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and taken apart immediately")]
 pub(super) enum Location {
     Held(Held),
     Log(JobReport),

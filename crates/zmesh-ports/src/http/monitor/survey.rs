@@ -23,7 +23,7 @@ use crate::status::{AskError, Build, Overview, overview};
 /// The timeout for a peer's response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A report grows with the mesh, so beyond this many nodes, those that are no members take turns.
-/// All at once would delay each other until they count as silent.
+/// Parsing all reports concurrently would exceed [`PEER_TIMEOUT`], and they would count as silent.
 const ASKED_MAX: usize = 32;
 /// The label of a node that has a replica.
 const MEMBER_LABEL: &str = "_members";
