@@ -8,13 +8,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use zmesh::kv::{
-    Condition, InvalidCommand, KeyRange, KvMachine, Operation, Position, Selection, Transaction,
+    Condition, InvalidCommand, KeyRange, KvMachine, Operation, Selection, Transaction,
 };
 use zmesh::replica::{AppliedLog, Effects};
-use zmesh_commands::kv::EventQuery;
-use zmesh_commands::kv::table::{
-    GetEntry, GetEvents, ListKeys, SetKey, StoreCommand, StoreQuery, Transact,
-};
+use zmesh_commands::kv::table::{GetEntry, ListKeys, SetKey, StoreCommand, StoreQuery, Transact};
 use zmesh_protocol::codec::Row;
 use zmesh_replica::{AppliedCommands, AppliedLogError, StateMachine};
 use zmesh_testkit::bench::median;
@@ -67,7 +64,6 @@ pub(super) fn run(scale: Scale) {
     }
     let [_, large] = &mut benches;
     println!("memory per key, with value and history: {} bytes", memory / large.keys);
-    fan_out(large, scale.watchers);
     snapshot(large);
 }
 
@@ -84,34 +80,6 @@ fn measure(benches: &mut [Bench; 2], rounds: usize, run: fn(&mut Bench)) -> [f64
         }
     }
     figures.map(median)
-}
-
-/// Measures the extra cost of a write while many watchers wait on other keys.
-fn fan_out(bench: &mut Bench, watchers: usize) {
-    let waiting: Vec<Bytes> = (0..watchers)
-        .map(|watcher| {
-            let query = EventQuery {
-                range: KeyRange::prefix(format!("watched-{watcher}/")),
-                from: Position::after(bench.index - 1),
-                limit: 100,
-                bytes_max: 10_000,
-                wants_previous: false,
-            };
-            GetEvents { query }.request().unwrap()
-        })
-        .collect();
-    const WRITES: u64 = 200;
-    let mut check_time = Duration::ZERO;
-    for _ in 0..WRITES {
-        let since = bench.index - 1;
-        bench.set();
-        let began = Instant::now();
-        let due = waiting.iter().filter(|query| bench.machine.may_answer(query, since)).count();
-        check_time += began.elapsed();
-        assert_eq!(due, 0, "no watched key has changed");
-    }
-    let each = check_time.as_secs_f64() * 1e6 / WRITES as f64;
-    println!("a write with {watchers} watchers of other keys: {each:.1} us more");
 }
 
 /// Measures write latency while a snapshot is taken and written.

@@ -97,7 +97,7 @@ impl CorpusRun {
         let is_newer = !self.corpus.has_level_5 && matches!(query.first(), Some(24..=28));
         let query = if is_newer { &unknown } else { query };
         let response = self.machine.query(query, &self.log);
-        note(&mut self.applied, &(&response, self.machine.may_answer(query, 0)));
+        note(&mut self.applied, &(&response, self.machine.may_answer(query)));
         self.requested.extend(corpus::requested(query, &response));
         self.decode_damaged(&response);
     }

@@ -516,10 +516,10 @@ impl StateMachine for LogMachine {
     }
 
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        self.may_answer(query, 0).then(|| self.query(query, past))
+        self.may_answer(query).then(|| self.query(query, past))
     }
 
-    fn may_answer(&self, query: &Bytes, _: u64) -> bool {
+    fn may_answer(&self, query: &Bytes) -> bool {
         !self.must_wait(query)
     }
 

@@ -9,7 +9,7 @@ pub use crate::driver::mesh::{AnnouncedReplica, NodeAccess, Resources};
 pub use crate::driver::run;
 pub use crate::driver::ticket::ReplyTicket;
 pub use crate::inspection::{Enforcer, inspection};
-pub use crate::machine::{Copying, own_level, pinned_bytes_max};
+pub use crate::machine::{Copying, Watch, Watchable, own_level, pinned_bytes_max};
 pub use crate::sessions::{PinnedCuts, PinnedState};
 pub use crate::status::{hash_report, roster};
 

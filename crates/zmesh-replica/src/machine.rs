@@ -19,10 +19,12 @@ use crate::account::{DiskUse, Footprint, Growth, Horizon};
 use crate::feature::{Feature, LEVEL_FLOOR, LEVEL_MAX, LEVEL_MIN};
 
 mod custom;
+mod watchable;
 
 use std::any::Any;
 
 pub use custom::Machine;
+pub use watchable::{Watch, Watchable};
 use zmesh_base::internals;
 use zmesh_protocol::replica::copy::CopyVerdict;
 
@@ -84,11 +86,16 @@ pub trait StateMachine {
         None
     }
 
-    /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have
-    /// one now. If true, the query is polled. This is called for every blocking query whenever
-    /// commands are applied, so it must be cheap.
-    fn may_answer(&self, _query: &Bytes, _since: u64) -> bool {
+    /// Whether a [blocking query](Self::poll_query) that had no result may have one now. If true,
+    /// the query is polled. This is called for every blocking query that is no
+    /// [watch](Self::watchable) whenever commands are applied, so it must be cheap.
+    fn may_answer(&self, _query: &Bytes) -> bool {
         true
+    }
+
+    /// The state machine as one that has watches, which are polled only when their keys change.
+    fn watchable(&self) -> Option<&dyn Watchable> {
+        None
     }
 
     /// The id of a command, if it has one: all submissions of one command have the same id.

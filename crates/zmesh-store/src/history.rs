@@ -13,7 +13,6 @@
 
 pub(crate) mod archive;
 pub(crate) mod key_spans;
-pub(crate) mod revision_offsets;
 
 use std::hint::black_box;
 use std::iter::{once, successors};

@@ -25,7 +25,7 @@ use zmesh_commands::restriction::Restriction;
 use zmesh_commands::{kv, log};
 use zmesh_protocol::codec;
 use zmesh_replica as replica;
-use zmesh_replica::__private::Copying;
+use zmesh_replica::__private::{Copying, Watchable};
 use zmesh_storage::cow;
 
 use crate::codec::Row as _;
@@ -37,7 +37,7 @@ use crate::kv::command::{
     Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled, ValueWriter,
     is_internal,
 };
-use crate::kv::table::{StoreCommand, StoreQuery, TransactOutbox};
+use crate::kv::table::{GetEvents, StoreCommand, StoreQuery, TransactOutbox};
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
 use crate::replica::{
@@ -81,7 +81,6 @@ pub use copy::StoreBase;
 use copy::standby::StoreStandby;
 use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
-use history::revision_offsets::RevisionOffsets;
 pub use hosted::HostedStore;
 use index::StoreIndex;
 use keys::keyspace::Keyspace;
@@ -110,9 +109,7 @@ pub struct KvMachine {
     policy: Arc<PolicyTable>,
     spool: Spool,
     standby: Option<Arc<StoreStandby>>,
-    /// Converts log indexes to revisions for waiting queries. This and the following fields are not
-    /// part of the replicated state.
-    revision_offset: RevisionOffsets,
+    /// This and the following fields are not part of the replicated state.
     pins: Pins,
     watched: WatchedRanges,
     policy_observer: policy::Observer,
@@ -372,7 +369,6 @@ impl StateMachine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
         self.level = effects.level();
-        self.revision_offset.observe(index, revision);
         let restricted =
             Restriction::detach(command).filter(|_| self.features().has(Feature::Permissions));
         let (restriction, inner) = restricted.unzip();
@@ -410,34 +406,30 @@ impl StateMachine for KvMachine {
         let Ok(Unwrapped { query, read_mode, at_least, .. }) = query else {
             return Some(self.query(bytes, past));
         };
-        if let StoreQuery::GetEvents(events) = &query {
-            if self.features().has(Feature::LogTime) {
-                let now = past.now().unwrap_or(0).max(self.time.now);
-                self.watched.polled(&events.query, read_mode, now);
-            }
-            return match self.events(&events.query, read_mode, restriction.as_ref()) {
-                Ok(found) if !self.store.is_answered(&events.query, &found) => None,
-                found => Some(found.map_or_else(failed, Response::Events).encode()),
-            };
+        if let StoreQuery::GetEvents(GetEvents { query }) = &query {
+            return self.poll_events(
+                query,
+                read_mode,
+                restriction.as_ref(),
+                query.from,
+                past.now(),
+            );
         }
         self.is_ready(&query, at_least).then(|| self.query(bytes, past))
     }
 
-    fn may_answer(&self, query: &Bytes, since: u64) -> bool {
-        // Without its restriction, a query matches more changes.
+    fn may_answer(&self, query: &Bytes) -> bool {
         match Unwrapped::decode(&query.slice_ref(Restriction::skip(query))) {
-            Ok(Unwrapped { query: StoreQuery::GetEvents(events), read_mode, .. }) => {
-                // The revisions of a standby do not follow from its indexes.
-                self.standby.is_some()
-                    || self.store.may_answer(
-                        &events.query,
-                        read_mode,
-                        self.revision_offset.revision(since),
-                    )
-            }
-            Ok(Unwrapped { query: StoreQuery::GetEntries(_), .. }) | Err(_) => true,
+            Ok(Unwrapped {
+                query: StoreQuery::GetEntries(_) | StoreQuery::GetEvents(_), ..
+            })
+            | Err(_) => true,
             Ok(Unwrapped { query, at_least, .. }) => self.is_ready(&query, at_least),
         }
+    }
+
+    fn watchable(&self) -> Option<&dyn Watchable> {
+        Some(self)
     }
 
     fn is_mergeable(&self, command: &[u8]) -> bool {
@@ -490,7 +482,6 @@ impl StateMachine for KvMachine {
     fn tick(&mut self, index: u64, effects: &mut Effects) {
         let revision = effects.number(index);
         self.level = effects.level();
-        self.revision_offset.observe(index, revision);
         if self.standby.is_none() {
             self.run_timers(revision, effects);
         }

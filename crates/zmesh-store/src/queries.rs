@@ -4,6 +4,7 @@
 
 pub(crate) mod events;
 pub(crate) mod pages;
+mod waiting;
 pub(crate) mod watches;
 
 use std::cell::OnceCell;

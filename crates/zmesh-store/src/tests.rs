@@ -147,6 +147,23 @@ fn list(machine: &KvMachine, selection: &Selection) -> Result<Vec<Entry>, Failur
     }
 }
 
+/// Whether a replica polls a query that had no answer at the revision `since`.
+fn is_selected(machine: &KvMachine, query: &Bytes, since: u64) -> bool {
+    let Some(watch) = machine.watch_of(query) else { return machine.may_answer(query) };
+    let mut has_changed = false;
+    machine.changed_keys(since, &mut |key| has_changed |= key.starts_with(&watch.prefix));
+    has_changed || watch.from < machine.outdated_before()
+}
+
+/// Polls such a query as a replica does.
+fn poll_selectively(machine: &KvMachine, query: &Bytes, since: u64) -> Option<Bytes> {
+    match machine.watch_of(query) {
+        _ if !is_selected(machine, query, since) => None,
+        Some(_) => machine.poll_watch(query, since, None),
+        None => machine.poll_query(query, &NoAppliedLog),
+    }
+}
+
 /// All events after a revision, page by page.
 fn events(
     machine: &KvMachine,
@@ -345,10 +362,10 @@ proptest! {
         pair.check(&range, limit, is_reverse);
     }
 
-    /// After a command, only queries selected by `may_answer` are polled. It must select every
-    /// query that has an answer, or that query would stall.
+    /// After a command, only some queries are polled, and a watch only for the new changes. Each
+    /// must get the answer of a full poll, or it would stall or miss changes.
     #[test]
-    fn may_answer_misses_no_waiting_query(
+    fn selective_polls_answer_as_full_polls_do(
         steps in prop::collection::vec(step(), 1..40),
         range in range(),
         after in 0_u64..20,
@@ -357,8 +374,8 @@ proptest! {
     ) {
         let limits = Limits { history_changes_max: history, ..Limits::default() };
         let mut pair = Pair::new(is_legacy);
-        let mut since = 1;
         apply(&mut pair.machine, 1, &SetLimits { limits });
+        let mut since = pair.machine.last_revision();
         let from = Position::after(after);
         let events = EventQuery { range, from, limit: 9, bytes_max: 99, wants_previous: false };
         let at_least = AtLeast { revision: after, query: GetState {}.request().unwrap() };
@@ -373,10 +390,13 @@ proptest! {
             }
             waiting.retain(|query| {
                 let answer = pair.machine.poll_query(query, &NoAppliedLog);
-                assert!(answer.is_none() || pair.machine.may_answer(query, since), "at {index}");
+                let selective = poll_selectively(&pair.machine, query, since);
+                assert_eq!(selective.is_some(), answer.is_some(), "at {index}");
+                // The changes that it skips need not be in the history any more.
+                assert!(selective == answer || pair.machine.store.is_compacted(from), "at {index}");
                 answer.is_none()
             });
-            since = index;
+            since = pair.machine.last_revision();
         }
     }
 
@@ -508,7 +528,7 @@ fn idle_watch_gets_progress_before_compaction() {
         let query = EventQuery { range, from, limit: 10, bytes_max: 99, wants_previous: false };
         let query = GetEvents { query }.request().unwrap();
         let Some(answer) = machine.poll_query(&query, &NoAppliedLog) else { continue };
-        assert!(machine.may_answer(&query, index - 1), "may_answer missed the query");
+        assert_eq!(poll_selectively(&machine, &query, index - 1).as_ref(), Some(&answer));
         let Response::Events(found) = Response::decode(&answer).unwrap() else {
             panic!("the position was compacted at {index}")
         };

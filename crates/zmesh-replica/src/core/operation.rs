@@ -107,7 +107,8 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
         self.leadership.expire(self.now, &mut self.answers);
         self.expire_blocking_queries();
         self.acks.expire(self.now, &mut self.answers);
-        let rest = self.proposals.iter().chain(self.reads.iter()).chain(self.leadership.requests());
+        let rest =
+            self.proposals.iter().chain(self.reads.earliest()).chain(self.leadership.requests());
         let expiry = rest.map(|operation| operation.deadline).min();
         self.answers.expiry = earliest(expiry, self.acks.expiry());
     }

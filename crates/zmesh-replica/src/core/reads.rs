@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use blocked::Blocked;
 use bytes::Bytes;
 use contact::LeaderContact;
 use responses::{Evaluated, Responses};
@@ -20,6 +21,7 @@ use crate::owner;
 use crate::submission::CommandId;
 use crate::time::Time;
 
+mod blocked;
 mod contact;
 mod responses;
 mod slow;
@@ -38,13 +40,15 @@ pub(super) struct Reads<T> {
     /// Confirmed reads, by the index that must be applied first.
     confirmed: BTreeMap<u64, Vec<OpenOperation<T>>>,
     /// Blocking queries waiting for their condition. Any replica can serve them.
-    blocking: Vec<OpenOperation<T>>,
+    blocking: Blocked<T>,
     /// Stale reads, and blocking queries to poll, for which an earlier turn had no time left.
     stale: VecDeque<OpenOperation<T>>,
     unpolled: VecDeque<OpenOperation<T>>,
     slow: SlowReads<T>,
     /// The applied index at which the blocking queries were last polled.
     polled_at: u64,
+    /// The state machine's revision at that index. No waiting watch matches a change up to it.
+    polled_revision: u64,
     count: usize,
     contact: LeaderContact,
     responses: Responses,
@@ -57,11 +61,12 @@ impl<T> Reads<T> {
             fresh: Vec::new(),
             rounds: BTreeMap::new(),
             confirmed: BTreeMap::new(),
-            blocking: Vec::new(),
+            blocking: Blocked::new(),
             stale: VecDeque::new(),
             unpolled: VecDeque::new(),
             slow: SlowReads::new(),
             polled_at: applied,
+            polled_revision: 0,
             count: 0,
             contact: LeaderContact::new(now, grace),
             responses: Responses::default(),
@@ -100,7 +105,7 @@ impl<T> Reads<T> {
     pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
         let mut reads = self.take_unconfirmed();
         reads.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
-        reads.append(&mut self.blocking);
+        reads.extend(self.blocking.take_all());
         reads.extend(self.stale.drain(..).chain(self.unpolled.drain(..)));
         reads.extend(self.slow.take_all());
         self.count = 0;
@@ -109,8 +114,8 @@ impl<T> Reads<T> {
 
     /// Refuses all but the stale reads.
     pub(super) fn release_callers(&mut self, answers: &mut Answers<T>) {
-        self.count -= self.blocking.len() + self.unpolled.len();
-        for query in self.blocking.drain(..).chain(self.unpolled.drain(..)) {
+        for query in self.blocking.take_all().into_iter().chain(self.unpolled.drain(..)) {
+            self.count -= 1;
             answers.push(query.ticket, Err(ReplicaError::NoQuorum));
         }
         let started = self.rounds.values_mut().chain(self.confirmed.values_mut()).flatten();
@@ -134,10 +139,10 @@ impl<T> Reads<T> {
         self.count
     }
 
-    /// The reads that time out.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
+    /// Reads among which is the one that times out first.
+    pub(super) fn earliest(&self) -> impl Iterator<Item = &OpenOperation<T>> {
         let started = self.rounds.values().chain(self.confirmed.values()).flatten();
-        self.fresh.iter().chain(started).chain(&self.blocking).chain(self.slow.waiting())
+        self.fresh.iter().chain(started).chain(self.blocking.earliest()).chain(self.slow.waiting())
     }
 
     /// Whether a linearizable read is in progress.
@@ -229,15 +234,14 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
             self.reads.count += 1;
             return self.reads.unpolled.push_back(OpenOperation::new(query, deadline, ticket));
         }
-        if let Some(evaluated) = self.evaluate_blocking(&query) {
+        if let Some(evaluated) = self.evaluate_blocking(&query, None) {
             return self.answer_query(ticket, self.applier.index(), evaluated.response);
         }
         if self.reads.contact.is_lost(self.now) {
             return self.answers.push(ticket, Err(ReplicaError::NoQuorum));
         }
         self.reads.count += 1;
-        self.answers.expire_at(deadline);
-        self.reads.blocking.push(OpenOperation::new(query, deadline, ticket));
+        self.conclude_poll(OpenOperation::new(query, deadline, ticket), None);
     }
 
     /// Answers a query from this replica's applied state, which may be arbitrarily stale. Also
@@ -276,7 +280,7 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
         {
             self.reads.stale.pop_front().into_iter().for_each(|read| self.answer_stale(read));
             let Some(query) = self.reads.unpolled.pop_front() else { continue };
-            let response = self.evaluate_blocking(&query.bytes).map(|it| it.response);
+            let response = self.evaluate_blocking(&query.bytes, None).map(|it| it.response);
             self.conclude_poll(query, response);
         }
         self.has_more |= !(self.reads.stale.is_empty() && self.reads.unpolled.is_empty());
@@ -386,20 +390,28 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
         if self.reads.polled_at == self.applier.index() {
             return;
         }
-        let since = std::mem::replace(&mut self.reads.polled_at, self.applier.index());
+        self.reads.polled_at = self.applier.index();
+        let others = self.reads.blocking.take_others(|query| self.machine.may_answer(query));
+        self.poll_each(others, None);
+        if let Some(machine) = self.machine.watchable() {
+            let since = std::mem::replace(&mut self.reads.polled_revision, machine.last_revision());
+            let watches = self.reads.blocking.take_watches(machine, since);
+            self.poll_each(watches, Some(since));
+        }
+    }
+
+    /// Polls blocking queries; with `since`, watches that match no change up to that revision.
+    fn poll_each(&mut self, queries: Vec<OpenOperation<T>>, since: Option<u64>) {
         // Many clients send the same query, so identical ones are evaluated once.
         let mut answers = BTreeMap::new();
-        // The relay always has a query here, which must not cost an allocation per turn.
-        let due =
-            self.reads.blocking.extract_if(.., |it| self.machine.may_answer(&it.bytes, since));
-        for operation in Vec::from_iter(due) {
+        for operation in queries {
             if self.has_read_enough() && !answers.contains_key(&operation.bytes) {
                 self.has_more = true;
                 self.reads.unpolled.push_back(operation);
                 continue;
             }
             let known = answers.entry(operation.bytes.clone());
-            let poll = || self.evaluate_blocking(&operation.bytes).map(|it| it.response);
+            let poll = || self.evaluate_blocking(&operation.bytes, since).map(|it| it.response);
             let response = known.or_insert_with(poll).clone();
             self.conclude_poll(operation, response);
         }
@@ -412,7 +424,7 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
     ) {
         let Some(response) = response else {
             self.answers.expire_at(query.deadline);
-            return self.reads.blocking.push(query);
+            return self.reads.blocking.push(query, self.machine.watchable());
         };
         self.reads.count -= 1;
         self.answer_query(query.ticket, self.applier.index(), response);
@@ -432,9 +444,7 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
 
     /// Answers the blocking queries whose deadline has passed from the current state.
     pub(super) fn expire_blocking_queries(&mut self) {
-        let now = self.now;
-        for operation in Vec::from_iter(self.reads.blocking.extract_if(.., |it| it.deadline <= now))
-        {
+        for operation in self.reads.blocking.take_expired(self.now) {
             self.answer_stale(operation);
         }
     }

@@ -18,7 +18,7 @@ use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::applied_log::AppliedLog;
 use crate::feature::Feature;
 use crate::inspection::Inspector;
-use crate::machine::{Alarm, Copying, Effects, Image, InvalidSnapshot, StateMachine};
+use crate::machine::{Alarm, Copying, Effects, Image, InvalidSnapshot, StateMachine, Watchable};
 use crate::preparation::{Attempt, Preparer, Stage};
 use crate::stamp::{Logged, Stamp};
 use crate::submission::{self, CommandId, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission};
@@ -126,8 +126,12 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         self.inner.last_barrier()
     }
 
-    fn may_answer(&self, query: &Bytes, since: u64) -> bool {
-        self.inner.may_answer(query, since)
+    fn may_answer(&self, query: &Bytes) -> bool {
+        self.inner.may_answer(query)
+    }
+
+    fn watchable(&self) -> Option<&dyn Watchable> {
+        self.inner.watchable()
     }
 
     fn command_id(&self, command: &Bytes) -> Option<CommandId> {

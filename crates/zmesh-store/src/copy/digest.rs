@@ -42,7 +42,6 @@ impl KvMachine {
             spool: _,
             standby: _,
             // Not replicated.
-            revision_offset: _,
             pins: _,
             watched: _,
             policy_observer: _,

@@ -193,7 +193,6 @@ impl Copying for KvMachine {
             .iter()
             .for_each(|(row, value)| changes.insert(row, Some(NewValue::of(value))));
         let revision = effects.number(index);
-        self.revision_offset.observe(index, revision);
         self.commit_unfed(revision, changes.iter(), self.commit_mode());
     }
 }

@@ -170,20 +170,12 @@ impl KeyStore {
             || passed >= self.progress_interval()
     }
 
-    /// Whether an events query that had no answer at revision `since` may have one now. This runs
-    /// for every waiting query, so it examines only new changes.
-    pub(crate) fn may_answer(&self, query: &EventQuery, read_mode: ReadMode, since: u64) -> bool {
-        let from = query.from.revision;
+    /// A query that starts before this revision may be [answered](Self::is_answered) without a match.
+    pub(crate) fn outdated_before(&self) -> u64 {
         let passed = self.events.len().checked_sub(self.progress_interval());
-        let passed = passed.and_then(|number| self.events.get(number));
-        let is_late = passed.is_some_and(|event| event.revision() >= from);
-        let mut new = self
-            .events
-            .newest()
-            .take_while(|event| event.revision() > since && event.revision() >= from);
-        self.is_compacted(query.from)
-            || is_late
-            || new.any(|event| read_mode.may_match(&query.range, event.key()))
+        let late = passed.and_then(|number| self.events.get(number)).map(|event| event.revision());
+        let compacted = Some(self.first).filter(|first| *first > 0);
+        late.max(compacted).map_or(0, |revision| revision.saturating_add(1))
     }
 
     /// Reads a key's changes after a revision, oldest first.

@@ -150,7 +150,7 @@ impl Store {
         digest(sample, |query| {
             let response = self.machine.query(query, &NoAppliedLog);
             let polled = self.machine.poll_query(query, &NoAppliedLog);
-            let may_answer = self.machine.may_answer(query, self.index);
+            let may_answer = super::is_selected(&self.machine, query, u64::MAX);
             format!("{response:?} {polled:?} {may_answer} {:?}", notation::query(query))
         })
     }

@@ -57,7 +57,7 @@ impl World {
         query: &impl Row<Table = StoreQuery, Error = InvalidCommand>,
         since: u64,
     ) -> bool {
-        self.sessions.may_answer(&query.request().unwrap(), since)
+        is_selected(self.sessions.inner(), &query.request().unwrap(), since)
     }
 }
 
@@ -75,15 +75,15 @@ fn history_continues_across_a_jump() {
     let mut world = World::new();
     let first = world.set("a");
     let waits = events(first + 1);
-    let since = world.index;
+    let since = first;
     assert_eq!(world.poll(&waits), None);
     world.submit(&Submission::Above { number: 1_000_000 });
     assert!(!world.may_answer(&waits, since), "nothing has changed");
     let second = world.set("a");
     assert!(second > 1_000_000, "{second}");
     assert!(world.may_answer(&waits, since), "across the jump");
-    assert!(world.may_answer(&waits, world.index - 1));
-    assert!(!world.may_answer(&waits, world.index), "already seen changes count as new");
+    assert!(world.may_answer(&waits, second - 1));
+    assert!(!world.may_answer(&waits, second), "already seen changes count as new");
     let Some(Response::Events(found)) = world.poll(&waits) else { panic!("no events") };
     assert_eq!(found.events.len(), 1);
     let read = |world: &World, revision| {
@@ -103,7 +103,7 @@ fn history_continues_across_a_jump() {
     assert_eq!(other.sessions, world.sessions);
     other.index = world.index;
     assert_eq!(other.set("b"), second + 1);
-    assert!(other.may_answer(&events(second + 1), other.index - 1));
+    assert!(other.may_answer(&events(second + 1), second));
 }
 
 /// An expiry command names the last renewal, whose number may be from before or after the jump.

@@ -290,7 +290,12 @@ impl<M: Fuzzed> Twins<M> {
         let query = if is_intact { query } else { damaged(&query, rng) };
         self.trace.push(("query", rows.clone(), query.clone()));
         let _ = self.original.is_slow_query(&query);
-        let _ = self.original.may_answer(&query, rng.u64(..self.entries.len() as u64));
+        let _ = self.original.may_answer(&query);
+        let since = rng.u64(..self.entries.len() as u64);
+        if let Some(machine) = self.original.watchable().filter(|it| it.watch_of(&query).is_some())
+        {
+            let _ = machine.poll_watch(&query, since, None);
+        }
         let polled = self.original.poll_query(&query, self);
         let answer = polled.unwrap_or_else(|| self.original.query(&query, self));
         let other = self.restored.query(&query, self);

@@ -46,7 +46,7 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
         }
         self.reads.contact.stalled_since.get_or_insert(self.now);
         if self.reads.contact.is_lost(self.now) {
-            for operation in std::mem::take(&mut self.reads.blocking) {
+            for operation in self.reads.blocking.take_all() {
                 self.reads.count -= 1;
                 self.answers.push(operation.ticket, Err(ReplicaError::NoQuorum));
             }

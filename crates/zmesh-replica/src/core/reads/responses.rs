@@ -125,14 +125,22 @@ impl<M: StateMachine, T, L: Log> Core<M, T, L> {
         })
     }
 
-    /// Answers a blocking query, if its condition is met.
-    pub(super) fn evaluate_blocking(&mut self, query: &Bytes) -> Option<Evaluated> {
+    /// Answers a blocking query, if its condition is met. With `since`, it is a watch that matches no
+    /// change up to that revision.
+    pub(super) fn evaluate_blocking(
+        &mut self,
+        query: &Bytes,
+        since: Option<u64>,
+    ) -> Option<Evaluated> {
         let under =
             Circumstances { applied: self.applier.index(), now: self.log_now(), is_blocking: true };
         self.reads.responses.recall(query, under).or_else(|| {
             let began = self.stopwatch.read();
             let past = self.past();
-            let response = self.machine.poll_query(query, &past);
+            let response = match self.machine.watchable().zip(since) {
+                Some((machine, since)) => machine.poll_watch(query, since, past.now),
+                None => self.machine.poll_query(query, &past),
+            };
             let has_failed = past.has_failed.get();
             self.reads.responses.time += self.stopwatch.read() - began;
             self.refer_elsewhere(has_failed)
