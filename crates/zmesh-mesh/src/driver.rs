@@ -37,8 +37,6 @@ const EVENTS_PER_TURN: usize = 32;
 const FRAMES_PER_TURN: usize = 256;
 /// How many turns the driver runs before it yields to other tasks.
 const TURNS_BEFORE_YIELD: usize = 8;
-/// How long goodbyes may take to leave the process after the transport accepted them.
-const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 /// How long a stop may take when a peer does not read its goodbye.
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 /// How long the end of a runtime may take while the peers keep reading.
@@ -61,8 +59,6 @@ pub(crate) struct Driver {
     timer_due: Option<Time>,
     /// The deadline for exiting, once the node is stopped.
     end: Option<Time>,
-    /// When the last goodbye was passed to the transport.
-    drained: Option<Time>,
     transit: Transit,
     /// Set once the driver only closes the transport.
     closing: Option<Closing>,
@@ -102,7 +98,6 @@ impl Driver {
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             timer_due: None,
             end: None,
-            drained: None,
             transit: Transit::default(),
             closing: None,
             finished,
@@ -297,11 +292,7 @@ impl Driver {
         state.wakes_at = due;
         drop(state);
         // A stopped node waits only for its goodbyes.
-        let wake_at = match self.drained {
-            Some(drained) => Some(drained + GOODBYE_GRACE),
-            None => self.end.or(due),
-        };
-        self.arm(wake_at);
+        self.arm(self.end.or(due));
         self.timer_due.is_none() || self.timer.as_mut().poll(cx).is_pending()
     }
 
@@ -326,11 +317,8 @@ impl Driver {
             return false;
         }
         let now = self.shared.clock.now();
-        if state.core.is_drained() && self.drained.is_none() {
-            self.drained = Some(now);
-        }
         let end = *self.end.get_or_insert(now + STOP_LIMIT);
-        now >= end || self.drained.is_some_and(|drained| now >= drained + GOODBYE_GRACE)
+        now >= end || state.core.is_drained()
     }
 
     /// Closes the transport of a stopped node, by the deadline for exiting.
@@ -339,7 +327,7 @@ impl Driver {
             let now = self.shared.clock.now();
             let left = self.end.map_or(Duration::ZERO, |end| end - now);
             let closing =
-                self.closing.get_or_insert_with(|| Closing::new(now, Vec::new(), self.transit));
+                self.closing.get_or_insert_with(|| Closing::after_goodbyes(now, self.transit));
             if closing.step(now, self.transport.as_mut(), left) || left.is_zero() {
                 self.end = Some(now);
                 return Poll::Ready(());

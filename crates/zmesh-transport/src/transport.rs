@@ -189,7 +189,7 @@ pub trait Transport: Send {
     /// [`poll_event`](Self::poll_event). `is_complete` means that it will not send again.
     fn linger(&mut self, is_complete: bool) -> Linger {
         let _ = is_complete;
-        Linger::Done
+        Linger::Quiet
     }
 
     /// Closes every socket after [`linger`](Self::linger), and returns whether that has completed.

@@ -17,6 +17,8 @@ pub(super) const STEP: Duration = Duration::from_millis(1);
 /// How long a peer is assumed to need for one message, and for one byte.
 const TRANSIT_PER_MESSAGE: Duration = Duration::from_micros(100);
 const TRANSIT_PER_BYTE: Duration = Duration::from_micros(1);
+/// How long a peer may take to answer a goodbye by closing its socket.
+const GOODBYE_WAIT: Duration = Duration::from_millis(50);
 /// The longest wait for peers that are quiet.
 const QUIET_MAX: Duration = Duration::from_millis(250);
 
@@ -56,6 +58,11 @@ impl Closing {
         }
         let quiet = (transit.until - now, now);
         Self { frames, transit, quiet, progress_at: now, is_closed: false }
+    }
+
+    /// For a node that has passed all its frames to the transport, and can wait without blocking.
+    pub(super) fn after_goodbyes(now: Time, transit: Transit) -> Self {
+        Self::new(now, Vec::new(), Transit { until: transit.until.max(now + GOODBYE_WAIT) })
     }
 
     /// Does what is possible without waiting, and returns whether the transport is closed. The
