@@ -26,10 +26,13 @@ use super::table::{RoutePage, RouteTable, Seen};
 use super::uplink::{Uplink, UplinkAction, Uplinks};
 use super::wire::{JOIN, Join, JoinReply, LEAVE, NODES, NODES_NOW, Reason};
 use crate::error::{HandlerError, RequestError};
-use crate::event::stream::Events;
+use crate::event::Event;
+use crate::event::stream::{Events, Lagged};
 use crate::handler::Call;
 use crate::handler::register::RegisterError;
 use crate::lifecycle::{Draining, Participant, Stage};
+use crate::link::Direction;
+use crate::link::identity::LeaveReason;
 use crate::mesh::Mesh;
 use crate::message::peer_choice::Candidate;
 use crate::options::SiteSettings;
@@ -132,7 +135,7 @@ impl Service {
             };
             let links = u32::try_from(self.state.lock().linked.len()).unwrap_or(u32::MAX);
             let changed = async {
-                events.take_all(drop).await;
+                events.take_all(|event| self.note_stop(event)).await;
                 if links >= MANY_LINKS {
                     tokio::time::sleep(PAUSE_PER_LINK * links).await;
                     events.forget();
@@ -144,6 +147,15 @@ impl Service {
                 () = self.work.notified() => {}
                 () = sleep => {}
             }
+        }
+    }
+
+    /// A listener says goodbye only when its node stops, whereas a dialer may only give up the link.
+    fn note_stop(&self, event: Result<Event, Lagged>) {
+        if let Ok(Event::PeerLeft { peer, incarnation, direction, reason }) = event
+            && (direction, reason) == (Direction::Upstream, LeaveReason::Goodbye)
+        {
+            self.state.lock().table.stopped(&peer, incarnation);
         }
     }
 

@@ -268,6 +268,19 @@ impl RouteTable {
         left_out
     }
 
+    /// Drops the offers of a process that has stopped. Their withdrawals are on the way, and the
+    /// process would seem reachable until they arrive.
+    pub(crate) fn stopped(&mut self, node: &NodeId, incarnation: Incarnation) {
+        for via in &self.offering {
+            if let Some(Offering { offers, .. }) = self.neighbours.get_mut(via)
+                && offers.get(node).is_some_and(|offer| offer.incarnation == incarnation)
+            {
+                offers.remove(node);
+            }
+        }
+        self.choose(node);
+    }
+
     // ---- routes ----------------------------------------------------------------------------
 
     /// All routes to a node: its direct link, and the neighbours that offer it.
