@@ -7,10 +7,13 @@ import asyncio
 import socket
 import statistics
 import subprocess
+import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Callable
 
 
@@ -28,10 +31,10 @@ Round = Callable[[float], Awaitable[Sample]]
 
 
 @contextmanager
-def started(*command: str) -> Iterator[Iterator[str]]:
+def started(*command: str, cwd: Path | None = None) -> Iterator[Iterator[str]]:
     """Runs a command, and yields the lines of its output."""
     pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen(command, text=True, **pipes) as child:
+    with subprocess.Popen(command, text=True, cwd=cwd, **pipes) as child:
         try:
             yield iter(child.stdout or ())
         finally:
@@ -39,10 +42,19 @@ def started(*command: str) -> Iterator[Iterator[str]]:
 
 
 @contextmanager
-def process(*command: str, ready: str) -> Iterator[str]:
+def process(*command: str, ready: str, cwd: Path | None = None) -> Iterator[str]:
     """Runs a command, and yields its first line of output that contains ``ready``."""
-    with started(*command) as lines:
-        yield next(line for line in lines if ready in line).strip()
+    with started(*command, cwd=cwd) as lines:
+        first = next(line for line in lines if ready in line).strip()
+        # A server would block once the pipe is full of its log.
+        threading.Thread(target=discard, args=[lines], daemon=True).start()
+        yield first
+
+
+def discard(lines: Iterator[str]) -> None:
+    """Reads lines until their pipe ends or is closed."""
+    with suppress(ValueError):
+        deque(lines, maxlen=0)
 
 
 def free_port() -> int:

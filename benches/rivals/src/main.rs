@@ -1,11 +1,13 @@
 //! Measures calls, ticks and publications between processes, in every shape that users send.
 //!
 //! For each [shape](shape), the systems that have it take turns for short rounds. No message may be
-//! dropped. With `--instructions`, zmesh's instructions are counted instead.
+//! dropped. With `--instructions`, zmesh's instructions are counted instead. With `--features`, it
+//! runs the [Rust rows](features) of the table of all features.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod child;
+mod features;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod instructions;
@@ -57,6 +59,9 @@ fn main() {
             let system = systems.find(|system| system.name == *name).expect("a known system");
             let addresses = Vec::from_iter(addresses.split(','));
             (system.run)(role, &Shape::new((*shape).to_owned()), &addresses);
+        }
+        ["--features", address] => {
+            features::take_orders(address).expect("every operation succeeds")
         }
         ["--instructions", directory, names @ ..] => {
             instructions::count(&shapes(names, instructions::is_counted), Path::new(directory));

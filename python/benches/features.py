@@ -1,0 +1,129 @@
+"""Times every feature through every interface, beside what a user would pick instead.
+
+    pip install './python[bench]'
+    ZMESH=target/release/zmesh ZMESH_RIVALS=target/rivals/release/zmesh-rivals \\
+        python python/benches/features.py
+
+etcd, etcdctl and nats-server 2.10 or later must be on the PATH. Each input gets new servers, one of each
+system, and all of them sync a write before they reply. The systems take turns, and the median round counts.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import statistics
+import sys
+from collections import defaultdict
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+
+from interfaces.catalog import FEATURES, INTERFACES, Feature, baseline
+from interfaces.system import Input, Servers, System, Timer
+
+ROUND_SECONDS = 0.04
+"""A round repeats its operation for about this long."""
+STEP = 4
+"""Growth is measured from a part of the large input, which is this many times smaller."""
+EXPONENT_MAX = 1.25
+"""A cost that grows with a higher power of its input is flagged. The margin is for noise."""
+
+
+@dataclass
+class Row:
+    """The results of one feature through one interface, by size of the input."""
+
+    feature: Feature
+    interface: type[System]
+    seconds: dict[int, float] = field(default_factory=dict)
+    ratios: dict[int, float] = field(default_factory=dict)
+
+    def shown_ratios(self) -> list[float | None]:
+        """For the small and the large input. Beside Rust, a small one would only measure the client."""
+        other = baseline(self.interface, self.feature)
+        small = self.ratios.get(self.feature.small) if other and other.is_peer else None
+        return [small, self.ratios.get(self.feature.large)]
+
+    def worst(self) -> float:
+        """The lowest ratio."""
+        return min((it for it in self.shown_ratios() if it), default=math.inf)
+
+    def __str__(self) -> str:
+        feature, other = self.feature, baseline(self.interface, self.feature)
+        times = "; ".join(f"{1e3 * self.seconds[it]:,.2f}" for it in (feature.small, feature.large))
+        ratios = "; ".join(f"{it:.2f}" if it else "-" for it in self.shown_ratios()) if other else ""
+        growth = math.log(self.seconds[feature.large] / self.seconds[part_of(feature)], STEP)
+        cells = [
+            f"{feature.name.replace('_', ' ')}: {feature.small:,}; {feature.large:,} {feature.unit}",
+            self.interface.name,
+            times,
+            other.name if other else "",
+            ratios,
+            f"**{growth:.1f}**" if growth > EXPONENT_MAX else f"{growth:z.1f}",
+        ]
+        return f"| {' | '.join(cells)} |"
+
+
+def part_of(feature: Feature) -> int:
+    """The size from which growth is measured."""
+    return feature.large // STEP
+
+
+def take_turns(timers: dict[type[System], Timer], rounds: int) -> dict[type[System], list[float]]:
+    """Returns each system's seconds for one operation in each round, after a warm-up."""
+    repeats = {}
+    for system, timer in timers.items():
+        timer(1)
+        repeats[system] = math.ceil(ROUND_SECONDS / timer(1))
+    seconds = defaultdict(list)
+    for _ in range(rounds):
+        for system, timer in timers.items():
+            seconds[system].append(timer(repeats[system]) / repeats[system])
+    return seconds
+
+
+def measure(feature: Feature, size: int, rows: list[Row], options: argparse.Namespace) -> None:
+    """Adds the results for one size to the rows of a feature."""
+    others = {row.interface: baseline(row.interface, feature) for row in rows}
+    compared = [] if size == part_of(feature) else [it for it in others.values() if it]
+    with ExitStack() as stack:
+        servers = Servers(stack)
+        timers = {
+            system: system(servers).timer(feature.name, Input(system.__name__.lower(), size, options.seed))
+            for system in dict.fromkeys([*others, *compared])
+        }
+        seconds = take_turns(timers, options.rounds)
+    for row in rows:
+        ours = seconds[row.interface]
+        row.seconds[size] = statistics.median(ours)
+        if (other := others[row.interface]) in compared:
+            row.ratios[size] = statistics.median(theirs / own for theirs, own in zip(seconds[other], ours))
+
+
+def main() -> None:
+    """Prints the table, with the worst ratios first."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--feature", action="append", choices=[it.name for it in FEATURES])
+    parser.add_argument("--interface", action="append", choices=[it.name for it in INTERFACES])
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--test", action="store_true", help="only check that it runs, on small inputs")
+    options = parser.parse_args()
+    features = [it for it in FEATURES if it.name in (options.feature or [it.name])]
+    interfaces = [it for it in INTERFACES if it.name in (options.interface or [it.name])]
+    if options.test:
+        options.rounds = 1
+    table = []
+    for number, feature in enumerate(features, 1):
+        print(f"{number} of {len(features)}: {feature.name}", file=sys.stderr)
+        rows = [Row(feature, it) for it in interfaces if it.has(feature.name)]
+        for size in [feature.small] if options.test else [feature.small, part_of(feature), feature.large]:
+            measure(feature, size, rows, options)
+        table += rows
+    if not options.test:
+        print("| feature and inputs | interface | ms | baseline | ratio | growth |\n|---|---|--:|---|--:|--:|")
+        print(*sorted(table, key=Row.worst), sep="\n")
+
+
+if __name__ == "__main__":
+    main()

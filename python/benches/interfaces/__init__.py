@@ -1,0 +1,1 @@
+"""The systems that `features.py` times: each interface of zmesh, and its baselines."""
